@@ -56,11 +56,11 @@ pub struct LeaseHolder {
 #[derive(Clone, Debug, Default)]
 struct PeerLease {
     until_ms: u64,
-    heard_ms: Option<u64>,
+    last_grant_ms: Option<u64>,
     /// Unanswered renewals as sequence number and send time, oldest first.
     open: VecDeque<(u64, u64)>,
     /// The fenced volumes to confirm in the next renewal.
-    acted_upon: Vec<(VolumeId, Epoch)>,
+    to_confirm: Vec<(VolumeId, Epoch)>,
     /// The update that carries those volumes to the other shards.
     shared: Option<Arc<LeaseUpdate>>,
 }
@@ -74,7 +74,7 @@ pub struct LeaseUpdate {
     /// The fenced volumes that the grant lists.
     pub fenced: Vec<(VolumeId, Epoch)>,
     until_ms: u64,
-    heard_ms: Option<u64>,
+    last_grant_ms: Option<u64>,
     /// The number of shards that have not applied this update.
     unapplied: AtomicUsize,
 }
@@ -100,7 +100,7 @@ impl LeaseHolder {
         peer.open.push_back((self.last_seq, now_ms));
         let is_applied =
             peer.shared.as_ref().is_none_or(|update| update.unapplied.load(Ordering::Acquire) == 0);
-        let confirmed = if is_applied { std::mem::take(&mut peer.acted_upon) } else { Vec::new() };
+        let confirmed = if is_applied { std::mem::take(&mut peer.to_confirm) } else { Vec::new() };
         LeaseRenewal { seq: self.last_seq, confirmed }
     }
 
@@ -119,7 +119,7 @@ impl LeaseHolder {
         if let Some(at) = peer.open.iter().position(|(seq, _)| *seq == grant.seq) {
             let (_, sent_ms) = peer.open[at];
             peer.open.drain(..=at);
-            peer.heard_ms = Some(now_ms);
+            peer.last_grant_ms = Some(now_ms);
             let from_ms = match mutant::active(Mutant::LeaseFromReceipt) {
                 true => now_ms,
                 false => sent_ms,
@@ -127,7 +127,7 @@ impl LeaseHolder {
             let until_ms = from_ms.saturating_add(held_ms(grant.lease_ms));
             peer.until_ms = peer.until_ms.max(until_ms);
         }
-        peer.acted_upon.clone_from(&grant.fenced);
+        peer.to_confirm.clone_from(&grant.fenced);
         grant.fenced.clone()
     }
 
@@ -141,9 +141,9 @@ impl LeaseHolder {
         let peer = self.peers.get_mut(&from).filter(|_| siblings > 0)?;
         peer.shared = Some(Arc::new(LeaseUpdate {
             from,
-            fenced: peer.acted_upon.clone(),
+            fenced: peer.to_confirm.clone(),
             until_ms: peer.until_ms,
-            heard_ms: peer.heard_ms,
+            last_grant_ms: peer.last_grant_ms,
             unapplied: AtomicUsize::new(siblings),
         }));
         peer.shared.clone()
@@ -154,7 +154,7 @@ impl LeaseHolder {
     pub fn follow(&mut self, update: &LeaseUpdate) {
         let peer = self.peers.entry(update.from).or_default();
         peer.until_ms = peer.until_ms.max(update.until_ms);
-        peer.heard_ms = peer.heard_ms.max(update.heard_ms);
+        peer.last_grant_ms = peer.last_grant_ms.max(update.last_grant_ms);
         update.unapplied.fetch_sub(1, Ordering::Release);
     }
 
@@ -171,8 +171,8 @@ impl LeaseHolder {
 
     /// When `node` last answered a renewal.
     #[must_use]
-    pub fn heard_ms(&self, node: NodeId) -> Option<u64> {
-        self.peers.get(&node)?.heard_ms
+    pub fn last_grant_ms(&self, node: NodeId) -> Option<u64> {
+        self.peers.get(&node)?.last_grant_ms
     }
 
     /// Forgets the unanswered renewals after the connection to `to` is lost. The lease already

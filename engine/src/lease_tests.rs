@@ -17,7 +17,7 @@ fn a_lease_runs_from_its_request_and_is_shortened_by_the_margin() {
     assert_eq!(holder.until_ms(node(1)), 0);
     assert!(holder.granted(5900, node(1), &grant(&renew, &[])).is_empty());
     assert_eq!(holder.until_ms(node(1)), 5000 + 871);
-    assert_eq!(holder.heard_ms(node(1)), Some(5900));
+    assert_eq!(holder.last_grant_ms(node(1)), Some(5900));
     assert_eq!(holder.until_ms(node(2)), 0);
 }
 
@@ -52,7 +52,7 @@ fn an_unsolicited_grant_does_not_extend_the_lease() {
     assert_eq!(holder.until_ms(node(1)), 20 + 871);
     let _ = holder.granted(500, node(1), &grant(&renew, &[]));
     let _ = holder.granted(500, node(1), &grant(&later, &[]));
-    assert_eq!((holder.until_ms(node(1)), holder.heard_ms(node(1))), (20 + 871, Some(30)));
+    assert_eq!((holder.until_ms(node(1)), holder.last_grant_ms(node(1))), (20 + 871, Some(30)));
 }
 
 #[test]

@@ -22,19 +22,19 @@ use tokio::time::timeout;
 /// The node reissues its certificate when the wall clock has moved this far in either direction.
 const RENEW_S: u64 = 600;
 /// The timeout for a join request, which allows for an election in the metadata group.
-const APPLY_MAX: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval within which each distinct refusal is logged only once.
 const REFUSAL_LOG_SPAN_S: u64 = 60;
 /// The limit on logged refusals per interval.
 const REFUSALS_MAX: usize = 256;
 /// The limit per peer and interval, because a peer can vary the text of its refusals.
 const PEER_REFUSALS_MAX: usize = 8;
-const NOT_PLAIN: &str = "this cluster is secure, and its nodes speak TLS only; a new node needs a token (holdfast token create, --join-token-file)";
+const TLS_REQUIRED: &str = "this cluster is secure, and its nodes speak TLS only; a new node needs a token (holdfast token create, --join-token-file)";
 
 /// Why an established connection is not trusted.
 #[derive(Debug, thiserror::Error)]
 enum Untrusted {
-    #[error("{NOT_PLAIN}")]
+    #[error("{TLS_REQUIRED}")]
     Plain,
     #[error("the certificate's key {0} does not belong to node {1}")]
     Key(Fingerprint, NodeId),
@@ -51,7 +51,7 @@ struct GateState {
     /// Plaintext connections are refused, regardless of the trust store.
     closed: bool,
     hosts: Vec<String>,
-    shown: Option<OwnCertificate>,
+    certificate: Option<OwnCertificate>,
     open: OpenConnections,
     /// The start of the current logging interval, and the refusals logged in it.
     logged: (u64, BTreeSet<[String; 3]>),
@@ -63,7 +63,7 @@ struct GateState {
 /// This node's certificate.
 #[derive(Clone, Debug)]
 struct OwnCertificate {
-    made_s: u64,
+    issued_s: u64,
     key: Fingerprint,
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
@@ -96,7 +96,7 @@ impl PeerGate {
             key_store,
             closed,
             hosts,
-            shown: None,
+            certificate: None,
             open,
             logged,
             met_stranger: false,
@@ -118,7 +118,7 @@ impl PeerGate {
     pub fn set_key_store(&self, key_store: KeyStore) {
         let mut state = self.state();
         state.open.cut(|connection| !connection.is_trusted(key_store.trust_store()));
-        (state.key_store, state.shown) = (Arc::new(key_store), None);
+        (state.key_store, state.certificate) = (Arc::new(key_store), None);
     }
 
     /// Returns whether every peer must authenticate with a key or a token.
@@ -153,7 +153,7 @@ impl PeerGate {
     /// # Errors
     /// The node's certificate could not be issued.
     pub fn nbd_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
-        self.shown().map(|shown| shown.nbd)
+        self.certificate().map(|certificate| certificate.nbd)
     }
 
     /// Returns the TLS configuration for API clients.
@@ -161,21 +161,21 @@ impl PeerGate {
     /// # Errors
     /// The node's certificate could not be issued.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TrustError> {
-        self.shown().map(|shown| shown.server)
+        self.certificate().map(|certificate| certificate.server)
     }
 
-    fn shown(&self) -> Result<OwnCertificate, TrustError> {
-        let (mut state, made_s) = (self.state(), now_s());
-        if let Some(shown) = state.shown.as_ref().filter(|it| it.made_s.abs_diff(made_s) < RENEW_S)
+    fn certificate(&self) -> Result<OwnCertificate, TrustError> {
+        let (mut state, issued_s) = (self.state(), now_s());
+        if let Some(certificate) = state.certificate.as_ref().filter(|it| it.issued_s.abs_diff(issued_s) < RENEW_S)
         {
-            return Ok(shown.clone());
+            return Ok(certificate.clone());
         }
-        let own = Arc::new(state.key_store.certify(&state.hosts, made_s)?);
+        let own = Arc::new(state.key_store.certify(&state.hosts, issued_s)?);
         let key = key_of(&own.cert)?;
         let client = tls::client_config(Arc::new(KeyPossessionVerifier), Some(own.clone()));
         let nbd = tls::nbd_server_config(Arc::new(KeyPossessionVerifier), own.clone());
         let server = tls::server_config(Arc::new(KeyPossessionVerifier), own);
-        Ok(state.shown.insert(OwnCertificate { made_s, key, client, server, nbd }).clone())
+        Ok(state.certificate.insert(OwnCertificate { issued_s, key, client, server, nbd }).clone())
     }
 
     /// Like [`greeting::dial`], but connects through this gate.
@@ -241,20 +241,20 @@ impl PeerGate {
             let mut stream = Stream::dial(address).await?;
             let mut keys = None;
             if self.is_secure() || self.key_store().trust_store().presents_next_keys() {
-                keys = Some(self.call(&mut stream, address, None).await?);
+                keys = Some(self.start_tls(&mut stream, address, None).await?);
                 admission::send(&mut stream, &AdmissionRequest::Node(hello.from)).await?;
                 if let AdmissionReply::No(cause) = admission::reply(&mut stream).await? {
                     return Err(self.was_refused(address, cause));
                 }
             }
             let peer = match greeting::greet(&mut stream, hello).await {
-                Err(GreetingError::Refused(cause)) if cause == NOT_PLAIN => {
+                Err(GreetingError::Refused(cause)) if cause == TLS_REQUIRED => {
                     Err(self.was_refused(address, cause))
                 }
                 greeted => greeted,
             }?;
             let kept =
-                self.keep(TrackedConnection { cutter: stream.cutter(), dialled: true, peer, keys });
+                self.register(TrackedConnection { cutter: stream.cutter(), dialled: true, peer, keys });
             kept.map_err(|cause| self.refuse(address, &cause.to_string()))?;
             Ok((stream, peer))
         };
@@ -273,7 +273,7 @@ impl PeerGate {
         let authority = applicant.as_ref().map(|applicant| applicant.token.authority());
         let called = async {
             let mut stream = Stream::dial(address).await?;
-            self.call(&mut stream, address, authority).await?;
+            self.start_tls(&mut stream, address, authority).await?;
             let request = match applicant.map(Box::new) {
                 Some(applicant) if applicant.is_compute => {
                     AdmissionRequest::ComputeApplication(applicant)
@@ -285,31 +285,31 @@ impl PeerGate {
         };
         let mut stream =
             timeout(GREETING_MAX, called).await.unwrap_or(Err(GreetingError::TimedOut))?;
-        Ok(timeout(APPLY_MAX, admission::reply(&mut stream)).await.map_err(io::Error::from)??)
+        Ok(timeout(JOIN_TIMEOUT, admission::reply(&mut stream)).await.map_err(io::Error::from)??)
     }
 
     /// Starts TLS with an enrolled node, or with any node certified by `authority` if it is given.
     /// Returns this node's key and the peer's.
-    async fn call(
+    async fn start_tls(
         &self,
         stream: &mut Stream,
         address: &str,
         authority: Option<Fingerprint>,
     ) -> Result<(Fingerprint, Fingerprint), GreetingError> {
-        let shown = self.shown()?;
+        let certificate = self.certificate()?;
         let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
-        stream.connect_tls(shown.client, name).await?;
-        let judged = match authority {
+        stream.connect_tls(certificate.client, name).await?;
+        let verified = match authority {
             Some(authority) => check_issuer(stream.peer_certificates(), &[authority], now_s()),
             None => self.identify(stream).map(drop),
         };
-        if let Err(TrustError(cause)) = judged {
+        if let Err(TrustError(cause)) = verified {
             let refused = self.refuse(address, &cause);
             // Sending the reason is best effort, here and in `admit`.
             let _ = admission::send(stream, &AdmissionRequest::Refusal(cause)).await;
             return Err(refused);
         }
-        Ok((shown.key, key_of(stream.peer_certificates())?))
+        Ok((certificate.key, key_of(stream.peer_certificates())?))
     }
 
     /// Authenticates an inbound connection from the address `from`.
@@ -327,9 +327,9 @@ impl PeerGate {
         let admitted = async {
             let mut keys = None;
             if stream.begins_with_tls().await? {
-                let shown = self.shown()?;
-                stream.accept_tls(shown.server).await?;
-                let judged = match key_of(stream.peer_certificates()) {
+                let certificate = self.certificate()?;
+                stream.accept_tls(certificate.server).await?;
+                let verified = match key_of(stream.peer_certificates()) {
                     Ok(key) => match admission::opening(stream).await? {
                         AdmissionRequest::Refusal(cause) => {
                             return Err(self.was_refused(host, cause));
@@ -347,11 +347,11 @@ impl PeerGate {
                     },
                     none => none,
                 };
-                let reply = judged
+                let reply = verified
                     .clone()
                     .map_or_else(|cause| AdmissionReply::No(cause.0), |_| AdmissionReply::Yes);
                 let _ = admission::send(stream, &reply).await;
-                keys = Some((shown.key, judged.map_err(|cause| self.refuse(host, &cause.0))?));
+                keys = Some((certificate.key, verified.map_err(|cause| self.refuse(host, &cause.0))?));
             }
             let hello = greeting::hello(stream).await?;
             let connection = TrackedConnection {
@@ -360,7 +360,7 @@ impl PeerGate {
                 peer: hello.from,
                 keys,
             };
-            if let Err(untrusted) = self.keep(connection) {
+            if let Err(untrusted) = self.register(connection) {
                 let reason = untrusted.to_string();
                 let refused = self.refuse(host, &reason);
                 let _ = greeting::welcome(stream, Welcome::Refused { reason }).await;
@@ -397,7 +397,7 @@ impl PeerGate {
 
     /// Rechecks and registers a connection under the lock. A trust store that arrived during the
     /// handshake could not close it, because it was not tracked yet.
-    fn keep(&self, connection: TrackedConnection) -> Result<(), Untrusted> {
+    fn register(&self, connection: TrackedConnection) -> Result<(), Untrusted> {
         let mut state = self.state();
         match (connection.keys, connection.is_trusted(state.key_store.trust_store())) {
             (None, trusted) if state.closed || !trusted => Err(Untrusted::Plain),
@@ -427,9 +427,9 @@ impl PeerGate {
         let logged = &mut state.logged.1;
         let has_space = logged.len() < REFUSALS_MAX
             && logged.iter().filter(|[of, ..]| of == peer).count() < PEER_REFUSALS_MAX;
-        let is_news = has_space && logged.insert([peer, what, cause].map(str::to_owned));
+        let is_new = has_space && logged.insert([peer, what, cause].map(str::to_owned));
         drop(state);
-        if is_news {
+        if is_new {
             tracing::warn!(peer, cause, "{what}");
         }
     }

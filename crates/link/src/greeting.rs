@@ -23,7 +23,7 @@ pub const GREETING_MAX: Duration = Duration::from_secs(2);
 
 /// Every release begins its refusal of an unknown version with these words and its own version.
 /// Version negotiation parses them, so they must never change.
-const SPEAKS: &str = "this node speaks version ";
+const VERSION_PREFIX: &str = "this node speaks version ";
 
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ impl GreetingError {
     /// The highest version that the other node speaks, if it has refused a different one.
     pub(crate) fn offered_version(&self) -> Option<u16> {
         let Self::Refused(reason) = self else { return None };
-        reason.strip_prefix(SPEAKS)?.split(' ').next()?.parse().ok()
+        reason.strip_prefix(VERSION_PREFIX)?.split(' ').next()?.parse().ok()
     }
 }
 
@@ -63,8 +63,8 @@ impl GreetingError {
 pub enum HelloRefusal {
     /// The peer speaks this unsupported version.
     #[error(
-        "{SPEAKS}{PROTOCOL_VERSION} of the protocol between nodes, not {0}; run the same release \
-         of holdfast on every node"
+        "{VERSION_PREFIX}{PROTOCOL_VERSION} of the protocol between nodes, not {0}; run the same \
+         release of holdfast on every node"
     )]
     Version(u16),
     /// The peer dialled a node other than this one.

@@ -23,7 +23,7 @@ pub struct HandshakeLimiter {
 
 #[derive(Debug, Default)]
 struct HandshakeSlots {
-    entered: u64,
+    next_number: u64,
     /// The occupied slots in arrival order. Dropping a sender evicts its handshake.
     held: BTreeMap<u64, oneshot::Sender<()>>,
 }
@@ -32,7 +32,7 @@ struct HandshakeSlots {
 #[derive(Debug)]
 pub struct HandshakeSlot {
     ticket: HandshakeTicket,
-    taken: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
 /// A handle to a slot. Clones refer to the same slot.
@@ -53,21 +53,21 @@ pub struct SuspendedHandshake {
 impl HandshakeLimiter {
     /// Allocates a slot, evicting the oldest handshake if necessary.
     pub fn enter(&self) -> HandshakeSlot {
-        let (keep, taken) = oneshot::channel();
+        let (keep, evicted) = oneshot::channel();
         let mut slots = self.shared.lock();
         while slots.held.len() >= HANDSHAKES_MAX {
             slots.held.pop_first();
         }
         let number = Arc::new(AtomicU64::new(slots.insert(keep)));
-        HandshakeSlot { ticket: HandshakeTicket { number, all: self.clone() }, taken }
+        HandshakeSlot { ticket: HandshakeTicket { number, all: self.clone() }, evicted }
     }
 }
 
 impl HandshakeSlots {
     /// Adds a slot as the newest, and returns its number.
     fn insert(&mut self, keep: oneshot::Sender<()>) -> u64 {
-        let number = self.entered;
-        self.entered += 1;
+        let number = self.next_number;
+        self.next_number += 1;
         self.held.insert(number, keep);
         number
     }
@@ -103,15 +103,15 @@ impl HandshakeSlot {
 
     /// Resolves when a newer handshake has evicted this one.
     pub async fn lost(&mut self) {
-        // Nothing is ever sent.
-        let _ = (&mut self.taken).await;
+        // Eviction drops the sender, so the expected result is an error.
+        let _ = (&mut self.evicted).await;
     }
 }
 
 impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         // Close first, so that a suspended handshake that resumes later does not take a new slot.
-        self.taken.close();
+        self.evicted.close();
         let mut slots = self.ticket.all.shared.lock();
         slots.held.remove(&self.ticket.number.load(Ordering::Relaxed));
     }
@@ -145,17 +145,17 @@ mod tests {
     #[tokio::test]
     async fn a_suspended_handshake_is_not_evicted() {
         let handshakes = HandshakeLimiter::default();
-        let (mut waits, mut dawdles) = (handshakes.enter(), handshakes.enter());
-        let aside = waits.ticket().step_aside();
+        let (mut waiting, mut stalled) = (handshakes.enter(), handshakes.enter());
+        let suspended = waiting.ticket().step_aside();
         let others: Vec<HandshakeSlot> = (0..HANDSHAKES_MAX).map(|_| handshakes.enter()).collect();
-        assert!(is_lost(&mut dawdles).await);
-        assert!(!is_lost(&mut waits).await);
-        drop(aside);
+        assert!(is_lost(&mut stalled).await);
+        assert!(!is_lost(&mut waiting).await);
+        drop(suspended);
         drop(handshakes.enter());
-        assert!(!is_lost(&mut waits).await, "a resumed handshake counts as the newest");
-        let aside = waits.ticket().step_aside();
-        drop((waits, aside));
-        drop((others, dawdles));
+        assert!(!is_lost(&mut waiting).await, "a resumed handshake counts as the newest");
+        let suspended = waiting.ticket().step_aside();
+        drop((waiting, suspended));
+        drop((others, stalled));
         assert!(
             handshakes.shared.lock().held.is_empty(),
             "a finished handshake does not take a slot again"

@@ -59,7 +59,7 @@ impl PendingLinks {
             link.listed.set(false);
             link.send();
             if link.blocked.get() && !link.watched.replace(true) {
-                link.moved.set(true);
+                link.progressed.set(true);
                 self.blocked.borrow_mut().push(Rc::downgrade(&link));
             }
         }
@@ -84,9 +84,9 @@ pub struct Link {
     /// The link is in [`PendingLinks::blocked`].
     watched: Cell<bool>,
     /// The socket has accepted queued bytes since the last stall check.
-    moved: Cell<bool>,
+    progressed: Cell<bool>,
     /// The time of the last stall check that found progress.
-    moved_ms: Cell<u64>,
+    progress_ms: Cell<u64>,
     /// Set, with the reason, once the link has ended.
     end: RefCell<Option<String>>,
     /// Set, with the reason, if the link is to end after its queue is sent.
@@ -111,8 +111,8 @@ impl Link {
             listed: Cell::new(false),
             blocked: Cell::new(false),
             watched: Cell::new(false),
-            moved: Cell::new(false),
-            moved_ms: Cell::new(0),
+            progressed: Cell::new(false),
+            progress_ms: Cell::new(0),
             end: RefCell::default(),
             finishing: RefCell::default(),
             task: RefCell::default(),
@@ -126,7 +126,7 @@ impl Link {
 
     /// Queues a frame, which is sent with the turn's other output.
     pub fn push(self: &Rc<Self>, frame: &Frame) {
-        if self.is_over() || self.finishing.borrow().is_some() {
+        if self.is_closed() || self.finishing.borrow().is_some() {
             return;
         }
         let mut queue = self.queue.borrow_mut();
@@ -158,7 +158,7 @@ impl Link {
     /// the connection. Closing the socket with unread input would reset the connection, and could
     /// discard the last frames. The caller limits the time.
     pub async fn linger(self: Rc<Self>) {
-        // The list of pending links may hold the only other reference.
+        // Flush to drop the pending list's reference, which would make `Rc::into_inner` fail.
         self.outgoing.flush();
         if self.queued_bytes() == 0
             && let Some(Self { mut stream, .. }) = Rc::into_inner(self)
@@ -176,11 +176,11 @@ impl Link {
 
     /// Closes the link if the peer has stopped reading. Returns whether it needs another check.
     fn check_stall(&self, now_ms: u64) -> bool {
-        if !self.blocked.get() || self.is_over() {
+        if !self.blocked.get() || self.is_closed() {
             self.watched.set(false);
-        } else if self.moved.take() {
-            self.moved_ms.set(now_ms);
-        } else if now_ms.saturating_sub(self.moved_ms.get()) > SEND_STALL_MS {
+        } else if self.progressed.take() {
+            self.progress_ms.set(now_ms);
+        } else if now_ms.saturating_sub(self.progress_ms.get()) > SEND_STALL_MS {
             let bytes = self.queue.borrow().bytes();
             self.kill(format!(
                 "the peer accepted no data for {SEND_STALL_MS} ms; {bytes} bytes are queued for it"
@@ -189,7 +189,7 @@ impl Link {
         self.watched.get()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_closed(&self) -> bool {
         self.end.borrow().is_some()
     }
 
@@ -202,7 +202,7 @@ impl Link {
     /// Writes as much of the queue as the socket accepts.
     fn send(&self) {
         let mut queue = self.queue.borrow_mut();
-        while !queue.is_empty() && !self.blocked.get() && !self.is_over() {
+        while !queue.is_empty() && !self.blocked.get() && !self.is_closed() {
             let (pieces, total) = queue.gather();
             let outcome = self.stream.write_vectored(&pieces);
             drop(pieces);
@@ -253,7 +253,7 @@ impl Link {
                         if self.queue.borrow().bytes() == before && self.blocked.get() {
                             continue;
                         }
-                        self.moved.set(true);
+                        self.progressed.set(true);
                     }
                 }
             }
@@ -331,9 +331,9 @@ mod tests {
         assert_eq!(outgoing.blocked.borrow().len(), 1);
         // The timeout counts from the first check, however old the link is.
         let first_ms = 10 * SEND_STALL_MS;
-        for (now_ms, is_over) in [(0, false), (SEND_STALL_MS, false), (SEND_STALL_MS + 1, true)] {
+        for (now_ms, is_closed) in [(0, false), (SEND_STALL_MS, false), (SEND_STALL_MS + 1, true)] {
             outgoing.close_stalled(first_ms + now_ms);
-            assert_eq!((idle.is_over(), full.is_over()), (false, is_over), "after {now_ms} ms");
+            assert_eq!((idle.is_closed(), full.is_closed()), (false, is_closed), "after {now_ms} ms");
         }
     }
 }

@@ -38,7 +38,8 @@ struct Scenario {
     sequence: u64,
     nonce: u64,
     held: Vec<EntryId>,
-    /// The cut of the checkpoint in progress, and the entries below it.
+    /// The recovery start point of the checkpoint in progress, and the id of the first entry after
+    /// it.
     cut: Option<(RecoveryStart, u64)>,
     /// Whether entries may use the headroom.
     carries: bool,

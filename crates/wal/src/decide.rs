@@ -19,7 +19,7 @@ pub enum Finding {
     /// A valid frame that belongs to another log.
     OtherStream,
     /// A valid frame from an earlier use of the segment, or one written for another position.
-    StaleLife,
+    StaleSegment,
     /// A valid frame for this position that does not chain to the previous frame.
     WrongChain,
     /// A valid, correctly chained frame from a superseded incarnation.
@@ -51,7 +51,7 @@ impl Finding {
         Self::NotAFrame,
         Self::BadChecksum,
         Self::OtherStream,
-        Self::StaleLife,
+        Self::StaleSegment,
         Self::WrongChain,
         Self::OlderIncarnation,
         Self::TornPayload,
@@ -71,7 +71,7 @@ pub const fn decide(finding: Finding, below_mark: bool) -> RecoveryVerdict {
             | Finding::NotAFrame
             | Finding::BadChecksum
             | Finding::OtherStream
-            | Finding::StaleLife
+            | Finding::StaleSegment
             | Finding::WrongChain
             | Finding::OlderIncarnation
             | Finding::TornPayload
@@ -84,7 +84,7 @@ pub const fn decide(finding: Finding, below_mark: bool) -> RecoveryVerdict {
             | Finding::NotAFrame
             | Finding::BadChecksum
             | Finding::OtherStream
-            | Finding::StaleLife
+            | Finding::StaleSegment
             | Finding::WrongChain
             | Finding::OlderIncarnation
             | Finding::TornPayload
@@ -103,7 +103,7 @@ impl fmt::Display for Finding {
             Self::NotAFrame => "not a frame",
             Self::BadChecksum => "a header that does not match its checksum",
             Self::OtherStream => "a frame of another log",
-            Self::StaleLife => "a frame of an earlier life of the segment",
+            Self::StaleSegment => "a frame of an earlier life of the segment",
             Self::WrongChain => "a frame that does not follow the one before",
             Self::OlderIncarnation => "a frame of an earlier incarnation",
             Self::TornPayload => "a frame whose payload does not match its checksums",
@@ -125,7 +125,7 @@ mod tests {
         (Finding::NotAFrame, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
         (Finding::BadChecksum, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
         (Finding::OtherStream, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
-        (Finding::StaleLife, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
+        (Finding::StaleSegment, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
         (Finding::WrongChain, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
         (Finding::OlderIncarnation, RecoveryVerdict::Tail, RecoveryVerdict::Damage),
         (Finding::TornPayload, RecoveryVerdict::Tail, RecoveryVerdict::Damage),

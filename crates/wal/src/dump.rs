@@ -5,7 +5,7 @@ use crate::{
     decide::Finding,
     frame::{self, FrameKind, Header},
     layout::{BLOCK, Position, RecoveryStart, Ring, StreamId},
-    walk::{ChainStep, ChainWalker, scan_behind},
+    walk::{ChainStep, ChainWalker, scan_after_end},
 };
 use holdfast_io::{BufPool, Disk};
 use std::fmt;
@@ -93,7 +93,7 @@ pub fn dump(
     let end = walk.cursor().position;
     drop(walk);
     let mut behind = Vec::new();
-    scan_behind(disk, pool, ring, &start, end, |position, header, bytes| {
+    scan_after_end(disk, pool, ring, &start, end, |position, header, bytes| {
         mark = mark.max(header.mark);
         behind.push(DumpFrame::new(&ring, position, header, bytes));
     })?;

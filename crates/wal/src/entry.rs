@@ -81,7 +81,7 @@ impl Entry<'_> {
         assert!(bytes <= RECORD_BYTES_MAX, "payload of {bytes} bytes");
         if self.payload.is_some() {
             assert!(bytes > 0 && bytes.is_multiple_of(BLOCK_BYTES), "payload of {bytes} bytes");
-            assert_eq!(self.crcs.len(), bytes / BLOCK_BYTES, "one checksum a block");
+            assert_eq!(self.crcs.len(), bytes / BLOCK_BYTES, "each block needs one checksum");
             assert!(!self.external, "an entry's data is in the log or elsewhere, not both");
         }
     }

@@ -205,12 +205,12 @@ pub(crate) fn validate_header(ring: &Ring, position: Position, bytes: &[u8]) -> 
             true if stream != ring.stream => HeaderValidity::Bad(Finding::OtherStream),
             true => match fields(ring, position, bytes) {
                 Some(header) => HeaderValidity::Stale(header),
-                None => HeaderValidity::Bad(Finding::StaleLife),
+                None => HeaderValidity::Bad(Finding::StaleSegment),
             },
         };
     }
     if stream != ring.stream || life != here || at != position {
-        return HeaderValidity::Bad(Finding::StaleLife);
+        return HeaderValidity::Bad(Finding::StaleSegment);
     }
     match get32(bytes, VERSION_AT) {
         1..=VERSION => match fields(ring, position, bytes) {
@@ -268,9 +268,9 @@ fn entries_add_up(header: &Header, bytes: &[u8]) -> bool {
     let mut rest = &bytes[FIXED_BYTES..];
     let mut payload_blocks = 0;
     for _ in 0..header.entries {
-        let Some((entry, behind)) = EntryHeader::decode(rest) else { return false };
+        let Some((entry, after)) = EntryHeader::decode(rest) else { return false };
         payload_blocks += u32::from(entry.payload_blocks);
-        rest = behind;
+        rest = after;
     }
     payload_blocks == header.payload_blocks && rest.iter().all(|byte| *byte == 0)
 }
@@ -285,10 +285,10 @@ pub(crate) fn entries<'a>(
     let mut rest = &bytes[FIXED_BYTES..];
     let mut payload_at = position.plus(u64::from(header.header_bytes));
     (0..header.entries).map(move |_| {
-        let Some((entry, behind)) = EntryHeader::decode(rest) else {
+        let Some((entry, after)) = EntryHeader::decode(rest) else {
             unreachable!("the header was validated")
         };
-        rest = behind;
+        rest = after;
         let at = payload_at;
         payload_at = payload_at.plus(u64::from(entry.payload_blocks) * BLOCK);
         (at, entry)
@@ -299,8 +299,8 @@ pub(crate) fn entries<'a>(
 pub(crate) fn used_bytes(header: &Header, bytes: &[u8]) -> usize {
     let mut rest = &bytes[FIXED_BYTES..];
     for _ in 0..header.entries {
-        if let Some((_, behind)) = EntryHeader::decode(rest) {
-            rest = behind;
+        if let Some((_, after)) = EntryHeader::decode(rest) {
+            rest = after;
         }
     }
     bytes.len() - rest.len()
@@ -316,7 +316,8 @@ pub(crate) fn first_chain(stream: StreamId) -> u32 {
     crc32fast::hash(&stream.to_bytes())
 }
 
-/// CRC-32 of stream, life, and the header blocks with the checksum field as zero.
+/// Returns the CRC-32 of the log's id, the segment's sequence number (`life`), and the header
+/// blocks with the checksum field set to zero.
 fn checksum(bytes: &[u8], stream: StreamId, life: u64) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&stream.to_bytes());

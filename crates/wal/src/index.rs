@@ -37,7 +37,7 @@ const READS: u64 = 8;
 /// Collects the headers of written frames into segment indexes.
 pub(crate) struct Indexer {
     ring: Ring,
-    /// The segment whose frames are gathered.
+    /// The start of the segment that is being indexed.
     segment: Position,
     /// The index under construction. It is empty before the first frame and after an overflow.
     bytes: Vec<u8>,

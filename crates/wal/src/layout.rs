@@ -80,7 +80,7 @@ impl fmt::Display for StreamId {
 
 /// Minimum number of segments: one being freed, one in reserve, and two to write to.
 pub const SEGMENTS_MIN: u32 = 4;
-/// Minimum segment size. The largest single-entry frame fits with room to spare.
+/// Minimum segment size, which exceeds the largest single-entry frame.
 pub const SEGMENT_BYTES_MIN: u32 = 512 * 1024;
 /// Maximum segment size, which keeps offsets within a segment below 2^31.
 pub const SEGMENT_BYTES_MAX: u32 = 1 << 30;

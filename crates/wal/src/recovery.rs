@@ -9,7 +9,7 @@ use crate::{
     index::{Index, Indexer},
     layout::{BLOCK, Position, RecoveryStart, Ring},
     report::{LogEndKind, MarkSource},
-    walk::{ChainStep, ChainWalker, scan_behind},
+    walk::{ChainStep, ChainWalker, scan_after_end},
     writer::ResumeState,
 };
 use holdfast_io::{Buf, BufPool, Disk, DiskError, Op, OpResult};
@@ -58,40 +58,40 @@ impl Wal {
         // mark are certainly part of the log and are visited at once. The others wait until all
         // marks have been seen.
         let mut evidence = DurabilityEvidence::new(&start);
-        let mut shown = EntryEmitter::new(visitor, ring);
-        let mut held: VecDeque<UnconfirmedFrame> = VecDeque::new();
+        let mut emitter = EntryEmitter::new(visitor, ring);
+        let mut unconfirmed: VecDeque<UnconfirmedFrame> = VecDeque::new();
         let mut cursor = start.cursor();
         let limit = ring.limit(start.position);
         let mut finding = 'log: loop {
             for index in Index::load(disk, &pool, &ring, cursor.position, limit)? {
                 let Some((frames, next)) = index.frames(&ring, cursor) else { break };
                 frames.iter().for_each(|(header, _)| {
-                    evidence.see(MarkSource::Frame(header.position), header);
+                    evidence.observe(MarkSource::Frame(header.position), header);
                 });
-                evidence.reach(MarkSource::Index(next.position), next.position);
-                held.drain(..).for_each(|frame| shown.show(&frame.found()));
+                evidence.raise_mark(MarkSource::Index(next.position), next.position);
+                unconfirmed.drain(..).for_each(|frame| emitter.emit(&frame.found()));
                 for (header, bytes) in frames {
-                    shown.show_indexed(&ChainFrame { header, bytes });
+                    emitter.emit_indexed(&ChainFrame { header, bytes });
                 }
                 cursor = next;
             }
             let end = if ring.indexed { ring.config.next_segment(cursor.position) } else { limit };
-            let mut walk = ChainWalker::go_on(disk, &pool, ring, &start, cursor);
+            let mut walk = ChainWalker::resume_at(disk, &pool, ring, &start, cursor);
             while cursor.position < end {
                 match walk.next()? {
                     ChainStep::End(finding) => break 'log finding,
                     ChainStep::Frame { position, header } => {
                         cursor = walk.cursor();
-                        evidence.see(MarkSource::Frame(position), &header);
+                        evidence.observe(MarkSource::Frame(position), &header);
                         let used = frame::used_bytes(&header, walk.bytes());
-                        held.push_back(UnconfirmedFrame {
+                        unconfirmed.push_back(UnconfirmedFrame {
                             header,
                             bytes: walk.bytes()[..used].into(),
                         });
                         let is_durable =
                             |f: &mut UnconfirmedFrame| f.header.position < evidence.mark;
-                        while let Some(frame) = held.pop_front_if(is_durable) {
-                            shown.show(&frame.found());
+                        while let Some(frame) = unconfirmed.pop_front_if(is_durable) {
+                            emitter.emit(&frame.found());
                         }
                     }
                 }
@@ -104,22 +104,22 @@ impl Wal {
         let incarnation = cursor.incarnation;
 
         // Step 3: scan the rest of the ring, because intact frames there carry marks too.
-        let mut behind = 0;
-        scan_behind(disk, &pool, ring, &start, position, |at, header, _| {
-            behind += 1;
-            evidence.see(MarkSource::Behind(at), header);
+        let mut after_end = 0;
+        scan_after_end(disk, &pool, ring, &start, position, |at, header, _| {
+            after_end += 1;
+            evidence.observe(MarkSource::Behind(at), header);
         })?;
 
         // Step 4: verify the external data of frames that no mark covers. Missing data ends the
         // log.
-        while let Some(frame) = held.pop_front() {
-            if frame.header.position >= evidence.mark && !shown.verify(disk, &frame.found())? {
+        while let Some(frame) = unconfirmed.pop_front() {
+            if frame.header.position >= evidence.mark && !emitter.verify(disk, &frame.found())? {
                 finding = Finding::ExternalMissing;
                 (position, chain) = (frame.header.position, frame.header.previous);
-                behind += 1 + held.len() as u64;
+                after_end += 1 + unconfirmed.len() as u64;
                 break;
             }
-            shown.show(&frame.found());
+            emitter.emit(&frame.found());
         }
 
         // Step 5: decide whether the end is a normal tail or damage.
@@ -134,11 +134,11 @@ impl Wal {
             head: position,
             chain,
             incarnation: incarnation.max(evidence.incarnation),
-            last: shown.last,
+            last: emitter.last,
             recorded_mark: evidence.mark.min(position),
             damaged: end == LogEndKind::Damage,
         };
-        let mut indexer = shown.indexer;
+        let mut indexer = emitter.indexer;
         if end == LogEndKind::Tail {
             // Step 6: seal the end before anything is written after it.
             resume.incarnation = evidence.incarnation + 1;
@@ -150,10 +150,10 @@ impl Wal {
             end,
             mark: evidence.mark,
             mark_source: evidence.source_seen_from(position),
-            entries: shown.last.0,
-            frames: shown.frames,
+            entries: emitter.last.0,
+            frames: emitter.frames,
             log_bytes: position.since(start.position),
-            frames_behind: behind,
+            frames_after_end: after_end,
             incarnation: resume.incarnation,
         };
         Ok((Self::resume(ring, pool, &resume, indexer), report))
@@ -242,13 +242,13 @@ impl DurabilityEvidence {
         Self { mark: start.mark, source: MarkSource::Start, incarnation: start.incarnation }
     }
 
-    fn see(&mut self, source: MarkSource, header: &Header) {
+    fn observe(&mut self, source: MarkSource, header: &Header) {
         self.incarnation = self.incarnation.max(header.incarnation);
-        self.reach(source, header.mark);
+        self.raise_mark(source, header.mark);
     }
 
     /// Records that everything below `mark` was durable.
-    fn reach(&mut self, source: MarkSource, mark: Position) {
+    fn raise_mark(&mut self, source: MarkSource, mark: Position) {
         if mark > self.mark {
             (self.mark, self.source) = (mark, source);
         }
@@ -278,13 +278,13 @@ impl<'a> EntryEmitter<'a> {
         Self { visitor, last: EntryId::ZERO, frames: 0, crcs: Vec::new(), indexer }
     }
 
-    fn show(&mut self, frame: &ChainFrame<'_>) {
+    fn emit(&mut self, frame: &ChainFrame<'_>) {
         self.indexer.note(frame.header.position, frame.bytes);
-        self.show_indexed(frame);
+        self.emit_indexed(frame);
     }
 
-    /// Like [`Self::show`], for a segment that already has an index.
-    fn show_indexed(&mut self, frame: &ChainFrame<'_>) {
+    /// Like [`Self::emit`], for a segment that already has an index.
+    fn emit_indexed(&mut self, frame: &ChainFrame<'_>) {
         let Self { visitor, last, crcs, .. } = self;
         let each = each_entry(frame, *last, crcs, |entry| {
             visitor.entry(entry);
@@ -305,13 +305,13 @@ impl<'a> EntryEmitter<'a> {
     }
 }
 
-/// Calls `what` for each entry of a frame, numbering them after `last`. Stops at the first error or
-/// `false`.
+/// Calls `visit` for each entry of a frame, numbering them after `last`. Stops at the first error
+/// or `false`.
 fn each_entry(
     frame: &ChainFrame<'_>,
     last: EntryId,
     crcs: &mut Vec<u32>,
-    mut what: impl FnMut(&RecoveredEntry<'_>) -> Result<bool, DiskError>,
+    mut visit: impl FnMut(&RecoveredEntry<'_>) -> Result<bool, DiskError>,
 ) -> Result<bool, DiskError> {
     let position = frame.header.position;
     let mut id = last;
@@ -319,7 +319,7 @@ fn each_entry(
         id = id.next();
         crcs.clear();
         crcs.extend(entry.crcs());
-        let go_on = what(&RecoveredEntry {
+        let proceed = visit(&RecoveredEntry {
             id,
             frame: position,
             payload_at,
@@ -328,7 +328,7 @@ fn each_entry(
             crcs,
             external: entry.external,
         })?;
-        if !go_on {
+        if !proceed {
             return Ok(false);
         }
     }

@@ -84,7 +84,7 @@ pub struct RecoveredEnd {
     /// Bytes of log from the start to the end.
     pub log_bytes: u64,
     /// Number of intact frames after the end, which are not part of the log.
-    pub frames_behind: u64,
+    pub frames_after_end: u64,
     /// The incarnation in force from now on.
     pub incarnation: u64,
 }
@@ -119,7 +119,7 @@ impl fmt::Display for RecoveredEnd {
             "log {end} at {}: {}; durable mark {} from {}; {} entries in {} frames",
             self.position, self.finding, self.mark, self.mark_source, self.entries, self.frames
         )?;
-        match self.frames_behind {
+        match self.frames_after_end {
             0 => Ok(()),
             n => write!(f, "; {n} intact frames behind"),
         }

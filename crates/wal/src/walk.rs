@@ -46,11 +46,11 @@ impl<'a> ChainWalker<'a> {
         ring: Ring,
         start: &RecoveryStart,
     ) -> Self {
-        Self::go_on(disk, pool, ring, start, start.cursor())
+        Self::resume_at(disk, pool, ring, start, start.cursor())
     }
 
     /// Resumes at `cursor` in the log that starts at `start`.
-    pub(crate) fn go_on(
+    pub(crate) fn resume_at(
         disk: &'a mut dyn Disk,
         pool: &'a BufPool,
         ring: Ring,
@@ -85,7 +85,7 @@ impl<'a> ChainWalker<'a> {
                 finding => return Ok(ChainStep::End(finding)),
             },
             HeaderValidity::Stale(header) if mutant::active(Mutant::StaleFrameAccepted) => header,
-            HeaderValidity::Stale(_) => return Ok(ChainStep::End(Finding::StaleLife)),
+            HeaderValidity::Stale(_) => return Ok(ChainStep::End(Finding::StaleSegment)),
             HeaderValidity::Bad(finding) => return Ok(ChainStep::End(finding)),
             HeaderValidity::Newer(found) => return Err(newer(position, found)),
         };
@@ -137,7 +137,7 @@ impl<'a> ChainWalker<'a> {
 /// The scan covers every block from `from` to the end of the next segment. A later segment is
 /// scanned only if it starts with a valid frame, as every segment that the log has reached does. A
 /// restart therefore normally reads two segments past the end instead of the whole ring.
-pub(crate) fn scan_behind(
+pub(crate) fn scan_after_end(
     disk: &mut dyn Disk,
     pool: &BufPool,
     ring: Ring,
@@ -150,7 +150,7 @@ pub(crate) fn scan_behind(
     let mut segment = from;
     while segment < limit {
         let end = ring.config.next_segment(segment).min(limit);
-        let reached = segment < near || sound_at(disk, pool, ring, segment)?;
+        let reached = segment < near || has_valid_header_at(disk, pool, ring, segment)?;
         if reached {
             scan_segment(disk, pool, ring, segment, end, &mut found)?;
         }
@@ -160,7 +160,7 @@ pub(crate) fn scan_behind(
 }
 
 /// Whether a valid frame header starts at `position`.
-fn sound_at(
+fn has_valid_header_at(
     disk: &mut dyn Disk,
     pool: &BufPool,
     ring: Ring,

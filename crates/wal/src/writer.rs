@@ -67,7 +67,7 @@ pub struct Wal {
     /// Number of frames whose write has not completed.
     writing: usize,
     /// External entries not yet released, ascending.
-    holds: VecDeque<EntryId>,
+    unreleased: VecDeque<EntryId>,
     /// Empty buffer lists, kept to avoid allocation.
     spare: Vec<Vec<Buf>>,
     indexer: Indexer,
@@ -140,7 +140,7 @@ impl Wal {
             flights: VecDeque::new(),
             first_serial: 0,
             writing: 0,
-            holds: VecDeque::new(),
+            unreleased: VecDeque::new(),
             spare: Vec::new(),
             indexer,
             durable: at.last,
@@ -209,7 +209,7 @@ impl Wal {
         let before = self.staged.len();
         entry.encode(&mut self.staged);
         if entry.external {
-            self.holds.push_back(id);
+            self.unreleased.push_back(id);
         }
         let header_bytes = self.staged.len() - before;
         self.waiting.push_back(QueuedEntry { header_bytes, payload: entry.payload });
@@ -247,8 +247,8 @@ impl Wal {
         if !matches!(self.condition, WalHealth::Sound) {
             return;
         }
-        while self.writing < self.window && !self.waiting.is_empty() && !self.gathers() {
-            let count = self.fitting();
+        while self.writing < self.window && !self.waiting.is_empty() && !self.should_batch() {
+            let count = self.entries_that_fit();
             match count {
                 0 => self.write_empty(FrameKind::Seal, queue),
                 _ => self.write_entries(count, queue, placed),
@@ -266,11 +266,11 @@ impl Wal {
 
     /// Whether the waiting entries should be batched until the frames in flight are written. An
     /// external entry is never delayed this way, because that would delay its data too.
-    fn gathers(&self) -> bool {
+    fn should_batch(&self) -> bool {
         self.flushes
             && (self.writing > 0 || self.yields)
             && self.waiting_bytes < CONCURRENT_FRAME_BYTES_MIN
-            && self.holds.back().is_none_or(|external| *external <= self.last_framed)
+            && self.unreleased.back().is_none_or(|external| *external <= self.last_framed)
     }
 
     /// Bytes from the head to the end of its segment.
@@ -280,7 +280,7 @@ impl Wal {
 
     /// Returns how many waiting entries fit in the next frame, given the frame limits and the space
     /// left in the segment. Zero means that the segment must be sealed.
-    fn fitting(&self) -> usize {
+    fn entries_that_fit(&self) -> usize {
         let rest = self.segment_rest();
         let mut header = frame::FIXED_BYTES;
         let mut payload = 0;
@@ -472,10 +472,10 @@ impl Wal {
     /// # Panics
     /// If the entry is not external or was released before.
     pub fn release(&mut self, entry: EntryId) {
-        let Ok(index) = self.holds.binary_search(&entry) else {
+        let Ok(index) = self.unreleased.binary_search(&entry) else {
             panic!("entry {entry} waits for no external data")
         };
-        self.holds.remove(index);
+        self.unreleased.remove(index);
         self.advance();
     }
 
@@ -484,7 +484,7 @@ impl Wal {
     /// recovery may still discard a frame that is written but not yet durable.
     fn advance(&mut self) {
         while let Some(flight) = self.flights.front() {
-            let held = self.holds.front().is_some_and(|entry| *entry <= flight.last);
+            let held = self.unreleased.front().is_some_and(|entry| *entry <= flight.last);
             if held || !flight.written {
                 break;
             }

@@ -99,7 +99,7 @@ impl BlockAuths {
     pub(crate) fn take_runs(reader: &mut BodyReader<'_>) -> Result<Self, BodyError> {
         let count = usize::from(reader.u16()?);
         if !(1..=BLOCK_AUTHS_MAX).contains(&count) {
-            return Err(format!("{count} stamps"));
+            return Err(format!("authentication metadata for {count} blocks"));
         }
         let mut auths = Self::with_capacity(count);
         while auths.len() < count {

@@ -93,9 +93,9 @@ pub struct LeaseRenewal {
 }
 
 /// Each side deducts an eighth of a lease as a margin for clock drift. The granter announces a
-/// shorter lease than it honours, and the holder relies on less than was announced. One margin is
-/// enough if the other node runs the first release. Such a node's clock may be slewed by 10 %, and
-/// it deducts 2 % as a holder and nothing as a granter.
+/// shorter lease than it honours, and the holder relies on less than was announced. One side's
+/// margin alone also covers a peer that runs the first release, whose clock may be slewed by 10 %,
+/// and which deducts 2 % as a holder and nothing as a granter.
 pub const LEASE_MARGIN_DIVISOR: u64 = 8;
 
 /// Returns the lease duration minus one side's margin.

@@ -20,7 +20,7 @@ pub const RECEIVE_BYTES: usize = 64 << 10;
 const LARGE_BYTES: usize = 16 << 10;
 /// The bytes that a read may take beyond a large payload. They suffice for headers and bodies, but
 /// not for data.
-const BEHIND_LARGE_BYTES: usize = 1 << 10;
+const READ_AHEAD_BYTES: usize = 1 << 10;
 /// The maximum number of payload buffers that one read fills. They hold up to 4 MiB, which is more
 /// than a socket buffers.
 const PIECES_MAX: usize = 16;
@@ -82,9 +82,9 @@ impl Decoder {
             slices.push(IoSliceMut::new(piece));
         }
         if direct == missing {
-            let behind = if missing < LARGE_BYTES { free.len() } else { BEHIND_LARGE_BYTES };
-            let behind = behind.min(free.len());
-            slices.push(IoSliceMut::new(&mut free[..behind]));
+            let read_ahead = if missing < LARGE_BYTES { free.len() } else { READ_AHEAD_BYTES };
+            let read_ahead = read_ahead.min(free.len());
+            slices.push(IoSliceMut::new(&mut free[..read_ahead]));
         }
         slices
     }
@@ -196,7 +196,7 @@ impl Decoder {
             .and_then(|head| Header::parse(head, self.kinds).ok())
             .map_or(HEADER_BYTES, |header| HEADER_BYTES + header.body_bytes);
         if self.start + needed > self.buffer.len()
-            || self.buffer.len() - self.end < BEHIND_LARGE_BYTES
+            || self.buffer.len() - self.end < READ_AHEAD_BYTES
         {
             self.buffer.copy_within(self.start..self.end, 0);
             self.end -= self.start;

@@ -106,7 +106,7 @@ pub(crate) fn take(
 ) -> Result<(), BodyError> {
     let count = reader.count(RECORD_BYTES_MIN)?;
     if prev.get() + count as u64 >= COUNTER_MAX {
-        return Err(format!("{count} records behind LSN {prev}"));
+        return Err(format!("{count} records after LSN {prev}"));
     }
     // The list is reused, so round up to avoid reallocating for each slightly larger append.
     records.reserve(count.next_multiple_of(RECORDS_STEP));

@@ -12,7 +12,7 @@ use super::{
     Responder, StateName, Time, VolumeSettings,
 };
 use super::{io_timeout::RequestTimer, sessions::AdmissionDecision};
-use holdfast_block::{BlockError, Op as Ask, Payload, Reply, Request, Segments, SessionId};
+use holdfast_block::{BlockError, Op as BlockOp, Payload, Reply, Request, Segments, SessionId};
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Lsn};
 use holdfast_wire::BlockAuths;
 
@@ -92,24 +92,24 @@ impl Admission<'_> {
             return;
         }
         let kind = match request.op {
-            Ask::Read { len: 0, .. } => {
+            BlockOp::Read { len: 0, .. } => {
                 self.responder().answer(session, tag, Reply::Data(Segments::new()));
                 return;
             }
-            Ask::Read { offset, len } => InFlightKind::Read(Fetch::new(offset, u64::from(len))),
-            Ask::Status { offset, len, one } => {
+            BlockOp::Read { offset, len } => InFlightKind::Read(Fetch::new(offset, u64::from(len))),
+            BlockOp::Status { offset, len, one } => {
                 let len = len.min(super::STATUS_BYTES_MAX);
                 InFlightKind::Status { fetch: Fetch::new(offset, len), one }
             }
             // For `Identify`, the older connection's session is already closed, and the records
             // that it had sequenced must commit before the reply.
-            Ask::Flush | Ask::Identify(_) if self.log.commit() >= self.log.last() => {
+            BlockOp::Flush | BlockOp::Identify(_) if self.log.commit() >= self.log.last() => {
                 self.requests.stats.flushed(wait.until(self.time.now));
                 self.responder().answer(session, tag, Reply::Done);
                 return;
             }
-            Ask::Flush | Ask::Identify(_) => InFlightKind::Flush(self.log.last()),
-            Ask::Write { offset, data } => {
+            BlockOp::Flush | BlockOp::Identify(_) => InFlightKind::Flush(self.log.last()),
+            BlockOp::Write { offset, data } => {
                 let len = data.len as u64;
                 assert_eq!(
                     data.lead as u64,
@@ -118,11 +118,11 @@ impl Admission<'_> {
                 );
                 InFlightKind::Write(partial_write(offset, len, WriteBody::Filling(data.pieces)))
             }
-            Ask::CompareAndWrite { offset, compare, data } => {
+            BlockOp::CompareAndWrite { offset, compare, data } => {
                 InFlightKind::Write(compare_and_write(offset, compare, data))
             }
-            Ask::Discard { offset, len } => InFlightKind::Write(discard(offset, len)),
-            Ask::WriteZeroes { offset, len, keep_allocated } => {
+            BlockOp::Discard { offset, len } => InFlightKind::Write(discard(offset, len)),
+            BlockOp::WriteZeroes { offset, len, keep_allocated } => {
                 let body = WriteBody::Zero { head: None, tail: None, keep_allocated };
                 InFlightKind::Write(partial_write(offset, len, body))
             }
@@ -146,7 +146,7 @@ impl Admission<'_> {
         }
     }
 
-    fn check(&self, op: &Ask) -> Result<(), BlockError> {
+    fn check(&self, op: &BlockOp) -> Result<(), BlockError> {
         if self.encryption.is_locked() {
             return Err(BlockError::Io);
         }

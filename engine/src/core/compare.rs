@@ -11,13 +11,13 @@ use holdfast_io::Buf;
 use holdfast_types::{BLOCK_BYTES, BlockNo};
 
 impl Requests {
-    /// Compares `there`, the current contents of all blocks that the write touches, with the
+    /// Compares `current`, the current contents of all blocks that the write touches, with the
     /// expected data. On a match, it queues the write for sequencing.
-    pub(super) fn compare(&mut self, id: OpId, there: &[Buf]) -> Result<(), BlockError> {
+    pub(super) fn compare(&mut self, id: OpId, current: &[Buf]) -> Result<(), BlockError> {
         let Some(write) = self.ops.write_mut(id) else { return Ok(()) };
         let Some(compare) = write.compare.as_deref() else { return Ok(()) };
         let lead = (write.offset - write.range.start.offset()) as usize;
-        if let Some(at) = difference(compare, there, lead) {
+        if let Some(at) = difference(compare, current, lead) {
             return Err(BlockError::Miscompare { at });
         }
         // Preserve the bytes of the first and last block that the write does not cover.
@@ -27,7 +27,7 @@ impl Requests {
         let end = lead + write.len as usize;
         let total = write.range.bytes() as usize;
         let mut at = 0;
-        for segment in there {
+        for segment in current {
             for (from, to) in [(0, lead), (end, total)] {
                 let (from, to) = (from.max(at), to.min(at + segment.len()));
                 if from >= to {
@@ -49,12 +49,12 @@ impl Requests {
 }
 
 /// Returns the offset of the first differing byte within the write, which starts `skip` bytes into
-/// `there`.
-fn difference(compare: &Compare, there: &[Buf], mut skip: usize) -> Option<u32> {
+/// `current`.
+fn difference(compare: &Compare, current: &[Buf], mut skip: usize) -> Option<u32> {
     let mut with = compare.with.iter().map(|piece| &piece[..]).filter(|piece| !piece.is_empty());
     let mut wanted: &[u8] = with.next()?;
     let mut at = 0;
-    for segment in there {
+    for segment in current {
         let start = skip.min(segment.len());
         skip -= start;
         let mut found = &segment[start..];

@@ -16,20 +16,20 @@ const SPEED_WANTED: f64 = 2.0;
 /// Below this speed, a member does not count as gaining.
 const SPEED_MIN: f64 = 1.1;
 /// Clients keep at least this fraction of their write rate.
-const RATE_PART_MIN: f64 = 0.25;
+const RATE_FRACTION_MIN: f64 = 0.25;
 /// The lowest limit, in small writes per second, so that a client that was idle can still make
 /// progress.
 const RATE_MIN: f64 = 100.0;
 /// A round raises the limit by at most this factor, so that one fast pass does not remove it.
 const RAISE_MAX: f64 = 1.25;
 /// A round lasts at least `shrink_after` divided by this, to even out apply passes.
-const ROUND_PART: u32 = 3;
+const ROUND_DIVISOR: u32 = 3;
 /// A member is too slow after two or more failed rounds in a row that last this multiple of
 /// `shrink_after`.
-const FAILING_TIMES: u32 = 2;
+const FAILING_FACTOR: u32 = 2;
 /// A member that needed a limit is too slow if it falls behind again within this multiple of
 /// `shrink_after`.
-const RELAPSE_TIMES: u32 = 12;
+const RELAPSE_FACTOR: u32 = 12;
 /// A member with a larger backlog has not caught up, however few records that is.
 const BACKLOG_BYTES_MAX: u64 = WINDOW_BYTES_MAX as u64 / 4;
 
@@ -49,10 +49,11 @@ struct Sample {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Convergence {
     round: Option<Sample>,
-    /// The first pass copies whole slots and is paced, so it says nothing about the member's speed.
+    /// The first pass copies whole slots and is paced, so it is excluded from the measurement of
+    /// the member's speed.
     is_first_pass: bool,
     /// The clients' highest write rate in any round.
-    free_rate: f64,
+    peak_rate: f64,
     /// The limit on the clients' write rate, and the time at which it expires unless the member
     /// reports progress.
     limit: Option<(f64, Instant)>,
@@ -60,7 +61,8 @@ pub(super) struct Convergence {
     /// over a small volume alternate between gains and losses.
     backlog_min: u64,
     failing_since: Option<Instant>,
-    /// When the member was last connected. An overloaded node often reconnects.
+    /// When the member was last connected. An overloaded node often reconnects, so this state is
+    /// kept for `shrink_after` after a disconnect.
     seen: Option<Instant>,
     is_too_slow: bool,
     probation_until: Option<Instant>,
@@ -79,7 +81,7 @@ impl Convergence {
 
     fn caught_up(&mut self, now: Instant, shrink_after: Duration) {
         let needed_help = self.limit.is_some() || self.is_too_slow;
-        let until = needed_help.then(|| now + shrink_after * RELAPSE_TIMES);
+        let until = needed_help.then(|| now + shrink_after * RELAPSE_FACTOR);
         *self = Self { probation_until: until.or(self.probation_until), ..Self::default() };
     }
 
@@ -92,9 +94,10 @@ impl Convergence {
             return false;
         };
         let elapsed = now.at.saturating_duration_since(start.at);
-        // A member that fetches from a peer reports only the end of each pass.
+        // A member that fetches from a peer reports its position only at the end of each pass, so
+        // the round stays open until then.
         let is_in_pass = !now.is_streaming && now.position <= start.position;
-        if is_in_pass || !self.is_first_pass && elapsed < shrink_after / ROUND_PART {
+        if is_in_pass || !self.is_first_pass && elapsed < shrink_after / ROUND_DIVISOR {
             return false;
         }
         self.round = Some(now);
@@ -104,19 +107,20 @@ impl Convergence {
         }
         let speed = now.position.get().saturating_sub(start.position.get()) as f64 / logged as f64;
         let rate = (now.written - start.written) as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
-        self.free_rate = self.free_rate.max(rate);
-        let lowest = (self.free_rate * RATE_PART_MIN).max(RATE_MIN);
+        self.peak_rate = self.peak_rate.max(rate);
+        let lowest = (self.peak_rate * RATE_FRACTION_MIN).max(RATE_MIN);
         let backlog = now.commit.get().saturating_sub(now.position.get());
         if self.limit.is_none() || speed >= SPEED_MIN && backlog < self.backlog_min {
             (self.failing_since, self.backlog_min) = (None, backlog);
         } else {
             let since = *self.failing_since.get_or_insert(start.at);
-            self.is_too_slow |= since < start.at && now.at >= since + shrink_after * FAILING_TIMES;
+            self.is_too_slow |= since < start.at && now.at >= since + shrink_after * FAILING_FACTOR;
         }
         if speed < SPEED_ENOUGH || self.limit.is_some() {
-            // The next pass is about `1 / speed` times as long as this one.
+            // The next pass is about `1 / speed` times as long as this one. Keep the limit for
+            // twice that time, plus `shrink_after`.
             let until =
-                now.at + elapsed.div_f64(speed.clamp(RATE_PART_MIN, 1.0)) * 2 + shrink_after;
+                now.at + elapsed.div_f64(speed.clamp(RATE_FRACTION_MIN, 1.0)) * 2 + shrink_after;
             let highest = self.limit.map_or(f64::MAX, |(limit, _)| limit * RAISE_MAX);
             self.limit = Some(((rate * speed / SPEED_WANTED).min(highest).max(lowest), until));
         }
@@ -155,7 +159,8 @@ impl Members {
                         member.lag_tracker.gained();
                     }
                 }
-                // The member has fallen out of the window, and is being fenced again.
+                // The member has fallen out of the window, and is being fenced again. Keep its
+                // measurements.
                 LinkState::Fencing | LinkState::Promised | LinkState::Truncating => {}
                 LinkState::Down if state.seen.is_some_and(|seen| at < seen + shrink_after) => {
                     continue;

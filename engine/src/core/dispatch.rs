@@ -49,13 +49,13 @@ impl EngineCore {
             }
             EngineEvent::Reserved { member, tag, granted } => {
                 self.members.reserved(member);
-                if let Some(question) = self.space().reserved(member, tag, granted) {
-                    self.ask_for_space(question);
+                if let Some(reservation) = self.space().reserved(member, tag, granted) {
+                    self.ask_for_space(reservation);
                 }
             }
             EngineEvent::Credits { member, as_of, credits } => {
                 if self.members.credits(member, as_of, credits, self.log.window()) {
-                    self.requests.timeout_timer.moved(self.time.now);
+                    self.requests.timeout_timer.note_progress(self.time.now);
                 }
             }
             EngineEvent::Lease { member, until_ms } => self.members.lease(member, until_ms),
@@ -65,7 +65,7 @@ impl EngineCore {
             EngineEvent::SetDecided { generation, members, accepted } => {
                 if self.set.set_decided(generation, members, accepted, self.time.now)? {
                     self.remove_dropped_members();
-                    self.quorum_moved()?;
+                    self.quorum_changed()?;
                 }
             }
             EngineEvent::MembershipUpdate(update) => self.apply_membership_update(update),
@@ -117,8 +117,8 @@ impl EngineCore {
         self.send();
         self.catch_up_driver().drive_catch_up();
         self.recovery().begin_to_serve();
-        let count = self.set_changer().change_set();
-        self.after_abandoned_change(count);
+        let votes = self.set_changer().change_set();
+        self.after_abandoned_change(votes);
         self.poller().send_polls();
         let drained = self.requests.are_drained() && self.log.all_is_committed();
         if self.state.name() == StateName::Draining && drained {
@@ -144,7 +144,7 @@ impl EngineCore {
         if self.requests.timeout_timer.is_due(now) {
             self.io_timeout().expire(now);
         }
-        self.refence(self.members.due_again(self.time.now));
+        self.refence(self.members.due_for_fence(self.time.now));
         self.members.update_slow_flags(now, self.set.shrink_after());
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
         let limit = self.members.converge(
@@ -162,16 +162,16 @@ impl EngineCore {
     }
 
     fn sequence(&mut self) {
-        while let Some(question) = self.sequencer().sequence() {
-            self.ask_for_space(question);
+        while let Some(reservation) = self.sequencer().sequence() {
+            self.ask_for_space(reservation);
         }
     }
 
-    fn ask_for_space(&mut self, question: ReserveRequest) {
+    fn ask_for_space(&mut self, reservation: ReserveRequest) {
         // Send first: a member must see the records that were sequenced against its credits before
         // it reserves more space. Otherwise it could promise the same slots twice.
         self.send();
-        question.ask(self.log.window().spent(), &mut self.members, &mut self.out);
+        reservation.ask(self.log.window().spent(), &mut self.members, &mut self.out);
     }
 
     fn send(&mut self) {
@@ -185,13 +185,13 @@ impl EngineCore {
         let Some(from) = self.committer().advance_commit() else { return };
         self.encryption.committed(self.log.window().between(from, self.log.commit()));
         self.tap_committed(from);
-        self.requests.timeout_timer.moved(self.time.now);
+        self.requests.timeout_timer.note_progress(self.time.now);
         self.responder().answer_committed();
         self.log.announce_sizes(&mut self.out);
     }
 
-    fn recount(&mut self, count: VoteChange) {
-        if count == VoteChange::Changed {
+    fn recount(&mut self, votes: VoteChange) {
+        if votes == VoteChange::Changed {
             self.advance_commit();
         }
     }
@@ -219,8 +219,8 @@ impl EngineCore {
     /// quorum.
     fn reconcile_logs(&mut self, members: MemberSet) -> Result<(), StopReason> {
         for id in members.iter() {
-            let count = self.recovery().reconcile_log(id)?;
-            self.recount(count);
+            let votes = self.recovery().reconcile_log(id)?;
+            self.recount(votes);
         }
         self.recovery().start_epoch();
         Ok(())
@@ -248,8 +248,8 @@ impl EngineCore {
             CatchUpOutcome::Nothing => self.check_space()?,
             CatchUpOutcome::Prefix => {
                 self.join(id);
-                let count = self.catch_up_driver().joined(id);
-                self.recount(count);
+                let votes = self.catch_up_driver().joined(id);
+                self.recount(votes);
                 self.recovery().start_epoch();
             }
             CatchUpOutcome::Refused(refusal) => self.member_refused(id, refusal)?,
@@ -261,8 +261,8 @@ impl EngineCore {
     }
 
     fn join(&mut self, id: MemberId) {
-        let count = self.recovery().join(id);
-        self.recount(count);
+        let votes = self.recovery().join(id);
+        self.recount(votes);
     }
 
     fn member_refused(&mut self, id: MemberId, refusal: Refusal) -> Result<(), StopReason> {
@@ -304,7 +304,7 @@ impl EngineCore {
         if !self.members.leave(id, to, self.time.now) {
             return;
         }
-        self.encryption.polls_left_by(id);
+        self.encryption.forget_poll_answers(id);
         self.reader().reissue_fetches_of(id);
         self.space().cancel_reservations_of(id);
         if let Some(others) = self.recovery().choose_again() {
@@ -314,7 +314,7 @@ impl EngineCore {
     }
 
     /// Re-evaluates commit, trimming and recovery after the replica set has changed.
-    fn quorum_moved(&mut self) -> Result<(), StopReason> {
+    fn quorum_changed(&mut self) -> Result<(), StopReason> {
         self.advance_commit();
         self.trim();
         let promised = self.recovery().choose_best_log()?;
@@ -322,14 +322,14 @@ impl EngineCore {
     }
 
     fn abandon_set_change(&mut self) {
-        let count = self.set.abandon_change();
-        self.after_abandoned_change(count);
+        let votes = self.set.abandon_change();
+        self.after_abandoned_change(votes);
     }
 
     /// After an abandoned set change, the current set alone may have a quorum that the joint
     /// configuration lacked.
-    fn after_abandoned_change(&mut self, count: VoteChange) {
-        if count == VoteChange::Changed {
+    fn after_abandoned_change(&mut self, votes: VoteChange) {
+        if votes == VoteChange::Changed {
             self.advance_commit();
             self.recovery().start_epoch();
         }
@@ -343,7 +343,7 @@ impl EngineCore {
 
     /// Removes dropped members once no replica set includes them.
     fn remove_dropped_members(&mut self) {
-        if self.set.names_dropped() {
+        if self.set.includes_dropped() {
             self.abandon_set_change();
         }
         for id in self.set.take_dropped().iter() {

@@ -44,9 +44,10 @@ impl Fencer<'_> {
 
     pub(super) fn member_up(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(id) else { return };
-        // The member's node may have restarted with a working disk.
-        let heals = member.lost == Some(Refusal::DiskFailed);
-        if member.is(LinkState::Down) || heals {
+        // Retry a member that was lost to a disk failure, because its node may have restarted with
+        // a working disk.
+        let may_have_recovered = member.lost == Some(Refusal::DiskFailed);
+        if member.is(LinkState::Down) || may_have_recovered {
             member.lost = None;
             self.fence(id);
         }
@@ -140,7 +141,7 @@ impl Members {
     /// Returns the members that are due for another fence, because they refused earlier or their
     /// log was suspect. A suspect replica is rebuilt from scratch once it is out of the replica
     /// set.
-    pub(super) fn due_again(&self, now: Option<Instant>) -> MemberSet {
+    pub(super) fn due_for_fence(&self, now: Option<Instant>) -> MemberSet {
         let waits =
             |m: &MemberProgress| m.is(LinkState::Down) || m.is(LinkState::Behind) && m.suspect;
         self.which(|m| waits(m) && m.retry_is_due(now))
@@ -151,7 +152,7 @@ impl Members {
     pub(super) fn check_quorum(
         &self,
         set: &ReplicaSet,
-        last_straw: MemberId,
+        last_failed: MemberId,
     ) -> Result<(), StopReason> {
         let suspect = self.suspects();
         let lost = self.which(|member| member.lost.is_some());
@@ -159,11 +160,11 @@ impl Members {
         if set.may_commit_with(alive, suspect) {
             return Ok(());
         }
-        let refusal = self.get(last_straw).and_then(|member| member.lost);
+        let refusal = self.get(last_failed).and_then(|member| member.lost);
         let reason = match refusal {
             _ if !suspect.is_empty() => StopReason::Suspect,
             Some(refusal) => {
-                StopReason::NoQuorum { member: last_straw, cause: refusal.to_string() }
+                StopReason::NoQuorum { member: last_failed, cause: refusal.to_string() }
             }
             None => unreachable!("only a lost or suspect member can make a quorum impossible"),
         };

@@ -17,8 +17,9 @@ impl Members {
             && !active(Mutant::TailWaitsForSpace)
     }
 
-    /// Returns the streaming members of the set, if only full members could complete their quorum.
-    /// Together they are a majority, so every majority learns of the new set (ADR 0027).
+    /// Returns a smaller set of only the streaming members, if they lack a quorum that only full
+    /// members could complete. The streaming and the full members together must be a majority, so
+    /// that every majority learns of the new set (ADR 0027).
     pub(super) fn set_without_full(
         &self,
         set: &ReplicaSet,

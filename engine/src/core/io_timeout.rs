@@ -9,7 +9,7 @@ use super::{
     CommandBuffer, LinkState, Log, Members, ReplicaSet, Requests, Responder, Time,
     ops::{InFlightKind, OpId},
 };
-use holdfast_block::{BlockError, Context, Op as Ask};
+use holdfast_block::{BlockError, Context, Op as BlockOp};
 use std::time::{Duration, Instant};
 
 /// A disk that completes nothing for this long is considered hung. It is twice the time after which
@@ -61,32 +61,33 @@ struct BlockingConditions {
     /// The time since the leases expired, or `None` if they are held.
     without_lease: Option<Duration>,
     /// The time of the volume's last progress.
-    moved: Option<Instant>,
+    progress_at: Option<Instant>,
 }
 
 impl BlockingConditions {
     /// Returns when to check the request again, or `TimedOut` if its timeout has expired.
-    fn judge(
+    fn next_check(
         &self,
         wait: RequestTimer,
         need: NeededResource,
     ) -> Result<Option<Instant>, BlockError> {
         let Some(io_timeout) = wait.io_timeout else { return Ok(None) };
         let waited = self.now.saturating_duration_since(wait.arrived);
-        let away = match (need, self.without_quorum, self.without_lease) {
-            // Reads were served until both the quorum and the leases were lost.
+        let outage = match (need, self.without_quorum, self.without_lease) {
+            // Reads were served until both the quorum and the leases were lost, so the timeout
+            // counts from the later loss.
             (NeededResource::Read, Some(quorum), Some(lease)) => Some(quorum.min(lease)),
             (NeededResource::Read, quorum, lease) => quorum.or(lease),
             (NeededResource::Write, quorum, _) => quorum,
         };
-        let (idle, most) = match away {
-            Some(away) => (away, io_timeout),
+        let (idle, limit) = match outage {
+            Some(outage) => (outage, io_timeout),
             None => {
-                let idle = self.moved.map_or(waited, |at| self.now.saturating_duration_since(at));
+                let idle = self.progress_at.map_or(waited, |at| self.now.saturating_duration_since(at));
                 (idle, io_timeout.max(STALL_MAX))
             }
         };
-        let left = most.saturating_sub(waited.min(idle));
+        let left = limit.saturating_sub(waited.min(idle));
         if left.is_zero() {
             return Err(BlockError::TimedOut);
         }
@@ -101,7 +102,7 @@ pub(super) struct TimeoutTimer {
     /// No request times out before this.
     next_expiry: Option<Instant>,
     /// The last time that a read was answered, a record committed, or a member freed WAL space.
-    moved: Option<Instant>,
+    progress_at: Option<Instant>,
 }
 
 impl TimeoutTimer {
@@ -117,8 +118,8 @@ impl TimeoutTimer {
     }
 
     /// Records that the volume made progress.
-    pub(super) fn moved(&mut self, now: Option<Instant>) {
-        self.moved = now;
+    pub(super) fn note_progress(&mut self, now: Option<Instant>) {
+        self.progress_at = now;
     }
 
     pub(super) fn is_due(&self, now: Instant) -> bool {
@@ -140,11 +141,11 @@ impl IoTimeout<'_> {
     /// Fails the requests whose timeout has expired, and schedules the next check.
     pub(super) fn expire(&mut self, now: Instant) {
         self.requests.timeout_timer.next_expiry = None;
-        let obstacles = BlockingConditions {
+        let conditions = BlockingConditions {
             now,
             without_quorum: self.without_quorum(now),
             without_lease: self.without_lease(),
-            moved: self.requests.timeout_timer.moved,
+            progress_at: self.requests.timeout_timer.progress_at,
         };
         let ids: Vec<OpId> = self.requests.ops.iter().map(|(id, _)| id).collect();
         for id in ids {
@@ -153,7 +154,7 @@ impl IoTimeout<'_> {
                 InFlightKind::Read(_) | InFlightKind::Status { .. } => NeededResource::Read,
                 InFlightKind::Write(_) | InFlightKind::Flush(_) => NeededResource::Write,
             };
-            match obstacles.judge(op.wait, need) {
+            match conditions.next_check(op.wait, need) {
                 Ok(at) => self.requests.timeout_timer.schedule_check(at),
                 Err(error) => self.responder().abandon(id, error),
             }
@@ -161,10 +162,10 @@ impl IoTimeout<'_> {
         let mut next = None::<Instant>;
         let late = self.requests.sessions.take_waiting_if(|request| {
             let need = match request.op {
-                Ask::Read { .. } | Ask::Status { .. } => NeededResource::Read,
+                BlockOp::Read { .. } | BlockOp::Status { .. } => NeededResource::Read,
                 _ => NeededResource::Write,
             };
-            match obstacles.judge(request.context.into(), need) {
+            match conditions.next_check(request.context.into(), need) {
                 Ok(at) => {
                     next = next.into_iter().chain(at).min();
                     false
@@ -180,8 +181,8 @@ impl IoTimeout<'_> {
 
     /// Returns how long no quorum has been streaming, or `None` if one is.
     fn without_quorum(&self, now: Instant) -> Option<Duration> {
-        let mut there = self.members.streaming();
-        if self.set.quorums().commits(there) {
+        let mut available = self.members.streaming();
+        if self.set.quorums().commits(available) {
             return None;
         }
         // Add members back, most recently lost first, to find the one whose loss broke the quorum.
@@ -189,8 +190,8 @@ impl IoTimeout<'_> {
         let mut gone: Vec<_> = gone.collect();
         gone.sort_by_key(|member| std::cmp::Reverse(member.absent_since));
         for member in gone {
-            there.insert(member.id);
-            if self.set.quorums().commits(there) {
+            available.insert(member.id);
+            if self.set.quorums().commits(available) {
                 let since = member.absent_since;
                 return since.map(|since| now.saturating_duration_since(since)).or(Some(ALWAYS));
             }

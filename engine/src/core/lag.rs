@@ -11,10 +11,10 @@ use holdfast_types::Lsn;
 use std::time::{Duration, Instant};
 
 /// An acknowledgement is late if it trails the commit by `shrink_after` divided by this.
-const LATE_PART: u32 = 10;
+const LATE_DIVISOR: u32 = 10;
 /// A member becomes slow after being late without interruption for this multiple of `shrink_after`.
 /// It recovers after the same time without being late.
-const LONG_TIMES: u32 = 6;
+const SLOW_FACTOR: u32 = 6;
 
 /// Tracks how far a member's acknowledgements trail the quorum.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,10 +54,10 @@ impl LagTracker {
         if self.awaited.is_none() && !self.is_slow {
             return;
         }
-        let long = shrink_after * LONG_TIMES;
+        let long = shrink_after * SLOW_FACTOR;
         if let Some((lsn, since)) = self.awaited {
             let (confirmed, waited) = (matched >= lsn, now.saturating_duration_since(since));
-            let is_late = waited >= shrink_after / LATE_PART;
+            let is_late = waited >= shrink_after / LATE_DIVISOR;
             if is_late {
                 self.last_late = Some(now);
                 self.is_slow |= self.late_for + waited >= long;

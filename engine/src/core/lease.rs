@@ -25,8 +25,8 @@ impl Members {
     /// Returns whether reads may be served at `now_ms`. A lease that ends exactly then has expired.
     /// A suspect replica's lease does not count, because the replica may have lost a promise.
     pub(super) fn is_leased(&self, quorums: Quorums, now_ms: u64) -> bool {
-        let owed = |m: &MemberProgress| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
-        let owing = self.which(owed);
-        quorums.commits(owing) || !owing.is_empty() && active(Mutant::LeaseFromOne)
+        let valid = |m: &MemberProgress| m.has_promised && !m.suspect && now_ms < m.lease_until_ms;
+        let granters = self.which(valid);
+        quorums.commits(granters) || !granters.is_empty() && active(Mutant::LeaseFromOne)
     }
 }

@@ -96,7 +96,7 @@ impl Log {
             epoch,
             op: RecordOp::EpochStart,
         });
-        if self.size.is_to_grow() {
+        if self.size.needs_resize() {
             self.append_size(epoch);
         }
         self.epoch_history.started(epoch, self.last());

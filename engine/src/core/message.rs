@@ -45,8 +45,8 @@ pub struct Attach {
     pub epoch: Epoch,
     /// The generation of the replica set.
     pub generation: Generation,
-    /// The members of both sets and the learners, nearest first. Reads prefer them in this order.
-    /// Each member counts as down until its [`EngineEvent::MemberUp`].
+    /// All voters (of the current or the next set) and learners, nearest first. Reads prefer them
+    /// in this order. Each member counts as down until its [`EngineEvent::MemberUp`].
     pub members: Vec<MemberId>,
     /// The current replica set.
     pub current: MemberSet,

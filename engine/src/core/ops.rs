@@ -298,7 +298,7 @@ impl OpTable {
             return OpId { index, generation: slot.0 };
         }
         let index = self.slots.len() as u32;
-        assert!(index < 1 << INDEX_BITS, "callers keep to OPS_MAX");
+        assert!(index < 1 << INDEX_BITS, "too many requests in flight");
         self.slots.push((0, Some(op)));
         OpId { index, generation: 0 }
     }

@@ -17,8 +17,9 @@ use holdfast_wire::{ClientLoad, DiskShare, REQUEST_DEPTH};
 use meter::{Direction, LoadMeter};
 use std::time::{Duration, Instant};
 
-/// A request that has waited this long starts regardless of limits and shares. Together with the
-/// longest debt, this stays below the 30 s after which SCSI initiators and guests give up.
+/// A request that has waited this long starts regardless of limits and shares. Together with a
+/// token bucket's longest delay (`DEBT_MAX`), this stays below the 30 s after which SCSI initiators
+/// and guests give up.
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Each multiple of this size in a request adds the cost of one small request.
 const BYTES_PER_REQUEST: usize = 32 << 10;
@@ -29,7 +30,7 @@ const DISK_SHARE_LIFETIME: Duration = Duration::from_millis(500);
 /// leave idle, such as the reads of a backup. They are exempt from the volume's limits.
 pub const BACKGROUND_SESSION: u64 = 1 << 62;
 
-/// What an engine needs to know for quality of service.
+/// An engine's quality of service configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QosConfig {
     /// The volume's settings.
@@ -121,10 +122,10 @@ impl Throttle {
         if !is_limited && self.depth_max.is_none() && !is_background(session) {
             return true;
         }
-        self.judge(session, request)
+        self.check_limits(session, request)
     }
 
-    fn judge(&mut self, session: SessionId, request: &Request) -> bool {
+    fn check_limits(&mut self, session: SessionId, request: &Request) -> bool {
         let (Some(now), Some((direction, depth))) = (self.meter.now(), cost(request)) else {
             return true;
         };

@@ -114,7 +114,7 @@ impl Quorums {
         self.current
     }
 
-    /// The members of both sets.
+    /// Returns the union of the current and the next replica set.
     #[must_use]
     pub fn voters(self) -> MemberSet {
         self.current.union(self.next.unwrap_or_default())

@@ -60,12 +60,13 @@ impl ReadHandler<'_> {
             self.members.iter().find(responsive).or_else(|| self.members.iter().find(complete));
         let Some(member) = nearest.map(|member| member.id) else {
             let tried = fetch.tried;
-            // An unreachable member may return. A client that cannot wait sets a timeout.
-            let hope = |member: &MemberProgress| {
+            // Queue the read while an untried member may still catch up or reconnect. A client that
+            // cannot wait sets a timeout.
+            let may_answer = |member: &MemberProgress| {
                 let waits = member.is(LinkState::Streaming) || voters.contains(member.id);
                 waits && !member.is(LinkState::Lost) && !tried.contains(member.id)
             };
-            if self.members.iter().any(hope) {
+            if self.members.iter().any(may_answer) {
                 self.requests.queues.stalled.push_back((id, part));
             } else if self.encryption.is_locked() {
                 self.write_copy(id);
@@ -171,7 +172,7 @@ impl ReadHandler<'_> {
             return None;
         }
         fetch.on = None;
-        self.requests.timeout_timer.moved(self.time.now);
+        self.requests.timeout_timer.note_progress(self.time.now);
         Some(fetch)
     }
 

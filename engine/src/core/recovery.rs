@@ -103,7 +103,8 @@ impl LogRecovery<'_> {
                 false => (promise.last_epoch, promise.last_lsn),
             });
         let Some((id, best)) = best else { unreachable!("a quorum has a member") };
-        // Every applied record is committed (invariant I7).
+        // Every applied record is committed (invariant I7), so the commit LSN can start at the
+        // highest applied LSN.
         let applied = self.members.iter().filter_map(|member| member.promise.as_ref());
         let applied = applied.map(|promise| promise.applied_lsn).max().unwrap_or(Lsn::ZERO);
         if best.last_lsn < best.fetched_lsn || best.last_lsn < self.log.commit() {

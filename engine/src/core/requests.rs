@@ -63,7 +63,7 @@ impl Requests {
 
     /// Returns whether no request is queued inside the engine, so that all in flight wait for
     /// members.
-    pub(super) fn none_waits(&self) -> bool {
+    pub(super) fn nothing_queued(&self) -> bool {
         self.queues.are_empty()
             && self.conflicts.is_empty()
             && self.sessions.backlog_is_empty()

@@ -38,7 +38,7 @@ pub(super) const GROW_LAG_RECORDS: u64 = 1024;
 
 /// The timeout for the new set to catch up before the change is proposed. If it expires, the change
 /// is abandoned, so that writes do not depend on a member that is too slow.
-const LEVEL_MAX: Duration = Duration::from_millis(500);
+const PROPOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The current replica set, its target and any change in progress.
 #[derive(Debug)]
@@ -200,7 +200,7 @@ impl ReplicaSet {
     }
 
     /// Returns whether the current or the next set includes a dropped member.
-    pub(super) fn names_dropped(&self) -> bool {
+    pub(super) fn includes_dropped(&self) -> bool {
         !self.quorums.voters().and(self.dropped).is_empty()
     }
 
@@ -252,7 +252,8 @@ impl SetChanger<'_> {
         match self.set.change {
             Some(change) if change.proposed => {}
             Some(change) => {
-                // Before the epoch has started, any record of the best log may have been committed.
+                // Before the epoch has started, any record of the best log may have been committed,
+                // so a quorum of the new set must hold them all.
                 let inherited = self.log.epoch_history().epoch_start().prev().unwrap_or(Lsn::ZERO);
                 let held = self.log.commit().max(inherited);
                 let complete = self.members.which(|m| {
@@ -279,7 +280,8 @@ impl SetChanger<'_> {
     }
 
     fn begin_change(&mut self, streaming: MemberSet) -> VoteChange {
-        // An earlier engine may still serve reads under leases from a quorum of the current set.
+        // Do not change the set until earlier leases have expired. An earlier engine may still
+        // serve reads under leases from a quorum of the current set.
         let may_lead = self.state.may_lead(self.time.boot_ms);
         if !may_lead || self.set.change_after > self.time.now {
             return VoteChange::Same;
@@ -288,7 +290,7 @@ impl SetChanger<'_> {
         let members =
             members.or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
         if let Some(members) = members {
-            let until = self.time.now.map(|now| now + LEVEL_MAX);
+            let until = self.time.now.map(|now| now + PROPOSE_TIMEOUT);
             self.set.change = Some(PendingSetChange { members, proposed: false, until });
             self.set.quorums = Quorums::new(self.set.quorums.current(), Some(members));
             return self.change_set();
@@ -348,13 +350,13 @@ impl SetChanger<'_> {
         }
         let unwanted = current.union(target.leaving).union(self.set.dropped);
         let commit = self.log.commit().get();
-        let level = |member: &&MemberProgress| {
+        let is_caught_up = |member: &&MemberProgress| {
             !unwanted.contains(member.id)
                 && member.is(LinkState::Streaming)
                 && !member.is_slow()
                 && commit.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
         };
-        self.members.iter().filter(level).find_map(|learner| {
+        self.members.iter().filter(is_caught_up).find_map(|learner| {
             let replaced = self.set.colocated(learner.id).and(current);
             let next = current.without(replaced).union([learner.id].into_iter().collect());
             // Majorities of the sets before and after a swap need not intersect, so a majority of

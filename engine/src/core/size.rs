@@ -34,7 +34,7 @@ impl SizeTracker {
     }
 
     /// Returns whether the wanted size still needs a resize record.
-    pub(super) fn is_to_grow(&self) -> bool {
+    pub(super) fn needs_resize(&self) -> bool {
         self.wanted > self.logged
     }
 

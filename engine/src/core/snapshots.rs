@@ -32,7 +32,7 @@ const ENDED_MAX: usize = 16_384;
 
 /// What this engine has done with a snapshot id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Outcome {
     Created(SnapshotPoint),
     /// The snapshot was deleted, or its pause ended without it.
     Ended,
@@ -61,8 +61,8 @@ pub(super) struct Snapshots {
     /// Calls that wait for the commit of their record.
     committing: Vec<(Tag, SnapshotPoint)>,
     pauses: Vec<Pause>,
-    fates: BTreeMap<SnapshotId, Fate>,
-    /// The ids whose fate is `Ended`, oldest first.
+    outcomes: BTreeMap<SnapshotId, Outcome>,
+    /// The ids whose outcome is `Ended`, oldest first.
     ended: VecDeque<SnapshotId>,
     last_revert: Option<LoggedRevert>,
 }
@@ -83,13 +83,13 @@ impl Snapshots {
 
     fn end(&mut self, id: SnapshotId) {
         self.pauses.retain(|pause| pause.id != id);
-        if self.fates.insert(id, Fate::Ended) != Some(Fate::Ended) {
+        if self.outcomes.insert(id, Outcome::Ended) != Some(Outcome::Ended) {
             self.ended.push_back(id);
         }
         if self.ended.len() > ENDED_MAX
             && let Some(oldest) = self.ended.pop_front()
         {
-            self.fates.remove(&oldest);
+            self.outcomes.remove(&oldest);
         }
     }
 
@@ -147,12 +147,12 @@ impl SnapshotSequencer<'_> {
             SnapshotAction::Create { id, .. }
             | SnapshotAction::Pause { id, .. }
             | SnapshotAction::Resume { id }
-                if snapshots.fates.contains_key(&id) => {}
+                if snapshots.outcomes.contains_key(&id) => {}
             SnapshotAction::Create { id, paused, .. } => {
                 if paused && !snapshots.pause_of(id).is_some_and(|pause| pause.confirmed) {
                     return Err(SnapshotError::NotPaused);
                 }
-                if snapshots.fates.len() - snapshots.ended.len() >= TRACKED_MAX {
+                if snapshots.outcomes.len() - snapshots.ended.len() >= TRACKED_MAX {
                     return Err(SnapshotError::Busy);
                 }
             }
@@ -193,13 +193,13 @@ impl SnapshotSequencer<'_> {
             InFlightKind::Read(_) | InFlightKind::Status { .. } | InFlightKind::Flush(_) => false,
         });
         // Creates and pauses do not overtake a revert, so nothing changes a paused volume.
-        let mut may_cut = is_quiet && self.state.serves() && !self.set.is_short_of_copies();
+        let mut may_snapshot = is_quiet && self.state.serves() && !self.set.is_short_of_copies();
         for (tag, action) in std::mem::take(&mut self.snapshots.waiting) {
-            match self.attempt(&action, may_cut) {
+            match self.attempt(&action, may_snapshot) {
                 Some(Ok(point)) => self.snapshots.committing.push((tag, point)),
                 Some(result) => self.out.push(EngineCommand::SnapshotDone { tag, result }),
                 None => {
-                    may_cut &= !matches!(action, SnapshotAction::Revert { .. });
+                    may_snapshot &= !matches!(action, SnapshotAction::Revert { .. });
                     self.snapshots.waiting.push((tag, action));
                 }
             }
@@ -217,34 +217,34 @@ impl SnapshotSequencer<'_> {
     fn attempt(
         &mut self,
         action: &SnapshotAction,
-        may_cut: bool,
+        may_snapshot: bool,
     ) -> Option<Result<SnapshotPoint, SnapshotError>> {
         let (SnapshotAction::Create { id, .. }
         | SnapshotAction::Delete { id }
         | SnapshotAction::Revert { id, .. }
         | SnapshotAction::Pause { id, .. }
         | SnapshotAction::Resume { id }) = *action;
-        let point = match (action, self.snapshots.fates.get(&id), self.snapshots.last_revert) {
+        let point = match (action, self.snapshots.outcomes.get(&id), self.snapshots.last_revert) {
             (SnapshotAction::Resume { .. }, ..) => self.point(self.log.commit()),
             (SnapshotAction::Delete { .. }, ..) => self.append(SnapshotOp::Delete { id })?,
             (SnapshotAction::Revert { serial, .. }, _, Some(last)) if *serial <= last.serial => {
                 let is_same = (*serial, id) == (last.serial, last.id);
                 return Some(is_same.then_some(last.point).ok_or(SnapshotError::Superseded));
             }
-            (_, Some(Fate::Ended), _) => return Some(Err(SnapshotError::Ended)),
+            (_, Some(Outcome::Ended), _) => return Some(Err(SnapshotError::Ended)),
             (SnapshotAction::Revert { serial, .. }, ..) => {
-                if !may_cut || !self.requests.ops.is_empty() {
+                if !may_snapshot || !self.requests.ops.is_empty() {
                     return None;
                 }
                 let point = self.append(SnapshotOp::Revert { id })?;
                 self.snapshots.last_revert = Some(LoggedRevert { serial: *serial, id, point });
                 point
             }
-            (_, Some(Fate::Created(point)), _) => *point,
-            (_, None, _) if !may_cut => return None,
+            (_, Some(Outcome::Created(point)), _) => *point,
+            (_, None, _) if !may_snapshot => return None,
             (SnapshotAction::Create { label, .. }, None, _) => {
                 let point = self.append(SnapshotOp::Create { id, label: label[..].into() })?;
-                self.snapshots.fates.insert(id, Fate::Created(point));
+                self.snapshots.outcomes.insert(id, Outcome::Created(point));
                 self.snapshots.pauses.retain(|pause| pause.id != id);
                 point
             }
@@ -272,14 +272,15 @@ impl SnapshotSequencer<'_> {
     fn update_barrier(&mut self) {
         let snapshots = &*self.snapshots;
         let creates = |(_, it): &(_, SnapshotAction)| matches!(it, SnapshotAction::Create { .. });
-        // The repairs that a revert waits for must be sequenced. Later calls wait behind it.
+        // A waiting revert needs the repairs in flight to finish. Creates and pauses wait for the
+        // revert, so they must not hold back writes in the meantime.
         let reverts = |(_, it): &(_, SnapshotAction)| matches!(it, SnapshotAction::Revert { .. });
-        let cuts = !snapshots.pauses.is_empty() || snapshots.waiting.iter().any(creates);
+        let needs_barrier = !snapshots.pauses.is_empty() || snapshots.waiting.iter().any(creates);
         // The only revert that can be queued during a confirmed pause is a duplicate, which must
         // not end the pause.
         let is_paused = snapshots.pauses.iter().any(|pause| pause.confirmed);
         self.requests.barrier = Barrier {
-            holds_writes: is_paused || cuts && !snapshots.waiting.iter().any(reverts),
+            holds_writes: is_paused || needs_barrier && !snapshots.waiting.iter().any(reverts),
             holds_requests: snapshots.is_reverting(self.log.commit()),
         };
     }

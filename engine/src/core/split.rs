@@ -16,14 +16,14 @@ pub(super) fn write(next: BlockNo, end: BlockNo) -> BlockRange {
     let piece_end = ((next / PIECE + 1) * PIECE).min(end);
     let slots_start = next.next_multiple_of(SLOT);
     let slots_end = piece_end / SLOT * SLOT;
-    let cut = if slots_start >= slots_end {
+    let split_at = if slots_start >= slots_end {
         piece_end
     } else if next < slots_start {
         slots_start
     } else {
         slots_end
     };
-    BlockRange::new(BlockNo::new(next), cut - next)
+    BlockRange::new(BlockNo::new(next), split_at - next)
 }
 
 /// Returns the furthest record boundary in `next .. end` that is at most `blocks` from `next`.
@@ -38,8 +38,8 @@ pub(super) fn within(next: BlockNo, end: BlockNo, blocks: u64) -> BlockNo {
 pub(super) fn discard(next: BlockNo, end: BlockNo, slots: u64) -> BlockRange {
     let (next, end) = (next.get(), end.get());
     assert!(next < end, "the range to split is empty");
-    let cut = ((next / SLOT + slots) * SLOT).min(end);
-    BlockRange::new(BlockNo::new(next), cut - next)
+    let split_at = ((next / SLOT + slots) * SLOT).min(end);
+    BlockRange::new(BlockNo::new(next), split_at - next)
 }
 
 /// Locates `block` in the buffers of a write that begins at `start`. The buffers are split at
@@ -55,11 +55,11 @@ pub(super) fn locate_block(start: BlockNo, block: BlockNo) -> (usize, usize) {
 mod tests {
     use super::*;
 
-    fn all(start: u64, end: u64, cut: fn(BlockNo, BlockNo) -> BlockRange) -> Vec<(u64, u64)> {
+    fn all(start: u64, end: u64, split_at: fn(BlockNo, BlockNo) -> BlockRange) -> Vec<(u64, u64)> {
         let mut out = Vec::new();
         let mut next = start;
         while next < end {
-            let range = cut(BlockNo::new(next), BlockNo::new(end));
+            let range = split_at(BlockNo::new(next), BlockNo::new(end));
             assert_eq!(range.start.get(), next);
             out.push((next, range.count));
             next = range.end().get();

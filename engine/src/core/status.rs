@@ -170,7 +170,7 @@ impl EngineCore {
             && self.in_flight() == 0
             && self.out.is_empty()
             && self.log.all_is_committed()
-            && !self.log.size().is_to_grow()
+            && !self.log.size().needs_resize()
             && self.requests.repairs.is_empty()
             && self.snapshots.is_idle()
             && !self.set.is_changing()
@@ -183,7 +183,7 @@ impl EngineCore {
     pub fn only_reads(&self) -> bool {
         self.state.name() == StateName::Serving
             && self.log.all_is_committed()
-            && self.requests.none_waits()
+            && self.requests.nothing_queued()
             && self.snapshots.is_idle()
             && !self.encryption.is_encrypted()
     }

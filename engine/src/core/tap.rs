@@ -15,7 +15,7 @@ use std::{
 
 /// The reader is woken at this much data, or at a proportional number of changes.
 const WAKE_BYTES: usize = 4 << 20;
-/// The limit on the buffer. One commit can add half of it.
+/// The buffer is dropped when it exceeds this size, which is twice the largest commit.
 const BYTES_MAX: usize = 128 << 20;
 /// The overhead charged for each change, which limits the buffer to half a million discards.
 const CHANGE_BYTES: usize = 256;

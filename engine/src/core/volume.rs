@@ -1,7 +1,7 @@
 //! The volume's identity and settings, and the engine's epoch. They are constant after the attach.
 
 use super::{EngineConfig, REQUEST_BYTES_MAX};
-use holdfast_block::{BlockError, Op as Ask};
+use holdfast_block::{BlockError, Op as BlockOp};
 use holdfast_io::BufPool;
 use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, VolumeId, block_crc};
 
@@ -32,25 +32,25 @@ impl VolumeSettings {
 
     /// Validates a request's alignment, size and range for a volume of `blocks` blocks, and refuses
     /// writes if it is read-only.
-    pub(super) fn check(&self, op: &Ask, blocks: u64) -> Result<(), BlockError> {
+    pub(super) fn check(&self, op: &BlockOp, blocks: u64) -> Result<(), BlockError> {
         let (offset, len, largest, writes) = match op {
-            Ask::Flush | Ask::Identify(_) => return Ok(()),
-            Ask::Read { offset, len } => {
+            BlockOp::Flush | BlockOp::Identify(_) => return Ok(()),
+            BlockOp::Read { offset, len } => {
                 (*offset, u64::from(*len), u64::from(REQUEST_BYTES_MAX), false)
             }
-            Ask::Status { len: 0, .. } => return Err(BlockError::Invalid),
-            Ask::Status { offset, len, .. } => (*offset, *len, u64::MAX, false),
-            Ask::Write { offset, data } => {
+            BlockOp::Status { len: 0, .. } => return Err(BlockError::Invalid),
+            BlockOp::Status { offset, len, .. } => (*offset, *len, u64::MAX, false),
+            BlockOp::Write { offset, data } => {
                 (*offset, data.len as u64, u64::from(REQUEST_BYTES_MAX), true)
             }
-            Ask::CompareAndWrite { offset, compare, data } => {
+            BlockOp::CompareAndWrite { offset, compare, data } => {
                 let compared: usize = compare.iter().map(|piece| piece.len()).sum();
                 if compared != data.len {
                     return Err(BlockError::Invalid);
                 }
                 (*offset, data.len as u64, u64::from(REQUEST_BYTES_MAX), true)
             }
-            Ask::Discard { offset, len } | Ask::WriteZeroes { offset, len, .. } => {
+            BlockOp::Discard { offset, len } | BlockOp::WriteZeroes { offset, len, .. } => {
                 (*offset, *len, u64::MAX, true)
             }
         };

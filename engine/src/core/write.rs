@@ -23,7 +23,7 @@ enum SequenceOutcome {
     /// Every record of the write has an LSN.
     Done,
     /// The write used up its share, or yields to a snapshot, and moves to the back of the queue.
-    Shared,
+    Yielded,
     /// The write must wait, and blocks the writes behind it.
     Stalled,
     /// The write needs members to reserve space for it.
@@ -141,8 +141,8 @@ impl Sequencer<'_> {
             }
             self.requests.queues.ready.remove(at);
             match progress {
-                SequenceOutcome::Shared => self.requests.queues.ready.push_back(id),
-                SequenceOutcome::NeedsReservation(question) => return Some(question),
+                SequenceOutcome::Yielded => self.requests.queues.ready.push_back(id),
+                SequenceOutcome::NeedsReservation(request) => return Some(request),
                 SequenceOutcome::Done | SequenceOutcome::Stalled | SequenceOutcome::Gone => {}
             }
         }
@@ -152,7 +152,7 @@ impl Sequencer<'_> {
     /// Appends a resize record if the volume is to grow and a quorum is streaming.
     pub(super) fn sequence_size(&mut self) {
         if self.state.serves()
-            && self.log.size().is_to_grow()
+            && self.log.size().needs_resize()
             && self.log.has_capacity_for(0)
             && self.set.quorums().commits(self.members.streaming())
         {
@@ -168,25 +168,25 @@ impl Sequencer<'_> {
                 return SequenceOutcome::Done;
             }
             if self.requests.is_held_back(id) {
-                return SequenceOutcome::Shared;
+                return SequenceOutcome::Yielded;
             }
-            let cut = NextRecord::next(write, self.encryption.discard_slots());
-            let cost = cut.cost();
+            let record = NextRecord::next(write, self.encryption.discard_slots());
+            let cost = record.cost();
             if !self.log.has_capacity_for(cost.wal_bytes) {
                 return SequenceOutcome::Stalled;
             }
             let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
-            let logs = self.members.which(|m| m.limit.less(spent).wal_bytes >= cost.wal_bytes);
-            if !self.set.quorums().commits(streaming.and(logs)) {
+            let wal_space = self.members.which(|m| m.limit.less(spent).wal_bytes >= cost.wal_bytes);
+            if !self.set.quorums().commits(streaming.and(wal_space)) {
                 return SequenceOutcome::Stalled;
             }
-            let (granted, denied) = match cut.range.end() <= write.reserve.until {
+            let (granted, denied) = match record.range.end() <= write.reserve.until {
                 true => (write.reserve.granted, write.reserve.denied),
                 false => (MemberSet::EMPTY, MemberSet::EMPTY),
             };
             let space = self.members.which(|m| m.limit.less(spent).slots >= cost.slots);
             let space = space.union(granted);
-            if !self.set.quorums().commits(streaming.and(logs).and(space)) {
+            if !self.set.quorums().commits(streaming.and(wal_space).and(space)) {
                 let short = streaming.and(self.set.quorums().voters()).without(space);
                 if short.without(denied).is_empty()
                     && self.set.quorums().commits(streaming.and(space))
@@ -200,10 +200,12 @@ impl Sequencer<'_> {
                     return SequenceOutcome::Gone;
                 };
                 return SequenceOutcome::NeedsReservation(ReserveRequest::of(
-                    id, write, cut.range, short, granted,
+                    id, write, record.range, short, granted,
                 ));
             }
-            // A member that refuses an earlier record cannot accept this one either.
+            // A member may still refuse an earlier record for which it promised no slots, and then
+            // cannot accept this one either. If the quorum depends on such a member, wait until it
+            // has acknowledged that record.
             let certain = space.and(self.members.which(|m| m.unreserved <= m.matched));
             if certain != space
                 && cost.slots > 0
@@ -211,8 +213,8 @@ impl Sequencer<'_> {
             {
                 return SequenceOutcome::Stalled;
             }
-            self.set_against(cost, granted);
-            self.assign_lsn(id, &cut);
+            self.credit_reserved_slots(cost, granted);
+            self.assign_lsn(id, &record);
             for id in streaming.without(space).iter() {
                 if let Some(member) = self.members.get_mut(id) {
                     member.unreserved = self.log.last();
@@ -221,17 +223,17 @@ impl Sequencer<'_> {
             // Yield by block position, not by the amount sequenced in this call, because a call can
             // stall at any record. Never yield after the last record, so that writes are queued for
             // their replies in LSN order.
-            let next = cut.range.end();
+            let next = record.range.end();
             let ends = self.requests.ops.write(id).is_none_or(|write| write.end() == next);
             if !ends && next.get().is_multiple_of(YIELD_BLOCKS) {
-                return SequenceOutcome::Shared;
+                return SequenceOutcome::Yielded;
             }
         }
     }
 
     /// Raises the slot limit of the members that reserved space for the next record, so that it is
     /// not charged to them twice.
-    fn set_against(&mut self, cost: Credits, granted: MemberSet) {
+    fn credit_reserved_slots(&mut self, cost: Credits, granted: MemberSet) {
         for id in granted.iter() {
             if let Some(member) = self.members.get_mut(id) {
                 member.limit.slots = member.limit.slots.saturating_add(cost.slots);
@@ -239,17 +241,17 @@ impl Sequencer<'_> {
         }
     }
 
-    fn assign_lsn(&mut self, id: OpId, cut: &NextRecord) {
+    fn assign_lsn(&mut self, id: OpId, record: &NextRecord) {
         let Some(write) = self.requests.ops.write_mut(id) else { return };
-        let range = cut.range;
-        let op = match cut.payload(write) {
+        let range = record.range;
+        let op = match record.payload(write) {
             Some(data) if self.encryption.is_encrypted() => {
                 let (data, auths) = self.encryption.encrypt(&self.volume.pool, write, range, data);
                 let crcs: BlockCrcs = data.chunks_exact(BLOCK_BYTES).map(block_crc).collect();
                 RecordOp::Write { range, data, crcs: crcs.with_auth(auths) }
             }
             Some(data) => {
-                let crcs = match cut.data {
+                let crcs = match record.data {
                     RecordSource::Zeroes => {
                         BlockCrcs::from_elem(self.volume.zero_crc, range.count as usize)
                     }

@@ -158,7 +158,7 @@ pub(super) struct DiskBackends(Vec<Option<DiskBackend>>);
 
 impl DiskBackends {
     /// Returns whether completed reads are waiting for a turn.
-    pub(super) fn hold_reads(&self) -> bool {
+    pub(super) fn has_deferred_reads(&self) -> bool {
         self.iter().any(|(_, device)| !device.ended.is_empty())
     }
 

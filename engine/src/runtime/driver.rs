@@ -72,7 +72,8 @@ pub(super) struct ShardState {
 impl ShardState {
     pub(super) fn new(parts: ShardParts, siblings: Siblings, clock: Box<dyn Clock>) -> Self {
         let ShardParts { pool, disks, node, lease_ms, shrink_after_ms, poll_us, proposals } = parts;
-        // The node's previous process had exited before any of its disks could be locked.
+        // Count the previous process's leases from the earliest disk lock. That process had exited
+        // before any of its disks could be locked.
         let started_ms = disks.iter().map(|parts| parts.locked_ms).fold(clock.now_ms(), u64::min);
         let granter =
             siblings.granter.get_or_init(|| SharedGranter::new(node, lease_ms, started_ms));
@@ -171,7 +172,7 @@ impl ShardState {
             }
             // Let the connection tasks send their replies.
             yield_to_tasks().await;
-            if self.devices.borrow().hold_reads() {
+            if self.devices.borrow().has_deferred_reads() {
                 poll_sockets().await;
                 self.run_queue.wake();
             } else if self.may_benefit_from_polling() {
@@ -181,8 +182,9 @@ impl ShardState {
     }
 
     /// Returns whether busy polling may help: at most one operation other than reads is in flight.
-    /// With more writes in flight, sleeping produces larger batches. A shard without engines mostly
-    /// waits for its log, and a flush outlasts the polling period (ADR 0059).
+    /// With more writes in flight, sleeping produces larger batches. A shard without engines does
+    /// not poll if a log needs flushes: it mostly waits for that log, and a flush outlasts the
+    /// polling period (ADR 0059).
     fn may_benefit_from_polling(&self) -> bool {
         let core = self.core.borrow();
         let reads: usize =
@@ -196,14 +198,15 @@ impl ShardState {
     /// Busy-polls disks and sockets until a turn is due or the polling period ends.
     async fn poll_until_due(&self, busy_poll: &mut BusyPoll) {
         let mut polled = Instant::now();
-        let mut looks = busy_poll.should_start(polled);
-        while looks && !self.run_queue.is_awake() {
+        let mut keep_polling = busy_poll.should_start(polled);
+        while keep_polling && !self.run_queue.is_awake() {
             // The thread that the shard is waiting for may need this CPU.
             std::thread::yield_now();
             let now = Instant::now();
-            looks = busy_poll.should_continue(now);
-            // The last, longer iteration may include a time slice that another thread has used.
-            if looks {
+            keep_polling = busy_poll.should_continue(now);
+            // Do not count the last, longer iteration as polling time. It may include a time slice
+            // that another thread has used.
+            if keep_polling {
                 self.polling_time.set(self.polling_time.get() + (now - polled));
             }
             polled = now;

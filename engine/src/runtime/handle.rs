@@ -66,7 +66,8 @@ impl ShardHandle {
         });
         let started: Result<(), _> = join_all(starts).await.into_iter().collect();
         if started.is_err() {
-            // The shard that failed has already exited.
+            // Stop the other shards. Ignore the error from the failed one, which has already
+            // exited.
             let _ = handle.stop().await;
         }
         started.map(|()| handle)
@@ -249,7 +250,8 @@ impl ShardHandle {
     /// Attaches a volume: fences its replicas, recovers their log, and returns
     /// when it is being served, or with the reason why it cannot be.
     pub async fn attach(&self, attach: AttachVolume) -> Result<(), AttachError> {
-        // With several shards, the engine would wait for a stream to the disk's shard.
+        // Fail at once if the only voter is on a local disk that no shard has opened. With several
+        // shards, the engine would otherwise wait for a stream to the disk's shard.
         let mut voters = attach.replicas.members.iter().filter(|member| member.voter);
         let only = voters.next().filter(|_| voters.next().is_none());
         let unopened = only.copied().filter(|it| self.0.routes.lock().disks.get(it.disk).is_none());

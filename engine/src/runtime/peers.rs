@@ -96,7 +96,7 @@ impl ShardState {
     pub(super) fn set_cluster(self: &Rc<Self>, cluster: ClusterId) {
         let is_new = self.peers.cluster.replace(Some(cluster)).is_none();
         if is_new && self.siblings.renews() && !self.siblings.followers.is_empty() {
-            spawn_local(hold_own(self.clone()));
+            spawn_local(maintain_own_lease(self.clone()));
         }
     }
 
@@ -137,14 +137,14 @@ impl ShardState {
             if node == self.node || known.contains_key(&node) {
                 continue;
             }
-            let start = || spawn_local(hold(self.clone(), node)).abort_handle();
+            let start = || spawn_local(maintain_lease(self.clone(), node)).abort_handle();
             let task = self.siblings.renews().then(start);
             let since_ms = self.clock.now_ms();
             known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms });
         }
     }
 
-    fn peer_is(&self, node: NodeId, alive: bool, error: Option<String>) {
+    fn set_peer_alive(&self, node: NodeId, alive: bool, error: Option<String>) {
         if let Some(peer) = self.peers.known.borrow_mut().get_mut(&node) {
             if peer.alive != alive {
                 (peer.alive, peer.since_ms) = (alive, self.clock.now_ms());
@@ -230,7 +230,7 @@ impl ShardState {
 }
 
 /// Renews the node's lease from itself.
-async fn hold_own(inner: Rc<ShardState>) {
+async fn maintain_own_lease(inner: Rc<ShardState>) {
     loop {
         let now_ms = inner.clock.now_ms();
         inner
@@ -241,7 +241,7 @@ async fn hold_own(inner: Rc<ShardState>) {
 }
 
 /// Keeps a connection to `node` and renews the leases that it grants.
-async fn hold(inner: Rc<ShardState>, node: NodeId) {
+async fn maintain_lease(inner: Rc<ShardState>, node: NodeId) {
     let mut backoff = peer_backoff();
     let mut bytes = Vec::new();
     loop {
@@ -255,7 +255,7 @@ async fn hold(inner: Rc<ShardState>, node: NodeId) {
             Err(error) => error,
         };
         inner.core.borrow_mut().disconnected(node);
-        inner.peer_is(node, false, Some(error.to_string()));
+        inner.set_peer_alive(node, false, Some(error.to_string()));
         sleep(backoff.next_delay()).await;
     }
 }
@@ -287,7 +287,7 @@ async fn renew(
         &grant,
         &mut NoopObserver,
     ));
-    inner.peer_is(node, true, None);
+    inner.set_peer_alive(node, true, None);
     sleep(until_next_renewal(inner.lease_ms / RENEWALS_PER_LEASE, wall_clock())).await;
     Ok(())
 }

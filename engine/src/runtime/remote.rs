@@ -13,7 +13,8 @@ use std::{
 use tokio::time::sleep;
 
 /// The time that a replica gets to read the last frames after the engine has stopped. A detach
-/// waits for that, so the limit is half of the default lease, which the next engine would wait out.
+/// waits for that so that the next engine need not wait out the lease. The limit is therefore only
+/// half of the default lease.
 const FINISH_MAX: Duration = Duration::from_millis(500);
 
 /// One remote member of an attached volume.

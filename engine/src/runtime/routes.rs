@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// The routes of a node. Clones share them.
+/// A handle to the node's routing tables. Cloned handles share the same tables.
 #[derive(Clone, Debug)]
 pub(super) struct Routes(Arc<Mutex<RouteTables>>);
 

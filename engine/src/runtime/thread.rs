@@ -59,8 +59,9 @@ impl ShardThread {
     }
 
     async fn receive<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, ShardGone> {
-        // A call sent while the thread drops its queue can stay there, and keep `reply` alive, for
-        // as long as a handle exists: tokio reserves a queue slot and fills it in two steps.
+        // Also stop waiting when the thread ends. A call sent while the thread drops its queue can
+        // stay there, and keep `reply` alive, for as long as a handle exists: tokio reserves a
+        // queue slot and fills it in two steps.
         tokio::select! {
             biased;
             answer = &mut answer => return answer.map_err(|_| ShardGone),
@@ -76,7 +77,8 @@ impl ShardThread {
     }
 }
 
-/// Erasing the future's type compiles tokio's task code once, and not for each caller.
+/// Spawns a boxed task. Erasing the future's type compiles tokio's task code once, and not for each
+/// caller.
 fn spawn_boxed(task: LocalBoxFuture<'static, ()>) {
     tokio::task::spawn_local(task);
 }

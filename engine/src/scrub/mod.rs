@@ -135,7 +135,7 @@ pub struct Scrub {
     missed: Option<(Position, ScrubTotals, String)>,
     /// Whether the scrub has reached the end once, and is repeating parts only for a replica that
     /// it missed.
-    makes_up: bool,
+    is_retry_pass: bool,
     steps: VecDeque<ScrubStep>,
 }
 
@@ -154,7 +154,7 @@ impl Scrub {
             part: ScrubPart::default(),
             totals: ScrubTotals::default(),
             missed: None,
-            makes_up: false,
+            is_retry_pass: false,
             steps: VecDeque::new(),
         };
         scrub.go_to(Position::default());
@@ -165,7 +165,8 @@ impl Scrub {
     #[must_use]
     pub fn with_snapshots(mut self, reports: impl IntoIterator<Item = SnapshotReport>) -> Self {
         let mut reports: Vec<_> = reports.into_iter().collect();
-        // Only a replica that has applied a snapshot knows its parent.
+        // Keep one report per snapshot. Prefer a replica that has applied the snapshot, because
+        // only such a replica knows its parent.
         reports.sort_by_key(|report| (report.lsn, report.id, !report.applied));
         reports.dedup_by_key(|report| report.id);
         let lsns: BTreeMap<_, _> = reports.iter().map(|report| (report.id, report.lsn)).collect();
@@ -212,7 +213,7 @@ impl Scrub {
         if let Some((from, before, _)) = self.missed.take_if(|_| is_at_end) {
             // Restore the earlier totals, because the remaining parts are counted again.
             self.totals = ScrubTotals { repaired: self.totals.repaired, ..before };
-            self.makes_up = true;
+            self.is_retry_pass = true;
             self.go_to(from);
         }
         match self.snapshots.get(self.from.map) {
@@ -226,7 +227,8 @@ impl Scrub {
     pub fn compared(&mut self, walked: &WalkResult, took_ms: u64) {
         let snapshot = self.snapshots.get(self.from.map).copied();
         if let Some(deleted) = snapshot.filter(|_| walked.deleted) {
-            // The deleted snapshot's children have inherited the slots that are not scrubbed yet.
+            // The deleted snapshot's children have inherited its unscrubbed slots. Extend their LSN
+            // ranges to cover those slots, and skip the rest of this snapshot.
             for child in self.snapshots.iter_mut().filter(|it| it.own.above == deleted.lsn) {
                 child.own.above = deleted.own.above;
             }
@@ -279,7 +281,7 @@ impl Scrub {
         self.totals.blocks += self.part.blocks;
         self.totals.different += self.part.different;
         self.totals.unrepaired += self.part.bad.len() as u64;
-        let in_vain = self.makes_up && self.missed.is_some();
+        let missed_again = self.is_retry_pass && self.missed.is_some();
         let next =
             Position { slot: self.from.slot + self.part_slots_of(self.from.map), ..self.from };
         if self.from.map == self.snapshots.len() && took_ms > PART_MS {
@@ -288,7 +290,7 @@ impl Scrub {
         } else if took_ms < PART_MS / 4 {
             self.head_part_slots = (self.head_part_slots * 2).min(self.part_slots);
         }
-        self.go_to(if in_vain { self.end() } else { next });
+        self.go_to(if missed_again { self.end() } else { next });
         if let Some((_, _, why)) = self.missed.as_ref().filter(|_| self.from == self.end()) {
             self.steps.push_back(ScrubStep::Later(why.clone()));
         }

@@ -90,7 +90,7 @@ impl ShardCore {
                 .map_err(|why| AttachError::Members { volume, why })?;
         self.check_only_copy(&attached_volume, blocks)?;
         self.attached_volumes.insert(attached_volume);
-        self.find_copies();
+        self.connect_replicas();
         Ok(no)
     }
 
@@ -102,7 +102,7 @@ impl ShardCore {
         blocks: u64,
     ) -> Result<(), AttachError> {
         let voter = attached_volume.local_specs().find(|spec| spec.voter);
-        let Some(spec) = voter.filter(|_| attached_volume.is_alone()) else { return Ok(()) };
+        let Some(spec) = voter.filter(|_| attached_volume.has_no_remote_voter()) else { return Ok(()) };
         if self.disks.find(spec.disk).is_none() {
             return Err(AttachError::NoDisk(spec.disk));
         }
@@ -126,7 +126,7 @@ impl ShardCore {
         };
         let joined = changed.follow(replicas, &reach);
         self.attached_volumes.search_again(attached_volume);
-        self.find_copies();
+        self.connect_replicas();
         joined
     }
 

@@ -164,7 +164,7 @@ impl AttachedVolume {
     }
 
     /// Returns whether no remote member is a voter.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn has_no_remote_voter(&self) -> bool {
         self.remotes().all(|(_, spec)| !spec.voter)
     }
 
@@ -202,7 +202,7 @@ impl AttachedVolume {
     /// Connects local members whose replica has appeared on a disk, and disconnects those whose
     /// disk was removed. Leases within a process never expire. Returns whether all local members
     /// are connected.
-    pub(super) fn find_copies(&mut self, disks: &DiskTable) -> bool {
+    pub(super) fn connect_replicas(&mut self, disks: &DiskTable) -> bool {
         for (member, AttachedVolumeMember { spec, route }) in
             (0..).map(MemberId).zip(&mut self.members)
         {
@@ -320,7 +320,8 @@ impl AttachedVolume {
     /// Resolves the source members of a catch-up to nodes and replicas.
     pub(super) fn locate(&self, catch_up: CatchUp) -> catchup::CatchUp {
         let CatchUp { session, epoch, settle, sources } = catch_up;
-        // A node accepts one connection per volume from the replica that catches up.
+        // List only one source per node, because a node accepts one connection per volume from the
+        // replica that catches up.
         let mut nodes = BTreeSet::new();
         let sources = sources.into_iter().filter_map(|member| self.spec(member));
         let sources = sources.filter(|spec| nodes.insert(spec.node));

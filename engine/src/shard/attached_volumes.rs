@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 /// The maximum number of volumes attached to one shard.
 pub const ATTACHED_VOLUMES_MAX: usize = 4096;
-/// A disk store tag has 15 bits for the attached volume number. Zero is reserved for control plane
-/// calls, and the 16th bit marks the replica server's tags.
+/// The highest attached volume number, for which a disk store tag has 15 bits. Zero is reserved for
+/// control plane calls, and the 16th bit marks the replica server's tags.
 const NUMBER_MAX: u16 = (1 << 15) - 1;
 
 /// The attached volumes, indexed by attached volume number and by volume identifier.
@@ -110,19 +110,19 @@ impl AttachedVolumes {
         all
     }
 
-    /// Includes a volume in the next [`Self::find_copies`], because its members have changed.
+    /// Includes a volume in the next [`Self::connect_replicas`], because its members have changed.
     pub(super) fn search_again(&mut self, no: AttachedVolumeNo) {
         self.searching.insert(no);
     }
 
-    /// Includes all volumes in the next [`Self::find_copies`], because a disk was removed.
+    /// Includes all volumes in the next [`Self::connect_replicas`], because a disk was removed.
     pub(super) fn search_all_again(&mut self) {
         self.searching.extend(self.by_no.keys());
     }
 
     /// Connects volumes to local replicas that have become available.
-    pub(super) fn find_copies(&mut self, disks: &DiskTable) {
-        self.searching.retain(|no| self.by_no.get_mut(no).is_some_and(|it| !it.find_copies(disks)));
+    pub(super) fn connect_replicas(&mut self, disks: &DiskTable) {
+        self.searching.retain(|no| self.by_no.get_mut(no).is_some_and(|it| !it.connect_replicas(disks)));
     }
 
     /// See [`AttachedVolume::fence_off`].

@@ -141,7 +141,7 @@ impl AttachedVolume {
                 ToReplica::Unreserve { tag: StreamTag(tag.0), range }
             }
             EngineCommand::Fence { fence, session, .. } => {
-                stream.fences(now.boot_ms);
+                stream.track_fence(now.boot_ms);
                 ToReplica::Fence(fence, session)
             }
             EngineCommand::Truncate { truncate, .. } => ToReplica::Truncate(truncate),

@@ -88,7 +88,7 @@ impl ShardCore {
         if opened.is_ok() {
             self.inbound.conns.insert(conn, disk_store.disk_id());
         }
-        // An older connection may have been closed, even if this one was refused.
+        // Schedule a turn even after a refusal, because an older connection may have been closed.
         self.touch();
         opened
     }
@@ -121,9 +121,9 @@ impl ShardCore {
         let Some(disk_store) = disk.and_then(|disk| disks.by_id(disk)) else { return };
         match arrival {
             ServerInput::Message(conn, message) => {
-                let lists = matches!(message, ToReplica::Append(_));
+                let is_append = matches!(message, ToReplica::Append(_));
                 server.message(conn, message, disk_store, now_ms);
-                if lists {
+                if is_append {
                     io.recycle(conn, server.spare_records());
                 }
             }

@@ -99,7 +99,7 @@ impl ShardCore {
     /// `since_ms`, whichever is later.
     #[must_use]
     pub fn is_silent(&self, node: NodeId, since_ms: u64, now_ms: u64) -> bool {
-        let heard_ms = self.leases.heard_ms(node).unwrap_or(0).max(since_ms);
-        now_ms.saturating_sub(heard_ms) > self.silent_ms()
+        let last_grant_ms = self.leases.last_grant_ms(node).unwrap_or(0).max(since_ms);
+        now_ms.saturating_sub(last_grant_ms) > self.silent_ms()
     }
 }

@@ -16,7 +16,7 @@ impl ShardCore {
         }
         self.server.adopt(&disk_store, since_ms);
         let disk_index = self.disks.add(disk_store);
-        self.find_copies();
+        self.connect_replicas();
         self.touch();
         disk_index
     }
@@ -34,7 +34,7 @@ impl ShardCore {
         let mut disk_store = self.disks.take(disk_index)?;
         self.server.disown(&mut disk_store, now_ms);
         self.attached_volumes.search_all_again();
-        self.find_copies();
+        self.connect_replicas();
         self.touch();
         Some((disk_index, disk_store))
     }
@@ -274,7 +274,7 @@ impl ShardCore {
     }
 
     /// Connects attached volumes to local replicas that have become available.
-    pub(super) fn find_copies(&mut self) {
-        self.attached_volumes.find_copies(&self.disks);
+    pub(super) fn connect_replicas(&mut self) {
+        self.attached_volumes.connect_replicas(&self.disks);
     }
 }

@@ -21,10 +21,10 @@ use std::{
 /// The sessions from which the queue accepts requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum QueueAccess {
-    Everybody,
+    Open,
     /// Only existing sessions. The engine has stopped, and its last replies are being delivered.
-    NobodyNew,
-    Nobody,
+    ExistingOnly,
+    Closed,
 }
 
 /// The request queue of an attached volume. Pass it to a frontend as `Rc<dyn BlockDevice>`.
@@ -64,7 +64,7 @@ impl RequestQueue {
             read_only,
             blocks: Cell::new(blocks),
             discards: Cell::new(0),
-            access: Cell::new(QueueAccess::Everybody),
+            access: Cell::new(QueueAccess::Open),
             sessions: RefCell::default(),
             last_session: Cell::new(0),
             generations: RefCell::default(),
@@ -115,10 +115,10 @@ impl RequestQueue {
         let id = SessionId(self.last_session.get() | mark);
         let session = Rc::new(Session::new(id));
         match self.access.get() {
-            QueueAccess::Everybody => {
+            QueueAccess::Open => {
                 self.sessions.borrow_mut().insert(id, session.clone());
             }
-            QueueAccess::NobodyNew | QueueAccess::Nobody => session.close(),
+            QueueAccess::ExistingOnly | QueueAccess::Closed => session.close(),
         }
         session
     }
@@ -168,13 +168,13 @@ impl RequestQueue {
         self.sessions.borrow().values().any(is_gone)
     }
 
-    /// Passes the queued events to `tell`. Closed sessions are reported first, so that none of
+    /// Passes the queued events to `deliver`. Closed sessions are reported first, so that none of
     /// their requests is sequenced after those of a newer session.
-    pub(super) fn drain_events(&self, mut tell: impl FnMut(EngineEvent)) {
+    pub(super) fn drain_events(&self, mut deliver: impl FnMut(EngineEvent)) {
         self.sessions.borrow_mut().retain(|id, session| {
             let gone = is_gone(session);
             if gone {
-                tell(EngineEvent::SessionClosed { session: *id });
+                deliver(EngineEvent::SessionClosed { session: *id });
             }
             !gone
         });
@@ -185,7 +185,7 @@ impl RequestQueue {
             {
                 continue;
             }
-            tell(event);
+            deliver(event);
         }
     }
 
@@ -210,14 +210,14 @@ impl RequestQueue {
 
     /// Refuses new sessions, because the engine has stopped.
     pub(super) fn stop(&self) {
-        if self.access.get() == QueueAccess::Everybody {
-            self.access.set(QueueAccess::NobodyNew);
+        if self.access.get() == QueueAccess::Open {
+            self.access.set(QueueAccess::ExistingOnly);
         }
     }
 
     /// Closes all sessions and drops queued events, because the engine is being removed.
     pub(super) fn retire(&self) {
-        self.access.set(QueueAccess::Nobody);
+        self.access.set(QueueAccess::Closed);
         self.close_sessions();
         self.inbox.borrow_mut().clear();
     }
@@ -248,7 +248,7 @@ impl BlockDevice for RequestQueue {
     }
 
     fn submit(&self, session: &Rc<Session>, request: Request) {
-        if self.access.get() == QueueAccess::Nobody {
+        if self.access.get() == QueueAccess::Closed {
             session.close();
             return;
         }

@@ -48,7 +48,7 @@ impl MemberStream {
     }
 
     /// Records that a fence is being sent.
-    pub(super) fn fences(&mut self, now_ms: u64) {
+    pub(super) fn track_fence(&mut self, now_ms: u64) {
         self.fenced_ms.get_or_insert(now_ms);
     }
 
@@ -59,7 +59,7 @@ impl MemberStream {
     }
 
     /// Returns a reason to close the stream if a fence has timed out.
-    pub(super) fn defect(&self, now_ms: u64) -> Option<String> {
+    pub(super) fn fence_timeout(&self, now_ms: u64) -> Option<String> {
         let since_ms = self.fenced_ms?;
         let late = now_ms.saturating_sub(since_ms) > FENCE_ANSWER_MAX_MS;
         late.then(|| {

@@ -15,8 +15,9 @@ impl ShardCore {
             disk_store.tick(now_ms);
             self.server.review(disk_store, now_ms);
         }
-        // Checking thousands of idle volumes at every tick costs too much. When a node is silent,
-        // though, their streams to it must close together with the others.
+        // Check idle volumes only every `TICKS_PER_SWEEP` ticks, because there may be thousands.
+        // While a node is silent, check them at every tick, so that all streams to it close
+        // together.
         let swept = self.ticks.is_multiple_of(TICKS_PER_SWEEP) || self.has_silent_node(now_ms);
         self.ticks = self.ticks.wrapping_add(1);
         let check = |attached_volume| self.check_volume(attached_volume, now_ms, io);
@@ -35,7 +36,7 @@ impl ShardCore {
                     "the replica's node has not responded for {} ms",
                     self.silent_ms()
                 )),
-                false => stream.defect(now_ms),
+                false => stream.fence_timeout(now_ms),
             };
             if let Some(why) = why {
                 io.close_member_stream(volume.request_queue.attached_volume(), member, why);

@@ -88,16 +88,16 @@ impl ShardCore {
 
     /// Processes all pending input until no work remains, performing I/O through `io`.
     pub fn turn(&mut self, now: TurnTime, io: &mut impl ShardIo) -> TurnEnd {
-        let mut moved = std::mem::take(&mut self.touched);
-        moved |= PendingWork::more_if(self.fire_timers(now));
-        moved |= PendingWork::more_if(self.take_arrivals(now, io));
+        let mut work = std::mem::take(&mut self.touched);
+        work |= PendingWork::more_if(self.fire_timers(now));
+        work |= PendingWork::more_if(self.take_arrivals(now, io));
         for _ in 0..ITERATIONS_MAX {
-            moved |= self.route_disk_store_events(now, io);
-            moved |= PendingWork::more_if(self.handle_server_output(io));
+            work |= self.route_disk_store_events(now, io);
+            work |= PendingWork::more_if(self.handle_server_output(io));
             while let Some(attached_volume) = self.run_queue.next() {
-                moved |= self.run_engine(attached_volume, now, io);
+                work |= self.run_engine(attached_volume, now, io);
             }
-            let round = std::mem::take(&mut moved);
+            let round = std::mem::take(&mut work);
             if round == PendingWork::Nothing {
                 let more = self.disks.iter().any(|(_, disk_store)| disk_store.wants_turn());
                 self.touched |= PendingWork::more_if(more);
@@ -122,7 +122,7 @@ impl ShardCore {
 
     /// Routes the disk stores' events to the replica server and the local engines.
     fn route_disk_store_events(&mut self, now: TurnTime, io: &mut impl ShardIo) -> PendingWork {
-        let (mut moved, mut changed) = (PendingWork::Nothing, false);
+        let (mut work, mut changed) = (PendingWork::Nothing, false);
         let events = &mut self.buffers.events;
         for (disk_index, disk_store) in self.disks.iter_mut() {
             disk_store.drain_events(events);
@@ -131,20 +131,20 @@ impl ShardCore {
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
                 // The server takes the events for remote engines and returns those for local ones.
                 let here = self.server.event(event, disk_store, now.boot_ms);
-                moved |= PendingWork::by(matches!(
+                work |= PendingWork::by(matches!(
                     here,
                     Some(replica::Event::Read { result: Ok(_), .. })
                 ));
                 if let Some(event) = here {
-                    let owed = (&self.server, self.node);
-                    self.attached_volumes.route_disk_store_event(disk_index, event, owed, now, io);
+                    let granter = (&self.server, self.node);
+                    self.attached_volumes.route_disk_store_event(disk_index, event, granter, now, io);
                 }
             }
         }
         if changed {
-            self.find_copies();
+            self.connect_replicas();
         }
-        moved
+        work
     }
 
     /// Runs one engine on its queued events and executes the resulting commands.
@@ -158,15 +158,15 @@ impl ShardCore {
         let Some(attached_volume) = attached_volumes.activate(attached_volume) else {
             return PendingWork::Nothing;
         };
-        let is_short = attached_volume.request_queue.mark_unscheduled() == PendingWork::Reads
+        let fast_path = attached_volume.request_queue.mark_unscheduled() == PendingWork::Reads
             && attached_volume.engine.only_reads();
         attached_volume.engine.handle(EngineEvent::Tick { now: now.instant, boot_ms: now.boot_ms });
-        if !is_short {
+        if !fast_path {
             attached_volume.update_credits(disks, server);
         }
         attached_volume.update_leases(leases);
         attached_volume.deliver_queued_events(io);
-        if !is_short {
+        if !fast_path {
             attached_volume.engine.flush();
             attached_volume.request_queue.discarded(attached_volume.engine.discards());
         } else if !attached_volume.engine.only_reads() {
@@ -186,7 +186,7 @@ impl ShardCore {
         let is_of_read = |it: &EngineCommand| {
             matches!(it, EngineCommand::Read { .. } | EngineCommand::Reply { .. })
         };
-        let moved = PendingWork::by(is_short && commands.iter().all(is_of_read));
+        let work = PendingWork::by(fast_path && commands.iter().all(is_of_read));
         for command in commands.drain(..) {
             let Some(member) = member_of(&command) else {
                 attached_volume.execute_non_member(command, io);
@@ -203,7 +203,7 @@ impl ShardCore {
                 _ => attached_volume.send_remote(member, command, now, io),
             }
         }
-        moved
+        work
     }
 }
 

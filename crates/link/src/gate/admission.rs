@@ -8,7 +8,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The limit on a request, which an unauthenticated peer may send.
-const OPENING_BYTES_MAX: usize = 2048;
+const REQUEST_BYTES_MAX: usize = 2048;
 /// The limit on a reply, several times the trust store of the largest cluster.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
@@ -74,7 +74,7 @@ pub async fn send(
 ///
 /// Fails on an I/O error, or if the message is too long or is not a request.
 pub async fn opening(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<AdmissionRequest> {
-    receive::<_, OPENING_BYTES_MAX>(stream).await
+    receive::<_, REQUEST_BYTES_MAX>(stream).await
 }
 
 /// Receives a reply.

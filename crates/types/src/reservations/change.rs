@@ -92,7 +92,7 @@ impl Reservations {
                 self.check_key(by, *key)?;
                 self.registrants.clear();
                 self.held = None;
-                self.count();
+                self.bump_generation();
             }
             ReservationChange::Preempt { key, victim, kind } => {
                 self.preempt(by, *key, *victim, *kind)?
@@ -107,14 +107,14 @@ impl Reservations {
     /// Returns whether any initiator has fewer rights than in `before`, or whether a nexus other
     /// than `by` has lost its registration.
     fn narrows(&self, before: &Self, by: &InitiatorNexus) -> bool {
-        let nobody = InitiatorNexus { initiator: String::new(), isid: [0; 6], port: 0 };
+        let unregistered = InitiatorNexus { initiator: String::new(), isid: [0; 6], port: 0 };
         let lost =
             |old: &Registrant| old.claimant != *by && self.registrant(&old.claimant).is_none();
         let less = |who: &InitiatorNexus| before.rights(who).exceed(self.rights(who));
-        less(&nobody) || before.registrants.iter().any(|old| lost(old) || less(&old.claimant))
+        less(&unregistered) || before.registrants.iter().any(|old| lost(old) || less(&old.claimant))
     }
 
-    fn count(&mut self) {
+    fn bump_generation(&mut self) {
         self.generation = self.generation.wrapping_add(1);
     }
 
@@ -156,7 +156,7 @@ impl Reservations {
                 (Some(at), key) => self.registrants[at].key = key,
             }
         }
-        self.count();
+        self.bump_generation();
         Ok(())
     }
 
@@ -236,7 +236,7 @@ impl Reservations {
                 self.remove(at);
             }
         }
-        self.count();
+        self.bump_generation();
         Ok(())
     }
 }

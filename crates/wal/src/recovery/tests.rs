@@ -5,14 +5,14 @@ use crate::{
 };
 
 /// A log of five single-entry frames, of which tests corrupt the third.
-struct Five {
+struct FiveFrames {
     rig: TestLog,
     frames: Vec<Position>,
 }
 
-const SPOILT: usize = 2;
+const CORRUPTED: usize = 2;
 
-impl Five {
+impl FiveFrames {
     /// Writes all frames concurrently, so that no durable mark covers any of them.
     fn unmarked() -> Self {
         Self::new(|rig| {
@@ -29,7 +29,7 @@ impl Five {
     fn new(each: impl Fn(&mut TestLog)) -> Self {
         let mut rig = TestLog::new(4);
         for n in 0..5u8 {
-            match usize::from(n) == SPOILT {
+            match usize::from(n) == CORRUPTED {
                 true => {
                     let entry = rig.append_external(&[n]);
                     rig.wal.release(entry)
@@ -44,7 +44,7 @@ impl Five {
     }
 
     fn at(&self) -> Position {
-        self.frames[SPOILT]
+        self.frames[CORRUPTED]
     }
 
     /// Changes the fields of the third frame and recomputes its checksum.
@@ -66,7 +66,7 @@ impl Five {
     }
 
     /// Corrupts the third frame so that recovery reports `finding` for it.
-    fn spoil(&mut self, finding: Finding) -> Seen {
+    fn corrupt(&mut self, finding: Finding) -> Seen {
         let offset = self.rig.offset(self.at());
         match finding {
             Finding::NeverWritten => self.rig.overwrite(offset as usize, &[0; 4096]),
@@ -75,7 +75,7 @@ impl Five {
             Finding::OtherStream => {
                 self.reseal(|_, ring| ring.stream = crate::StreamId::from_bytes([1; 16]));
             }
-            Finding::StaleLife => {
+            Finding::StaleSegment => {
                 // Make the frame belong to a different pass through the ring.
                 self.reseal(|header, ring| {
                     header.position = header.position.plus(ring.config.ring_bytes());
@@ -84,7 +84,7 @@ impl Five {
             Finding::WrongChain => self.reseal(|header, _| header.previous ^= 1),
             Finding::OlderIncarnation => self.reseal(|header, _| header.incarnation -= 1),
             Finding::ExternalMissing => {
-                return Seen { missing: vec![vec![SPOILT as u8]], ..Seen::default() };
+                return Seen { missing: vec![vec![CORRUPTED as u8]], ..Seen::default() };
             }
             Finding::Intact | Finding::RingEnd | Finding::TornPayload => {
                 panic!("this finding is covered by a separate test")
@@ -94,25 +94,25 @@ impl Five {
     }
 }
 
-const SPOILABLE: [Finding; 7] = [
+const HEADER_FINDINGS: [Finding; 7] = [
     Finding::NeverWritten,
     Finding::NotAFrame,
     Finding::BadChecksum,
     Finding::OtherStream,
-    Finding::StaleLife,
+    Finding::StaleSegment,
     Finding::WrongChain,
     Finding::OlderIncarnation,
 ];
 
 #[test]
 fn a_bad_frame_above_every_mark_ends_the_log() {
-    for finding in SPOILABLE.into_iter().chain([Finding::ExternalMissing]) {
-        let mut five = Five::unmarked();
-        let seen = five.spoil(finding);
+    for finding in HEADER_FINDINGS.into_iter().chain([Finding::ExternalMissing]) {
+        let mut five = FiveFrames::unmarked();
+        let seen = five.corrupt(finding);
         let (seen, end) = five.rig.recover_with(seen).unwrap();
         assert_eq!((end.finding, end.end, end.position), (finding, LogEndKind::Tail, five.at()));
         assert_eq!(seen.metas, [[0], [1]], "{finding:?}");
-        assert!(end.frames_behind >= 2, "{finding:?}: {end}");
+        assert!(end.frames_after_end >= 2, "{finding:?}: {end}");
         // The log continues at that position, and the discarded tail never reappears.
         five.rig.append(b"new", 1);
         five.rig.settle();
@@ -130,9 +130,9 @@ fn mutants_that_accept_a_bad_frame_are_caught() {
 
 #[test]
 fn a_bad_frame_below_a_mark_is_damage() {
-    for finding in SPOILABLE {
-        let mut five = Five::marked();
-        five.spoil(finding);
+    for finding in HEADER_FINDINGS {
+        let mut five = FiveFrames::marked();
+        five.corrupt(finding);
         let before = five.rig.disk.image.clone();
         let (seen, end) = five.rig.recover().unwrap();
         assert_eq!((end.finding, end.end, end.position), (finding, LogEndKind::Damage, five.at()));
@@ -147,8 +147,8 @@ fn a_bad_frame_below_a_mark_is_damage() {
 
 #[test]
 fn a_damaged_log_rejects_appends() {
-    let mut five = Five::marked();
-    five.spoil(Finding::NeverWritten);
+    let mut five = FiveFrames::marked();
+    five.corrupt(Finding::NeverWritten);
     five.rig.recover().unwrap();
     let rig = &mut five.rig;
     assert!(rig.wal.is_damaged());
@@ -163,7 +163,7 @@ fn a_damaged_log_rejects_appends() {
 #[test]
 fn a_torn_payload_is_treated_like_a_torn_header() {
     for (mut five, verdict) in
-        [(Five::unmarked(), LogEndKind::Tail), (Five::marked(), LogEndKind::Damage)]
+        [(FiveFrames::unmarked(), LogEndKind::Tail), (FiveFrames::marked(), LogEndKind::Damage)]
     {
         let at = five.frames[1];
         five.rig.flip(five.rig.offset(at) + 4096 + 4095);
@@ -175,25 +175,25 @@ fn a_torn_payload_is_treated_like_a_torn_header() {
 
 #[test]
 fn external_data_is_verified_only_where_no_mark_covers_it() {
-    let mut five = Five::marked();
-    let missing = five.spoil(Finding::ExternalMissing);
+    let mut five = FiveFrames::marked();
+    let missing = five.corrupt(Finding::ExternalMissing);
     let (seen, end) = five.rig.recover_with(missing).unwrap();
     assert_eq!((seen.metas.len(), seen.verified.len()), (5, 0));
     assert!(!end.is_suspect());
 
-    let mut five = Five::unmarked();
+    let mut five = FiveFrames::unmarked();
     let (seen, _) = five.rig.recover().unwrap();
-    assert_eq!((seen.metas.len(), seen.verified), (5, vec![vec![SPOILT as u8]]));
+    assert_eq!((seen.metas.len(), seen.verified), (5, vec![vec![CORRUPTED as u8]]));
 }
 
 #[test]
 fn a_mark_behind_a_hole_covers_external_data_before_it() {
-    let mut five = Five::marked();
-    let missing = five.spoil(Finding::ExternalMissing);
-    let hole = five.frames[SPOILT + 1];
+    let mut five = FiveFrames::marked();
+    let missing = five.corrupt(Finding::ExternalMissing);
+    let hole = five.frames[CORRUPTED + 1];
     five.rig.flip(five.rig.offset(hole));
     let (seen, end) = five.rig.recover_with(missing).unwrap();
-    assert_eq!((seen.metas.len(), seen.verified.len()), (SPOILT + 1, 0));
+    assert_eq!((seen.metas.len(), seen.verified.len()), (CORRUPTED + 1, 0));
     assert_eq!((end.end, end.position), (LogEndKind::Damage, hole));
 }
 
@@ -201,7 +201,7 @@ fn a_mark_behind_a_hole_covers_external_data_before_it() {
 fn the_superblock_mark_alone_reveals_a_lost_frame() {
     // The last frame is lost. That is damage only if the superblock's mark covers it.
     for (promised, verdict) in [(true, LogEndKind::Damage), (false, LogEndKind::Tail)] {
-        let mut five = Five::marked();
+        let mut five = FiveFrames::marked();
         let last = five.frames[4];
         five.rig.start.mark = if promised { five.rig.wal.durable_mark() } else { last };
         five.rig.overwrite(five.rig.offset(last) as usize, &[0; 4096]);
@@ -258,7 +258,7 @@ fn a_full_ring_ends_the_walk_at_its_own_start() {
 
 #[test]
 fn rewriting_identical_entries_does_not_revive_a_discarded_tail() {
-    let mut five = Five::unmarked();
+    let mut five = FiveFrames::unmarked();
     let at = five.frames[0];
     five.rig.flip(five.rig.offset(at));
     for n in 0..3 {
@@ -275,7 +275,7 @@ fn rewriting_identical_entries_does_not_revive_a_discarded_tail() {
 
 #[test]
 fn an_incarnation_is_never_used_twice() {
-    let mut five = Five::unmarked();
+    let mut five = FiveFrames::unmarked();
     five.rig.flip(five.rig.offset(five.frames[0]));
     let mut last = 0;
     for _ in 0..4 {
@@ -288,7 +288,7 @@ fn an_incarnation_is_never_used_twice() {
 
 #[test]
 fn the_new_incarnation_exceeds_those_in_the_discarded_tail() {
-    let mut five = Five::unmarked();
+    let mut five = FiveFrames::unmarked();
     five.rig.flip(five.rig.offset(five.frames[0]));
     five.reseal(|header, _| header.incarnation = 9);
     assert_eq!(five.rig.recover().unwrap().1.incarnation, 10);
@@ -300,8 +300,8 @@ fn the_new_incarnation_exceeds_those_in_the_discarded_tail() {
 fn a_torn_frame_is_never_completed_by_what_recovery_writes() {
     const MASKS: [u8; 4] = [0xfe, 0x01, 0x00, 0xaa];
     // The number of recovery steps (sync, wipe, open frame) that succeed.
-    const FUSES: [u32; 2] = [1, 2];
-    for (fuses, masks) in pairs(&FUSES).flat_map(|f| pairs(&MASKS).map(move |m| (f, m))) {
+    const FAIL_AFTER: [u32; 2] = [1, 2];
+    for (fail_after, masks) in pairs(&FAIL_AFTER).flat_map(|f| pairs(&MASKS).map(move |m| (f, m))) {
         let mut rig = TestLog::new(4);
         let at = rig.wal.cut().position;
         let offset = rig.offset(at) as usize;
@@ -310,7 +310,7 @@ fn a_torn_frame_is_never_completed_by_what_recovery_writes() {
         rig.append(b"torn", 0);
         rig.flush();
         rig.disk.cut_power(Cut::Mask(0x01));
-        for (fuse, mask) in [(fuses.0, masks.0), (fuses.1, masks.1)] {
+        for (fuse, mask) in [(fail_after.0, masks.0), (fail_after.1, masks.1)] {
             rig.disk.fuse = Some(fuse);
             match rig.recover() {
                 Ok((seen, _)) => assert!(seen.metas.is_empty()),
@@ -319,7 +319,7 @@ fn a_torn_frame_is_never_completed_by_what_recovery_writes() {
             rig.disk.cut_power(Cut::Mask(mask));
         }
         let (seen, end) = rig.recover().unwrap();
-        assert!(seen.metas.is_empty(), "{fuses:?} {masks:x?}: a discarded frame came back");
+        assert!(seen.metas.is_empty(), "{fail_after:?} {masks:x?}: a discarded frame came back");
         assert!(!end.is_suspect());
     }
 }

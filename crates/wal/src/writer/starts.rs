@@ -101,7 +101,7 @@ impl Wal {
             self.beyond(),
             "the log must restart at the point that `beyond` returned"
         );
-        self.go_on(self.ring, start);
+        self.reset_to(self.ring, start);
     }
 
     /// Switches to an empty ring, for which [`Wal::create`] returned `start`. Entry ids continue.
@@ -112,11 +112,11 @@ impl Wal {
     /// If the log is not idle.
     pub fn move_to(&mut self, ring: Ring, start: &RecoveryStart) {
         assert!(self.is_idle(), "the log cannot move while writes are pending");
-        self.go_on(ring, start);
+        self.reset_to(ring, start);
     }
 
     /// Resets the writer to an empty log at `start`.
-    fn go_on(&mut self, ring: Ring, start: &RecoveryStart) {
+    fn reset_to(&mut self, ring: Ring, start: &RecoveryStart) {
         let resume = ResumeState {
             needed: start.position,
             head: start.position,

@@ -373,7 +373,7 @@ fn nothing_grows_under_steady_load() {
     };
     let capacities = |wal: &Wal| {
         let lists: Vec<usize> = wal.spare.iter().map(Vec::capacity).collect();
-        let queues = [wal.waiting.capacity(), wal.flights.capacity(), wal.holds.capacity()];
+        let queues = [wal.waiting.capacity(), wal.flights.capacity(), wal.unreleased.capacity()];
         (lists.iter().max().copied(), queues, wal.staged.capacity())
     };
     for _ in 0..200 {

@@ -30,7 +30,7 @@ use smallvec::SmallVec;
 const POLLS_MAX: usize = 128;
 /// The maximum number of unanswered polls per member. Polls finish without the slowest member,
 /// whose backlog must stay bounded.
-const OWED_MAX: u32 = 2 * POLLS_MAX as u32;
+const UNANSWERED_MAX: u32 = 2 * POLLS_MAX as u32;
 
 /// The version polls in flight.
 #[derive(Default)]
@@ -55,14 +55,15 @@ struct VersionPoll {
     range: BlockRange,
     asked: MemberSet,
     /// The members that have answered, with metadata or with an error.
-    heard: MemberSet,
+    replied: MemberSet,
     answers: SmallVec<[(MemberId, BlockAuths); MEMBERS_MAX as usize]>,
     /// An answer has arrived since the last count.
     has_new_answers: bool,
 }
 
 impl VersionPoll {
-    /// Caches the versions on which `enough` members agree, and lists the dissenters in `outvoted`.
+    /// Caches the versions on which `enough` members agree, and lists the members that reported
+    /// another version in `outvoted`.
     fn count(
         &self,
         cache: &mut VersionCache,
@@ -81,10 +82,10 @@ impl VersionPoll {
                 continue;
             }
             let votes = || self.answers.iter().map(|(by, auths)| (*by, cache.hash_of(&auths[nth])));
-            let with = |mark| votes().filter(|vote| vote.1 == mark).map(|vote| vote.0).collect();
-            let won = votes().map(|(_, mark)| (mark, with(mark))).find(|(_, with)| enough(*with));
-            if let Some((mark, with)) = won {
-                cache.set(block, mark);
+            let with = |hash| votes().filter(|vote| vote.1 == hash).map(|vote| vote.0).collect();
+            let won = votes().map(|(_, hash)| (hash, with(hash))).find(|(_, with)| enough(*with));
+            if let Some((hash, with)) = won {
+                cache.set(block, hash);
                 outvoted.extend((with != all).then(|| (all.without(with), BlockNo::new(block))));
             }
         }
@@ -112,7 +113,7 @@ impl VersionPoller<'_> {
             |m: &&mut MemberProgress| m.is(LinkState::Streaming) && m.introduced && m.sent() >= at;
         for member in self.members.iter_mut().filter(able) {
             for VersionPoll { tag, range, asked, .. } in &mut keyed.polls.open {
-                if !asked.contains(member.id) && member.polled < OWED_MAX {
+                if !asked.contains(member.id) && member.polled < UNANSWERED_MAX {
                     asked.insert(member.id);
                     member.polled += 1;
                     let (member, tag, range) = (member.id, *tag, *range);
@@ -139,12 +140,12 @@ impl VersionPoller<'_> {
             member.polled = member.polled.saturating_sub(1);
         }
         let waits = |poll: &&mut VersionPoll| {
-            poll.tag == tag && poll.asked.without(poll.heard).contains(member)
+            poll.tag == tag && poll.asked.without(poll.replied).contains(member)
         };
         let Some(poll) = keyed.polls.open.iter_mut().find(waits) else { return Ok(()) };
-        poll.heard.insert(member);
+        poll.replied.insert(member);
         poll.has_new_answers = true;
-        self.requests.timeout_timer.moved(self.time.now);
+        self.requests.timeout_timer.note_progress(self.time.now);
         match result {
             Ok(read) if read.auth.len() as u64 == poll.range.count => {
                 poll.answers.push((member, read.auth))
@@ -166,11 +167,11 @@ impl VersionPoller<'_> {
 impl EncryptionState {
     /// Discards the answers of a member that became unavailable, so that it is polled again when it
     /// returns.
-    pub(in crate::core) fn polls_left_by(&mut self, member: MemberId) {
+    pub(in crate::core) fn forget_poll_answers(&mut self, member: MemberId) {
         let Self::Keyed(keyed) = self else { return };
         for poll in &mut keyed.polls.open {
             poll.asked.remove(member);
-            poll.heard.remove(member);
+            poll.replied.remove(member);
             poll.answers.retain(|(by, _)| *by != member);
         }
     }
@@ -192,7 +193,7 @@ impl ReadHandler<'_> {
             wanted,
             range,
             asked: MemberSet::EMPTY,
-            heard: MemberSet::EMPTY,
+            replied: MemberSet::EMPTY,
             answers: SmallVec::new(),
             has_new_answers: false,
         });
@@ -207,16 +208,16 @@ impl ReadHandler<'_> {
         {
             let quorums = self.set.quorums();
             let may_answer = self.members.which(|m| !m.is(LinkState::Lost)).and(quorums.voters());
-            let is_over = may_answer.without(poll.heard).is_empty();
+            let is_over = may_answer.without(poll.replied).is_empty();
             let answers = poll.answers.len();
             let enough = |with: MemberSet| {
-                let most = is_over && 2 * with.iter().count() > answers;
-                quorums.commits(with) || most || active(Mutant::PollBelievesOne)
+                let is_majority = is_over && 2 * with.iter().count() > answers;
+                quorums.commits(with) || is_majority || active(Mutant::PollBelievesOne)
             };
             let mut is_known = false;
             if std::mem::take(&mut poll.has_new_answers) || is_over {
                 poll.count(&mut keyed.version_cache, enough, &mut outvoted);
-                is_known = keyed.version_cache.hashes(poll.wanted).all(|mark| mark != UNKNOWN);
+                is_known = keyed.version_cache.hashes(poll.wanted).all(|hash| hash != UNKNOWN);
             }
             let (id, part) = poll.reader;
             if !is_known && !is_over && self.requests.ops.get(id).is_some() {
@@ -225,7 +226,7 @@ impl ReadHandler<'_> {
             }
             let wanted = keyed.polls.open.swap_remove(at).wanted;
             keyed.version_cache.unpin(wanted);
-            let unknown = keyed.version_cache.hashes(wanted).position(|mark| mark == UNKNOWN);
+            let unknown = keyed.version_cache.hashes(wanted).position(|hash| hash == UNKNOWN);
             let Some(nth) = unknown else {
                 self.fetch(id, part);
                 continue;

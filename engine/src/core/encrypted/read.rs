@@ -115,7 +115,7 @@ impl ReadHandler<'_> {
         (fetch.expected.sum, fetch.expected.discards) = (sum, cache.discards);
         let Some(one) = status else { return true };
         let mut runs = Extents::new();
-        for allocated in cache.hashes(range).map(|mark| mark != HOLE) {
+        for allocated in cache.hashes(range).map(|hash| hash != HOLE) {
             match runs.last_mut() {
                 Some((blocks, last)) if *last == allocated => *blocks += 1,
                 _ => runs.push((1, allocated)),

@@ -1,9 +1,9 @@
 //! A cache of the current version of recently used blocks.
 //!
-//! A version is stored as a 32-bit hash, called a *mark*. The hash is multilinear, and so strongly
-//! universal, and only this engine knows its factors. An attacker therefore cannot choose an old
-//! version with the same mark as the current one. The marks of adjacent blocks form a cache *line*.
-//! The cache is direct-mapped: each line has one table entry, and evicts the line that is there.
+//! A version is stored as a 32-bit hash. The hash is multilinear, and so strongly universal, and
+//! only this engine knows its factors. An attacker therefore cannot choose an old version with the
+//! same hash as the current one. The hashes of adjacent blocks form a cache *line*. The cache is
+//! direct-mapped: each line has one table entry, and evicts the line that is there.
 
 use crate::cipher::VERSION_BYTES;
 use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX};
@@ -45,7 +45,7 @@ impl CacheLine {
 pub(super) struct VersionCache {
     factors: HashKey,
     groups: Vec<Vec<CacheLine>>,
-    /// A wrapping count of discards. Only a discard can restore a mark that a block had before.
+    /// A wrapping count of discards. Only a discard can restore a hash that a block had before.
     pub(super) discards: u32,
 }
 
@@ -63,11 +63,11 @@ impl VersionCache {
         ((terms.fold(self.factors[0], u64::wrapping_add) >> 32) as VersionHash).max(HOLE + 1)
     }
 
-    /// Hashes a sequence of marks into one value. Returns `None` if any mark is unknown.
-    pub(super) fn sum(&self, mut marks: impl Iterator<Item = VersionHash>) -> Option<u64> {
-        marks.try_fold(self.factors[1], |sum, mark| {
-            let mixed = (sum ^ u64::from(mark)).wrapping_mul(self.factors[0] | 1);
-            (mark != UNKNOWN).then_some(mixed.rotate_left(32))
+    /// Combines version hashes into one value. Returns `None` if any version is unknown.
+    pub(super) fn sum(&self, mut hashes: impl Iterator<Item = VersionHash>) -> Option<u64> {
+        hashes.try_fold(self.factors[1], |sum, hash| {
+            let mixed = (sum ^ u64::from(hash)).wrapping_mul(self.factors[0] | 1);
+            (hash != UNKNOWN).then_some(mixed.rotate_left(32))
         })
     }
 
@@ -81,10 +81,10 @@ impl VersionCache {
         (range.start.get()..range.end().get()).map(|block| self.get(block))
     }
 
-    /// Stores a block's mark, unless another line is pinned in its table entry.
-    pub(super) fn set(&mut self, block: u64, mark: VersionHash) {
+    /// Stores a block's version hash, unless another line is pinned in its table entry.
+    pub(super) fn set(&mut self, block: u64, hash: VersionHash) {
         if let Some(line) = self.claim(block / LINE_BLOCKS) {
-            line.hashes[(block % LINE_BLOCKS) as usize] = mark;
+            line.hashes[(block % LINE_BLOCKS) as usize] = hash;
         }
     }
 

@@ -26,7 +26,7 @@ impl EncryptionState {
         let Self::Keyed(keyed) = self else {
             assert!(
                 self.is_locked() && write.is_repair(),
-                "without a key, only copies are written"
+                "without a key, only repairs may write"
             );
             return (data, write.auth_metadata.clone());
         };
@@ -76,7 +76,8 @@ impl EncryptionState {
         let Self::Keyed(keyed) = self else { return };
         for record in records {
             if let RecordOp::Snapshot(SnapshotOp::Revert { .. }) = record.op {
-                // No read is in flight, but the poll of an aborted one could still cache versions.
+                // A revert invalidates all cached versions. Cancel the polls too, because the poll
+                // of an aborted read could still cache old versions.
                 keyed.polls.cancel_all();
                 keyed.version_cache.clear();
             }

@@ -69,7 +69,7 @@ impl Returned {
         for command in commands {
             match command {
                 EngineCommand::Fence { .. } => {
-                    // The rig notes the new session.
+                    // The test harness records the new stream session.
                     rig.show(command);
                     rig.promise(2, &[(4, 1), (5, 11)], self.last);
                 }
