@@ -63,7 +63,7 @@ pub(crate) async fn read_slots(
 }
 
 /// Runs all futures to their end even if one fails, so that no write outlives its caller.
-pub(crate) async fn settle(
+pub(crate) async fn run_all(
     all: impl IntoIterator<Item = impl Future<Output = Result<()>>>,
 ) -> Result<()> {
     futures_util::future::join_all(all).await.into_iter().collect()

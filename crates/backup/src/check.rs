@@ -52,7 +52,7 @@ pub struct Check {
     pub suspects: BTreeSet<String>,
     /// Whether to report damage without recording it in the root.
     pub read_only: bool,
-    /// Deletes the damaged backups, and stops waiting for lost roots and log objects.
+    /// Deletes the damaged backups, and accepts lost roots and log objects as permanently lost.
     pub accept_loss: bool,
 }
 
@@ -71,8 +71,8 @@ pub struct Checked {
 /// The objects that one pass reads.
 #[derive(Default)]
 pub(crate) struct Selection {
-    /// Objects are ordered by a hash, because a cursor in the order of their names would never reach
-    /// the end of a growing log.
+    /// The range of object hashes to read. Sampling uses hash order, because a cursor in the order
+    /// of their names would never reach the end of a growing log.
     hashes: Option<RangeInclusive<u64>>,
     names: BTreeSet<String>,
 }
@@ -200,7 +200,8 @@ impl Findings {
     }
 }
 
-/// Commits the findings about `examined`. Returns `false` if they are outdated, unless `is_last`.
+/// Commits the findings about `examined`. If they are outdated, returns `false` instead, so that
+/// the caller runs another pass. The last pass (`is_last`) always commits.
 async fn record(
     examined: &Timeline,
     found: &Findings,

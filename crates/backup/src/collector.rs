@@ -53,7 +53,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     // The clock is read first, so that a slow response cannot make the log look older than it is.
     let (target, now_ms) = (&repository.target, repository.target.host.now_ms());
     let mut timeline = repository.timeline().await?;
-    // Without an owner, there is garbage only after the loss of all roots has been accepted.
+    // Skip a repository without an owner, unless an operator has accepted the loss of all its
+    // roots, which turns its objects into garbage.
     if timeline.root.owner.is_none() && timeline.root.garbage == 0 {
         return Ok(Collected::default());
     }
@@ -96,7 +97,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     let trees: Vec<_> = backups.chain(writers.map(|tree| (tree, false))).collect();
     for (tree, is_deleted) in trees {
         match mark(repository, TOP, tree, previous).await {
-            // No restore of this backup can finish, so it needs no grace period.
+            // A deleted backup with a damaged tree cannot be restored, so do not keep its packs for
+            // the grace period.
             Err(error) if is_deleted && error.is_data_loss() => continue,
             packs => live.extend(packs?),
         }
@@ -110,7 +112,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
         let pack = PackId::parse(name).filter(|pack| !live.contains(pack) && !is_open(*pack))?;
         Some((repository.pack_name(pack), *bytes))
     });
-    // The object after the last run may be a fence, which a stale shipper must still find.
+    // Also keep the objects after the last run. One may be a fence, which must stay in place to
+    // make a stale shipper's next write fail.
     let is_needed = |number: u64| {
         root.runs.last().is_some_and(|run| number >= run.start.next)
             || root.runs.iter().any(|run| (run.start.next..run.head.next).contains(&number))
@@ -148,7 +151,8 @@ fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
             })
         };
         let end_ms = run.map_or(0, |run| run.head.time_ms).max(base.taken_ms);
-        // An open run can continue at any moment, however old its head is.
+        // Treat the bases of an open run as current, because the run can resume however long it has
+        // been idle.
         let is_current = Some(base.id) == newest || run.is_some_and(|run| !run.closed);
         run.is_some_and(is_replaced) || end_ms < cutoff_ms && !(collection.protected && is_current)
     };
@@ -184,7 +188,8 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         let Some((lsn, taken_ms)) = oldest.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))) else {
             continue;
         };
-        // The searched range must not contain a hole.
+        // Search only the part of the run that leads up to the base, because the binary search
+        // cannot cross a hole.
         let mut own = parts.iter().filter(|part| part.id == run.id);
         let Some(run) = own.rfind(|part| part.start.lsn < lsn) else { continue };
         // Keep the log object that holds the base's own record, because a search by time begins at
@@ -199,8 +204,8 @@ async fn trim(repository: &Repository, timeline: &Timeline) -> Result<Vec<Run>> 
         let start: Result<_> = start.await;
         match start {
             Ok(mut start) => {
-                // The log's clock can be ahead of the clock that dated the base. The base's time
-                // must stay restorable.
+                // The log's clock can be ahead of the clock that dated the base. Clamp the start
+                // time, so that the base's time stays restorable.
                 start.time_ms = start.time_ms.min(taken_ms.max(run.start.time_ms));
                 trimmed.push(Run { start, ..run.clone() });
             }

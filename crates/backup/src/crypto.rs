@@ -149,7 +149,7 @@ impl Cipher {
 }
 
 thread_local! {
-    // Setting a context up costs as much as compressing a chunk.
+    // Each thread reuses its contexts, because creating one costs as much as compressing a chunk.
     static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
 }

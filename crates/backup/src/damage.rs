@@ -31,7 +31,8 @@ impl Fault {
     }
 }
 
-/// Separates the loss of an object from a failure of the store.
+/// Turns a missing or damaged object into an inner `Err(Fault)`. All other errors stay in the outer
+/// result.
 pub(crate) fn unless_lost<T>(read: Result<T>) -> Result<std::result::Result<T, Fault>> {
     match read {
         Err(error) if error.is_data_loss() => Ok(Err(Fault::of(&error))),
@@ -103,14 +104,15 @@ impl Root {
         self.live().filter(|backup| !self.is_damaged(backup))
     }
 
-    /// Deletes the damaged backups, and stops waiting for lost roots and log objects.
+    /// Deletes the damaged backups, and accepts lost roots and log objects as permanently lost.
     pub(crate) fn accept_damage(&mut self, now_ms: u64) {
         for backup in self.backups.iter_mut().filter(|it| self.damage.backups.contains(&it.id)) {
             backup.deleted_ms.get_or_insert(now_ms);
         }
         self.damage.holes.iter_mut().for_each(|hole| hole.accepted = true);
         if !std::mem::take(&mut self.damage.roots).is_empty() {
-            // A lost root may have closed any writer. A writer that is still running restarts.
+            // Close all writers, because a lost root may have closed any of them. A writer that is
+            // still running restarts.
             self.close_writers(|_| true);
             self.garbage += 1;
         }
@@ -151,7 +153,8 @@ impl Timeline {
             run.head = hole.after;
         }
         if let Some(end) = seen.log.filter(|it| it.run == run.id && it.head.next > run.head.next) {
-            // The listing of a network file system can be outdated.
+            // Read the object before declaring a hole, because a network file system's listing can
+            // be stale.
             match unless_lost(self.repository.summary(end.head.next - 1).await)? {
                 Ok(summary) if summary.run != run.id => return Ok(self),
                 Ok(summary) => self.head_epoch = summary.epoch,
@@ -237,12 +240,12 @@ impl Timeline {
     pub async fn newest(&self) -> Result<Point> {
         let intact = self.latest().await?;
         let damaged = || self.root.live().filter(|backup| self.root.is_damaged(backup));
-        let is_cut_short = |run: &Run| {
+        let has_lost_tail = |run: &Run| {
             run.head.time_ms > intact.time_ms
                 && (self.harmful_holes(run).next().is_some()
                     || damaged().any(|it| run.has_base(it)))
         };
-        if !self.runs.iter().any(is_cut_short) && damaged().all(|it| it.taken_ms <= intact.time_ms)
+        if !self.runs.iter().any(has_lost_tail) && damaged().all(|it| it.taken_ms <= intact.time_ms)
         {
             return Ok(intact);
         }

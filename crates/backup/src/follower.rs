@@ -9,7 +9,7 @@
 use crate::{
     BLOCK, Blocks, Error, Held, Image, LEAF_SLOTS, Owner, Point, Position, Progress, Promotion,
     Repository, Result, SLOT, Timeline,
-    blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, runs, settle},
+    blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, run_all, runs},
     image::PIECES_MAX,
     log::{self, Summary},
     overlay::Overlay,
@@ -22,7 +22,8 @@ use futures_util::{
 };
 use std::{ops::Range, sync::OnceLock};
 
-/// How often the root is read while the log continues or is idle. Listings cost more than reads.
+/// The interval between reads of the root, which need a costly listing. In between, the follower
+/// only polls for the next log object.
 const ROOT_INTERVAL_MS: u64 = 15_000;
 /// The interval at which the position within a run is persisted. After a failover, the new engine
 /// repeats up to this much replay.
@@ -51,7 +52,7 @@ pub struct Follower<'a> {
     /// The last state that the volume has reached.
     held: Held,
     /// Whether the volume has been written since it reached `held`.
-    is_mixed: bool,
+    is_partly_applied: bool,
     /// Whether the repository has lost the state `held`, and has no newer state.
     is_ahead: bool,
     /// The run that was still open when this follower was promoted.
@@ -70,13 +71,14 @@ impl<'a> Follower<'a> {
         progress: &'a Progress,
         held: Held,
     ) -> Self {
-        let (is_mixed, is_ahead, fenced) = (held.position == Position::Unknown, false, None);
+        let (is_partly_applied, is_ahead, fenced) =
+            (held.position == Position::Unknown, false, None);
         Self {
             repository,
             standby,
             progress,
             held,
-            is_mixed,
+            is_partly_applied,
             is_ahead,
             fenced,
             stored: held,
@@ -89,7 +91,7 @@ impl<'a> Follower<'a> {
     /// is also valid after a cancelled call.
     #[must_use]
     pub fn state(&self) -> Option<Held> {
-        (!self.is_mixed).then_some(self.held)
+        (!self.is_partly_applied).then_some(self.held)
     }
 
     /// Whether the volume had a newer state than the repository, when its root was last read.
@@ -119,15 +121,15 @@ impl<'a> Follower<'a> {
             Ok(true)
         }
         .await;
-        // Persist the position now. If the source has been lost, a new engine could not replay
-        // these changes again.
+        // Persist the position if the log is idle or unreadable. The repository may have been lost,
+        // in which case a new engine could not replay these changes.
         if polled.is_err() || now_ms.saturating_sub(self.held.time_ms) >= QUIET_MS {
             self.store().await?;
         }
         polled
     }
 
-    /// Stores the volume's state, if that is complete and new.
+    /// Persists the volume's state, unless it is partly applied or already persisted.
     async fn store(&mut self) -> Result<()> {
         if let Some(held) = self.state().filter(|held| *held != self.stored) {
             self.standby.store(held).await?;
@@ -176,7 +178,8 @@ impl<'a> Follower<'a> {
         }
         timeline.root.check_owner(me)?;
         self.catch_up(&timeline, true).await?;
-        // A stop mark proves nothing if another engine or another owner has followed it.
+        // A clean-stop marker proves that no write was lost only if this promotion fenced its run.
+        // Otherwise a later engine or owner may have accepted writes.
         let is_complete = timeline.runs.last().is_some_and(|run| {
             run.head.stopped
                 && self.fenced == Some(run.id)
@@ -188,13 +191,15 @@ impl<'a> Follower<'a> {
         repository.update(note).await.map(|()| self.held)
     }
 
-    /// Brings the volume to the newest state of `timeline`, or beyond it within a run.
-    async fn catch_up(&mut self, timeline: &Timeline, exact: bool) -> Result<()> {
+    /// Brings the volume to the newest state of `timeline`, or further if the open run has grown
+    /// since. A promotion sets `is_final`, which disables waiting for the log or a new base.
+    async fn catch_up(&mut self, timeline: &Timeline, is_final: bool) -> Result<()> {
         let before = self.held;
-        // A stale shipper can append beyond the end of a closed run. The volume may hold such changes
-        // although the collector has deleted their object, unless another object follows the position.
+        // A stale shipper can append beyond the end of a closed run. The volume may have applied
+        // such an object, which the collector has since deleted. A log position without an LSN
+        // therefore identifies the volume's contents only if another object follows it.
         let has_ended = !self.replay().await?;
-        let is_certain = has_ended
+        let is_known = has_ended
             || self.held.version.is_some()
             || !matches!(self.held.position, Position::Log { .. });
         let latest = timeline.latest().await?;
@@ -205,10 +210,11 @@ impl<'a> Follower<'a> {
                         in the other cluster, or promote the standby with --accept-data-loss";
             return self.state().map(drop).ok_or_else(|| Error::NotRestorable(lost.to_owned()));
         }
-        let open_run = timeline.runs.last().filter(|run| !run.closed && !exact);
-        let is_there = self.held.position == goal.position && !goal.is_newer_than(&self.held);
+        let open_run = timeline.runs.last().filter(|run| !run.closed && !is_final);
+        let is_at_goal = self.held.position == goal.position && !goal.is_newer_than(&self.held);
         let is_current = match (self.held.position, open_run) {
-            // A backup can be ahead of the open run for a few seconds, but that run may never continue.
+            // If a backup is newer than the open run, wait for the log to catch up. Copy the backup
+            // once the run has been idle for 30 s.
             (Position::Log { run, next }, Some(open)) if run == open.id => {
                 let now_ms = self.repository.target.host.now_ms();
                 let may_continue = now_ms.saturating_sub(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
@@ -216,28 +222,34 @@ impl<'a> Follower<'a> {
                     && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
                     && (matches!(goal.position, Position::Log { .. }) || may_continue)
             }
-            _ => is_there && is_certain,
+            _ => is_at_goal && is_known,
         };
-        if is_current && !self.is_mixed {
-            if is_there {
+        if is_current && !self.is_partly_applied {
+            if is_at_goal {
                 self.held = goal;
             }
             return Ok(());
         }
         // The log continues after a hole, and the standby has to wait for the next base.
-        if is_there && !exact && !self.is_mixed && is_certain && !timeline.holes.is_empty() {
+        if is_at_goal
+            && !is_final
+            && !self.is_partly_applied
+            && is_known
+            && !timeline.holes.is_empty()
+        {
             self.held = goal;
             return timeline.problems().pop().map_or(Ok(()), Err);
         }
-        let held = if is_certain && !self.is_mixed { self.image(timeline).await? } else { None };
+        let held =
+            if is_known && !self.is_partly_applied { self.image(timeline).await? } else { None };
         let image = Image::open(self.repository, latest.clone()).await?;
         self.standby.grow(latest.size_bytes).await?;
         self.store().await?;
-        (self.held.position, self.is_mixed) = (Position::Unknown, true);
+        (self.held.position, self.is_partly_applied) = (Position::Unknown, true);
         self.stored = self.held;
         self.standby.store(self.held).await?;
         self.copy(&image, held.as_ref()).await?;
-        (self.held, self.is_mixed) = (goal, false);
+        (self.held, self.is_partly_applied) = (goal, false);
         self.store().await
     }
 
@@ -293,10 +305,10 @@ impl<'a> Follower<'a> {
                 Some(data) => blocks.write(at.start * BLOCK, data),
                 None => blocks.discard(at.start * BLOCK..at.end * BLOCK),
             };
-            self.is_mixed = true;
+            self.is_partly_applied = true;
             let applied = stream::iter(patches).map(apply).buffer_unordered(WRITES_MAX).boxed();
             applied.collect::<Vec<_>>().await.into_iter().collect::<Result<()>>()?;
-            self.is_mixed = false;
+            self.is_partly_applied = false;
             self.held.position = Position::Log { run, next: next + 1 };
             self.held.time_ms = summary.until_ms;
             self.held.version.iter_mut().for_each(|(_, lsn)| *lsn = summary.last_lsn);
@@ -315,7 +327,8 @@ impl<'a> Follower<'a> {
         let blocks = self.standby.blocks();
         let size_bytes = blocks.size_bytes().await?;
         self.progress.start(0, if held.is_some() { 0 } else { image.data_bytes() });
-        // After an error the requests in flight are awaited, or they could overwrite the next attempt.
+        // Record the first error and drain the requests in flight, which could otherwise overwrite
+        // data that the next attempt writes.
         let failure = &OnceLock::new();
         let next = move |first: u64| async move {
             let leaf = match held {
@@ -342,7 +355,7 @@ impl<'a> Follower<'a> {
             };
             let holes: Vec<_> = differing.iter().copied().filter(is_hole).collect();
             let holes = runs(&holes).into_iter().map(|run| byte_range(&run, size_bytes));
-            settle(holes.map(|range| blocks.discard(range))).await?;
+            run_all(holes.map(|range| blocks.discard(range))).await?;
             differing.retain(|slot| data.binary_search(slot).is_ok());
             Ok(Some((differing, leaf + 1)))
         };
@@ -350,7 +363,7 @@ impl<'a> Follower<'a> {
             let piece = failure.get().cloned().map_or(piece, Err)?;
             let bytes = piece.bytes();
             let runs = image.decode(piece).await?.into_iter();
-            settle(runs.map(|(slots, data)| blocks.write(slots.start * SLOT, data))).await?;
+            run_all(runs.map(|(slots, data)| blocks.write(slots.start * SLOT, data))).await?;
             self.progress.add(bytes);
             Ok(())
         };

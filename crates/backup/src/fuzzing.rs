@@ -1,5 +1,5 @@
-//! Entry points for fuzzing the parsers and readers behind the encryption, which random bytes never
-//! pass.
+//! Entry points for fuzzing the parsers and readers of decrypted data. Random input would fail
+//! authentication before it reached them.
 
 use crate::{
     BLOCK, Key, Repository, SLOT,
@@ -19,7 +19,7 @@ const KINDS: u8 = 4;
 /// Sealing is slow, so a forged repository has few objects, and a log object few frames.
 const ITEMS_MAX: usize = 16;
 const FRAMES_MAX: u64 = 3;
-/// The bytes of a node's entry, and where its reference has the pack's number and the length.
+/// The size of a node's entry, and the offsets of its pack number and length fields.
 const ENTRY_BYTES: usize = 38;
 const NUMBER_AT: usize = 10;
 const LEN_AT: usize = 18;
@@ -104,7 +104,8 @@ fn forge_log_object(repository: &Repository, number: u64, plain: Vec<u8>) -> (St
     let (cipher, blocks) = (summary.cipher(key), u64::from(summary.data_blocks));
     let (mut index, mut frames, mut sealed_index) = (Vec::new(), Vec::new(), Vec::new());
     for frame in 0..blocks.div_ceil(FRAME_BLOCKS).min(FRAMES_MAX) {
-        // The salt can make a frame shorter than the summary says.
+        // Shorten the frame by the salt's first byte, so that the fuzzer can make it disagree with
+        // the summary.
         let bytes = FRAME_BLOCKS.min(blocks - frame * FRAME_BLOCKS) * BLOCK;
         let data = vec![1; bytes as usize - usize::from(summary.salt[0])];
         index.put_u32_le(cipher.seal(log::nonce(frame + 1), &data, &mut frames));

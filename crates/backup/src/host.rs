@@ -28,7 +28,8 @@ impl dyn Host {
         self.spawn(Box::new(move || drop(done.send(work()))));
         match result.await {
             Ok(result) => result,
-            // A runtime that is shutting down drops the work, and then this task.
+            // The runtime is shutting down and has dropped the work. Wait until it drops this task
+            // too.
             Err(_) => std::future::pending().await,
         }
     }
@@ -80,7 +81,8 @@ impl Throttle {
     }
 
     pub(crate) async fn charge(&self, host: &dyn Host, bytes: u64) {
-        /// Time that passed unused, such as a slow read, is credited up to this much.
+        /// The burst allowance: how much idle time, such as a slow read, later uploads may make up
+        /// for.
         const CREDIT_US: u64 = 250_000;
         let Some(cost_us) = (bytes * 1_000_000).checked_div(self.rate.load(Relaxed)) else {
             return;

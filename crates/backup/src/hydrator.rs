@@ -10,7 +10,7 @@
 
 use crate::{
     Blocks, Image, Progress, Result, SLOT,
-    blocks::{PIECE_SLOTS, allocated_slots, runs, settle},
+    blocks::{PIECE_SLOTS, allocated_slots, run_all, runs},
     image::{Fetched, PIECES_MAX},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
@@ -53,7 +53,7 @@ pub struct Hydrator {
 }
 
 impl Hydrator {
-    /// Continues at the stored `cursor`, which the hydrator advances after each store.
+    /// Resumes at `cursor`, which the hydrator advances whenever it has persisted a new position.
     #[must_use]
     pub fn new(
         image: Image,
@@ -82,7 +82,7 @@ impl Hydrator {
         let _demand = self.demands.clone();
         let data = self.image.data_slots(slots).await?;
         let pieces = self.image.fetch(&self.absent(&data).await?, false).await?;
-        settle(pieces.into_iter().map(|piece| self.install(piece))).await?;
+        run_all(pieces.into_iter().map(|piece| self.install(piece))).await?;
         Ok(runs(&data))
     }
 
@@ -142,7 +142,8 @@ impl Hydrator {
                     }
                     Ok(None) => return Ok(()),
                     Err(error) => {
-                        // A dropped piece would release its lock while its write is in flight.
+                        // Drain the running pieces before returning. A dropped piece would release
+                        // its lock while its write is in flight.
                         drop(stop);
                         while copied.next().await.is_some() {}
                         return Err(error);
@@ -180,6 +181,6 @@ impl Hydrator {
                 writes.push(self.blocks.write(run.start * SLOT, data));
             }
         }
-        settle(writes).await
+        run_all(writes).await
     }
 }

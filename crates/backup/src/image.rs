@@ -242,7 +242,8 @@ impl Image {
                 }
             };
             verified.problems.insert(error.to_string());
-            // The rest of the leaf is skipped. Below a damaged branch, nothing can be found.
+            // Resume after the damaged leaf. Stop if a branch is damaged, because its leaves cannot
+            // be enumerated.
             match self.next_leaf(first / LEAF_SLOTS).await {
                 Ok(Some(leaf)) => first = (leaf + 1) * LEAF_SLOTS,
                 _ => break,

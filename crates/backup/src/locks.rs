@@ -1,6 +1,7 @@
 //! Keeps needed objects locked in a bucket with a default retention period (ADR 0068).
 //!
-//! The store locks an object from its upload on, but a new backup also needs old objects.
+//! The store locks an object from its upload on, but a new backup also needs old objects, whose
+//! locks must therefore be extended.
 
 use crate::{
     Error, ObjectLock, Repository, Result, StoreError, Target, collector::mark, target::MARKER,
@@ -36,7 +37,8 @@ impl Repository {
         let until_ms = &(least_ms..least_ms + days.div_ceil(4) * DAY_MS);
         let extend = |name: String| async move {
             match target.store.extend_lock(name.clone(), lock, until_ms.clone()).await {
-                // A backup may have been deleted and collected since the root was read.
+                // Ignore a missing object. Its backup may have been deleted and collected since the
+                // root was read.
                 Ok(()) | Err(StoreError::NotFound) => Ok(()),
                 Err(error) => Err(target.failed(&name, error)),
             }
@@ -45,7 +47,8 @@ impl Repository {
         names.map(extend).buffer_unordered(REQUESTS_MAX).boxed().try_collect().await
     }
 
-    /// A damaged backup is left out, so that it does not keep the others from being locked.
+    /// Lists the objects whose locks must be extended. A damaged backup is left out, so that it
+    /// does not keep the others from being locked.
     async fn objects_to_lock(&self) -> Result<BTreeSet<String>> {
         let (timeline, mut names) = (self.timeline().await?, BTreeSet::new());
         if timeline.root.is_empty() {

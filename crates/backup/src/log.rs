@@ -18,7 +18,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use std::ops::Range;
 
 const SUMMARY_BYTES: usize = ENVELOPE_BYTES + 76;
-/// The maximum number of changes in one object. A shipper seals far earlier.
+/// The maximum number of changes in one object. A shipper closes a segment at a sixteenth of this.
 pub(crate) const CHANGES_MAX: usize = 1 << 20;
 const CHANGE_BYTES: usize = 36;
 /// The blocks in one frame.

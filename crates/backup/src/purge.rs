@@ -20,8 +20,9 @@ impl Timeline {
 }
 
 impl Repository {
-    /// Deletes all backups and restorable times in `seen`. The collector frees their objects after the
-    /// grace period. The owner stays, so a volume that is alive after all starts over.
+    /// Deletes all backups and restorable times in `seen`. The collector frees their objects after
+    /// the grace period. Ownership is unchanged, so a volume that still exists can start a new
+    /// series of backups.
     ///
     /// # Errors
     /// The store fails, or the repository has changed since `seen` was read.

@@ -19,7 +19,7 @@ pub(crate) const EMPTIED: &[u8] = b"superseded\n";
 /// succeeded.
 const ATTEMPTS_MAX: usize = 32;
 
-/// The backups and the log of one volume. Clones share the cached root.
+/// The backups and the log of one volume. Cloned handles share the cached root.
 #[derive(Clone)]
 pub struct Repository {
     pub(crate) target: Target,
@@ -90,7 +90,8 @@ impl Repository {
         let mut failed = None;
         let (number, root) = loop {
             let listed = self.list_numbered("roots", cached.0).await?.last().map(|it| it.0);
-            // An empty listing may also mean that the directory is no longer mounted.
+            // Check the target's marker, because an empty listing may also mean that the directory
+            // is no longer mounted.
             if listed.is_none() {
                 self.target.check().await?;
             }
@@ -101,7 +102,8 @@ impl Repository {
             match self.read_root(number).await {
                 Ok(root) => break self.remember(number, root),
                 Err(error) if !error.is_data_loss() => return Err(error),
-                // The collector may have emptied this root since the listing.
+                // List again before falling back, because the collector may have emptied this root
+                // since the listing.
                 Err(_) if failed.replace(number) != Some(number) => {}
                 Err(error) => break (number, Arc::new(self.fall_back(number, error).await?)),
             }

@@ -1,7 +1,8 @@
-//! Space that is set aside in a store, because freeing space starts with a commit (ADR 0068).
+//! Reserved space that lets a full store accept the new root that must precede any deletion (ADR
+//! 0068).
 //!
 //! The reserve is released in pieces, each immediately before the write that needs it, because
-//! waiting uploads take whatever is left over.
+//! pending uploads would consume any surplus.
 
 use crate::{PutMode, Store, StoreError, StoreFuture, Target};
 use bytes::Bytes;
@@ -40,7 +41,8 @@ impl Target {
             if present.iter().any(|(name, _)| name.parse() == Ok(piece)) {
                 continue;
             }
-            // Ciphertext takes its space even in a store that compresses or deduplicates.
+            // Encrypt the filler, so that it occupies space even in a store that compresses or
+            // deduplicates.
             let name = format!("{DIRECTORY}/{piece}");
             let filler = self.key.seal(&name, self.host.random(), &vec![0; PIECE_BYTES]);
             if let Err(error) = self.overwrite(&name, vec![filler.into()]).await {

@@ -39,15 +39,16 @@ pub struct Root {
     /// The total size of each group of log objects that a check has found complete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) log_sizes: BTreeMap<u64, u64>,
-    /// The epoch of an engine that serves clients while it waits for an earlier engine's log. No
-    /// earlier stop mark is the volume's final state.
+    /// The epoch of an engine that serves clients while it waits for an earlier engine's log.
+    /// Readers ignore the clean-stop markers of earlier epochs, because this engine may have
+    /// accepted writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) waiting: Option<u64>,
     /// The last promotion of a standby. Release 0.5 drops this field when it commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
     /// The backups and bases that earlier owners had made when a lost promotion was reinstated.
-    /// Whatever their times say, they are older than the present owner's.
+    /// They rank as older than the current owner's backups, regardless of their timestamps.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) superseded: BTreeSet<u64>,
     /// Whether the reader has reinstated a promotion, which the next update must commit.
@@ -168,7 +169,7 @@ pub(crate) struct Writer {
     pub(crate) updated_ms: u64,
 }
 
-/// A sequence of log objects that lacks no committed change.
+/// A sequence of log objects that contains every committed change between its start and its head.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
     /// A random id, which each of the run's log objects also stores.
@@ -277,8 +278,8 @@ impl Root {
         self.intact().filter(|it| run.has_base(it) && it.lsn <= lsn).max_by_key(|it| it.lsn)
     }
 
-    /// Closes the stored run that has the id of `run`, at the head of `run`. A collector may have
-    /// moved the stored head further since `run` was read.
+    /// Closes the stored run that has the id of `run`, at the head of `run`. Keeps the stored head
+    /// if a collector has advanced it further since `run` was read.
     pub(crate) fn close_run(&mut self, run: &Run) {
         for stored in self.runs.iter_mut().filter(|it| it.id == run.id && !it.closed) {
             stored.closed = true;

@@ -67,7 +67,7 @@ pub trait Protected: Send + Sync {
     /// Makes a backup with [`Purpose::Base`](crate::Purpose::Base) at or above `lsn`, or waits for one
     /// that is running.
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>>;
-    /// Notes whether the volume needs an engine until a base is complete.
+    /// Records whether the volume lacks a base backup, and needs a running engine to make one.
     fn set_needs_base(&self, needs_base: bool) -> BoxFuture<'_, Result<()>>;
 }
 
@@ -103,7 +103,7 @@ pub struct ShipStatus {
     pub error: Option<String>,
 }
 
-/// One engine's shipping, and its state for other tasks.
+/// The parameters of one engine's log shipper, and the state that it shares with other tasks.
 pub struct Shipment {
     owner: Owner,
     history: HistoryId,
@@ -149,7 +149,7 @@ struct Appended {
 }
 
 impl Shipment {
-    /// Describes the shipping of the engine that has `epoch`.
+    /// Creates the shipper state for the engine that runs with `epoch`.
     #[must_use]
     pub fn new(
         owner: Owner,
@@ -264,7 +264,8 @@ async fn bases(
                 if is_current {
                     (state.has_base, state.baseless_since_ms) = (true, None);
                 }
-                // The base becomes restorable when the log has passed it.
+                // Ship the next batch at once, because the base becomes restorable only when the
+                // log has reached it.
                 shipment.flush();
             }
             Either::Left((Err(error @ Error::NotOwner(_)), _)) => return Err(error),

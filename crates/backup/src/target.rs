@@ -13,7 +13,7 @@ pub(crate) const PROBES: &str = "probes";
 /// envelope's random salt.
 const IDENTIFYING_BYTES: usize = 32;
 
-/// A backup target. Clones share the connection pool.
+/// A backup target. Cloned handles share the connection pool.
 #[derive(Clone)]
 pub struct Target {
     url: Arc<str>,
@@ -31,7 +31,7 @@ pub(crate) fn missing_marker(url: &str) -> String {
 }
 
 impl Target {
-    /// Sends no request. `url` only names objects in errors.
+    /// Creates a handle without contacting the store. `url` only names objects in errors.
     #[must_use]
     pub fn new(url: &str, store: Arc<dyn Store>, key: Key, host: Arc<dyn Host>) -> Self {
         Self { url: url.trim_end_matches('/').into(), store, key, host, witness: None }
@@ -54,7 +54,8 @@ impl Target {
         let deleted = self.delete(vec![name]).await;
         tested.and(deleted)?;
         if marker.is_none() {
-            // If only the marker was lost, a wrong key must not replace it.
+            // Test the key against an existing root, so that a lost marker is not recreated with a
+            // wrong key.
             if let Some(&id) = self.repositories().await?.first() {
                 self.repository(id).root().await?;
             }
@@ -149,7 +150,7 @@ impl Target {
         match self.store.put(name.to_owned(), parts, PutMode::Create).await {
             Ok(()) => Ok(true),
             // If the response to a successful create was lost, the retry conflicts with the object
-            // that it created.
+            // that it created. Compare the first bytes to detect that case.
             Err(StoreError::Exists) => match self.find(name, 0..own.len() as u64).await? {
                 Some(stored) => Ok(stored == own),
                 None => Err(self.failed(name, StoreError::Exists)),
@@ -203,7 +204,8 @@ impl Target {
         }
     }
 
-    /// For anything but a read, "not found" concerns the bucket and not an object.
+    /// Converts the error of a write, listing or deletion, for which "not found" means that the
+    /// bucket is missing.
     fn failed_write(&self, name: &str, error: StoreError) -> Error {
         match error {
             StoreError::NotFound => {

@@ -52,7 +52,7 @@ pub struct Timeline {
     pub(crate) next_free: u64,
     /// The epoch of the engine that wrote the open run's last object.
     pub(crate) head_epoch: u64,
-    /// The root's holes, and a lost end of the log that it does not record yet.
+    /// The root's holes, plus one for a lost log tail that the root does not record yet.
     pub(crate) holes: Vec<Hole>,
     /// Why an object after the open run's head, which may belong to that run, cannot be read.
     pub(crate) unreadable_end: Option<Error>,
@@ -74,7 +74,8 @@ impl Repository {
         if let Some(run) = runs.last_mut() {
             let listed = self.list_numbered("log", run.head.next).await?;
             next_free = next_free.max(listed.last().map_or(run.head.next, |(last, _)| last + 1));
-            // A fence, a stale shipper's object or a damaged one can follow the run.
+            // Search backwards for the open run's last object, skipping fences, objects of stale
+            // shippers and damaged objects.
             let candidates = if run.closed { &[] } else { &listed[..] };
             if let Some((absent, _)) =
                 (run.head.next..).zip(candidates).find(|(at, it)| *at != it.0)
@@ -103,8 +104,8 @@ impl Repository {
         Ok(timeline)
     }
 
-    /// The first position in `run` that satisfies `is_past`, which must hold at its head and from
-    /// some position on.
+    /// Binary-searches `run` for the first position that satisfies `is_past`. The predicate must be
+    /// monotonic, and true at the run's head.
     pub(crate) async fn search(
         &self,
         run: &Run,
@@ -176,8 +177,8 @@ impl Timeline {
         // the replay may end at the base's LSN instead.
         let bases = self.bases(run).filter(|base| base.taken_ms <= time_ms);
         let base_lsn = bases.map(|base| base.lsn).min().ok_or_else(refused)?;
-        // Later objects can start with changes from the same millisecond, but those changes were
-        // not acknowledged before `time_ms`.
+        // Stop at the first object that reaches both bounds. Later objects can start with changes
+        // from the same millisecond, but those changes were not acknowledged before `time_ms`.
         let is_past = |mark: &Mark| mark.time_ms >= time_ms && mark.lsn >= base_lsn;
         let mut end = self.repository.search(run, is_past).await?;
         if end.next > run.start.next {

@@ -97,7 +97,8 @@ pub async fn back_up(
     // Remove the inventory from the root, so that if this attempt fails, the next attempt verifies
     // its tree.
     let register = |root: &mut Root| {
-        // A lost root can refer to more of the earlier attempt's packs than the current root does.
+        // Keep the earlier attempt's packs while a root is lost, because that root may hold a later
+        // checkpoint that refers to them.
         let earlier = root.writers.iter().find(|writer| writer.backup == new.backup.id);
         let earlier = earlier.filter(|_| repository.check_no_lost_root(root).is_ok()).cloned();
         let opened = open(root, new, source, attempt, now_ms)?;
@@ -118,7 +119,8 @@ pub async fn back_up(
     let job = Job { writer: &writer, ..job };
     let (uploads, queue) = mpsc::channel(1);
     let built = try_join(job.build(uploads, throttle, progress), job.upload(queue)).await;
-    // Requests to a failing store would only delay the report. The next attempt deletes the packs.
+    // After a failure, delete the packs that no checkpoint needs. If the store is inaccessible,
+    // leave that to the next attempt, so that the error is reported promptly.
     if !matches!(built, Ok(_) | Err(Error::Unreachable(..) | Error::Denied(..))) {
         leftovers::delete(repository, attempt, checkpointed_packs.load(Relaxed)).await;
     }
@@ -246,7 +248,8 @@ impl Job<'_> {
         let mut sealed = sealed.try_buffered(PIECES_MAX).boxed();
         let (mut interval_ms, mut checkpoint_ms) = (CHECKPOINT_FIRST_MS, host.now_ms());
         let uploads = &uploads;
-        // The uploader only stops early with an error, which ends this future too.
+        // Ignore a closed channel. The uploader only stops early with an error, which ends this
+        // future too.
         let send = |upload| async move { drop(uploads.send(upload).await) };
         while let Some((piece, slots, frames)) = sealed.try_next().await? {
             throttle.charge(host, frames.bytes()).await;

@@ -89,8 +89,8 @@ impl CatalogueExport {
     /// everything that was committed when this one was written. It must also have the same
     /// incarnation, because a recovered group may merely have forgotten a volume.
     pub fn deleted_by(&self, later: &Self) -> impl Iterator<Item = VolumeId> {
-        // At index 0, a node that has just joined a recovered group still shows the old group's
-        // catalogue.
+        // Exclude index 0, at which a node that has just joined a recovered group still shows the
+        // old group's catalogue.
         let same = (self.cluster, self.incarnation) == (later.cluster, later.incarnation)
             && (1..=later.log_index).contains(&self.log_index);
         self.catalogue()

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 /// for thirty years.
 const EPOCHS_UNKNOWN: u64 = 1_000_000_000;
 /// The range of a random offset, so that two simultaneous recoveries get different incarnations.
-const DRAWN_MICROS: u64 = 1_000_000;
+const JITTER_MICROS: u64 = 1_000_000;
 /// How long a member may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -58,13 +58,13 @@ pub fn load(dir: &Path, node: NodeId) -> Result<Option<SurvivingState>, MetaErro
 }
 
 impl CatalogueExport {
-    /// Replaces the export's trust store. `know` says whether existing tokens and clients trust the
-    /// new certificate authority. If they do not, their grants are dropped.
+    /// Replaces the export's trust store. Set `keep_grants` if existing tokens and clients trust
+    /// the new certificate authority. Otherwise their grants are dropped.
     #[must_use]
-    pub fn with_trust_store(mut self, trust_store: TrustStore, know: bool) -> Self {
+    pub fn with_trust_store(mut self, trust_store: TrustStore, keep_grants: bool) -> Self {
         let cluster = Arc::make_mut(&mut self.state.catalogue).cluster_mut();
         cluster.trust_store = trust_store;
-        if !know {
+        if !keep_grants {
             cluster.grants = Grants::default();
         }
         self
@@ -134,8 +134,8 @@ pub fn catalogue_from_labels(
     }
     for (disk, reported) in all {
         let member = ReplicaMember { replica: reported.replica, node, disk, ready: true };
-        let (reminder, floor) = (Box::new(reported.clone()), Epoch::ZERO);
-        catalogue.apply(&Command::Adopt { report: reminder, member, floor })?;
+        let (boxed, floor) = (Box::new(reported.clone()), Epoch::ZERO);
+        catalogue.apply(&Command::Adopt { report: boxed, member, floor })?;
         if let Some(restore) = catalogue.lineage_to_restore(reported) {
             catalogue.apply(&restore)?;
         }
@@ -214,8 +214,8 @@ pub fn rebuild(
     let before = both().map(|known| known.incarnation.0).max().unwrap_or(0);
     let granted = both().map(|known| known.catalogue().epoch_max().get()).max().unwrap_or(0);
     let above = granted.max(before).saturating_add(EPOCHS_UNKNOWN);
-    let drawn = uuid::Uuid::new_v4().as_u128() as u64 % DRAWN_MICROS;
-    let incarnation = Incarnation(above.max(now.as_micros() as u64) + drawn);
+    let jitter = uuid::Uuid::new_v4().as_u128() as u64 % JITTER_MICROS;
+    let incarnation = Incarnation(above.max(now.as_micros() as u64) + jitter);
     let state = begin(export, node, incarnation);
     MetaStore::replace(dir, node, export.cluster, incarnation, &state)?;
     Ok(incarnation)

@@ -117,7 +117,8 @@ pub fn replica_action(
     disk: LocalDisk<'_>,
 ) -> Option<ReplicaAction> {
     let LocalDisk::Open { failed, held } = disk else { return None };
-    // The record of an unconfirmed volume comes from a backup and may be outdated.
+    // Leave an unconfirmed volume alone, because its record comes from a backup and may be
+    // outdated.
     if catalogue.unconfirmed_volume(volume.id).is_some() {
         return None;
     }
@@ -133,7 +134,7 @@ pub fn replica_action(
         (LifecyclePhase::Active, Some(_)) => {
             Some(ReplicaAction::Propose(Command::ReplicaReady { volume: id, replica }))
         }
-        // A retired replica of the volume still occupies the disk.
+        // Wait until the volume's retired replica has been deleted from this disk.
         (LifecyclePhase::Active, None) if held.is_some() => None,
         (LifecyclePhase::Active, None) => Some(create(volume, replica)),
     }
@@ -149,7 +150,8 @@ fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
         blocks: 0,
         encrypted: volume.wrapped_key.is_some(),
     };
-    // A learner gets the origin by catch-up, so it can be on any disk.
+    // Only voters are cloned from a local snapshot. A learner starts blank and receives the
+    // origin's data by catch-up, so it can be on any disk.
     match volume.origin.as_ref().filter(|_| !is_learner(&volume.set, replica)) {
         Some(origin) => ReplicaAction::CreateClone {
             new: NewVolume { blocks: origin.size_bytes / BLOCK_BYTES as u64, ..new },
@@ -196,8 +198,8 @@ fn replace(catalogue: &Catalogue, volume: &Volume, replica: ReplicaId) -> Option
     has_no_engine.then_some(Command::MaintenanceAttach { volume: id, epoch, node })
 }
 
-/// After `volume recover` the surviving replica is the only voter until it has begun the new
-/// history.
+/// Whether `held` is the survivor that `volume recover` chose, and has yet to begin the new
+/// history. It stays the only voter until then.
 fn needs_new_history(volume: &Volume, held: &VolumeReport) -> bool {
     let is_only = matches!(volume.set.members.as_slice(), [only] if only.replica == held.replica);
     is_only && held.history != volume.history

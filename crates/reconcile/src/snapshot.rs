@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 const _: () = assert!(CLONE_EPOCH.get() == holdfast_meta::CLONE_EPOCH.get());
 
-/// The snapshots in one command. With the largest labels, that is half of a command's size limit.
+/// The maximum number of snapshots in one command. With the largest labels, that is half of a
+/// command's size limit.
 const BATCH_SNAPSHOTS: usize = 32;
 
 /// The next step for a volume's engine.
@@ -35,7 +36,8 @@ pub fn snapshot_work(
     epoch: Epoch,
     access: AttachMode,
 ) -> Option<SnapshotWork> {
-    // A later engine may have yet to log the creation of a snapshot that is marked as deleted.
+    // Only the current engine may act. A stale engine could otherwise delete a snapshot whose
+    // creation a later engine has yet to log.
     let volume = catalogue.volume(volume).filter(|volume| volume.epoch == epoch)?;
     if volume.snapshots_unchecked {
         return Some(SnapshotWork::Check);
@@ -45,7 +47,8 @@ pub fn snapshot_work(
     if !deleted.is_empty() {
         return Some(SnapshotWork::Delete(deleted));
     }
-    // The engine of the attachment that has just ended may still have clients.
+    // Revert only in a maintenance attach, because the engine of an attachment that has just ended
+    // may still have clients.
     volume.revert.filter(|_| access == AttachMode::Maintenance).map(SnapshotWork::Revert)
 }
 

@@ -18,7 +18,7 @@ fn copy(n: u128) -> Copy {
 
 /// Returns a catalogue with a volume on three nodes. The first serves it in epoch 1, and has its
 /// only voter.
-fn alone() -> Catalogue {
+fn single_voter() -> Catalogue {
     let mut catalogue = Catalogue::default();
     let mut apply = |command| catalogue.apply(&command).unwrap();
     for n in 1..=3 {
@@ -110,7 +110,7 @@ fn seal(catalogue: &Catalogue, n: u128, heard: u64) -> Option<Command> {
 /// Two replicas are damaged. The engine has not noticed the second, and proposes it as a voter.
 #[test]
 fn only_a_seal_of_the_latest_generation_voids_the_engines_proposal() {
-    let mut catalogue = alone();
+    let mut catalogue = single_voter();
     let stale = seal(&catalogue, 3, 1).unwrap();
     catalogue.apply(&seal(&catalogue, 2, 1).unwrap()).unwrap();
     let late = change(&catalogue, &[1, 3]);
@@ -128,7 +128,7 @@ fn only_a_seal_of_the_latest_generation_voids_the_engines_proposal() {
 
 #[test]
 fn a_replica_is_sealed_only_as_a_learner_that_the_current_engine_has_fenced() {
-    let mut catalogue = alone();
+    let mut catalogue = single_voter();
     assert_eq!(seal(&catalogue, 1, 1), None, "a voter must not be sealed");
     assert_eq!(seal(&catalogue, 2, 0), None, "no engine has fenced the replica");
     let again = Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::new(1) };
@@ -138,7 +138,7 @@ fn a_replica_is_sealed_only_as_a_learner_that_the_current_engine_has_fenced() {
 
 #[test]
 fn a_replica_that_was_ready_is_never_created_again() {
-    let catalogue = alone();
+    let catalogue = single_voter();
     let (volume, empty) = (volume(&catalogue), LocalDisk::Open { failed: false, held: None });
     assert_eq!(replica_action(&catalogue, &volume, &copy(1), empty), None);
     assert_eq!(replica_fault(&volume, &copy(1), empty), Some(ReplicaFault::Missing));
@@ -149,7 +149,7 @@ fn a_replica_that_was_ready_is_never_created_again() {
 
 #[test]
 fn a_label_is_replaced_only_by_a_newer_one() {
-    let mut catalogue = alone();
+    let mut catalogue = single_voter();
     catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
     let volume = volume(&catalogue);
     let action = |held: &VolumeReport, at| label_action(&catalogue, &volume, held, at);
@@ -182,7 +182,7 @@ fn snapshot(catalogue: &mut Catalogue, n: u128) -> SnapshotId {
 
 #[test]
 fn only_the_current_engine_deletes_and_only_one_without_clients_reverts() {
-    let mut catalogue = alone();
+    let mut catalogue = single_voter();
     let (kept, deleted) = (snapshot(&mut catalogue, 1), snapshot(&mut catalogue, 2));
     let clients = AttachMode::Clients { read_only: false, attachment: Default::default() };
     let work = |catalogue: &Catalogue, epoch, access| {
@@ -203,7 +203,7 @@ fn only_the_current_engine_deletes_and_only_one_without_clients_reverts() {
 
 #[test]
 fn a_check_removes_lost_snapshots_and_keeps_one_whose_label_is_unreadable() {
-    let mut catalogue = alone();
+    let mut catalogue = single_voter();
     snapshot(&mut catalogue, 1);
     change_snapshots(&mut catalogue, SnapshotChange::RequestCheck(VOLUME));
     let held = holdfast_wire::snapshot::SnapshotReport {
@@ -227,7 +227,7 @@ fn a_check_removes_lost_snapshots_and_keeps_one_whose_label_is_unreadable() {
 
 #[test]
 fn a_first_member_of_a_clone_is_never_created_blank() {
-    let catalogue = alone();
+    let catalogue = single_voter();
     let (mut clone, origin) = (volume(&catalogue), SnapshotId::from_u128(1));
     let volume_name = clone.name.clone();
     clone.origin = Some(CloneOrigin {

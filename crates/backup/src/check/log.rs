@@ -15,7 +15,8 @@ use std::{collections::BTreeMap, ops::Range};
 
 /// The number of log objects in a group, which is about an hour of writes.
 const GROUP_OBJECTS: u64 = 1024;
-/// A group with fewer objects is read again, which costs less than a commit.
+/// The minimum number of objects for which the root records a group's size. Rereading a smaller
+/// group in each check costs less than committing a root.
 const GROUP_OBJECTS_MIN: usize = 32;
 /// The number of objects that are read concurrently, with about 32 MiB each at most.
 const READS_MAX: usize = 6;

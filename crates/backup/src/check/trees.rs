@@ -155,7 +155,7 @@ impl<'a> Walk<'a> {
         self.state.lock().bad.insert((chunk.pack, chunk.offset));
     }
 
-    /// Reads a node, or notes why that is impossible.
+    /// Reads a node. If it is missing or damaged, records the fault and returns `None`.
     async fn node(&self, chunk: Option<ChunkRef>) -> Result<Option<Node>> {
         let Some(chunk) = chunk else { return Ok(None) };
         let read = match self.inventory.fault(&chunk) {

@@ -25,7 +25,8 @@ impl Repository {
                 break;
             }
         }
-        // With a wrong key, every root looks damaged.
+        // With a wrong key, every root looks damaged. Return the error in that case, instead of
+        // falling back to an empty root.
         if found.is_none()
             && (matches!(error, Error::WrongKey { .. }) || self.target.check().await.is_err())
         {
@@ -36,15 +37,15 @@ impl Repository {
         Ok(root)
     }
 
-    /// Returns the repository to the owner that `known` names, if `root` has forgotten that promotion.
-    /// The earlier owner may have written since. Its data stays, but no longer counts as the newest.
+    /// Restores ownership to the volume that `known` names, if `root` lacks that promotion. The
+    /// earlier owner may have written since. Its data stays, but no longer counts as the newest.
     pub(super) async fn reinstate(
         &self,
         root: Arc<Root>,
         known: Option<Promotion>,
     ) -> Result<Arc<Root>> {
         // Release 0.5 drops `promotion` when it commits, so this root may stem from a later
-        // promotion than `known`.
+        // promotion than `known`. Leave such a root unchanged.
         let is_unordered = root.promotion.is_none() && root.taken_over.is_some();
         let is_forgotten = |it: &Promotion| it.generation > Promotion::rank(root.promotion);
         let Some(promotion) = known.filter(|it| is_forgotten(it) && !is_unordered) else {

@@ -63,9 +63,10 @@ pub(super) async fn run(
             || changed_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) >= SEGMENT_MS)
             || segment.stopped;
         let is_wanted = now_ms.abs_diff(closed_ms) >= IDLE_MS || gatherer.dropping;
-        // While the store is unreachable, empty segments would only pile up.
+        // Defer flushes and idle segments during a backlog, or they would pile up while the store
+        // is unreachable.
         let has_backlog = shipment.state.lock().queued_bytes > 0;
-        // A run cannot start without a time.
+        // Keep the segment open until a batch supplies a timestamp, which a new run needs.
         if time_ms > 0
             && (is_due || !has_backlog && (shipment.flush.swap(false, SeqCst) || is_wanted))
         {
@@ -110,7 +111,8 @@ impl Gatherer<'_> {
         }
         state.queued_bytes += bytes;
         state.queued_since_ms.push_back(since_ms);
-        // The uploader only ends early with an error, which ends this loop too.
+        // Ignore a closed channel. The uploader only ends early with an error, which ends this loop
+        // too.
         let _ = self.segments.send(Segment { batch, bytes, _permit: permit });
     }
 }

@@ -209,8 +209,8 @@ impl Uploader<'_> {
             }
             host.sleep(HANDOVER_POLL).await;
         };
-        // A check in another cluster cannot notify this shipper, and reports damage only through
-        // the root.
+        // Trigger a new base if damage has made the run unrestorable. A check in another cluster
+        // cannot notify this shipper, and reports damage only through the root.
         if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {
             self.rechecks = self.shipment.rechecks.fetch_add(1, SeqCst) + 1;
         }
@@ -227,22 +227,23 @@ impl Uploader<'_> {
             if root.runs.last().is_some_and(|run| run.id == id) {
                 return Ok(true);
             }
-            // Another shipper may have started a run since, whose head is not known here, and a
-            // collector may be deleting objects below the floor.
+            // Abort if the last run has changed since the timeline was read, because its head is
+            // unknown here. Also abort below the floor, where a collector may be deleting objects.
             let last = |runs: &[Run]| runs.last().map(|run| (run.id, run.closed));
             let floor = root.runs.last().map_or(0, |run| run.head.next).max(root.log_floor);
             if last(&root.runs) != last(&timeline.runs) || floor > start.next {
                 return Ok(false);
             }
-            // Appending does not read the root, so no earlier engine may close the run from now on.
+            // Store the epoch to keep earlier engines from closing the run. This shipper would not
+            // notice, because it appends without reading the root.
             root.epoch = *epoch;
             root.waiting.take_if(|waiting| *waiting <= *epoch);
             if continued.is_some() {
                 return Ok(true);
             }
             root.claim(*owner)?;
-            // A previous owner's epoch is irrelevant here, and an engine that is still waiting sets
-            // the field again.
+            // Clear the field, which may hold a previous owner's epoch. An engine that is still
+            // waiting sets it again.
             root.waiting = None;
             timeline.runs.last().into_iter().for_each(|run| root.close_run(run));
             if root.runs.len() >= RUNS_MAX {

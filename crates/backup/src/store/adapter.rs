@@ -45,8 +45,9 @@ impl Adapter {
         }
     }
 
-    /// A write to a directory creates its missing parents. Without this check, it would succeed on
-    /// an empty mount point, and data that the target never gets would count as stored.
+    /// Fails if a directory target lacks its marker. A write to a directory creates its missing
+    /// parents. Without this check, it would succeed on an empty mount point, and data that the
+    /// target never gets would count as stored.
     async fn check_mounted(&self, name: &str) -> Result<(), StoreError> {
         let initializes = name == MARKER || name.starts_with(PROBES);
         let Some(url) = self.directory.as_ref().filter(|_| !initializes) else { return Ok(()) };
@@ -88,7 +89,8 @@ impl Adapter {
             E::NotFound { .. } => StoreError::NotFound,
             E::AlreadyExists { .. } => StoreError::Exists,
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => StoreError::Denied(cause),
-            // S3 reports bad tokens with status 400, and listings have no typed errors.
+            // Match on the text, because S3 reports bad tokens with status 400, and listings have
+            // no typed errors.
             _ if has(&["ExpiredToken", "InvalidToken", "403 Forbidden", "401 Unauthorized"])
                 || has(&["(os error 13)", "(os error 30)"]) =>
             {
@@ -147,7 +149,8 @@ impl Store for Adapter {
             let options = object_store::GetOptions::new().with_range(Some(range.clone()));
             match self.within(0, self.store.get_opts(&path, options)).await {
                 Ok(found) => self.within(found.range.end - found.range.start, found.bytes()).await,
-                // A range that starts beyond the object's end has no typed error.
+                // Return no bytes for a range that starts beyond the object's end. The library has
+                // no typed error for this case.
                 Err(StoreError::Failed(cause))
                     if ["InvalidRange", "416 Range", "range starting at"]
                         .iter()
@@ -165,32 +168,34 @@ impl Store for Adapter {
         Box::pin(async move {
             let (path, mut found) = (self.path(&directory), Vec::<(String, u64)>::new());
             let list_after = |name: &str| match name {
-                // SeaweedFS lists nothing after an offset that lies outside the prefix.
+                // Omit an empty offset, because SeaweedFS lists nothing after an offset that lies
+                // outside the prefix.
                 "" => self.store.list(Some(&path)),
                 _ => self
                     .store
                     .list_with_offset(Some(&path), &self.path(&format!("{directory}/{name}"))),
             };
-            let (mut listing, mut cuts) = (list_after(&after), 0);
+            let (mut listing, mut retries) = (list_after(&after), 0);
             loop {
                 match self.within(0, listing.try_next()).await {
                     Ok(Some(object)) => {
                         let name = object.location.as_ref().strip_prefix(path.as_ref());
                         let name = name.and_then(|name| name.strip_prefix('/'));
-                        // In a versioned bucket, SeaweedFS also lists the offset itself.
+                        // Skip a repeated name. In a versioned bucket, SeaweedFS also lists the
+                        // offset itself.
                         let is_new =
                             |name: &&str| found.last().is_none_or(|(last, _)| last != name);
                         if let Some(name) = name.filter(is_new) {
                             found.push((name.to_owned(), object.size));
-                            cuts = 0;
+                            retries = 0;
                         }
                     }
                     Ok(None) => return Ok(found),
                     // Only a bucket's listing can be cut off. It is sorted, so it can resume after
                     // the last name.
-                    Err(error) if is_cut_off(&error) && cuts < RETRIES => {
+                    Err(error) if is_cut_off(&error) && retries < RETRIES => {
                         listing = list_after(found.last().map_or(&after, |(name, _)| name));
-                        cuts += 1;
+                        retries += 1;
                     }
                     Err(error) => return Err(error),
                 }
@@ -236,7 +241,8 @@ impl Store for Adapter {
     }
 }
 
-/// The library resumes an object whose body breaks off, but not the answer to a listing or a deletion.
+/// Whether the response body was truncated. The library resumes such a download by itself, but
+/// listings and deletions must be retried here.
 fn is_cut_off(error: &StoreError) -> bool {
     matches!(error, StoreError::Failed(cause) if cause.contains("response body"))
 }

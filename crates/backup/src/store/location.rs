@@ -18,7 +18,8 @@ use object_store::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
-/// The services that give a machine its credentials. A proxy would answer with its own identity.
+/// Instance metadata services bypass the proxy, which would otherwise fetch the credentials of its
+/// own machine.
 const NEVER_PROXIED: &str = "169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
 
 /// Where a target is.
@@ -128,7 +129,7 @@ impl Location {
     }
 
     fn amazon(&self, bucket: &str, credentials: &Credentials) -> Result<S3Locks> {
-        // The library panics on a header value with other characters.
+        // Accept only printable ASCII, because the library panics on an invalid header value.
         let is_header =
             |text: &String| !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic());
         let mut builder = match credentials {
@@ -166,7 +167,8 @@ impl Location {
     }
 
     fn google(&self, bucket: &str, credentials: &Credentials) -> Result<Box<dyn ObjectStore>> {
-        // The library's errors can quote the text, and it does not validate an address in it.
+        // Validate the key here, because the library's errors can quote the secret. Reject
+        // `gcs_base_url`, which the library does not validate.
         let is_key = |text: &str| {
             let key: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
             key["private_key"].is_string() && key["gcs_base_url"].is_null()
@@ -223,7 +225,8 @@ impl Location {
     }
 
     fn options(&self) -> Result<ClientOptions> {
-        // `Adapter::within` times requests by their size.
+        // Disable the fixed timeout. `Adapter::within` applies one that scales with the request's
+        // size.
         let mut options = ClientOptions::new().with_timeout_disabled();
         if let Some(endpoint) = self.endpoint() {
             options = options.with_allow_http(check_endpoint(endpoint)?);
@@ -253,7 +256,7 @@ fn retry() -> RetryConfig {
 /// Splits the name of a bucket, an account or a container off the start of a URL's path.
 fn split_name(path: &str) -> Result<(&str, &str)> {
     let (name, rest) = path.split_once('/').unwrap_or((path, ""));
-    // A query would be stored and shown as part of the prefix.
+    // Reject a shared access signature, which would be stored and shown as part of the prefix.
     match signature(rest) {
         Some(_) => unusable("credentials do not belong in the URL"),
         None => check_name(name).map(|()| (name, rest)),

@@ -36,8 +36,9 @@ struct Refusal(String);
 type Answer = std::result::Result<String, Refusal>;
 
 impl S3Locks {
-    /// A refusal means that the bucket has no lock, that the store has no such feature, or that the
-    /// credentials are not meant to manage locks.
+    /// Returns the bucket's default retention, or `None` if the request is refused. A refusal means
+    /// that the bucket has no lock, that the store has no such feature, or that the credentials are
+    /// not meant to manage locks.
     pub(super) async fn default_lock(&self) -> Result<Option<ObjectLock>> {
         let rule = self.request(&Path::default(), "object-lock", "").await?.unwrap_or_default();
         let number = |unit| element(&rule, unit)?.parse::<u32>().ok().filter(|it| *it > 0);

@@ -23,7 +23,7 @@ impl Job<'_> {
         if tree.is_none_or(|top| known == Some((top, self.inventory.digest()))) {
             return Ok(writer);
         }
-        // The walk can take a while, during which the transfer should show its size.
+        // Report the transfer's size first, because the tree walk can be slow.
         let (done, total) = plan::count(self).await?;
         progress.start(done * SLOT, total * SLOT);
         Ok(match self.inventory.has_tree(self.repository, tree).await? {
@@ -49,7 +49,8 @@ impl Job<'_> {
         if now.digest() != self.inventory.digest().wrapping_add(added)
             && !now.has_tree(repository, contents.tree).await?
         {
-            // The collector deletes what a closed writer needs, which is no fault of the store.
+            // If this writer was closed, the collector may have deleted its packs. Report that as a
+            // cancellation and not as a store failure.
             if repository.root().await?.writers.iter().all(|it| it.attempt != writer.attempt) {
                 return Err(Error::Superseded);
             }

@@ -20,8 +20,8 @@ impl Root {
     }
 }
 
-/// Deletes the packs from `first` on of an attempt that can commit nothing more. No tree refers to them
-/// (I17). After a failure, the collector deletes them later.
+/// Deletes the packs from `first` on of an attempt that can commit nothing more. No tree refers to
+/// them (I17). If the deletion fails, the collector deletes them later.
 pub(super) async fn delete(repository: &Repository, attempt: u64, first: u32) {
     let deleted = async {
         let after = format!("{attempt:016x}");

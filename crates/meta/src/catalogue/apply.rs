@@ -16,7 +16,8 @@ impl Catalogue {
         let mut next = self.clone();
         let outcome = next.dispatch(command)?;
         self.check_growth(command, &next)?;
-        // The released snapshot formats would lose whatever a newer command has stored.
+        // Raise the stored level to the command's, which selects the tagged snapshot format. The
+        // older formats would lose the state that a newer command has stored.
         let level = command.minimum_level();
         // Release 0.2 already accepts any tag, so `ChangeTags` never raises the stored level.
         let is_newer = level >= FeatureLevel::V3 && !matches!(command, Command::ChangeTags { .. });

@@ -47,7 +47,7 @@ impl Catalogue {
     }
 
     pub(super) fn next_attachment_no(&mut self) -> AttachmentNo {
-        // A peer's snapshot may contain any number.
+        // Saturate, because a peer's snapshot may contain any number.
         self.last_attachment_no =
             AttachmentNo::new(self.last_attachment_no.get().saturating_add(1));
         self.last_attachment_no

@@ -53,17 +53,17 @@ impl Catalogue {
 
 /// Whether the move would put two voters of the volume on one node.
 fn has_colocated_members(volume: &Volume, disk: &DiskSpec) -> bool {
-    let counts = |on: &dyn Fn(&ReplicaMember) -> bool| volume.set.members.iter().any(on);
+    let has_voter = |on: &dyn Fn(&ReplicaMember) -> bool| volume.set.members.iter().any(on);
     volume.phase == LifecyclePhase::Active
-        && counts(&|copy| copy.disk == disk.id)
-        && counts(&|copy| copy.disk != disk.id && copy.node == disk.node)
+        && has_voter(&|copy| copy.disk == disk.id)
+        && has_voter(&|copy| copy.disk != disk.id && copy.node == disk.node)
 }
 
 /// Reassigns the volume's replica on `disk` to node `to`. If that node then has two replicas,
 /// returns the one to drop. A voter is kept, or else the replica that was already there.
 fn relocate_replica(volume: &mut Volume, disk: DiskId, to: NodeId) -> Option<ReplicaMember> {
     let set = &mut volume.set;
-    let counts = set.members.iter().any(|copy| copy.disk == disk);
+    let has_voter = set.members.iter().any(|copy| copy.disk == disk);
     let here = set.all_mut().find(|copy| copy.disk == disk)?;
     here.node = to;
     // An unconfirmed set keeps its generation for comparison with the labels, and has no engine.
@@ -71,11 +71,11 @@ fn relocate_replica(volume: &mut Volume, disk: DiskId, to: NodeId) -> Option<Rep
         return None;
     }
     set.generation = set.generation.next();
-    if counts {
+    if has_voter {
         volume.epoch = volume.epoch.next();
     }
-    let beside = set.all().any(|copy| copy.disk != disk && copy.node == to);
-    let goes = |copy: &ReplicaMember| copy.node == to && (copy.disk == disk) != counts;
-    let at = set.learners.iter().position(goes).filter(|_| beside)?;
+    let is_colocated = set.all().any(|copy| copy.disk != disk && copy.node == to);
+    let is_redundant = |copy: &ReplicaMember| copy.node == to && (copy.disk == disk) != has_voter;
+    let at = set.learners.iter().position(is_redundant).filter(|_| is_colocated)?;
     Some(set.learners.remove(at))
 }

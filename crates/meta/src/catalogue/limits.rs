@@ -69,7 +69,8 @@ impl Catalogue {
                 | Command::Change { change: VolumeChange::Share { .. }, .. }
                 | Command::Change { change: VolumeChange::AddPath { .. }, .. }
         );
-        // Nodes of lower levels have no such limit, and all nodes must decide alike.
+        // Enforce the limit only from level 3 on. Older releases lack it, and all nodes must apply
+        // a command identically.
         let applies = can_be_refused && self.cluster.stored_level >= FeatureLevel::V3;
         if applies && next.stored_bytes() > self.stored_bytes().max(STORED_BYTES_MAX) {
             let mib = STORED_BYTES_MAX >> 20;

@@ -133,17 +133,17 @@ impl Catalogue {
         }
     }
 
-    /// Fails if `on` selects a voter of an active volume or, unless `spare` is set, any listed
-    /// replica.
+    /// Fails if `on` selects a voter of an active volume or, unless `voters_only` is set, any
+    /// listed replica.
     fn check_unused(
         &self,
         on: impl Fn(&ReplicaMember) -> bool,
-        spare: bool,
+        voters_only: bool,
     ) -> Result<(), Rejected> {
         let held = self.volumes().filter(|volume| {
-            let counts =
+            let has_voter =
                 volume.phase == LifecyclePhase::Active && volume.set.members.iter().any(&on);
-            counts || (!spare && volume.set.all().any(&on))
+            has_voter || (!voters_only && volume.set.all().any(&on))
         });
         let names: Vec<_> = held.map(|volume| volume.name.as_str()).take(NAMED_MAX + 1).collect();
         match names.as_slice() {

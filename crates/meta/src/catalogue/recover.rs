@@ -51,7 +51,8 @@ impl Catalogue {
     fn relist(&self, held: &Volume, member: ReplicaMember) -> Result<Vec<Command>, Rejected> {
         let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
         if let Some(unconfirmed) = self.unconfirmed_volume(volume) {
-            // The set of an unconfirmed volume changes only when a replica reports a later one.
+            // The set of an unconfirmed volume changes only when a replica reports a newer label,
+            // so synthesise a report that lists this learner.
             let disk = self.known_disk(member.disk)?.spec();
             let mut later = held.clone();
             later.set.generation = generation.next();
@@ -132,7 +133,8 @@ impl Catalogue {
         self.mark_snapshots_unchecked(&mut held);
         held.break_protection();
         held.rewind_inflow();
-        // The replica may date from before the end of an inflow, and still hold its marker.
+        // Request a snapshot check, because the replica may predate the end of an inflow and still
+        // hold its marker.
         held.snapshots_unchecked |= held.copied_state.is_some();
         self.mark_dropped(volume, lost);
         Ok(self.store(held))

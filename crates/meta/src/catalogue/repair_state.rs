@@ -137,13 +137,13 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         self.require_confirmed(volume)?;
         let mut held = self.active(volume)?;
-        let counts = held.set.members.iter().position(|copy| copy.replica == replica);
-        if let Some(at) = counts.filter(|_| mutant::active(Mutant::DropsWhatCounts)) {
+        let voter_index = held.set.members.iter().position(|copy| copy.replica == replica);
+        if let Some(at) = voter_index.filter(|_| mutant::active(Mutant::DropsWhatCounts)) {
             self.mark_dropped(volume, [held.set.members.remove(at)]);
             return Ok(self.store(held));
         }
         let Some(at) = held.set.learners.iter().position(|copy| copy.replica == replica) else {
-            return match counts.is_some() {
+            return match voter_index.is_some() {
                 true => Err(Rejected::Members("a voting replica cannot be dropped".to_owned())),
                 // The replica is already dropped, perhaps by an earlier attempt of this command.
                 false => Ok(CommandOutcome::Volume(held.summary())),

@@ -100,7 +100,8 @@ impl Catalogue {
         if 2 * intact.len() <= members.len() {
             return Err(RetainReason::NoQuorum { intact: intact.len(), members: members.len() });
         }
-        // The user has given up the writes of an earlier history, and its LSNs are not comparable.
+        // Compare LSNs only within the current history. By recovering the volume, the user accepted
+        // the loss of an earlier history's writes.
         let is_ahead = retired.history == volume.history
             && intact.iter().all(|state| state.last < retired.commit);
         if is_ahead { Err(RetainReason::Ahead) } else { Ok(()) }

@@ -96,7 +96,7 @@ impl Catalogue {
                 let members: Vec<_> = self.nodes().map(|node| node.id).collect();
                 let listed = self.trust_store().nodes();
                 self.cluster_mut().trust_store.apply(change, &members)?;
-                // The removed node may still have its join token.
+                // Revoke all join tokens, because the removed node could use its token to rejoin.
                 if matches!(change, TrustStoreChange::RemoveNode(node) if listed.contains(node)) {
                     self.cluster_mut().grants.revoke_joins();
                 }

@@ -67,8 +67,8 @@ fn changed(
     if let Some(&replica) = wanted.iter().find(|id| set.all().all(|m| m.replica != **id)) {
         return Err(Rejected::NoReplica { volume, replica });
     }
-    let counts = |member: &&ReplicaMember| wanted.contains(&member.replica);
-    let members: Vec<ReplicaMember> = set.all().filter(counts).copied().collect();
+    let is_voter = |member: &&ReplicaMember| wanted.contains(&member.replica);
+    let members: Vec<ReplicaMember> = set.all().filter(is_voter).copied().collect();
     if members.iter().any(|m| !m.ready && !present.contains(&m.replica)) {
         return no("a new member must be created before it can vote");
     }
@@ -80,6 +80,6 @@ fn changed(
     Ok(ReplicaSet {
         generation: set.generation.next(),
         members,
-        learners: set.all().filter(|member| !counts(member)).copied().collect(),
+        learners: set.all().filter(|member| !is_voter(member)).copied().collect(),
     })
 }

@@ -127,11 +127,11 @@ impl Catalogue {
         }
         // The replica's log has reached this size, and volumes never shrink.
         held.size_bytes = held.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
-        // The survivor of a volume recovery may not have begun the new history yet. Nothing can
-        // have been written in that history without that replica.
-        let begins =
+        // Ignore a replica of another history, unless it is the survivor of a volume recovery and
+        // has yet to begin the new history. That history cannot have any writes without it.
+        let is_survivor =
             || matches!(held.set.members.as_slice(), [only] if only.replica == report.replica);
-        if report.history != held.history && !begins() {
+        if report.history != held.history && !is_survivor() {
             return;
         }
         if unconfirmed.is_open {

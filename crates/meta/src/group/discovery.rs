@@ -27,7 +27,7 @@ const QUORUM_WARNING_DELAY: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A recovered group probes for a newer incarnation once in this many passes.
-const LATER_EVERY: u32 = 20;
+const INCARNATION_PROBE_PASSES: u32 = 20;
 
 /// The state that is kept between discovery passes.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl GroupInner {
                 // answers and its volumes are waiting.
                 let within = if round == 0 { STARTUP_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
                 self.probe_members(&mut search, within).await;
-            } else if member && self.leads() && round.is_multiple_of(LATER_EVERY) {
+            } else if member && self.leads() && round.is_multiple_of(INCARNATION_PROBE_PASSES) {
                 self.probe_for_newer_group().await;
             }
             if self.pause(DISCOVERY_INTERVAL_MS).await {
@@ -61,9 +61,9 @@ impl GroupInner {
     /// Whether the group lists this node at its current address, and the node knows a live leader.
     pub(crate) fn is_active_member(&self) -> bool {
         let metrics = self.metrics();
-        let leads_nobody = metrics.millis_since_quorum_ack.is_none_or(|ms| ms > SILENT_MS);
+        let lacks_quorum = metrics.millis_since_quorum_ack.is_none_or(|ms| ms > SILENT_MS);
         let has_leader = match metrics.current_leader {
-            Some(leader) if leader.0 == self.me() => !leads_nobody,
+            Some(leader) if leader.0 == self.me() => !lacks_quorum,
             // The leader must have made contact within twice the election timeout.
             leader => {
                 let max_wait = Duration::from_millis(2 * self.shared.config.election_ms.1);
@@ -102,10 +102,10 @@ impl GroupInner {
         let mut others: BTreeMap<NodeId, String> = BTreeMap::new();
         // Collect the addresses that the membership and other nodes have for this node.
         let mut elsewhere: BTreeSet<&String> = members.get(&me).into_iter().collect();
-        let mut strange = silent;
+        let mut failures = silent;
         for (at, found) in &found {
             if found.cluster != *self.shared.cluster.borrow() {
-                strange.push(format!("{at}: node {} does not belong to this cluster", found.node));
+                failures.push(format!("{at}: node {} does not belong to this cluster", found.node));
             } else if found.node == me {
                 elsewhere.insert(at);
             } else {
@@ -128,7 +128,7 @@ impl GroupInner {
         for (id, at) in &others {
             self.record_address(*id, at);
         }
-        self.log_missing_quorum(search, &voters, &others, &strange);
+        self.log_missing_quorum(search, &voters, &others, &failures);
         self.announce(others).await;
     }
 
@@ -178,7 +178,7 @@ impl GroupInner {
         search: &mut DiscoveryState,
         voters: &BTreeSet<NodeId>,
         others: &BTreeMap<NodeId, String>,
-        strange: &[String],
+        failures: &[String],
     ) {
         let there = |id: &&NodeId| **id == self.me() || others.contains_key(id);
         let count = voters.iter().filter(there).count();
@@ -196,7 +196,7 @@ impl GroupInner {
         }
         *logged_at = Some(Instant::now());
         tracing::warn!(
-            asked = strange.join("; "),
+            asked = failures.join("; "),
             "found only {count} of {} voters of the metadata group, and a majority is needed; \
              start the others, and if they have new addresses, start this node with --seed naming \
              them",

@@ -24,8 +24,8 @@ const GATHER: Duration = Duration::from_secs(2);
 /// proposers do not keep colliding.
 const PROPOSAL_BACKOFF: Duration = Duration::from_millis(700);
 /// How long to wait for the other founders to learn of the cluster, and the poll interval.
-const KNOWN: Duration = Duration::from_secs(1);
-const LOOK_MS: u64 = 20;
+const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_MS: u64 = 20;
 /// The delay between attempts to form or find a cluster.
 const PAUSE_MS: u64 = 150;
 /// A failure is logged once in this many attempts.
@@ -171,8 +171,8 @@ impl GroupInner {
     async fn is_free_to_propose(&self) -> bool {
         let heard = self.bootstrap.lock().await.heard;
         let spread = uuid::Uuid::new_v4().as_u128() % PROPOSAL_BACKOFF.as_millis();
-        let courtesy = PROPOSAL_BACKOFF + Duration::from_millis(spread as u64);
-        heard.is_none_or(|heard| heard.elapsed() > courtesy)
+        let backoff = PROPOSAL_BACKOFF + Duration::from_millis(spread as u64);
+        heard.is_none_or(|heard| heard.elapsed() > backoff)
     }
 
     /// Sends a request to all other seeds, and returns their responses and the errors.
@@ -336,12 +336,12 @@ impl GroupInner {
                 let knows =
                     |(_, found): &&(String, Discovery)| found.cluster == Some(founding.cluster);
                 let known = found.iter().filter(knows).count() == others.len();
-                if known || self.pause(LOOK_MS).await {
+                if known || self.pause(POLL_MS).await {
                     return;
                 }
             }
         };
-        let known = tokio::time::timeout(KNOWN, all_know).await.is_ok();
+        let known = tokio::time::timeout(FOUNDERS_TIMEOUT, all_know).await.is_ok();
         if known && self.leader().is_none() {
             // This has no effect on a leader. If it fails, the next election timeout does the same.
             let _ = self.raft.trigger().elect().await;

@@ -29,16 +29,17 @@ const MEMBERS_MAX: usize = 1024;
 impl GroupInner {
     /// The answer to another node's request.
     pub(crate) async fn handle(&self, supported: FeatureLevel, request: &[u8]) -> Vec<u8> {
-        let heard = Incarnation::strip_from(request);
-        let heard = heard.and_then(|(said, request)| Ok((said, message::decode(request)?)));
-        let answer = match heard {
+        let decoded = Incarnation::strip_from(request);
+        let decoded =
+            decoded.and_then(|(theirs, request)| Ok((theirs, message::decode(request)?)));
+        let answer = match decoded {
             Ok(_) if *self.stop.borrow() => {
                 GroupResponse::Refused(RefusalReason::Stopped("it was shut down".to_owned()))
             }
             Ok(_) if self.shared.first.borrow().is_some() => GroupResponse::Refused(
                 RefusalReason::Stopped("another process is running with this node's id".to_owned()),
             ),
-            Ok((said, envelope)) => match self.check(said, supported, &envelope) {
+            Ok((theirs, envelope)) => match self.check(theirs, supported, &envelope) {
                 Ok(()) => self.answer(envelope.from, supported, envelope.request).await,
                 Err(refused) => GroupResponse::Refused(refused),
             },
@@ -50,11 +51,11 @@ impl GroupInner {
     /// Checks that the sender may make this request.
     fn check(
         &self,
-        said: Incarnation,
+        theirs: Incarnation,
         supported: FeatureLevel,
         envelope: &Envelope,
     ) -> Result<(), RefusalReason> {
-        let of_members = match envelope.request {
+        let members_only = match envelope.request {
             GroupRequest::Discover
             | GroupRequest::Prepare { .. }
             | GroupRequest::Accept { .. }
@@ -74,10 +75,11 @@ impl GroupInner {
             | GroupRequest::RaiseLevel { .. } => true,
         };
         let mine = *self.shared.cluster.borrow();
-        if of_members && (mine.is_none() || envelope.cluster != mine) {
+        if members_only && (mine.is_none() || envelope.cluster != mine) {
             return Err(RefusalReason::OtherCluster(mine));
         }
-        // An older node without a cluster must still find this one, or it could form a second one.
+        // Refuse an outdated release only if its node belongs to this cluster. A node without a
+        // cluster must still discover this one, or it could form a second cluster.
         let admitted = self.check_peer(envelope.from, supported);
         if envelope.cluster.is_some() && envelope.cluster == mine {
             admitted.map_err(|outdated| RefusalReason::Stopped(outdated.to_string()))?;
@@ -88,14 +90,14 @@ impl GroupInner {
             envelope.request,
             GroupRequest::Append { .. } | GroupRequest::Vote { .. } | GroupRequest::Snapshot { .. }
         ) {
-            self.shared.observe_group(said);
+            self.shared.observe_group(theirs);
         }
         if self.shared.later.borrow().is_some() {
             return Err(RefusalReason::Stopped(
                 "it is leaving a metadata group that was replaced by a recovery".to_owned(),
             ));
         }
-        if of_members && said != *self.shared.incarnation.borrow() {
+        if members_only && theirs != *self.shared.incarnation.borrow() {
             return Err(RefusalReason::Superseded);
         }
         // A removed leader may finish replicating its own removal, but may not campaign or join.
@@ -162,8 +164,8 @@ impl GroupInner {
             GroupRequest::Snapshot { vote, id, offset, data, done, .. } => {
                 let piece =
                     self.receiving.lock().await.receive_chunk(&id, offset, &data, done).await;
-                // The position inside the snapshot is authoritative, because a restart has nothing
-                // else.
+                // Use the log position inside the snapshot and ignore the request's, because a
+                // restart can read only the former.
                 let (bytes, last_log_id, last_membership) = match piece {
                     ChunkOutcome::Kept => return GroupResponse::Received { vote },
                     ChunkOutcome::Misplaced => return GroupResponse::Misplaced,

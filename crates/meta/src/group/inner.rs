@@ -92,10 +92,10 @@ impl GroupInner {
         }
         stored.heal(&shared).await?;
         level::check_supported(&stored.machine.catalogue().borrow())?;
-        // An observer has made no promise that a peer could remember.
+        // Skip the rollback check on an observer, which neither votes nor acknowledges entries.
         let witnesses = if shared.config.is_compute { &BTreeMap::new() } else { &stored.members };
         let said = shared.fetch_own_history(witnesses).await;
-        let owed = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
+        let lost = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
@@ -114,7 +114,7 @@ impl GroupInner {
             bootstrap: tokio::sync::Mutex::new(bootstrap),
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
-            lost_log_id: owed,
+            lost_log_id: lost,
             levels: LevelState::default(),
             stop: watch::Sender::new(false),
         };
@@ -232,7 +232,8 @@ impl GroupInner {
         let (voters, learners): (Vec<_>, Vec<_>) =
             membership.nodes().map(|(id, _)| *id).partition(votes);
         let at = metrics.membership_config.log_id().map(|at| at.index);
-        // An observer's Raft never times out, and would name its last leader indefinitely.
+        // Report no leader once an observer has lost contact. Its Raft never times out, and would
+        // name the last leader indefinitely.
         let is_cut_off = self.shared.config.is_compute
             && !self.shared.leader_contact.within(super::observer::RESPONSE_MAX);
         MetaStatus {

@@ -1,8 +1,9 @@
 //! The cluster's feature level: checking it, raising it, and refusing older nodes (ADR 0046).
 //!
 //! Nodes report what they support in messages and never in the log, because an older node could not
-//! decode such an entry. The nodes that count are those in the catalogue and those in the Raft
-//! group. A compute node counts only while it answers and serves a volume, which its refusal would stop.
+//! decode such an entry. The survey covers the nodes in the catalogue and in the Raft group. A
+//! compute node blocks a new level only while it is reachable and serves a volume, because refusing
+//! the node would interrupt that volume.
 
 mod raise;
 mod survey;
@@ -76,7 +77,7 @@ impl GroupInner {
         if level >= FeatureLevel::V2 || catalogue.cluster().is_none() {
             return level;
         }
-        // Release 0.1 cannot take part in a recovered group.
+        // A recovered group implies level 2, because release 0.1 cannot take part in one.
         let recovered = *self.shared.incarnation.borrow() != Incarnation::FIRST;
         let nodes = self.counted_nodes();
         let reported = self.levels.reported.lock();
@@ -210,7 +211,7 @@ impl GroupInner {
         if !self.leads() || self.members().contains_key(&node) {
             return self.admit_learner(node, address).await;
         }
-        // The handshake does not distinguish release 0.1 from 0.2.
+        // Probe the node, because the handshake does not distinguish release 0.1 from 0.2.
         if supported <= FeatureLevel::V2 {
             let Some(support) = self.shared.probe_support(node, &address).await else {
                 return GroupResponse::Unsure(format!("the leader cannot reach {address}"));

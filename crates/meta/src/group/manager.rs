@@ -55,9 +55,9 @@ struct MembershipView {
 
 /// The desired number of voters: the configured one, or else five with at least five working
 /// `nodes` and three with fewer.
-pub(super) fn voters_wanted(said: Option<u8>, nodes: usize) -> usize {
-    match said {
-        Some(said) => usize::from(said),
+pub(super) fn voters_wanted(configured: Option<u8>, nodes: usize) -> usize {
+    match configured {
+        Some(configured) => usize::from(configured),
         None if nodes >= 5 => 5,
         None => 3,
     }

@@ -70,7 +70,7 @@ impl Default for Tuning {
     }
 }
 
-/// This node's handle on the metadata group. Clones share the same state.
+/// This node's handle on the metadata group. Cloned handles share the same state.
 #[derive(Clone)]
 pub struct MetaGroup {
     inner: Arc<GroupInner>,

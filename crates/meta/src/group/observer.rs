@@ -124,7 +124,8 @@ impl GroupInner {
             };
         self.record_address(*leader, address);
         self.shared.leader_contact.note();
-        // Two copies of a node that start simultaneously take the registration from each other.
+        // If this node's registered address has changed, check for a duplicate instance there.
+        // Duplicates that start simultaneously overwrite each other's registration.
         if let Some(other) = self.registered_elsewhere().filter(|_| was_listed) {
             self.yields_to(&other).await;
         }
@@ -146,7 +147,8 @@ impl GroupInner {
         let next = last.map_or(0, |at| at.index + 1);
         let snapshot = self.shared.fetch_from(Some(leader), address, next).await?;
         let end = snapshot.meta.last_log_id;
-        // A later leader may have replaced the snapshot meanwhile, and a vote must not trail the log.
+        // Reject a snapshot with entries of a later leader, because Raft's vote must not be older
+        // than its log.
         if end.is_some_and(|end| end.leader_id > vote.leader_id) {
             return Err(format!("{address} is no longer the leader").into());
         }
@@ -154,7 +156,8 @@ impl GroupInner {
         self.await_applied(end).await
     }
 
-    /// The next poll takes its position from Raft's metrics, which trail the state machine.
+    /// Waits until Raft's metrics show `at` as applied. The next poll takes its position from
+    /// Raft's metrics, which trail the state machine.
     async fn await_applied(&self, at: Option<LogId>) -> Result<(), PollError> {
         let mut metrics = self.raft.metrics();
         let applied = metrics.wait_for(|now| now.last_applied >= at);

@@ -103,8 +103,8 @@ pub(super) async fn take_over(
         log.save_vote(&vote).await?;
     }
     let held = log.get_log_state().await?.last_log_id;
-    let owed = reported.last.filter(|last| Some(*last) > held);
-    if let Some(last) = owed {
+    let lost_id = reported.last.filter(|last| Some(*last) > held);
+    if let Some(last) = lost_id {
         tracing::error!(
             %node,
             had = last.index,
@@ -114,22 +114,22 @@ pub(super) async fn take_over(
              for election until then"
         );
     }
-    Ok(owed)
+    Ok(lost_id)
 }
 
 impl GroupInner {
     /// Whether this node may vote for a candidate whose log ends at `last`. The candidate must also
     /// have the entries that this node has lost.
     pub(crate) fn may_vote_for(&self, last: Option<LogId>) -> bool {
-        self.lost_log_id.is_none_or(|owed| last >= Some(owed))
+        self.lost_log_id.is_none_or(|lost_id| last >= Some(lost_id))
     }
 
     /// Disables campaigning until this node has regained its lost entries.
     pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
-        let Some(owed) = self.lost_log_id else { return };
+        let Some(lost_id) = self.lost_log_id else { return };
         self.raft.runtime_config().elect(false);
         let mut data = self.raft.data_metrics();
-        if data.wait_for(|data| data.last_log >= Some(owed)).await.is_ok() {
+        if data.wait_for(|data| data.last_log >= Some(lost_id)).await.is_ok() {
             self.raft.runtime_config().elect(true);
             tracing::info!("this node's metadata has caught up");
         }

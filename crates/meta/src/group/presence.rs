@@ -49,7 +49,8 @@ impl GroupInner {
             }
         }
         let after = Duration::from_millis(self.shared.config.forget_after_ms).max(FORGET_AFTER_MIN);
-        // A compute node that is becoming a storage node joins the group before it registers.
+        // Never forget a Raft member. A compute node that is becoming a storage node joins the
+        // group before it registers.
         let members = self.members();
         let is_overdue = |node: &&Node| {
             silences.lasting(node.id) >= after

@@ -165,7 +165,8 @@ impl GroupInner {
     ) -> Result<(), ProposeError> {
         let mut asking = LeaderCall::new(self, within);
         self.read_barrier(within).await?;
-        // The leader checks again, but it may run a release that does not know the request.
+        // Check locally first, because the leader may run a release that cannot decode the request
+        // and report the blockers.
         self.check_raise(&Trigger::Operator { without: without.clone() }).await?;
         while self.feature_level() < FeatureLevel::NEWEST {
             if asking.is_over() {

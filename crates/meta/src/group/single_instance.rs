@@ -38,7 +38,8 @@ impl NetworkContext {
             return Ok(BTreeSet::new());
         }
         let mut later = BTreeSet::new();
-        // A copy may advertise the name of the machine that it was copied from.
+        // Also probe this node's own address, because a cloned machine may advertise the original's
+        // name.
         next.insert(here.clone());
         let mut asked = next.clone();
         while !next.is_empty() {
@@ -76,12 +77,12 @@ impl GroupInner {
             self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT).await;
         let (process, counts) = match answer {
             Ok(GroupResponse::Process { process, counts }) => (process, counts),
-            // A duplicate of an earlier release never yields.
+            // A duplicate that runs an earlier release never yields, so give it precedence.
             Err(error) if error.is_not_understood() => (0, true),
             _ => return false,
         };
-        let (mine, i_count) = (self.shared.process, self.is_active_member());
-        let stays = process == mine || (i_count, process) > (counts, mine);
+        let (mine, is_active) = (self.shared.process, self.is_active_member());
+        let stays = process == mine || (is_active, process) > (counts, mine);
         if !stays && self.shared.first.send_replace(Some(at.to_owned())).is_none() {
             let raft = self.raft.clone();
             tokio::spawn(async move { raft.shutdown().await });

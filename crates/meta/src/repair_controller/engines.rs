@@ -20,9 +20,9 @@ impl VolumePlanner<'_> {
             && self.catalogue.relays(self.volume.id).next().is_some();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
             && self.observed.served.contains_key(&self.volume.id);
-        let goes = self.catalogue.moves_to(self.volume.id).filter(|to| self.works(*to));
+        let target = self.catalogue.moves_to(self.volume.id).filter(|to| self.works(*to));
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
-        match goes {
+        match target {
             Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
             // A move is already in progress.
             Some(_) => None,

@@ -180,19 +180,19 @@ fn improvements(
     new_id: &mut dyn FnMut() -> ReplicaId,
 ) -> Vec<Command> {
     let settled = |volume: &Volume| is_settled(catalogue, observed, rules, volume);
-    let mut board = MovePlanner::new(catalogue, observed, rules, volumes, settled);
+    let mut mover = MovePlanner::new(catalogue, observed, rules, volumes, settled);
     let is_asked = *catalogue.rebalance() != RebalanceRequest::default();
-    let is_quiet = board.busy.is_empty();
+    let is_quiet = mover.busy.is_empty();
     let mut commands = Vec::new();
     loop {
         let idle = |node| building.get(&node).copied().unwrap_or(0) < rules.rebuilds_max;
-        let Some(step) = board.next(&idle) else { break };
+        let Some(step) = mover.next(&idle) else { break };
         let ProposedMove { volume, replica, from, to, .. } = step;
         let ends = [from, to].map(|disk| catalogue.disk(disk).map(|disk| disk.node));
         ends.into_iter().flatten().for_each(|node| *building.entry(node).or_default() += 1);
-        board.busy.extend([from, to]);
-        board.take(&step);
-        board.set_aside(volume);
+        mover.busy.extend([from, to]);
+        mover.take(&step);
+        mover.set_aside(volume);
         if let Some(held) = catalogue.volume(volume) {
             let generation = held.set.generation;
             commands.push(match ends {
@@ -245,17 +245,17 @@ impl VolumePlanner<'_> {
     /// Whether the volume has all its replicas in sync, and no change is in progress.
     fn is_settled(&self) -> bool {
         let (volume, set) = (self.volume, &self.volume.set);
-        let level = self.observed.served.get(&volume.id);
+        let in_sync = self.observed.served.get(&volume.id);
         let is_good = |copy: &ReplicaMember| {
             // A replica on a full disk may lag until it has moved.
-            let is_level = level.is_none_or(|level| level.contains(&copy.replica))
+            let is_in_sync = in_sync.is_none_or(|in_sync| in_sync.contains(&copy.replica))
                 || self.catalogue.fullness(copy.disk) == Fullness::Full;
-            !self.observed.is_missing(copy) && !self.is_leaving(copy) && copy.ready && is_level
+            !self.observed.is_missing(copy) && !self.is_leaving(copy) && copy.ready && is_in_sync
         };
         set.learners.is_empty()
             && set.members.len() == self.wanted()
             && set.members.iter().all(is_good)
-            && (volume.attached.is_none() || level.is_some())
+            && (volume.attached.is_none() || in_sync.is_some())
             && self.catalogue.unconfirmed_volume(volume.id).is_none()
             && self.catalogue.maintenance_attachment(volume.id).is_none()
             && self.catalogue.moves_to(volume.id).is_none()
@@ -266,7 +266,7 @@ impl VolumePlanner<'_> {
     /// Cancels a replica move whose target has become unusable.
     fn cancel_move(&self) -> Option<Command> {
         let (volume, set) = (self.volume, &self.volume.set);
-        let is_vain = |copy: &&ReplicaMember| {
+        let is_stuck = |copy: &&ReplicaMember| {
             let Some(wanted) = self.catalogue.replica_move(copy.replica) else { return false };
             match set.all().find(|other| other.disk == wanted.to) {
                 Some(new) => self.needs_replacement(new),
@@ -278,7 +278,7 @@ impl VolumePlanner<'_> {
                 }
             }
         };
-        let copy = set.all().find(is_vain)?;
+        let copy = set.all().find(is_stuck)?;
         let (volume, generation) = (volume.id, set.generation);
         Some(Command::MoveReplica { volume, generation, replica: copy.replica, to: copy.disk })
     }
@@ -319,17 +319,18 @@ impl VolumePlanner<'_> {
         if let Some(stays) = self.cancel_move() {
             return Some(stays);
         }
-        let Some(level) = self.observed.served.get(&self.volume.id) else {
+        let Some(in_sync) = self.observed.served.get(&self.volume.id) else {
             return self.attach_for_maintenance();
         };
         let set = &self.volume.set;
-        let stays = |copy: &&ReplicaMember| !self.is_leaving(copy) && level.contains(&copy.replica);
+        let stays =
+            |copy: &&ReplicaMember| !self.is_leaving(copy) && in_sync.contains(&copy.replica);
         if set.members.iter().filter(stays).count() >= self.wanted() {
             let wrong = set.members.first().filter(|_| mutant::active(Mutant::DropsWhatCounts));
             let spare = set.learners.first().or(wrong).map(|copy| self.drop(copy));
             return spare.or_else(|| self.end_maintenance());
         }
-        if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, level)) {
+        if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, in_sync)) {
             return Some(self.drop(spare));
         }
         let kept = set.all().filter(|copy| !self.needs_replacement(copy)).count();
@@ -369,10 +370,10 @@ impl VolumePlanner<'_> {
     /// Whether a learner is left over from a finished or cancelled move within its node, which has
     /// an in-sync voter. The learner is dropped even while other nodes lag, because their moves
     /// wait for this move to end.
-    fn is_superseded(&self, learner: &ReplicaMember, level: &BTreeSet<ReplicaId>) -> bool {
+    fn is_superseded(&self, learner: &ReplicaMember, in_sync: &BTreeSet<ReplicaId>) -> bool {
         self.volume.set.members.iter().any(|voter| {
             voter.node == learner.node
-                && level.contains(&voter.replica)
+                && in_sync.contains(&voter.replica)
                 && (!self.is_leaving(voter) || self.needs_replacement(learner))
         })
     }
@@ -450,7 +451,7 @@ impl VolumePlanner<'_> {
     /// progress.
     fn attach_for_maintenance(&self) -> Option<Command> {
         let set = &self.volume.set;
-        let whole = set.members.len() == self.wanted()
+        let healthy = set.members.len() == self.wanted()
             && set.learners.is_empty()
             && !set.members.iter().any(|copy| self.needs_replacement(copy))
             && !self.has_snapshot_work();
@@ -462,7 +463,8 @@ impl VolumePlanner<'_> {
         let can_shrink = 2 * left == set.members.len()
             && left >= usize::from(self.volume.min_replicas)
             && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
-        if self.volume.attached.is_some() || whole || 2 * left <= set.members.len() && !can_shrink {
+        if self.volume.attached.is_some() || healthy || 2 * left <= set.members.len() && !can_shrink
+        {
             return None;
         }
         let maintenance_node = self.catalogue.maintenance_attachment(self.volume.id);

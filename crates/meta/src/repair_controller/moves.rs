@@ -132,11 +132,13 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// The move with the highest priority, if there is one.
-    pub(super) fn next(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
-        let by_rules = self.by_rules(may, &self.busy);
+    pub(super) fn next(&self, is_idle: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
+        let by_rules = self.by_rules(is_idle, &self.busy);
         // Balancing waits for the moves that rules require, because those change the utilisation.
-        let are_kept = || self.by_rules(&|_| true, &BTreeSet::new()).is_none();
-        by_rules.or_else(|| self.by_locality(may)).or_else(|| self.by_utilization(may, are_kept()))
+        let rules_hold = || self.by_rules(&|_| true, &BTreeSet::new()).is_none();
+        by_rules
+            .or_else(|| self.by_locality(is_idle))
+            .or_else(|| self.by_utilization(is_idle, rules_hold()))
     }
 
     /// Updates the planner's state as if `step` had completed.
@@ -164,7 +166,7 @@ impl<'a> MovePlanner<'a> {
     /// Finds a move that fixes a violated placement rule or spreads replicas across zones.
     fn by_rules(
         &self,
-        may: &dyn Fn(NodeId) -> bool,
+        is_idle: &dyn Fn(NodeId) -> bool,
         busy: &BTreeSet<DiskId>,
     ) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
@@ -182,12 +184,12 @@ impl<'a> MovePlanner<'a> {
                         && !self.is_near(placed, copy)
                         && self.zones.iter().any(emptier)
                 };
-                if !may(copy.node) || !is_wrong && !is_crowded() {
+                if !is_idle(copy.node) || !is_wrong && !is_crowded() {
                     return None;
                 }
                 let better = |to: &Disk| {
                     (is_wrong || around.replicas_in_zone(to.node) < crowd)
-                        && may(to.node)
+                        && is_idle(to.node)
                         && !busy.contains(&to.id)
                         && self.accepts_replica(placed, Some(copy), to)
                 };
@@ -208,16 +210,16 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Finds a move to the node that uses a volume, without worsening the spread across zones.
-    fn by_locality(&self, may: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
+    fn by_locality(&self, is_idle: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
-            let user = self.catalogue.wanted_near(placed.volume).filter(|user| may(*user))?;
+            let user = self.catalogue.wanted_near(placed.volume).filter(|user| is_idle(*user))?;
             let takes = |to: &Disk| {
                 to.node == user
                     && !self.busy.contains(&to.id)
                     && self.accepts_replica(placed, None, to)
             };
             self.catalogue.disks().find(|to| takes(to))?;
-            let steps = placed.copies.iter().filter(|copy| may(copy.node)).filter_map(|copy| {
+            let steps = placed.copies.iter().filter(|copy| is_idle(copy.node)).filter_map(|copy| {
                 let around = self.placement_context(placed, copy);
                 let free_space =
                     |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
@@ -242,7 +244,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Finds a move off a full disk or, if `all` is set, off one that is much fuller than another.
-    fn by_utilization(&self, may: &dyn Fn(NodeId) -> bool, all: bool) -> Option<ProposedMove> {
+    fn by_utilization(&self, is_idle: &dyn Fn(NodeId) -> bool, all: bool) -> Option<ProposedMove> {
         let known = |disk: &&Disk| {
             self.observed.spaces.contains_key(&disk.id) && !self.busy.contains(&disk.id)
         };
@@ -260,7 +262,7 @@ impl<'a> MovePlanner<'a> {
             }
         }
         let full = |disk: &Disk| self.is_full(disk.id);
-        let sources = disks.iter().rev().filter(|disk| may(disk.node));
+        let sources = disks.iter().rev().filter(|disk| is_idle(disk.node));
         let mut sources: Vec<&&Disk> = sources
             .filter(|disk| {
                 full(disk) || all && taken(disk) >= emptiest.saturating_add(MARGIN_REQUESTED)
@@ -293,7 +295,7 @@ impl<'a> MovePlanner<'a> {
                 // Find the emptiest disk that can take the replica.
                 let to = |most: u32| {
                     disks.iter().take_while(|to| taken(to) <= most).find(|to| {
-                        may(to.node)
+                        is_idle(to.node)
                             && around.allows(to)
                             && (is_full || around.replicas_in_zone(to.node) <= crowd)
                             && self.accepts_replica(placed, Some(copy), to)
@@ -398,11 +400,11 @@ impl<'a> MovePlanner<'a> {
     ) -> bool {
         let on_node = placed.copies.iter().find(|other| other.node == to.node);
         // While a replica lags for lack of space, only a move off a full disk can finish.
-        let level = self.observed.served.get(&placed.volume.id);
-        let is_level =
-            |copy: &ReplicaMember| level.is_none_or(|level| level.contains(&copy.replica));
+        let in_sync = self.observed.served.get(&placed.volume.id);
+        let is_in_sync =
+            |copy: &ReplicaMember| in_sync.is_none_or(|in_sync| in_sync.contains(&copy.replica));
         let relieves = |copy: &ReplicaMember| self.catalogue.fullness(copy.disk) == Fullness::Full;
-        (placed.copies.iter().all(is_level) || moves.is_some_and(relieves))
+        (placed.copies.iter().all(is_in_sync) || moves.is_some_and(relieves))
             && on_node.is_none_or(|other| Some(other) == moves && other.disk != to.id)
             && self.observed.is_open(self.catalogue, to, on_node.is_some())
             && self.has_space(to, self.needed_bytes(placed, to.id))

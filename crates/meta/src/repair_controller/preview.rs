@@ -29,12 +29,12 @@ pub fn rebalance(
         let is_meant = volume.is_none_or(|volume| volume == held.id);
         is_meant && VolumePlanner { catalogue: &asked, observed, rules, volume: held }.is_settled()
     };
-    let mut board =
+    let mut mover =
         MovePlanner::new(&asked, observed, rules, &asked.volumes().collect::<Vec<_>>(), settled);
-    board.busy.clear();
+    mover.busy.clear();
     let mut moves = Vec::new();
-    while let Some(step) = board.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {
-        board.take(&step);
+    while let Some(step) = mover.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {
+        mover.take(&step);
         moves.push(step);
     }
     moves

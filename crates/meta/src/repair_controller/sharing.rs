@@ -111,7 +111,8 @@ impl VolumePlanner<'_> {
     /// Whether a move to `to` waits for a related clone or origin, so that their shared data is
     /// copied only once. A volume that lacks redundancy never waits.
     pub(super) fn awaits_relative(&self, to: DiskId, transit: &LayersInTransit) -> bool {
-        // An origin's older snapshots can share data only with clones that arrive after them.
+        // Move the origin first, because its older snapshots can share data only with clones that
+        // arrive after them.
         let goes_first = |origin: &Volume| {
             let planner = VolumePlanner { volume: origin, ..*self };
             let mut leaving = origin.set.members.iter().filter(|copy| self.is_leaving(copy));

@@ -21,7 +21,7 @@ pub(super) const CACHE_BYTES: usize = 8 << 20;
 /// The delay between attempts to replace a failed file.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A handle on the database. Clones share it.
+/// A shared handle on the database.
 #[derive(Clone)]
 pub(super) struct DatabaseHandle {
     /// The file's path. A database without one is not replaced after a failure.
@@ -47,7 +47,7 @@ struct DatabaseState {
 /// Opens an existing file, recovering from a crash if necessary.
 pub(super) fn open(path: &Path, gate: &FreeSpaceGate) -> Result<Database, DatabaseError> {
     let file = File::options().read(true).write(true).open(path)?;
-    // redb would initialise a new database in an empty file.
+    // Reject an empty file, in which redb would silently initialise a new database.
     if file.metadata().is_ok_and(|file| file.len() == 0) {
         return Err(DatabaseError::Empty);
     }
@@ -134,7 +134,8 @@ impl DatabaseHandle {
         let state = self.state.read();
         let (Some(path), Some(_)) = (&self.path, &state.db) else { return Ok(false) };
         if FileIdentity::at(path).ok() == state.file {
-            // redb trusts the length of its file, so a truncated one is not read for a copy.
+            // Report a truncated file instead of copying it, because redb assumes that its file
+            // keeps its length.
             let is_empty = path.metadata().is_ok_and(|file| file.len() == 0);
             return if is_empty { Err(DatabaseError::Truncated) } else { Ok(false) };
         }

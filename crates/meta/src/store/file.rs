@@ -14,7 +14,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The interval at which a full file system is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Blocks writes until the file system has free space. Clones share the state.
+/// Blocks writes until the file system has free space. Cloned handles share the state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FreeSpaceGate {
     shared: Arc<(Mutex<SpaceWaitState>, Condvar)>,

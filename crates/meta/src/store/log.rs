@@ -14,7 +14,7 @@ use tokio::sync::watch;
 /// keeps a message below [`crate::group::MESSAGE_BYTES_MAX`].
 const READ_BYTES: usize = 1 << 20;
 
-/// The log, as openraft writes and reads it. Clones are the same log.
+/// The log, as openraft writes and reads it. Cloned handles share one log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     store: MetaStore,
@@ -24,16 +24,16 @@ pub(crate) struct LogStore {
 
 impl LogStore {
     /// Opens the log of `store`, with the snapshot coverage that its state machine publishes.
-    pub(crate) fn new(store: MetaStore, reach: watch::Receiver<RaftSnapshotCoverage>) -> Self {
-        Self { store, snapshot_coverage: reach }
+    pub(crate) fn new(store: MetaStore, coverage: watch::Receiver<RaftSnapshotCoverage>) -> Self {
+        Self { store, snapshot_coverage: coverage }
     }
 
     /// A log without a state machine, which purges without waiting for a snapshot.
     #[cfg(test)]
     pub(crate) fn alone(store: MetaStore) -> Self {
         let leader_id = openraft::LeaderId { term: u64::MAX, ..Default::default() };
-        let (_, reach) = watch::channel(Ok(Some(LogId { leader_id, index: u64::MAX })));
-        Self::new(store, reach)
+        let (_, coverage) = watch::channel(Ok(Some(LogId { leader_id, index: u64::MAX })));
+        Self::new(store, coverage)
     }
 
     fn log_id(&self, key: &'static str) -> Result<Option<LogId>, StoreError> {
@@ -42,11 +42,11 @@ impl LogStore {
 
     /// Waits until the stored snapshot covers `upto`.
     async fn wait_covered(&self, upto: LogId) -> Result<(), StoreError> {
-        let mut reach = self.snapshot_coverage.clone();
+        let mut coverage = self.snapshot_coverage.clone();
         let far_enough =
-            |reach: &RaftSnapshotCoverage| reach.as_ref().map_or(true, |at| *at >= Some(upto));
-        match reach.wait_for(far_enough).await {
-            Ok(reach) => reach.clone().map(|_| ()),
+            |stored: &RaftSnapshotCoverage| stored.as_ref().map_or(true, |at| *at >= Some(upto));
+        match coverage.wait_for(far_enough).await {
+            Ok(coverage) => coverage.clone().map(|_| ()),
             Err(_) => Err(self.store.error("no snapshot covers the log entries to be purged")),
         }
     }

@@ -90,7 +90,7 @@ struct StoreHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct StoreId(pub(crate) u128);
 
-/// A handle on the open store. Clones share it.
+/// A shared handle on the open store.
 #[derive(Clone)]
 pub(crate) struct MetaStore {
     path: PathBuf,

@@ -24,7 +24,7 @@ pub(super) struct StoredRaftSnapshot<T> {
     pub(super) decoded: T,
 }
 
-/// A handle on the stored snapshot. Clones share it.
+/// A shared handle on the stored snapshot.
 #[derive(Clone)]
 pub(super) struct RaftSnapshotStore {
     store: MetaStore,

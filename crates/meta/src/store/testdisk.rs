@@ -24,7 +24,7 @@ pub(super) struct Device {
     live: Vec<u8>,
     durable: Vec<u8>,
     /// Writes since the last sync.
-    loose: Vec<(usize, Vec<u8>)>,
+    unsynced: Vec<(usize, Vec<u8>)>,
     /// The crash images that were captured during operations, since the test last took them.
     pub(super) seen: Vec<Vec<u8>>,
     random: ChaCha8Rng,
@@ -35,7 +35,7 @@ impl Device {
     pub(super) fn cut(&mut self) -> Vec<u8> {
         let mut left = self.durable.clone();
         let all_or_some = self.random.random_range(0..3);
-        for (at, bytes) in &self.loose {
+        for (at, bytes) in &self.unsynced {
             for (i, piece) in bytes.chunks(SECTOR).enumerate() {
                 let at = at + i * SECTOR;
                 let kept = match all_or_some {
@@ -64,7 +64,7 @@ impl Disk {
     pub(super) fn new(image: Vec<u8>, seed: u64) -> Self {
         let random = ChaCha8Rng::seed_from_u64(seed);
         let device =
-            Device { live: image.clone(), durable: image, loose: vec![], seen: vec![], random };
+            Device { live: image.clone(), durable: image, unsynced: vec![], seen: vec![], random };
         Self(Arc::new(Mutex::new(device)))
     }
 }
@@ -91,7 +91,7 @@ impl StorageBackend for Disk {
         let cut = device.cut();
         device.seen.push(cut);
         device.durable = device.live.clone();
-        device.loose.clear();
+        device.unsynced.clear();
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl StorageBackend for Disk {
         let mut device = self.0.lock().unwrap();
         let at = offset as usize;
         device.live[at..at + data.len()].copy_from_slice(data);
-        device.loose.push((at, data.to_vec()));
+        device.unsynced.push((at, data.to_vec()));
         let cut = device.cut();
         if device.random.random_range(0..8) == 0 {
             device.seen.push(cut);

@@ -58,7 +58,8 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         self.backup_target(target)?;
         let mut volume = self.active(id)?;
-        // A volume reports its promotion while it is still a standby.
+        // Ignore reports about other repositories. A standby reports its promotion before its role
+        // changes, so compare with the repository that it follows.
         let followed = volume.inflow().filter(|it| volume.is_standby() && it.target == *target);
         if followed.map_or(volume.repository(target), |it| it.repository) != new.repository {
             return Ok(());

@@ -50,7 +50,8 @@ impl Catalogue {
             InflowGuard::Unmarked | InflowGuard::Doubtful => InflowGuard::Doubtful,
             InflowGuard::Marked | InflowGuard::Released => InflowGuard::Marked,
         };
-        // A node of release 0.5 would ignore the guard, and copy over newer data.
+        // Raise the level to exclude nodes of release 0.5, which would ignore the guard and
+        // overwrite newer data.
         let level = &mut self.cluster_mut().stored_level;
         *level = FeatureLevel::V6.max(*level);
     }
@@ -67,7 +68,8 @@ impl Catalogue {
         Ok(())
     }
 
-    /// The catalogue need not know the target. The inflow then waits until it is added.
+    /// Recreates an inflow from its marker on the replicas. If the catalogue lacks the inflow's
+    /// target, the inflow waits until that target is added.
     pub(super) fn find_inflow(
         &mut self,
         id: VolumeId,
@@ -165,7 +167,8 @@ impl Catalogue {
         Ok(())
     }
 
-    /// A promoted standby writes to `repository` from now on, by default the one that it followed.
+    /// Completes a restore or a promotion. A promoted standby writes to `repository` from now on,
+    /// by default the one that it followed.
     pub(super) fn end_inflow(
         &mut self,
         id: VolumeId,

@@ -53,7 +53,8 @@ impl Volume {
         schedules.chain(jobs).chain(protection).chain(self.inflow().map(|it| &it.target))
     }
 
-    /// Notes that the contents have changed in a way that the shipped log does not show.
+    /// Requests a new base backup, because the contents have changed in a way that the shipped log
+    /// does not show.
     pub(super) fn break_protection(&mut self) {
         self.protection.iter_mut().for_each(|protection| protection.needs_base = true);
     }
@@ -67,14 +68,16 @@ impl Catalogue {
 
     /// The backup target with this name.
     ///
-    /// # Errors The target does not exist.
+    /// # Errors
+    /// The target does not exist.
     pub fn backup_target(&self, name: &TargetName) -> Result<&BackupTarget, BackupRejection> {
         self.cluster.backup_targets.get(name).ok_or_else(|| BackupRejection::NoTarget(name.clone()))
     }
 
     /// Like [`Self::backup_target`], for a target that is to be written.
     ///
-    /// # Errors The target does not exist, or is read-only.
+    /// # Errors
+    /// The target does not exist, or is read-only.
     pub fn writable_target(&self, name: &TargetName) -> Result<&BackupTarget, BackupRejection> {
         let target = Some(self.backup_target(name)?).filter(|target| !target.read_only);
         target.ok_or_else(|| BackupRejection::ReadOnly(name.clone()))

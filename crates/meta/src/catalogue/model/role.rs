@@ -55,7 +55,8 @@ impl VolumeRole {
 }
 
 impl Volume {
-    /// The table of transitions. Nothing else changes the role of an active volume.
+    /// Applies a role transition, or rejects an illegal one. Nothing else changes the role of an
+    /// active volume.
     pub(crate) fn change_role(&mut self, change: RoleChange) -> Result<(), Rejected> {
         use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain};
         use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby};
@@ -65,7 +66,7 @@ impl Volume {
             | (Primary | Restoring(_) | Standby(_), FindInflow(inflow)) => VolumeRole::with(inflow),
             (Restoring(_) | Standby(_), EndInflow) => Primary,
             (_, Retain) => Retained,
-            // An engine repeats a report whose outcome it has not learned.
+            // Accept this as a retry by an engine that missed the first response.
             (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
             (Restoring(_), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
             (Standby(_), BeginInflow(_)) => return Err(BackupRejection::Standby(name).into()),

@@ -135,7 +135,8 @@ impl Catalogue {
         let has_base =
             volume.protection.as_ref().is_some_and(|it| it.target == *target && !it.needs_base);
         let is_idle = self.backup_jobs(volume.id, target).is_empty();
-        // A drill must not fail only because the first backup is still to come.
+        // While the first backup is pending, skip a scheduled drill and reject a manual one,
+        // instead of recording a failure.
         if volume
             .backup_results
             .get(target)
@@ -197,7 +198,7 @@ impl Catalogue {
         };
         let replaced = view.view_origin().filter(|_| job.is_replaced).map(|it| it.snapshot);
         self.drop_drill_job(view);
-        // If a user has attached the snapshot, a later backup deletes it.
+        // The deletion fails if a user has attached the snapshot. A later backup then deletes it.
         let _ = self.delete_snapshots(replaced.as_slice(), |_| true);
     }
 

@@ -132,7 +132,8 @@ impl Catalogue {
             let snapshot = self.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
             let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?.clone();
             if snapshot.lsn().is_none() {
-                // The volume may have grown between the intent and the record.
+                // Refresh the size, because the volume may have grown before the engine logged the
+                // snapshot.
                 let size_bytes = self.active(snapshot.volume)?.size_bytes;
                 let stage = SnapshotStage::Ready(lsn);
                 self.snapshots.put(Snapshot { size_bytes, stage, ..snapshot.clone() });
@@ -222,7 +223,8 @@ impl Catalogue {
         succeeded: bool,
     ) -> Result<(), Rejected> {
         let mut held = self.active(volume)?;
-        // Clients may have written since an earlier engine's revert.
+        // Accept only the current engine's report, because clients may have written since an
+        // earlier engine's revert.
         held.check_epoch(epoch)?;
         if held.revert.take_if(|target| *target == snapshot).is_some() {
             held.reverted_to = succeeded.then_some(snapshot);

@@ -51,7 +51,7 @@ impl Catalogue {
     /// The listed snapshots whose `VOLUME@NAME` starts with `prefix` and sorts after `after`, in
     /// that order.
     pub fn snapshots_after(&self, prefix: &str, after: &str) -> impl Iterator<Item = &Snapshot> {
-        // Names are printable ASCII.
+        // Names are printable ASCII, so NUL and DEL sort below and above any of their characters.
         let (first, last) = (format!("{after}\0").max(prefix.to_owned()), format!("{prefix}\x7f"));
         self.snapshots.find_between(Key::FullName(first.into()), Key::FullName(last.into()))
     }

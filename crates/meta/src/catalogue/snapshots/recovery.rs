@@ -43,7 +43,8 @@ impl Catalogue {
             self.volumes.put(volume);
             return Ok(());
         }
-        // Adoption renames a volume whose name is taken, but a retained volume occupies no name.
+        // Restore the original name, which adoption changes if it is taken. A retained volume
+        // cannot conflict, because it is not indexed by name.
         self.volumes.put(Volume { name: name.clone(), snapshots_unchecked: true, ..volume });
         self.retain_volume(id).map(drop)
     }

@@ -12,7 +12,8 @@ impl Catalogue {
     pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
         let mut volume = self.active(id)?;
         if !volume.is_retained() {
-            // The snapshot check also deletes the marker of a restore or a standby.
+            // Request a snapshot check for a restore or standby, because the check deletes its
+            // marker.
             volume.snapshots_unchecked |= volume.inflow().is_some() && self.marks_inflows();
             volume.change_role(RoleChange::Retain)?;
             volume.replace_attachment(None);

@@ -45,7 +45,7 @@ impl Catalogue {
                 ))));
             }
         } else {
-            // A later schedule of the same name must not delete these snapshots.
+            // Unlink the snapshots, so that a later schedule of the same name does not delete them.
             let own = self.snapshots_of(id).filter(|it| it.label.schedule.as_ref() == Some(name));
             for mut snapshot in own.cloned().collect::<Vec<_>>() {
                 snapshot.label.schedule = None;

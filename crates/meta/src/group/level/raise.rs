@@ -31,9 +31,9 @@ impl GroupInner {
             let catalogue = self.catalogue.borrow().clone();
             let level = catalogue.feature_level();
             if level > std::mem::replace(&mut seen, level).max(FeatureLevel::V2) {
-                // An older release names the snapshot's version when it refuses this store, but
-                // would report the log entry as damage. A failure here has stopped Raft, which is
-                // logged.
+                // Take a snapshot, so that an older release refuses this store with a version error
+                // instead of reporting the new log entry as corrupt. A failure here has stopped
+                // Raft, which is logged.
                 let _ = self.raft.trigger().snapshot().await;
             }
             if level >= FeatureLevel::NEWEST || catalogue.cluster().is_none() {
@@ -52,7 +52,8 @@ impl GroupInner {
     /// Raises the level as far as all nodes support, if this node leads.
     pub(crate) async fn raise_level_here(&self, trigger: Trigger) -> GroupResponse {
         let term = self.metrics().current_term;
-        // A new leader's catalogue may lack registered nodes, or even the cluster's id.
+        // Pass a read barrier first, because a new leader's catalogue may lack registered nodes, or
+        // even the cluster's id.
         let index = match self.read_point_here(LEADER_TIMEOUT).await {
             GroupResponse::ReadPoint { index } => index,
             other => return other,
@@ -71,7 +72,8 @@ impl GroupInner {
             Err(blocked) => return GroupResponse::LevelBlocked(blocked),
         };
 
-        // Only the leader admits nodes, and the term shows that no other node has led meanwhile.
+        // Block joins, and check that none has happened since the survey. Only a leader admits
+        // nodes, so an unchanged term rules out joins through another node.
         let _no_joins = self.levels.admission.write().await;
         let all_surveyed = self.counted_nodes().keys().all(|node| survey.0.contains_key(node));
         if !all_surveyed || self.metrics().current_term != term {

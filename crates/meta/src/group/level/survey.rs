@@ -102,7 +102,7 @@ impl Survey {
             let reason = match support {
                 None => BlockReason::Unreachable,
                 Some(support) if support.level < level => BlockReason::Older(support.level),
-                // Level 2 is not stored, so no command raises it.
+                // The manual policy does not apply to level 2, which is inferred and never raised.
                 Some(Support { policy: LevelPolicy::Manual, .. }) if level > FeatureLevel::V2 => {
                     BlockReason::Manual
                 }
