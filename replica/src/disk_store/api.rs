@@ -303,7 +303,7 @@ pub enum DiskStoreError {
     Damaged(String),
     /// The WAL is on a separate disk, which is missing.
     #[error("{0}")]
-    LogAway(String),
+    WalDiskMissing(String),
     /// The disk is too small for the requested layout.
     #[error(
         "the disk has {available} bytes, and at least {needed} are needed; give a larger one, or a smaller log \
@@ -334,7 +334,7 @@ pub enum DiskStoreError {
     #[error(
         "no engine of epoch {epoch} has fenced the replica of volume {volume} since its disk was opened"
     )]
-    Unheard {
+    NotYetFenced {
         /// The volume whose replica was to be reset.
         volume: VolumeId,
         /// The epoch whose engine has not fenced the replica.

@@ -42,7 +42,7 @@ pub enum StoreError {
         "its log {0} is on another disk and holds the latest acknowledged writes; mount that disk and name it with \
          --wal-disk"
     )]
-    LogAway(String),
+    WalDiskMissing(String),
     /// The format options are invalid.
     #[error("{0}")]
     Options(String),

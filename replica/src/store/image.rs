@@ -468,7 +468,7 @@ fn open_files(
     let mut open = |name: &str, needed: u64| {
         let file = disk.open(name, mode).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound if name.starts_with(LOG_DISK_PREFIX) => {
-                StoreError::LogAway(name.to_owned())
+                StoreError::WalDiskMissing(name.to_owned())
             }
             io::ErrorKind::NotFound => StoreError::Damaged(format!("file {name} is missing")),
             _ => StoreError::io(format!("cannot open file {name}"))(error),

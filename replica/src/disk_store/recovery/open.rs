@@ -173,7 +173,7 @@ impl From<StoreError> for DiskStoreError {
             StoreError::Options(what) => Self::Options(what),
             StoreError::NewerFormat { found, supported } => Self::NewerFormat { found, supported },
             StoreError::Damaged(what) => Self::Damaged(what),
-            StoreError::LogAway(_) => Self::LogAway(error.to_string()),
+            StoreError::WalDiskMissing(_) => Self::WalDiskMissing(error.to_string()),
             StoreError::TooSmall { available, needed } => Self::TooSmall { available, needed },
             StoreError::Disk(error) => Self::Disk(error),
             StoreError::Io { context, source } => Self::Io { context, source },

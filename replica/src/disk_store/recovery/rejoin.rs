@@ -80,7 +80,7 @@ impl ControlHandler<'_> {
                         .to_owned(),
                 )),
                 Some(volume) if epoch == Epoch::ZERO || volume.heard < epoch => {
-                    Err(DiskStoreError::Unheard { volume: id, epoch })
+                    Err(DiskStoreError::NotYetFenced { volume: id, epoch })
                 }
                 Some(_) => return self.begin_reset(tag, at),
             },
