@@ -317,7 +317,7 @@ impl Daemon {
     /// The process's status cannot be queried.
     pub fn has_ended(&mut self) -> Result<bool> {
         if self.ended.is_none() {
-            self.ended = self.child.try_wait().map_err(Error::io("look after the daemon"))?;
+            self.ended = self.child.try_wait().map_err(Error::io("poll the daemon"))?;
         }
         Ok(self.ended.is_some())
     }
@@ -327,7 +327,7 @@ impl Daemon {
     /// # Errors
     /// The daemon had already exited.
     pub fn kill(&mut self) -> Result<()> {
-        let ended = self.child.try_wait().map_err(Error::io("look after the daemon"))?;
+        let ended = self.child.try_wait().map_err(Error::io("poll the daemon"))?;
         if let Some(status) = ended {
             self.ended = Some(status);
             return Err(Error::Server(format!("the daemon had exited: {status}\n{}", self.log())));
@@ -386,9 +386,10 @@ impl Daemon {
     pub fn stop(&mut self) -> Result<()> {
         self.signal(Signal::TERM)?;
         let status = self.wait(STOP_MAX)?;
-        // A daemon that has printed nothing may not have installed its signal handler yet.
-        let knew = status.signal() != Some(Signal::TERM.as_raw()) || !self.all_output()?.is_empty();
-        if knew && !status.success() {
+        // A daemon that has printed nothing may not have installed its signal handler yet, so its
+        // death by SIGTERM is not an error.
+        let had_handler = status.signal() != Some(Signal::TERM.as_raw()) || !self.all_output()?.is_empty();
+        if had_handler && !status.success() {
             return Err(Error::Server(format!("SIGTERM: {status}\n{}", self.log())));
         }
         Ok(())

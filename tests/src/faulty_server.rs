@@ -180,14 +180,14 @@ impl FaultyServer {
         // Dropping the tasks aborts them and closes their sockets.
         self.tasks = JoinSet::new();
         self.state.borrow_mut().crash();
-        std::fs::remove_file(&self.socket).map_err(Error::io("remove the liar's socket"))
+        std::fs::remove_file(&self.socket).map_err(Error::io("remove the server socket"))
     }
 }
 
 impl Server for FaultyServer {
     fn start(&mut self) -> Result<()> {
         let listener =
-            UnixListener::bind(&self.socket).map_err(Error::io("bind the liar's socket"))?;
+            UnixListener::bind(&self.socket).map_err(Error::io("bind the server socket"))?;
         let state = Rc::clone(&self.state);
         self.tasks.spawn_local(async move {
             let mut connections = JoinSet::new();

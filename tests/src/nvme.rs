@@ -21,7 +21,8 @@ pub struct Controller {
     block_bytes: usize,
     /// The size of the namespace when the controller connected.
     pub size_bytes: usize,
-    /// The task that renews the event request, which confirms claims.
+    /// The task that resubmits the Asynchronous Event Request. The target holds a path's first
+    /// write until that resubmission confirms that the host still uses this controller.
     _admin: JoinSet<()>,
 }
 

@@ -44,8 +44,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     /// The backing directory.
-    below: PathBuf,
-    files: BTreeMap<String, Kept>,
+    backing_dir: PathBuf,
+    files: BTreeMap<String, BackingFile>,
     /// Files by node number, from [`FIRST_NODE`].
     nodes: Vec<String>,
     /// Open files that were not released.
@@ -58,11 +58,11 @@ struct State {
 const FIRST_NODE: u64 = 2;
 
 #[derive(Debug)]
-struct Kept {
+struct BackingFile {
     node: u64,
     file: File,
     /// What writes replaced since the last fsync, oldest first.
-    replaced: Vec<(u64, Vec<u8>)>,
+    undo_log: Vec<(u64, Vec<u8>)>,
 }
 
 impl PowerCutFs {
@@ -72,8 +72,8 @@ impl PowerCutFs {
     /// Without root, or where there is no FUSE.
     pub fn new(dir: &Path, name: &str) -> Result<PowerCutFs> {
         let mount = dir.join(name);
-        let below = dir.join(format!("{name}.below"));
-        for path in [&mount, &below] {
+        let backing_dir = dir.join(format!("{name}.below"));
+        for path in [&mount, &backing_dir] {
             std::fs::create_dir(path).map_err(Error::io("make a directory"))?;
         }
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse");
@@ -84,7 +84,7 @@ impl PowerCutFs {
         let mut command = command!("mount", "-i", "-t", "fuse", "-o", options, "forgetful", &mount);
         tools::succeed(command.stdin(stdin))?;
         let shared = Arc::new(Shared::default());
-        shared.lock().below = below;
+        shared.lock().backing_dir = backing_dir;
         let serving = Arc::clone(&shared);
         let server = std::thread::spawn(move || serve(device, &serving));
         Ok(PowerCutFs { mount, shared, server: Some(server) })
@@ -98,7 +98,7 @@ impl PowerCutFs {
 
     /// Returns the numbers of writes and of syncs so far.
     #[must_use]
-    pub fn seen(&self) -> (u64, u64) {
+    pub fn write_and_sync_counts(&self) -> (u64, u64) {
         let state = self.shared.lock();
         (state.writes, state.syncs)
     }
@@ -116,10 +116,10 @@ impl PowerCutFs {
         if waited.timed_out() {
             return Err(Error::Server(format!("{} files are still open", state.open)));
         }
-        for kept in state.files.values_mut() {
-            for (offset, bytes) in kept.replaced.drain(..).rev() {
-                let put_back = kept.file.write_all_at(&bytes, offset);
-                put_back.map_err(Error::io("put back what was there"))?;
+        for backing in state.files.values_mut() {
+            for (offset, bytes) in backing.undo_log.drain(..).rev() {
+                let put_back = backing.file.write_all_at(&bytes, offset);
+                put_back.map_err(Error::io("revert an unsynced write"))?;
             }
         }
         Ok(())
@@ -179,9 +179,9 @@ impl State {
             Opcode::Forget => return None,
             Opcode::Init => Ok(Reply::init()),
             Opcode::Lookup => self
-                .open_below(&request.name(0), false)
+                .open_backing(&request.name(0), false)
                 .and_then(|node| Ok(Reply::entry(node, self.len_of(node)?))),
-            Opcode::Create => self.open_below(&request.name(16), true).map(|node| {
+            Opcode::Create => self.open_backing(&request.name(16), true).map(|node| {
                 self.open += 1;
                 Reply::created(node)
             }),
@@ -201,8 +201,8 @@ impl State {
             Opcode::Write => self.write(request),
             Opcode::Fsync => {
                 self.syncs += 1;
-                self.kept(request.node).map(|kept| {
-                    kept.replaced.clear();
+                self.backing(request.node).map(|backing| {
+                    backing.undo_log.clear();
                     Reply::Done
                 })
             }
@@ -215,23 +215,23 @@ impl State {
     }
 
     /// The node of the file `name`, which must exist unless `create` is set.
-    fn open_below(&mut self, name: &str, create: bool) -> io::Result<u64> {
-        if let Some(kept) = self.files.get(name) {
-            return Ok(kept.node);
+    fn open_backing(&mut self, name: &str, create: bool) -> io::Result<u64> {
+        if let Some(backing) = self.files.get(name) {
+            return Ok(backing.node);
         }
-        let path = self.below.join(name);
+        let path = self.backing_dir.join(name);
         let file = OpenOptions::new().read(true).write(true).create(create).open(path)?;
         let node = FIRST_NODE + self.nodes.len() as u64;
         self.nodes.push(name.to_owned());
-        self.files.insert(name.to_owned(), Kept { node, file, replaced: Vec::new() });
+        self.files.insert(name.to_owned(), BackingFile { node, file, undo_log: Vec::new() });
         Ok(node)
     }
 
-    fn kept(&mut self, node: u64) -> io::Result<&mut Kept> {
+    fn backing(&mut self, node: u64) -> io::Result<&mut BackingFile> {
         let number = node.checked_sub(FIRST_NODE).map(|at| at as usize);
         let name = number.and_then(|at| self.nodes.get(at));
-        let kept = name.and_then(|name| self.files.get_mut(name));
-        kept.ok_or_else(|| io::Error::from_raw_os_error(ENOENT))
+        let backing = name.and_then(|name| self.files.get_mut(name));
+        backing.ok_or_else(|| io::Error::from_raw_os_error(ENOENT))
     }
 
     /// Length of a file; `None` for the directory.
@@ -239,19 +239,19 @@ impl State {
         if node < FIRST_NODE {
             return Ok(None);
         }
-        Ok(Some(self.kept(node)?.file.metadata()?.len()))
+        Ok(Some(self.backing(node)?.file.metadata()?.len()))
     }
 
     fn set_attr(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         if let Some(len) = request.new_len() {
-            self.kept(request.node)?.file.set_len(len)?;
+            self.backing(request.node)?.file.set_len(len)?;
         }
         let len = self.len_of(request.node)?;
         Ok(Reply::attr(request.node, len))
     }
 
     fn read_dir(&self, request: &Request<'_>) -> Reply {
-        let names: Vec<String> = std::fs::read_dir(&self.below)
+        let names: Vec<String> = std::fs::read_dir(&self.backing_dir)
             .into_iter()
             .flatten()
             .flatten()
@@ -262,7 +262,7 @@ impl State {
 
     fn read(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         let mut bytes = vec![0; request.size()];
-        let file = &self.kept(request.node)?.file;
+        let file = &self.backing(request.node)?.file;
         let mut done = 0;
         while done < bytes.len() {
             match file.read_at(&mut bytes[done..], request.offset() + done as u64)? {
@@ -277,19 +277,19 @@ impl State {
     fn write(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         self.writes += 1;
         let (offset, data) = (request.offset(), request.data());
-        let kept = self.kept(request.node)?;
+        let backing = self.backing(request.node)?;
         let mut before = vec![0; data.len()];
-        let there = kept.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
-        kept.file.read_exact_at(&mut before[..there as usize], offset)?;
-        kept.replaced.push((offset, before));
-        kept.file.write_all_at(data, offset)?;
+        let there = backing.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
+        backing.file.read_exact_at(&mut before[..there as usize], offset)?;
+        backing.undo_log.push((offset, before));
+        backing.file.write_all_at(data, offset)?;
         Ok(Reply::written(data.len()))
     }
 
     fn allocate(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         let (offset, len, mode) = request.allocation();
         let mode = FallocateFlags::from_bits_retain(mode);
-        fallocate(&self.kept(request.node)?.file, mode, offset, len)?;
+        fallocate(&self.backing(request.node)?.file, mode, offset, len)?;
         Ok(Reply::Done)
     }
 }

@@ -55,15 +55,15 @@ mod tests {
         fs::create_dir_all(dir.path().join("node1/disk")).unwrap();
         let data = File::create(dir.path().join("node1/disk/data")).unwrap();
         flock(&data, FlockOperation::LockExclusive).unwrap();
-        let lets_go = AtomicBool::new(false);
+        let is_released = AtomicBool::new(false);
         std::thread::scope(|threads| {
             threads.spawn(|| {
                 std::thread::sleep(Duration::from_millis(100));
-                lets_go.store(true, Ordering::SeqCst);
+                is_released.store(true, Ordering::SeqCst);
                 drop(data);
             });
             drop(FileReleaseGuard(dir.path().to_owned()));
-            assert!(lets_go.load(Ordering::SeqCst));
+            assert!(is_released.load(Ordering::SeqCst));
         });
     }
 }

@@ -88,7 +88,7 @@ struct State {
     bucket: Bucket,
 }
 
-/// A running server, which serves until the process ends. Clones share it.
+/// A server that runs until the process ends. Cloned handles share its bucket, faults and counters.
 #[derive(Clone, Debug)]
 pub struct S3Server {
     /// The server's address, such as `http://127.0.0.1:PORT`.
@@ -239,7 +239,7 @@ impl S3Server {
         } else if faults.region.is_some_and(|it| !request.header("authorization").contains(it)) {
             Response::error(400, "AuthorizationHeaderMalformed", "The region is wrong.", "")
         } else if key == faults.expired_key.as_deref() {
-            // S3 repeats the token.
+            // Echo the session token as S3 does, so that tests can check that it is redacted.
             let token = format!("<Token-0>{}</Token-0>", request.header("x-amz-security-token"));
             Response::error(400, "ExpiredToken", "The provided token has expired.", &token)
         } else {

@@ -74,7 +74,7 @@ impl SeaweedFs {
         let mut server = SeaweedFs { daemon: Daemon::spawn_command(weed)?, sockets, endpoint };
         let (deadline, probe) = (Instant::now() + START_MAX, format!("{bucket}/ready"));
         loop {
-            // The bucket may exist from an earlier round.
+            // Errors are ignored, because an earlier attempt may have created the bucket.
             let _ = server.request("PUT", bucket, &[], "");
             match server.request("PUT", &probe, &[], "ready") {
                 Ok(_) => return server.request("DELETE", &probe, &[], "").map(|_| server),

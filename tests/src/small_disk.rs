@@ -105,7 +105,7 @@ impl SmallDisk {
     ///
     /// # Errors
     /// When the file system refuses.
-    pub fn relieve(&self) -> Result<()> {
+    pub fn undo_fill(&self) -> Result<()> {
         self.resize(self.base)
     }
 
@@ -157,7 +157,7 @@ impl Drop for Mounted {
 
 /// Returns the free space in bytes.
 fn free(mount: &Path) -> Result<u64> {
-    let stat = statvfs(mount).map_err(|error| Error::io("ask for space")(error.into()))?;
+    let stat = statvfs(mount).map_err(|error| Error::io("run statvfs")(error.into()))?;
     Ok(stat.f_bavail * stat.f_frsize)
 }
 

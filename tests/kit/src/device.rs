@@ -48,7 +48,7 @@ pub struct MemoryDevice {
     pub pool: BufPool,
     blocks: RefCell<HashMap<u64, Vec<u8>>>,
     held: RefCell<VecDeque<(Rc<Session>, Request)>>,
-    /// Requests are kept until `release`.
+    /// If set, submitted requests stay pending until [`Self::release`] completes them.
     pub hold: Cell<bool>,
     /// If set, every request fails with this error.
     pub fail: Cell<Option<BlockError>>,

@@ -185,12 +185,12 @@ impl TestDisk {
         self.image.files.push(file);
     }
 
-    /// Changes bytes on the medium without an operation.
+    /// Changes bytes durably, bypassing the I/O queue and injected faults.
     pub fn overwrite(&mut self, file: FileId, offset: u64, data: &[u8]) {
         self.image.files[file.0 as usize].overwrite(offset, data);
     }
 
-    /// Reads without an operation.
+    /// Reads the current contents directly, bypassing the I/O queue and injected faults.
     pub fn look(&self, file: FileId, offset: u64, into: &mut [u8]) {
         self.image.files[file.0 as usize].live.read(offset, into);
     }

@@ -7,7 +7,7 @@ use crate::state::{Lease, Link, NODES, Phase, REPLICAS, State};
 impl Protocol {
     /// Returns the canonical form of `state`. Fields that no later step can read are cleared, and
     /// the replicas are sorted.
-    pub(crate) fn normal(&self, mut state: State) -> State {
+    pub(crate) fn canonicalize(&self, mut state: State) -> State {
         if state.broken.is_none() {
             if !self.bounds.chooses_again {
                 // Starting an epoch is local to the engine, so it happens eagerly. Delaying the
@@ -84,8 +84,8 @@ impl Protocol {
             if engine.is_alive() {
                 replica.leases[engine.node as usize] = Lease::default();
             }
-            let heard = replica.views[last].link >= Link::Suspect && !self.bounds.chooses_again;
-            if over || heard {
+            let has_promise = replica.views[last].link >= Link::Suspect && !self.bounds.chooses_again;
+            if over || has_promise {
                 replica.owes_all = 0;
                 for lease in &mut replica.leases {
                     (lease.granted, lease.debt) = (0, 0);

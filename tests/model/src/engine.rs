@@ -1,4 +1,4 @@
-//! Engines: recovery, writes, commits.
+//! The actions of an engine: recovering the log, writing and committing.
 
 use crate::log::{Log, Record};
 use crate::model::Protocol;
@@ -80,7 +80,7 @@ impl Protocol {
         }
         let promised = |replica: &Replica| replica.views[at].link >= Link::Suspect;
         let logs = |replica: &Replica| replica.views[at].link >= Link::Promised;
-        if self.meets_every_commit(state, at, promised) && self.meets_every_commit(state, at, logs)
+        if self.intersects_every_quorum(state, at, promised) && self.intersects_every_quorum(state, at, logs)
         {
             let engine = &mut state.engines[at];
             engine.phase = Phase::Recovering;
@@ -107,7 +107,7 @@ impl Protocol {
     pub(crate) fn start(&self, state: &State, at: usize) -> Option<State> {
         let engine = &state.engines[at];
         let streams = |replica: &Replica| is_complete(replica, at, engine.base);
-        if engine.phase != Phase::Recovering || !self.is_commit(state, at, streams) {
+        if engine.phase != Phase::Recovering || !self.is_commit_quorum(state, at, streams) {
             return None;
         }
         let mut next = state.clone();
@@ -153,14 +153,14 @@ impl Protocol {
         };
         let enough = match self.bounds.breaks(Mutant::AckBeforeQuorum) {
             true => state.replicas.iter().any(holds),
-            false => self.is_commit(state, at, holds),
+            false => self.is_commit_quorum(state, at, holds),
         };
         if !enough {
             return None;
         }
         let mut next = state.clone();
         for lsn in engine.commit + 1..=lsn {
-            next.broken = next.broken.or(next.judge_commit(at, lsn));
+            next.broken = next.broken.or(next.check_commit(at, lsn));
             let record = engine.log.at(lsn);
             if next.committed.len() < lsn {
                 next.committed.push(record);
@@ -175,7 +175,7 @@ impl Protocol {
     }
 
     /// Whether a commit quorum of the engine passes `test`.
-    pub(crate) fn is_commit(
+    pub(crate) fn is_commit_quorum(
         &self,
         state: &State,
         at: usize,
@@ -193,7 +193,7 @@ impl Protocol {
     }
 
     /// Whether the replicas that pass `test` intersect every commit quorum.
-    fn meets_every_commit(
+    fn intersects_every_quorum(
         &self,
         state: &State,
         at: usize,
@@ -221,12 +221,12 @@ pub(crate) fn is_complete(replica: &Replica, at: usize, lsn: u8) -> bool {
 impl State {
     /// Returns the invariant that the engine would violate by committing the record at `lsn`, if
     /// any.
-    fn judge_commit(&self, at: usize, lsn: u8) -> Option<Invariant> {
+    fn check_commit(&self, at: usize, lsn: u8) -> Option<Invariant> {
         let engine = &self.engines[at];
         let record = engine.log.at(lsn);
         let known = self.committed.at(lsn);
-        let ruling = self.committed_by.iter().copied().max().unwrap_or(0);
-        if engine.fenced_at.is_some_and(|end| lsn > end) || ruling > engine.epoch && known != record
+        let newest_commit_epoch = self.committed_by.iter().copied().max().unwrap_or(0);
+        if engine.fenced_at.is_some_and(|end| lsn > end) || newest_commit_epoch > engine.epoch && known != record
         {
             return Some(Invariant::I1);
         }

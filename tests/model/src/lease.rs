@@ -1,4 +1,4 @@
-//! Leases of pairs of nodes, time, and reads under leases.
+//! Models lease grants and their expiry, and the reads that depend on leases.
 
 use crate::model::Protocol;
 use crate::mutant::Mutant;
@@ -22,11 +22,11 @@ impl Protocol {
         }
         let mut next = state.clone();
         let ticks = self.bounds.lease_ticks;
-        let listed =
+        let has_notice =
             replica.leases[node as usize].fenced && !self.bounds.breaks(Mutant::RenewedAfterFence);
         let lease = &mut next.replicas[r].leases[node as usize];
         lease.granted = ticks;
-        lease.grant = Some((0, listed));
+        lease.grant = Some((0, has_notice));
         match self.bounds.grants_travel {
             true => Some(next),
             false => self.granted(&next, node, r),
@@ -36,7 +36,7 @@ impl Protocol {
     /// Delivers a lease grant. If the grant lists the volume as fenced, the superseded engine stops
     /// before it can use the lease, and the replica receives the confirmation.
     pub(crate) fn granted(&self, state: &State, node: u8, r: usize) -> Option<State> {
-        let (age, listed) = state.replicas[r].leases[node as usize].grant?;
+        let (age, has_notice) = state.replicas[r].leases[node as usize].grant?;
         let mut next = state.clone();
         let promised = next.replicas[r].promised;
         let lease = &mut next.replicas[r].leases[node as usize];
@@ -46,11 +46,11 @@ impl Protocol {
             true => ticks,
             false => ticks.saturating_sub(age),
         };
-        if listed {
+        if has_notice {
             (lease.fenced, lease.debt) = (false, 0);
         }
         lease.held = lease.held.max(left);
-        if listed
+        if has_notice
             && let Some(engine) = next.engine_of(node)
             && next.engines[engine].epoch < promised
         {
@@ -70,8 +70,8 @@ impl Protocol {
                     *left = left.saturating_sub(1);
                 }
                 // An expired grant is dropped, unless it carries a fencing notice.
-                let aged = lease.grant.map(|(age, listed)| ((age + 1).min(ticks), listed));
-                lease.grant = aged.filter(|(age, listed)| *age < ticks || *listed || kept);
+                let aged = lease.grant.map(|(age, has_notice)| ((age + 1).min(ticks), has_notice));
+                lease.grant = aged.filter(|(age, has_notice)| *age < ticks || *has_notice || kept);
             }
         }
         for engine in &mut next.engines {
@@ -126,7 +126,7 @@ impl Protocol {
         let nobody = replica.promised == 0 && !unfloored || replica.to == PromisedTo::Nobody;
         replica.to = if nobody { PromisedTo::Nobody } else { PromisedTo::Unknown };
         if owes {
-            replica.list_to_all();
+            replica.queue_fencing_notices();
         }
     }
 }
@@ -134,7 +134,7 @@ impl Protocol {
 impl Replica {
     /// Prepares a promise to an engine on `node`, by recording other nodes' remaining leases as
     /// debts that this engine must wait out.
-    pub(crate) fn owe_before(&mut self, node: u8) {
+    pub(crate) fn record_lease_debts(&mut self, node: u8) {
         let owes = |other: u8| match self.to {
             PromisedTo::Nobody => false,
             PromisedTo::Unknown => other != node,
@@ -159,7 +159,7 @@ impl Replica {
     }
 
     /// Queues a fencing notice for every remote node.
-    pub(crate) fn list_to_all(&mut self) {
+    pub(crate) fn queue_fencing_notices(&mut self) {
         for (node, lease) in self.leases.iter_mut().enumerate() {
             lease.fenced = self.home != Some(node as u8);
         }

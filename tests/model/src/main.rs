@@ -31,14 +31,14 @@ fn main() -> ExitCode {
         false => args.names.iter().any(|name| name == c.name),
     };
     let chosen: Vec<_> = CONFIGURATIONS.iter().filter(named).collect();
-    let known = |name: &&String| !CONFIGURATIONS.iter().any(|c| c.name == **name);
-    if let Some(name) = args.names.iter().find(known) {
+    let is_unknown = |name: &&String| !CONFIGURATIONS.iter().any(|c| c.name == **name);
+    if let Some(name) = args.names.iter().find(is_unknown) {
         let all: Vec<_> = CONFIGURATIONS.iter().map(|c| c.name).collect();
         eprintln!("there is no configuration {name}; there are {}", all.join(", "));
         return ExitCode::FAILURE;
     }
-    let right = chosen.into_iter().map(|configuration| explore(configuration, &args));
-    if right.fold(true, |all, right| all & right) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let passed = chosen.into_iter().map(|configuration| explore(configuration, &args));
+    if passed.fold(true, |all, passed| all & passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Returns true if no invariant was violated and every goal was reached.
@@ -67,14 +67,14 @@ fn report(
         checker.max_depth(),
         started.elapsed().as_secs_f64()
     );
-    let wrong = |name: &'static str| match checker.discovery_classification(name) {
+    let is_counterexample = |name: &'static str| match checker.discovery_classification(name) {
         stateright::DiscoveryClassification::Counterexample => true,
         stateright::DiscoveryClassification::Example => false,
     };
     let found = checker.discoveries();
-    let mut right = true;
-    for (name, path) in found.iter().filter(|(name, _)| wrong(name)) {
-        right = false;
+    let mut passed = true;
+    for (name, path) in found.iter().filter(|(name, _)| is_counterexample(name)) {
+        passed = false;
         println!("  broken: {name}");
         for (state, action) in path.clone().into_vec() {
             println!("    {state:?}\n    {action:?}");
@@ -83,9 +83,9 @@ fn report(
     for property in Protocol::new(configuration.bounds).properties() {
         let is_goal = property.expectation == stateright::Expectation::Sometimes;
         if is_goal && !found.contains_key(property.name) {
-            right = false;
+            passed = false;
             println!("  never seen: {}", property.name);
         }
     }
-    right
+    passed
 }

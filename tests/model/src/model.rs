@@ -6,7 +6,7 @@ use crate::state::{NODES, REPLICAS, Replica, State};
 use stateright::{Model, Property};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// The protocol within bounds.
+/// The replication protocol as a finite state machine for the model checker.
 #[derive(Debug)]
 pub struct Protocol {
     /// The limits of the exploration.
@@ -94,7 +94,7 @@ impl Protocol {
             replica.member = at < self.bounds.members as usize;
             replica.home = (self.bounds.colocated && at < NODES).then_some(at as u8);
         }
-        self.normal(State::new(replicas))
+        self.canonicalize(State::new(replicas))
     }
 
     /// Applies `action` to `state`, or returns `None` if the action is not enabled.
@@ -141,7 +141,8 @@ impl Model for Protocol {
         }
         let bounds = &self.bounds;
         if state.granted < bounds.engines {
-            // Nodes are alike until one of them has an engine.
+            // The nodes are symmetric until one has an engine, so the first grant always goes to
+            // node 0.
             let nodes = if state.granted == 0 { 1 } else { NODES as u8 };
             actions.extend((0..nodes).map(|node| Action::Grant { node }));
         }
@@ -211,7 +212,7 @@ impl Model for Protocol {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let next = self.step(state, action).map(|next| self.normal(next));
+        let next = self.step(state, action).map(|next| self.canonicalize(next));
         next.filter(|next| next != state)
     }
 

@@ -47,14 +47,14 @@ impl Lease {
         into.put(granted, TICKS);
         into.put(debt, TICKS);
         into.put(u8::from(fenced), 1);
-        into.put_option(grant.map(|(age, listed)| age << 1 | u8::from(listed)), 4);
+        into.put_option(grant.map(|(age, has_notice)| age << 1 | u8::from(has_notice)), 4);
     }
 }
 
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, to: &mut H) {
         let Self { home, member, log, durable, applied, .. } = self;
-        let Self { promised, promised_on_disk, owes_all, health, heard, leases, views, .. } = self;
+        let Self { promised, promised_on_disk, owes_all, health, refenced_epoch, leases, views, .. } = self;
         let mut own = Packer::default();
         own.put_option(*home, 2);
         own.put(u8::from(*member), 1);
@@ -72,7 +72,7 @@ impl Hash for Replica {
         );
         own.put(*owes_all, TICKS);
         own.put(*health as u8, 2);
-        own.put(*heard, EPOCH);
+        own.put(*refenced_epoch, EPOCH);
         leases.iter().for_each(|lease| lease.pack(&mut own));
         let mut known = Packer::default();
         views.iter().for_each(|view| view.pack(&mut known));

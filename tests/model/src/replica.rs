@@ -1,4 +1,4 @@
-//! Replicas: promises, truncation, appends, disks.
+//! The actions of a replica: promising, truncating, appending, flushing and restarting.
 
 use crate::model::Protocol;
 use crate::mutant::Mutant;
@@ -12,7 +12,7 @@ impl Protocol {
         let other = matches!(replica.to, PromisedTo::Node(to) if to != node)
             && !self.bounds.breaks(Mutant::EpochGrantedTwice);
         // An engine that has noticed the restart fences the replica again.
-        let again = replica.health == Health::Floored && replica.heard < epoch;
+        let again = replica.health == Health::Floored && replica.refenced_epoch < epoch;
         let asked = replica.views[at].link != Link::None && !again;
         let silent =
             replica.health == Health::Suspect && !self.bounds.breaks(Mutant::SuspectNotFloored);
@@ -29,14 +29,14 @@ impl Protocol {
         }
         let replica = &mut next.replicas[r];
         if self.bounds.leases() {
-            replica.owe_before(node);
+            replica.record_lease_debts(node);
         }
         (replica.promised, replica.to) = (epoch, PromisedTo::Node(node));
         if !self.bounds.flushes {
             replica.promised_on_disk = epoch;
         }
         if replica.is_suspect() {
-            replica.heard = epoch;
+            replica.refenced_epoch = epoch;
         }
         let view = &mut replica.views[at];
         (view.link, view.matched) = (Link::Fenced, 0);
@@ -73,7 +73,7 @@ impl Protocol {
             true => replica.log.len(),
             false => replica.views[at].matched,
         };
-        let heard = replica.promised == engine.epoch
+        let accepts_epoch = replica.promised == engine.epoch
             || self.bounds.breaks(Mutant::OldEpochAccepted) && replica.promised > engine.epoch;
         let record = engine.log.at(prev + 1);
         let known = replica.log.at(prev + 1);
@@ -83,7 +83,7 @@ impl Protocol {
         if replica.views[at].link != Link::Streaming
             || replica.is_suspect()
             || prev >= engine.log.len()
-            || !heard
+            || !accepts_epoch
             || !fits
         {
             return None;
@@ -150,7 +150,7 @@ impl Protocol {
         replica.log.truncate(replica.durable);
         replica.promised = replica.promised_on_disk;
         self.restart(&mut next, r);
-        let next = self.normal(next);
+        let next = self.canonicalize(next);
         // A crash that changes nothing is not counted as a step.
         let lost = next != *state;
         lost.then_some(State { crashes: next.crashes + 1, ..next })
@@ -205,14 +205,14 @@ impl Protocol {
     pub(crate) fn reset(&self, state: &State, r: usize, drops: bool) -> Option<State> {
         let replica = &state.replicas[r];
         let counts = replica.member && !self.bounds.breaks(Mutant::ResetAsMember);
-        let heard = replica.heard >= state.epoch || self.bounds.breaks(Mutant::ResetUnheard);
-        if replica.health != Health::Floored || counts || !heard {
+        let is_refenced = replica.refenced_epoch >= state.epoch || self.bounds.breaks(Mutant::ResetUnheard);
+        if replica.health != Health::Floored || counts || !is_refenced {
             return None;
         }
         let mut next = state.clone();
         next.generation += u8::from(!self.bounds.breaks(Mutant::ResetUnsealed));
         let replica = &mut next.replicas[r];
-        (replica.health, replica.heard) = (Health::Reset, 0);
+        (replica.health, replica.refenced_epoch) = (Health::Reset, 0);
         if drops {
             replica.log.truncate(replica.applied);
             replica.durable = replica.applied;
@@ -240,7 +240,7 @@ impl Replica {
         }
         self.promised_on_disk = self.promised;
         if self.to == PromisedTo::Unknown {
-            self.list_to_all();
+            self.queue_fencing_notices();
         }
     }
 }

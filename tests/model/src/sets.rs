@@ -36,7 +36,8 @@ impl Protocol {
                 false => view.current != (other == r),
             };
         }
-        // Before the epoch has started, all of the best log may be committed.
+        // All of the inherited log may be committed already, so a majority of the new set must hold
+        // it, as well as this engine's commits.
         let held = engine.commit.max(engine.base);
         let complete = |replica: &Replica| is_complete(replica, at, held);
         let enough = majority(&next.replicas, |r| r.views[at].next, complete);

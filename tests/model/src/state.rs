@@ -108,7 +108,7 @@ pub struct Replica {
     /// Whether the log is intact, or how far it has recovered from damage.
     pub health: Health,
     /// The highest epoch whose engine has fenced the replica since the log was damaged.
-    pub heard: u8,
+    pub refenced_epoch: u8,
     /// Leases, by node.
     pub leases: [Lease; NODES],
     /// Each engine's view of this replica.
@@ -263,10 +263,10 @@ impl State {
                 continue;
             }
             let told = |replica: &Replica| {
-                let heard =
+                let has_promise =
                     |(other, _): &(usize, &Engine)| replica.views[*other].link >= Link::Suspect;
                 let newer = self.alive().filter(|(_, other)| other.epoch > engine.epoch);
-                replica.promised_on_disk > engine.epoch || newer.into_iter().any(|o| heard(&o))
+                replica.promised_on_disk > engine.epoch || newer.into_iter().any(|o| has_promise(&o))
             };
             if self.is_quorum(told) {
                 self.engines[at].fenced_at = Some(engine.log.len());

@@ -194,7 +194,7 @@ fn run(args: &Args) -> Result<(), String> {
         progress_every: if args.output == Output::Text { 50 } else { 0 },
     };
     let mut server = DaemonServer::new(options);
-    let outcome = verify::run_alone(&mut server, plan)
+    let outcome = verify::run_blocking(&mut server, plan)
         .map_err(|error| error.to_string())
         .and_then(|report| args.conclude(&report));
     outcome.map_err(|message| {
@@ -211,7 +211,7 @@ fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let mut next = || Fault::ALL.choose(&mut rng).copied();
         let sequence: Vec<Fault> = (0..args.rounds).filter_map(|_| next()).collect();
-        let run_result = faults::run_alone(&cluster, load, &sequence);
+        let run_result = faults::run_blocking(&cluster, load, &sequence);
         let (report, _) = run_result.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
     });
@@ -229,7 +229,7 @@ fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(
     let setup = Setup::five_that_heal_soon().with(&args.daemon_args);
     let outcome = Cluster::with_volume(dir.path(), setup, args.volume_mib << 20);
     let outcome = outcome.map(Arc::new).map_err(|error| error.to_string()).and_then(|cluster| {
-        let run_result = faults::repeat_alone(&cluster, load, fault, every, duration);
+        let run_result = faults::repeat_blocking(&cluster, load, fault, every, duration);
         let (report, seen) = run_result.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{} nodes worked on", seen.len());
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))

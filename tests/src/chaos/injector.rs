@@ -21,7 +21,7 @@ const FULL_LEAVES_MAX: u64 = 2 << 20;
 /// The interval between lookups of the serving node while the client gets no replies.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// After this long without a reply, the client looks up which node serves the volume.
-const SILENT: Duration = Duration::from_secs(3);
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A key rotation starts this long before a phase's first fault, so that the fault interrupts it.
 const ROTATE_AHEAD_MS: u64 = 400;
 
@@ -48,7 +48,7 @@ pub(crate) struct FaultInjector {
     pub(crate) campaign: Campaign,
     /// Each node's file system, or `None` if the machine does not allow loop mounts.
     pub(crate) disks: Vec<Option<Mutex<SmallDisk>>>,
-    lives: Mutex<Vec<NodeCondition>>,
+    conditions: Mutex<Vec<NodeCondition>>,
     /// The number of node starts, which varies the seed of each start's disk faults.
     starts: Mutex<u64>,
     /// The number of times that tight disks have been given free space.
@@ -65,12 +65,12 @@ impl FaultInjector {
         campaign: Campaign,
         disks: Vec<Option<Mutex<SmallDisk>>>,
     ) -> FaultInjector {
-        let lives = Mutex::new(vec![NodeCondition::default(); cluster.len()]);
+        let conditions = Mutex::new(vec![NodeCondition::default(); cluster.len()]);
         FaultInjector {
             cluster,
             campaign,
             disks,
-            lives,
+            conditions,
             starts: Mutex::new(0),
             steps: Mutex::new(0),
         }
@@ -78,7 +78,7 @@ impl FaultInjector {
 
     /// Starts a node unless it is running. `faults` adds to the campaign's disk faults.
     pub(crate) fn start(&self, index: usize, faults: Option<&str>) -> Result<()> {
-        if lock(&self.lives)[index].running {
+        if lock(&self.conditions)[index].running {
             return Ok(());
         }
         let mut all = Vec::new();
@@ -94,17 +94,17 @@ impl FaultInjector {
         }
         self.cluster.start_with(index, &args)?;
         let failing = faults.is_some_and(|faults| faults.contains("eio"));
-        lock(&self.lives)[index] = NodeCondition { running: true, frozen: false, failing };
+        lock(&self.conditions)[index] = NodeCondition { running: true, frozen: false, failing };
         Ok(())
     }
 
     pub(crate) fn kill(&self, index: usize) -> Result<()> {
-        let life = std::mem::take(&mut lock(&self.lives)[index]);
-        if !life.running {
+        let condition = std::mem::take(&mut lock(&self.conditions)[index]);
+        if !condition.running {
             return Ok(());
         }
         let killed = self.cluster.kill(index);
-        if life.failing && self.cluster.has_ended(index)? {
+        if condition.failing && self.cluster.has_ended(index)? {
             // A node with a failing disk is allowed to have exited.
             return Ok(());
         }
@@ -113,28 +113,28 @@ impl FaultInjector {
 
     pub(crate) fn stop(&self, index: usize) -> Result<()> {
         self.thaw(index)?;
-        let life = lock(&self.lives)[index];
-        if !life.running {
+        let condition = lock(&self.conditions)[index];
+        if !condition.running {
             return Ok(());
         }
-        if life.failing {
+        if condition.failing {
             return self.kill(index);
         }
-        lock(&self.lives)[index] = NodeCondition::default();
+        lock(&self.conditions)[index] = NodeCondition::default();
         self.cluster.stop(index)
     }
 
     fn freeze(&self, index: usize) -> Result<()> {
-        let life = lock(&self.lives)[index];
-        if life.running && !life.failing {
+        let condition = lock(&self.conditions)[index];
+        if condition.running && !condition.failing {
             self.cluster.freeze(index)?;
-            lock(&self.lives)[index].frozen = true;
+            lock(&self.conditions)[index].frozen = true;
         }
         Ok(())
     }
 
     fn thaw(&self, index: usize) -> Result<()> {
-        if std::mem::take(&mut lock(&self.lives)[index].frozen) {
+        if std::mem::take(&mut lock(&self.conditions)[index].frozen) {
             self.cluster.signal(index, Signal::CONT)?;
         }
         Ok(())
@@ -144,11 +144,11 @@ impl FaultInjector {
     pub(crate) fn heal(&self) -> Result<()> {
         self.cluster.network().heal()?;
         for disk in self.disks.iter().flatten() {
-            lock(disk).relieve()?;
+            lock(disk).undo_fill()?;
         }
         for index in 0..self.cluster.len() {
             self.thaw(index)?;
-            if lock(&self.lives)[index].failing {
+            if lock(&self.conditions)[index].failing {
                 self.kill(index)?;
             }
             self.start(index, None)?;
@@ -160,9 +160,9 @@ impl FaultInjector {
         (0..self.cluster.len()).filter(move |other| *other != index)
     }
 
-    pub(crate) fn part(&self, what: &FaultKind, part: FaultEdge) -> Result<()> {
+    pub(crate) fn apply_edge(&self, what: &FaultKind, edge: FaultEdge) -> Result<()> {
         let network = self.cluster.network();
-        match (what, part) {
+        match (what, edge) {
             (FaultKind::Kill(node), FaultEdge::Begins) => self.kill(*node),
             (FaultKind::Stop(node), FaultEdge::Begins) => self.stop(*node),
             (FaultKind::Kill(node) | FaultKind::Stop(node), FaultEdge::Ends) => {
@@ -186,11 +186,11 @@ impl FaultInjector {
             (FaultKind::Isolate(node), FaultEdge::Ends) => {
                 self.others(*node).try_for_each(|other| network.join(*node, other))
             }
-            (FaultKind::Full(node), part) => match &self.disks[*node] {
-                Some(disk) if part == FaultEdge::Begins => {
+            (FaultKind::Full(node), edge) => match &self.disks[*node] {
+                Some(disk) if edge == FaultEdge::Begins => {
                     lock(disk).fill(*node as u64 * (FULL_LEAVES_MAX / self.disks.len() as u64))
                 }
-                Some(disk) => lock(disk).relieve(),
+                Some(disk) => lock(disk).undo_fill(),
                 None => Ok(()),
             },
             (FaultKind::Fail(node, faults) | FaultKind::Slow(node, faults), FaultEdge::Begins) => {
@@ -198,7 +198,7 @@ impl FaultInjector {
                 self.start(*node, Some(faults))
             }
             (FaultKind::Fail(node, _) | FaultKind::Slow(node, _), FaultEdge::Ends) => {
-                if lock(&self.lives)[*node].running {
+                if lock(&self.conditions)[*node].running {
                     self.kill(*node)?;
                 }
                 self.start(*node, None)
@@ -209,7 +209,8 @@ impl FaultInjector {
         }
     }
 
-    /// Gives every tight disk the same increment of free space, or its whole capacity with `all`.
+    /// If the campaign has undersized (`tight`) disks, gives each the same increment of free space,
+    /// or its whole capacity with `all`.
     pub(crate) fn add_free_space(&self, all: bool) -> Result<()> {
         if !self.campaign.tight {
             return Ok(());
@@ -240,16 +241,16 @@ impl FaultInjector {
     }
 
     /// Returns the nodes that are running and not paused.
-    pub(crate) fn awake(&self) -> Vec<usize> {
-        let lives = lock(&self.lives);
-        let awake = |index: &usize| lives[*index].running && !lives[*index].frozen;
-        (0..lives.len()).filter(awake).collect()
+    pub(crate) fn responsive_nodes(&self) -> Vec<usize> {
+        let conditions = lock(&self.conditions);
+        let awake = |index: &usize| conditions[*index].running && !conditions[*index].frozen;
+        (0..conditions.len()).filter(awake).collect()
     }
 
     /// Requests that the volume, or only its engine, move to a node. Returns whether the request
     /// was confirmed.
-    fn bring(&self, what: &FaultKind, index: usize) -> Result<bool> {
-        let awake = self.awake();
+    fn request_move(&self, what: &FaultKind, index: usize) -> Result<bool> {
+        let awake = self.responsive_nodes();
         let Some(via) = awake.iter().find(|awake| **awake == index).or(awake.first()) else {
             return Ok(false);
         };
@@ -268,7 +269,7 @@ impl FaultInjector {
         };
         let path = format!("/v1/volumes/{VOLUME}");
         let answers =
-            self.awake().into_iter().map(|at| self.cluster.request(at, "GET", &path, &Value::Null));
+            self.responsive_nodes().into_iter().map(|at| self.cluster.request(at, "GET", &path, &Value::Null));
         let best = join_all(answers).await.into_iter().flatten().max_by_key(newest)?;
         let name = best["attached"]["node"].as_str()?;
         let index = (0..self.cluster.len()).find(|index| self.cluster.name(*index) == name)?;
@@ -281,54 +282,54 @@ pub(crate) type FaultCounts = BTreeMap<&'static str, u64>;
 
 /// Injects a phase's faults under the client's load, and then ends all of them.
 pub(crate) async fn inject_phase(
-    field: &Arc<FaultInjector>,
+    injector: &Arc<FaultInjector>,
     client: &Client,
     phase: &Phase,
 ) -> Result<FaultCounts> {
     let mut counts = FaultCounts::new();
     let started = Instant::now();
     let mut moves = JoinSet::new();
-    let mut parts = Vec::new();
+    let mut edges = Vec::new();
     for (index, fault) in phase.faults.iter().enumerate() {
-        parts.push((fault.at_ms, FaultEdge::Begins, index));
+        edges.push((fault.at_ms, FaultEdge::Begins, index));
         if !matches!(fault.what, FaultKind::Move(_) | FaultKind::MoveEngine(_)) {
-            parts.push((fault.at_ms + fault.lasts_ms, FaultEdge::Ends, index));
+            edges.push((fault.at_ms + fault.lasts_ms, FaultEdge::Ends, index));
         }
     }
-    parts.sort_unstable();
-    if field.campaign.secure {
+    edges.sort_unstable();
+    if injector.campaign.secure {
         let first_ms = phase.faults.first().map_or(0, |fault| fault.at_ms);
         let at = started + Duration::from_millis(first_ms.saturating_sub(ROTATE_AHEAD_MS));
         moves.spawn_local(rotate_keys(
-            field.clone(),
+            injector.clone(),
             at,
-            phase.number as usize % field.cluster.len(),
+            phase.number as usize % injector.cluster.len(),
         ));
     }
-    let follower = tokio::task::spawn_local(follow(field.clone(), client.clone()));
+    let follower = tokio::task::spawn_local(follow(injector.clone(), client.clone()));
     let outcome = async {
-        for (at_ms, part, index) in parts {
+        for (at_ms, edge, index) in edges {
             sleep_until(started + Duration::from_millis(at_ms)).await;
             let what = phase.faults[index].what.clone();
-            if part == FaultEdge::Begins {
+            if edge == FaultEdge::Begins {
                 *counts.entry(FaultKind::KINDS[what.kind()]).or_default() += 1;
             }
             if let FaultKind::Move(node) | FaultKind::MoveEngine(node) = what {
-                let (field, client) = (field.clone(), client.clone());
+                let (injector, client) = (injector.clone(), client.clone());
                 moves.spawn_local(async move {
                     let attaches = matches!(what, FaultKind::Move(_));
-                    let agreed = blocking(&field, move |field| field.bring(&what, node)).await?;
-                    if agreed && attaches {
-                        client.serve(field.cluster.target(node));
+                    let confirmed = blocking(&injector, move |injector| injector.request_move(&what, node)).await?;
+                    if confirmed && attaches {
+                        client.serve(injector.cluster.target(node));
                     }
                     Ok::<_, Error>(())
                 });
             } else {
-                blocking(field, move |field| field.part(&what, part)).await?;
+                blocking(injector, move |injector| injector.apply_edge(&what, edge)).await?;
             }
         }
         sleep_until(started + Duration::from_millis(phase.lasts_ms)).await;
-        blocking(field, FaultInjector::heal).await
+        blocking(injector, FaultInjector::heal).await
     }
     .await;
     follower.abort();
@@ -340,23 +341,23 @@ pub(crate) async fn inject_phase(
 }
 
 /// Requests a key rotation. A fault may prevent the rotation or its reply.
-async fn rotate_keys(field: Arc<FaultInjector>, at: Instant, node: usize) -> Result<()> {
+async fn rotate_keys(injector: Arc<FaultInjector>, at: Instant, node: usize) -> Result<()> {
     sleep_until(at).await;
-    blocking(&field, move |field| {
-        field.cluster.try_cli(node, &["cluster", "rotate-keys"]).map(drop)
+    blocking(&injector, move |injector| {
+        injector.cluster.try_cli(node, &["cluster", "rotate-keys"]).map(drop)
     })
     .await
 }
 
 /// Redirects the client to the volume's current node whenever it stops getting replies.
-async fn follow(field: Arc<FaultInjector>, client: Client) {
+async fn follow(injector: Arc<FaultInjector>, client: Client) {
     loop {
         sleep(FOLLOW_INTERVAL).await;
-        if client.silence() < SILENT {
+        if client.silence() < SILENCE_MAX {
             continue;
         }
-        if let Some((index, _)) = field.attached().await {
-            client.serve(field.cluster.target(index));
+        if let Some((index, _)) = injector.attached().await {
+            client.serve(injector.cluster.target(index));
         }
     }
 }

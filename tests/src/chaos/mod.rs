@@ -159,66 +159,68 @@ pub(crate) fn prepare(dir: &Path, campaign: &Campaign, setup: Setup) -> Result<F
 
 /// The verifying client on [`VOLUME`], through the phases of a campaign.
 pub(crate) struct Stress {
-    field: Arc<FaultInjector>,
+    injector: Arc<FaultInjector>,
     pub(crate) client: Client,
     snapshots: Snapshots,
     /// Whether the current phase changes snapshots.
     with_snapshots: bool,
-    seen: CampaignOutcome,
+    outcome: CampaignOutcome,
 }
 
 impl Stress {
     /// Starts the cluster, the volume and the client.
-    pub(crate) async fn start(field: &Arc<FaultInjector>) -> Result<Stress> {
-        let campaign = &field.campaign;
+    pub(crate) async fn start(injector: &Arc<FaultInjector>) -> Result<Stress> {
+        let campaign = &injector.campaign;
         let seed = campaign.seed << 16 | campaign.number;
         let mut load = Load { seed, moves: true, identifies: true, hang: HANG, ..Load::default() };
         if campaign.paced {
             load =
                 Load { connections: 2, depth: 2, area: PACED_AREA_BYTES, rest: PACED_REST, ..load };
         }
-        injector::blocking(field, come_up).await?;
+        injector::blocking(injector, start_cluster).await?;
         let client = Client::new(load);
         client.allow_full(campaign.tight);
-        let blocks_compared = quiescence::restore(field, &client, false).await?;
-        let seen = CampaignOutcome { blocks_compared, ..CampaignOutcome::default() };
-        let snapshots = Snapshots::new(field, &client, seed);
-        Ok(Stress { field: field.clone(), client, snapshots, with_snapshots: false, seen })
+        let blocks_compared = quiescence::recover_and_verify(injector, &client, false).await?;
+        let outcome = CampaignOutcome { blocks_compared, ..CampaignOutcome::default() };
+        let snapshots = Snapshots::new(injector, &client, seed);
+        Ok(Stress { injector: injector.clone(), client, snapshots, with_snapshots: false, outcome })
     }
 
     /// Injects the faults of a phase, and ends them.
     pub(crate) async fn inject(&mut self, phase: &Phase, may_snapshot: bool) -> Result<()> {
-        let Stress { field, client, snapshots, with_snapshots, seen } = self;
-        let campaign = &field.campaign;
+        let Stress { injector, client, snapshots, with_snapshots, outcome } = self;
+        let campaign = &injector.campaign;
         println!("phase {}, {} ms:", phase.number, phase.lasts_ms);
         for fault in &phase.faults {
             println!("  {fault}");
         }
         client.note(|report| report.longest_silence = Duration::ZERO);
-        // Checking needs free space, which tight disks get only after the last phase.
+        // Verifying snapshots needs free space, which tight disks get only after the last phase.
+        // Their earlier phases therefore take no snapshots.
         let has_space = phase.number == campaign.phases || !campaign.tight;
         *with_snapshots = campaign.snapshots && may_snapshot && has_space;
-        // After a snapshot, even an overwrite needs free space.
+        // After a snapshot, even an overwrite needs free space, so ENOSPC is also allowed in a
+        // phase that fills a disk.
         let fills_a_disk = phase.faults.iter().any(|it| matches!(it.what, FaultKind::Full(_)));
         client.allow_full(campaign.tight || (campaign.snapshots && fills_a_disk));
         let stop = Cell::new(!*with_snapshots);
         let faults = async {
-            let counts = injector::inject_phase(field, client, phase).await;
+            let counts = injector::inject_phase(injector, client, phase).await;
             stop.set(true);
             counts
         };
         let (counts, churned) = tokio::join!(faults, snapshots.churn(&stop));
         for (kind, count) in counts? {
-            *seen.fault_counts.entry(kind).or_default() += count;
+            *outcome.fault_counts.entry(kind).or_default() += count;
         }
         churned
     }
 
     /// Checks the volume, its replicas and its snapshots after a phase.
     pub(crate) async fn check(&mut self, phase: &Phase) -> Result<()> {
-        let Stress { field, client, snapshots, with_snapshots, seen } = self;
-        let last = phase.number == field.campaign.phases;
-        seen.blocks_compared += quiescence::restore(field, client, last).await?;
+        let Stress { injector, client, snapshots, with_snapshots, outcome } = self;
+        let last = phase.number == injector.campaign.phases;
+        outcome.blocks_compared += quiescence::recover_and_verify(injector, client, last).await?;
         if *with_snapshots {
             snapshots.verify().await?;
         }
@@ -226,41 +228,41 @@ impl Stress {
             // No request was in flight when all space was freed, so ENOSPC is an error from here
             // on.
             client.allow_full(false);
-            seen.blocks_compared += quiescence::restore(field, client, last).await?;
+            outcome.blocks_compared += quiescence::recover_and_verify(injector, client, last).await?;
         }
-        let before = std::mem::replace(&mut seen.report, client.report());
+        let before = std::mem::replace(&mut outcome.report, client.report());
         println!(
-            "  {} operations, {} unanswered, {} refused for space, silence {} ms; calm again",
-            seen.report.operations() - before.operations(),
-            seen.report.unanswered - before.unanswered,
-            seen.report.full - before.full,
-            seen.report.longest_silence.as_millis()
+            "  {} operations, {} unanswered, {} refused for space, silence {} ms; recovered",
+            outcome.report.operations() - before.operations(),
+            outcome.report.unanswered - before.unanswered,
+            outcome.report.full - before.full,
+            outcome.report.longest_silence.as_millis()
         );
         Ok(())
     }
 
     /// Stops the nodes and the client, and inspects the disks.
     pub(crate) async fn finish(self) -> Result<CampaignOutcome> {
-        let Stress { field, client, snapshots, mut seen, .. } = self;
-        let show = |field: &FaultInjector| field.cluster.json(0, &["volume", "show", VOLUME]);
-        let volume = injector::blocking(&field, show).await?;
-        seen.epochs = volume["epoch"].as_u64().unwrap_or(0);
-        seen.generations = volume["generation"].as_u64().unwrap_or(0);
-        seen.key_generations = injector::blocking(&field, quiescence::keys).await?;
-        injector::blocking(&field, quiescence::inspect).await?;
+        let Stress { injector, client, snapshots, mut outcome, .. } = self;
+        let show = |injector: &FaultInjector| injector.cluster.json(0, &["volume", "show", VOLUME]);
+        let volume = injector::blocking(&injector, show).await?;
+        outcome.epochs = volume["epoch"].as_u64().unwrap_or(0);
+        outcome.generations = volume["generation"].as_u64().unwrap_or(0);
+        outcome.key_generations = injector::blocking(&injector, quiescence::wait_for_key_rotation).await?;
+        injector::blocking(&injector, quiescence::inspect).await?;
         client.pause().await;
-        seen.snapshots = snapshots.counts;
-        seen.report = client.report();
-        seen.report.verdict(1).map_err(Error::Server)?;
-        Ok(seen)
+        outcome.snapshots = snapshots.counts;
+        outcome.report = client.report();
+        outcome.report.verdict(1).map_err(Error::Server)?;
+        Ok(outcome)
     }
 }
 
 /// Forms the cluster, and creates the volume on the first node.
-fn come_up(field: &FaultInjector) -> Result<()> {
-    field.add_free_space(false)?;
-    field.cluster.bootstrap(|index| field.start(index, None))?;
-    let size = if field.campaign.paced { PACED_VOLUME_BYTES } else { VOLUME_BYTES }.to_string();
-    let block = field.campaign.block_bytes.to_string();
-    field.cluster.create_volume(&["--size", &size, "--block-size", &block])
+fn start_cluster(injector: &FaultInjector) -> Result<()> {
+    injector.add_free_space(false)?;
+    injector.cluster.bootstrap(|index| injector.start(index, None))?;
+    let size = if injector.campaign.paced { PACED_VOLUME_BYTES } else { VOLUME_BYTES }.to_string();
+    let block = injector.campaign.block_bytes.to_string();
+    injector.cluster.create_volume(&["--size", &size, "--block-size", &block])
 }

@@ -56,7 +56,7 @@ type Expected = Option<Rc<PointInTime>>;
 
 /// The snapshots and the clone of a campaign.
 pub(super) struct Snapshots {
-    field: Arc<FaultInjector>,
+    injector: Arc<FaultInjector>,
     client: Client,
     rng: ChaCha8Rng,
     serial: u64,
@@ -67,9 +67,9 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
-    pub(super) fn new(field: &Arc<FaultInjector>, client: &Client, seed: u64) -> Self {
+    pub(super) fn new(injector: &Arc<FaultInjector>, client: &Client, seed: u64) -> Self {
         Self {
-            field: field.clone(),
+            injector: injector.clone(),
             client: client.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             serial: 0,
@@ -83,7 +83,7 @@ impl Snapshots {
     pub(super) async fn churn(&mut self, stop: &Cell<bool>) -> Result<()> {
         while !stop.get() {
             sleep(Duration::from_millis(self.rng.random_range(PAUSE_MS))).await;
-            let Some(&node) = self.field.awake().choose(&mut self.rng) else { continue };
+            let Some(&node) = self.injector.responsive_nodes().choose(&mut self.rng) else { continue };
             let all: Vec<_> =
                 self.snapshots.iter().map(|(name, it)| (name.clone(), it.clone())).collect();
             self.serial += 1;
@@ -148,7 +148,7 @@ impl Snapshots {
             self.run(format!("snapshot detach {name}")).await?;
         }
         let listed =
-            blocking(&self.field, |field| field.cluster.json(0, &["snapshot", "list", VOLUME]))
+            blocking(&self.injector, |injector| injector.cluster.json(0, &["snapshot", "list", VOLUME]))
                 .await?;
         for name in listed.as_array().into_iter().flatten().filter_map(|it| it["name"].as_str()) {
             let name = format!("{VOLUME}@{name}");
@@ -166,8 +166,8 @@ impl Snapshots {
         name: &str,
         expected: &PointInTime,
     ) -> Result<Connection> {
-        let node = self.rng.random_range(0..self.field.cluster.len());
-        let (target, node) = (self.field.cluster.target(node), self.field.cluster.name(node));
+        let node = self.rng.random_range(0..self.injector.cluster.len());
+        let (target, node) = (self.injector.cluster.target(node), self.injector.cluster.name(node));
         self.run(format!("{kind} attach {name} --node {node}")).await?;
         let failed = |cause: String| Error::Server(format!("{name} on {node}: {cause}"));
         let connection = Connection::open(&target.endpoints[0], name).await;
@@ -184,19 +184,19 @@ impl Snapshots {
     }
 
     async fn try_run(&self, node: usize, line: String) -> Result<bool> {
-        let run = move |field: &FaultInjector| {
-            field.cluster.try_cli(node, &line.split(' ').collect::<Vec<_>>())
+        let run = move |injector: &FaultInjector| {
+            injector.cluster.try_cli(node, &line.split(' ').collect::<Vec<_>>())
         };
-        Ok(blocking(&self.field, run).await?.code == 0)
+        Ok(blocking(&self.injector, run).await?.code == 0)
     }
 
     /// Repeats an idempotent command, because the cluster may still be recovering. Replicas that
     /// differ (exit code 3) end the attempts.
     async fn run(&self, line: String) -> Result<()> {
         let deadline = Instant::now() + COME_UP_MAX;
-        blocking(&self.field, move |field| {
+        blocking(&self.injector, move |injector| {
             loop {
-                let output = field.cluster.try_cli(0, &line.split(' ').collect::<Vec<_>>())?;
+                let output = injector.cluster.try_cli(0, &line.split(' ').collect::<Vec<_>>())?;
                 match output.code {
                     0 => return Ok(()),
                     1 | 4 if Instant::now() < deadline => std::thread::sleep(RETRY_PAUSE),

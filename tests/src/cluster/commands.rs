@@ -78,7 +78,8 @@ impl Cluster {
     /// Like [`Self::json`], but asks the API for the commands that print its response unchanged.
     /// Starting a process for each poll would take a third of a core.
     fn poll_once(&self, index: usize, args: &[&str]) -> Result<Value> {
-        // The command line fills in the fields that an older release omits.
+        // A node of an older release is polled through the command line, which fills in the fields
+        // that such a node omits.
         let is_current = self.nodes[index].program.lock().is_ok_and(|it| it.is_none());
         let path = match args {
             ["status"] if is_current => "/v1/status".to_owned(),
@@ -86,7 +87,7 @@ impl Cluster {
             [kind @ ("volume" | "node" | "disk"), "list"] if is_current => format!("/v1/{kind}s"),
             _ => return self.json(index, args),
         };
-        // The caller may be within a runtime already.
+        // The request runs on its own thread, because the caller may be inside a runtime already.
         let get = || {
             tools::block_on(async {
                 tokio::time::timeout(POLL_MAX, self.request(index, "GET", &path, &Value::Null))

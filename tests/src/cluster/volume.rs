@@ -74,17 +74,17 @@ impl Cluster {
     /// The wait times out.
     pub fn wait_healthy(&self, index: usize) -> Result<()> {
         let is_healthy = |volume: &Value| {
-            let level = |replica: &Value| {
+            let is_in_sync = |replica: &Value| {
                 replica["voter"] == true && replica["state"] == "streaming" && replica["lag"] == 0
             };
             let all = volume["replicas"].as_array();
-            volume["state"] == "serving" && all.is_some_and(|all| all.iter().all(level))
+            volume["state"] == "serving" && all.is_some_and(|all| all.iter().all(is_in_sync))
         };
         self.wait(
             index,
             &["volume", "show", VOLUME],
             COME_UP_MAX,
-            "all replicas level",
+            "all replicas in sync",
             is_healthy,
         )?;
         Ok(())

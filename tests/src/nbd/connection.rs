@@ -79,7 +79,7 @@ impl Pending {
             ))),
             None => Ok(self.data),
         };
-        // The caller may have given up waiting.
+        // Sending fails if the caller has stopped waiting, which is harmless.
         let _ = self.reply.send(answer);
     }
 }

@@ -62,7 +62,7 @@ impl Tenant<'_> {
         let (site, sent_ms) = (&self.primary.site, now_ms());
         if self.random.one_in(2)
             || self.kept_backups.is_empty()
-            || site.if_offered("start_drill", &[&self.name, TARGET], NONE).await?.is_none()
+            || site.call_if_supported("start_drill", &[&self.name, TARGET], NONE).await?.is_none()
         {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Tenant<'_> {
                     });
                 }
                 Err(cause) => {
-                    // A schedule may have deleted the backup.
+                    // List the backups again, because a schedule may have deleted this one.
                     let stored = self.stored().await?;
                     let is_reported = !is_repaired
                         && matches!(point, Point::Newest)

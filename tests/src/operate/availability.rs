@@ -16,7 +16,8 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const MIB_BLOCKS: usize = MIB / BLOCK_BYTES;
-/// This is more than a disk has left once its file system is full.
+/// The size of the volume that exhausts the disks. It exceeds the space that a disk has left once
+/// its file system is full.
 const FILLER_BYTES: usize = 256 * MIB;
 /// The time for which a write without a quorum is in flight before the power fails.
 const IN_FLIGHT: Duration = Duration::from_millis(500);
@@ -27,7 +28,7 @@ const CLONES: usize = 3;
 
 pub(super) async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
     site.journal.fault(None, &format!("east: {fault}: {edge:?}"));
-    Ok(blocking(&site.field, move |field| field.part(&fault, edge)).await?)
+    Ok(blocking(&site.injector, move |injector| injector.apply_edge(&fault, edge)).await?)
 }
 
 fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
@@ -41,7 +42,8 @@ fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
 }
 
 impl World<'_> {
-    /// Recovery, reads, discards and deletions must work without free space.
+    /// Kills all nodes during a write, and fills their disks. Recovery, reads, discards and
+    /// deletions must then work without free space.
     pub(super) async fn fill_disks(&self, tenants: &mut [Tenant<'_>]) -> Checked {
         let site = &self.sites[0];
         let filler = Volume::create(site, "filler", FILLER_BYTES, site.nodes()).await?;
@@ -89,10 +91,11 @@ impl World<'_> {
         filler.delete().await?;
         victim.check().await?;
         victim.delete().await?;
-        Ok(blocking(&site.field, |field| field.heal()).await?)
+        Ok(blocking(&site.injector, |injector| injector.heal()).await?)
     }
 
-    /// The replica must vote again while its disk is slow and the client keeps writing.
+    /// Kills a node until its replica is demoted, and restarts it with a slow disk. The replica
+    /// must become a voter again while the client keeps writing.
     pub(super) async fn slow_replica(&self) -> Checked {
         let site = &self.sites[0];
         let busy = Volume::create(site, "busy", 4 * MIB, site.nodes()).await?;
@@ -130,7 +133,8 @@ impl World<'_> {
         busy.delete().await
     }
 
-    /// The clone must start from the first member that is left.
+    /// Kills the node of one of a clone's two initial replicas during its creation. The clone must
+    /// start from the surviving replica.
     pub(super) async fn interrupt_clone(&self) -> Checked {
         let site = &self.sites[0];
         let pair = Volume::create(site, "pair", MIB, 2).await?;
@@ -142,7 +146,7 @@ impl World<'_> {
         let node = (0..site.nodes()).find(|it| holder == site.node_name(*it)).unwrap_or(0);
         site.turn.set(node + 1);
         inject(site, FaultKind::Slow(node, STALLING_DISK.to_owned()), FaultEdge::Begins).await?;
-        blocking(&site.field, |field| field.cluster.wait_formed()).await?;
+        blocking(&site.injector, |injector| injector.cluster.wait_formed()).await?;
         let create =
             json!({"name": "cloned", "size_bytes": MIB, "source": {"snapshot": "pair@base"}});
         let power_loss = async {
@@ -160,7 +164,7 @@ impl World<'_> {
         pair.delete().await
     }
 
-    /// The only replica on one of two equal disks gains nothing by moving to the other.
+    /// Checks that a rebalance plans no move for a lone replica on one of two equal disks.
     pub(super) async fn keep_balance(&self) -> Checked {
         let (site, mut disks) = (&self.sites[1], Vec::new());
         for _ in 0..2 {

@@ -9,7 +9,7 @@ use super::volume::Volume;
 use super::world::TARGET;
 use serde_json::{Value, json};
 
-/// No restorable time expires during a campaign.
+/// The retention of continuous protection, long enough that nothing expires during a campaign.
 const KEEP_S: u64 = 365 * DAY_S;
 
 /// A state that a stored volume can be restored to.
@@ -212,7 +212,7 @@ impl Tenant<'_> {
             self.sites[self.copy.as_ref().map_or(self.random.index(2), |it| it.site.index)].clone();
         let mut request = json!({
             "source": stored["id"], "name": self.copy_name(), "replicas": site.replicas(),
-            "encrypted": site.field.campaign.secure,
+            "encrypted": site.injector.campaign.secure,
         });
         match &point {
             Point::Newest if !self.world.is_upgraded.get() => self.delete_copy().await?,
@@ -226,7 +226,8 @@ impl Tenant<'_> {
                 Err(error) => {
                     self.copy = None;
                     site.delete_volume(&self.copy_name()).await?;
-                    // A schedule may have deleted the backup.
+                    // Retry only if the point is still offered, because a schedule may have deleted
+                    // the backup.
                     let stored = self.stored().await?;
                     let Some(now) = self.expected(&stored, &point).filter(|_| !self.is_damaged)
                     else {
@@ -270,7 +271,7 @@ impl Tenant<'_> {
         for stored in items(&all).iter().filter(is_own) {
             let id = text(&stored["id"]);
             if self.is_damaged {
-                site.if_offered(
+                site.call_if_supported(
                     "verify_stored",
                     &[TARGET],
                     json!({"volume": id, "accept_data_loss": true}),
@@ -278,8 +279,8 @@ impl Tenant<'_> {
                 .await?;
             }
             let purge = json!({"id": id, "cluster": stored["owner"], "force": true});
-            if site.if_offered("purge_stored_volume", &[TARGET], purge).await?.is_none() {
-                // The users of release 0.5 delete the objects themselves.
+            if site.call_if_supported("purge_stored_volume", &[TARGET], purge).await?.is_none() {
+                // Release 0.5 cannot purge, so delete the objects directly, as its users do.
                 bucket.objects(id).iter().for_each(|(key, _)| bucket.damage(key, None));
             }
         }
@@ -288,7 +289,7 @@ impl Tenant<'_> {
 
     /// Makes the bucket lose or truncate one of the stored volume's objects, or lose all of them.
     pub(super) async fn damage_bucket(&mut self) -> Checked {
-        // An incomplete restore has no other source for its data.
+        // Let a running restore finish first, because the bucket is its only source of data.
         if let Some(copy) = &self.copy {
             copy.wait_restored(false).await?;
         }

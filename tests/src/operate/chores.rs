@@ -39,7 +39,7 @@ impl World<'_> {
     async fn change(&self, site: &Site, random: &Random, node: &str, disk: &str) -> Checked {
         let tags =
             if random.one_in(2) { json!({"add": ["ssd"]}) } else { json!({"remove": ["ssd"]}) };
-        match random.index(if site.field.campaign.secure { 13 } else { 9 }) {
+        match random.index(if site.injector.campaign.secure { 13 } else { 9 }) {
             0 => site.attempt("tag_node", &[node], tags).await,
             1 => site.attempt("tag_disk", &[disk], tags).await,
             2 => {

@@ -2,7 +2,7 @@
 
 use super::availability::check_sharing;
 use super::failure::{Checked, eventually, require};
-use super::recovery::vacating;
+use super::recovery::while_detaching_stranded;
 use super::scenario::Event;
 use super::site::{NONE, items, text};
 use super::tenant::Tenant;
@@ -14,7 +14,7 @@ use crate::verify::maintenance::{MaintenanceTask, replace_disk};
 use serde_json::json;
 
 impl World<'_> {
-    pub(super) async fn carry_out(&self, event: Event, tenants: &mut [Tenant<'_>]) -> Checked {
+    pub(super) async fn run_event(&self, event: Event, tenants: &mut [Tenant<'_>]) -> Checked {
         println!("  event: {event:?}");
         match event {
             Event::Nothing => Ok(()),
@@ -35,7 +35,8 @@ impl World<'_> {
 
     async fn upkeep(&self) -> Checked {
         let site = &self.sites[0];
-        // The first node founds a secure cluster, so an empty one cannot take its place.
+        // Never pick the first node: it founds a secure cluster, so an empty node cannot replace
+        // it.
         let node = 1 + self.random.index(site.nodes() - 1);
         let spare = site.nodes() - site.replicas();
         let task = self.random.weighted(&[
@@ -45,11 +46,11 @@ impl World<'_> {
         ]);
         site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;
         self.journal.fault(None, &format!("{task:?} on {}", site.path(node)));
-        let work = blocking(&site.field, move |field| {
-            task.begin(&field.cluster, node)?;
-            task.finish(&field.cluster, node)
+        let work = blocking(&site.injector, move |injector| {
+            task.begin(&injector.cluster, node)?;
+            task.finish(&injector.cluster, node)
         });
-        vacating(site, async { Ok(work.await?) }).await?;
+        while_detaching_stranded(site, async { Ok(work.await?) }).await?;
         self.journal.count("nodes maintained");
         Ok(())
     }
@@ -77,7 +78,8 @@ impl World<'_> {
         check_sharing(&clones).await
     }
 
-    /// The clients are idle and the replicas are in sync, so the recovery must lose nothing.
+    /// Replaces the disks of two nodes at once, and recovers the volumes that lose their quorum.
+    /// The clients are idle and the replicas are in sync, so no data may be lost.
     async fn lose_quorum(&self) -> Checked {
         let site = &self.sites[0];
         let first = self.random.index(site.nodes());
@@ -85,10 +87,10 @@ impl World<'_> {
         let (names, disks) =
             (nodes.map(|it| site.node_name(it)), site.get("list_disks", &[]).await?);
         self.journal.fault(None, &format!("east: {names:?} lose their disks"));
-        blocking(&site.field, move |field| {
-            nodes.iter().try_for_each(|node| field.kill(*node))?;
-            nodes.iter().try_for_each(|node| replace_disk(&field.cluster, *node))?;
-            field.heal()
+        blocking(&site.injector, move |injector| {
+            nodes.iter().try_for_each(|node| injector.kill(*node))?;
+            nodes.iter().try_for_each(|node| replace_disk(&injector.cluster, *node))?;
+            injector.heal()
         })
         .await?;
         for lost in items(&disks).iter().filter(|it| names.contains(&text(&it["node"]))) {
@@ -118,11 +120,11 @@ impl World<'_> {
         for site in [&self.sites[first], &self.sites[1 - first]] {
             for node in 0..site.nodes() {
                 self.journal.fault(None, &format!("{} is upgraded", site.path(node)));
-                blocking(&site.field, move |field| {
-                    field.stop(node)?;
-                    field.cluster.set_program(node, None);
-                    field.start(node, None)?;
-                    field.cluster.wait_formed()
+                blocking(&site.injector, move |injector| {
+                    injector.stop(node)?;
+                    injector.cluster.set_program(node, None);
+                    injector.start(node, None)?;
+                    injector.cluster.wait_formed()
                 })
                 .await?;
             }

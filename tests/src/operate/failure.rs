@@ -1,9 +1,11 @@
-//! The three properties that a campaign checks, and the retries that decide about progress.
+//! The properties that a campaign checks: correct data (`Bytes`), accurate reports (`Truth`) and
+//! liveness (`Progress`).
 
 use crate::cluster::api::ApiError;
 use std::time::{Duration, Instant};
 
-/// No fault lasts longer than 28 s. The rest of this time is for a starved machine.
+/// How long `eventually` retries. No fault lasts longer than 28 s, and the rest allows for an
+/// overloaded machine.
 const PROGRESS_MAX: Duration = Duration::from_secs(120);
 /// The pause between two attempts doubles within these bounds.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -62,7 +62,7 @@ impl World<'_> {
         let west = async {
             let act = |edge| {
                 let what = of_node.clone();
-                blocking(&self.sites[1].field, move |field| field.part(&what, edge))
+                blocking(&self.sites[1].injector, move |injector| injector.apply_edge(&what, edge))
             };
             reach(node_ms.start).await;
             self.journal

@@ -21,7 +21,7 @@ impl World<'_> {
         let name = format!("files-{}", std::process::id());
         let volume = Volume::create(site, &name, 32 * MIB, site.replicas()).await?;
         let args = ["--mount", &dir.display().to_string(), "--fs", "ext4"];
-        let mount = async || Ok(Device::attach(&site.field.cluster, 0, &name, &args)?);
+        let mount = async || Ok(Device::attach(&site.injector.cluster, 0, &name, &args)?);
         let device = eventually(mount).await?;
         fs::write(dir.join("file"), &name).map_err(Error::io("write a file"))?;
         abandon_freeze(site, &device, &name, &dir).await?;
@@ -38,7 +38,7 @@ impl World<'_> {
 }
 
 async fn abandon_freeze(site: &Site, device: &Device<'_>, name: &str, dir: &Path) -> Checked {
-    let (cluster, _thaw) = (&site.field.cluster, Thaw(dir));
+    let (cluster, _thaw) = (&site.injector.cluster, Thaw(dir));
     let becomes = async |frozen: bool| {
         require!(device.is_frozen()? == frozen, Progress, "{name} never has frozen = {frozen}");
         Ok(())
@@ -59,7 +59,7 @@ async fn abandon_freeze(site: &Site, device: &Device<'_>, name: &str, dir: &Path
 }
 
 async fn fail_share_over(site: &Site, name: &str) -> Checked {
-    let cluster = &site.field.cluster;
+    let cluster = &site.injector.cluster;
     let serves = async |server: &ShareServer<'_>| {
         let log = server.log();
         require!(log.contains("serving the share"), Progress, "{name} is not shared: {log}");
@@ -69,7 +69,7 @@ async fn fail_share_over(site: &Site, name: &str) -> Checked {
     let first = ShareServer::start(cluster, 0, name)?;
     eventually(async || serves(&first).await).await?;
     let moved = name.to_owned();
-    blocking(&site.field, move |it| {
+    blocking(&site.injector, move |it| {
         it.cluster.cli(0, &["volume", "move", &moved, it.cluster.name(1)])
     })
     .await?;

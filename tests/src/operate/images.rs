@@ -27,8 +27,8 @@ impl World<'_> {
                 "holdfast volume {verb} {name} {path} --data-dir {}",
                 site.path(node)
             ));
-            blocking(&site.field, move |field| {
-                field.cluster.cli(node, &["volume", verb, name, &path])
+            blocking(&site.injector, move |injector| {
+                injector.cluster.cli(node, &["volume", verb, name, &path])
             })
             .await
         };

@@ -82,7 +82,7 @@ impl Journal {
     /// Writes a line only to the file.
     pub(super) fn trace(&self, volume: Option<&str>, line: &str) {
         let line = format!("{:.3} {} {line}\n", jiff::Timestamp::now(), volume.unwrap_or("-"));
-        // A failure prints its commands even if the file is incomplete.
+        // Write errors are ignored, because a failure prints its commands from memory.
         let _ = (&self.file).write_all(line.as_bytes());
     }
 

@@ -44,7 +44,7 @@ use world::World;
 
 /// The clusters' names. The first has three or five nodes, and the second has one.
 const SITES: [&str; 2] = ["east", "west"];
-/// The length of a simulated day, which makes a year of an hour. Schedules run daily.
+/// The length of a simulated day, so an hour simulates about a year. Schedules run daily.
 const DAY_S: u64 = 10;
 /// Settings with which several campaigns fit on a small machine, and lost nodes are soon replaced.
 const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0 \
@@ -56,27 +56,27 @@ const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8
 /// A check has failed, or the clusters could not be set up. The logs are in `dir`.
 pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<CampaignOutcome> {
     println!("{}", scenario.campaign);
-    let mut fields = Vec::new();
+    let mut injectors = Vec::new();
     for (name, campaign) in SITES.iter().zip(scenario.clusters()) {
         let setup = match campaign.paced {
             true => Setup::with_defaults().with(PACED_NODE.split(' ')),
             false => Setup::three(),
         };
-        let field = chaos::prepare(&dir.join(name), &campaign, Setup { nvme: true, ..setup })?;
+        let injector = chaos::prepare(&dir.join(name), &campaign, Setup { nvme: true, ..setup })?;
         (0..campaign.nodes)
-            .for_each(|node| field.cluster.set_program(node, scenario.previous.clone()));
-        fields.push(Arc::new(field));
+            .for_each(|node| injector.cluster.set_program(node, scenario.previous.clone()));
+        injectors.push(Arc::new(injector));
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::io("start a runtime"))?;
     let journal = Rc::new(Journal::new(dir, scenario, totals.clone())?);
     let outcome =
-        tokio::task::LocalSet::new().block_on(&runtime, phases(dir, scenario, &fields, &journal));
+        tokio::task::LocalSet::new().block_on(&runtime, phases(dir, scenario, &injectors, &journal));
     let mut outcome =
         outcome.inspect_err(|failure| journal.fail(None, failure)).unwrap_or_default();
     *totals = journal.totals();
-    for field in &fields {
-        for (event, count) in chaos::events(&field.cluster)? {
+    for injector in &injectors {
+        for (event, count) in chaos::events(&injector.cluster)? {
             *outcome.events.entry(event).or_default() += count;
         }
     }
@@ -91,12 +91,12 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
 async fn phases(
     dir: &Path,
     scenario: &Scenario,
-    fields: &[Arc<FaultInjector>],
+    injectors: &[Arc<FaultInjector>],
     journal: &Rc<Journal>,
 ) -> Checked<CampaignOutcome> {
     let phases = (1..=scenario.campaign.phases).map(|number| scenario.campaign.phase(number));
-    let [east, west] = fields else {
-        let mut stress = Stress::start(&fields[0]).await?;
+    let [east, west] = injectors else {
+        let mut stress = Stress::start(&injectors[0]).await?;
         for phase in phases {
             stress.inject(&phase, true).await?;
             stress.check(&phase).await?;
@@ -115,7 +115,8 @@ async fn phases(
     for phase in phases {
         let event = scenario.event(phase.number);
         let faults = async {
-            // The stress client's snapshot model does not cover a rollback of the catalogue.
+            // The stress client takes no snapshots before a recovery of its cluster, because its
+            // model does not cover a rollback of the catalogue.
             let nodes = async { Ok(stress.inject(&phase, event != Event::Recover(0)).await?) };
             tokio::try_join!(
                 nodes,
@@ -128,7 +129,7 @@ async fn phases(
         world.operate_during(&mut tenants, scenario.steps_min, faults).await?;
         world.wait_healthy().await?;
         stress.client.pause().await;
-        world.carry_out(event, &mut tenants).await?;
+        world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
     }

@@ -20,7 +20,7 @@ impl Volume {
         let nqn = text(&status["attached"]["nvme"]["nqn"]);
         require!(!nqn.is_empty(), Progress, "a volume has no NVMe subsystem: {status}");
         for node in (first..first + site.nodes()).map(|turn| turn % site.nodes()) {
-            let connect = Controller::connect(|| site.field.cluster.dial_nvme(node), HOST, nqn);
+            let connect = Controller::connect(|| site.injector.cluster.dial_nvme(node), HOST, nqn);
             let done = tokio::time::timeout(PATH_MAX, async { io(connect.await?).await }).await;
             let error = match done.unwrap_or(Err(Error::Lost)) {
                 Ok(done) => return Ok(done),
@@ -60,7 +60,7 @@ impl Volume {
         let found = self
             .connected(async |_| {
                 let found = model::decode(&what, &self.on_any_path(&read_all).await?)?;
-                // A relay may not have learned of a resize yet.
+                // A wrong size is retried, because a relay may not know of a resize yet.
                 require!(found.len() == image.len(), Progress, "{what} has {} blocks", found.len());
                 Ok(found)
             })

@@ -60,9 +60,9 @@ impl World<'_> {
                 site.path(node)
             ),
         );
-        blocking(&site.field, move |field| {
-            let cluster = &field.cluster;
-            (0..cluster.len()).try_for_each(|node| field.kill(node))?;
+        blocking(&site.injector, move |injector| {
+            let cluster = &injector.cluster;
+            (0..cluster.len()).try_for_each(|node| injector.kill(node))?;
             for dir in (0..cluster.len())
                 .flat_map(|node| ["meta", "catalogue"].map(|it| cluster.dir(node).join(it)))
             {
@@ -75,11 +75,11 @@ impl World<'_> {
             if output.code != 0 {
                 return Err(Error::Tool(format!("cluster recover: {}{}", output.out, output.err)));
             }
-            field.heal()
+            injector.heal()
         })
         .await?;
         take_disks_over(site).await?;
-        // The export may date from the middle of one of the administrator's chores.
+        // Undo any cordon or drain that was active when the export was taken.
         for disk in items(&site.get("list_disks", &[]).await?) {
             site.must("set_duty", &[text(&disk["node"])], json!({"duty": "full"})).await?;
             site.must("cancel_disk_drain", &[text(&disk["id"])], NONE).await?;
@@ -106,8 +106,8 @@ impl World<'_> {
     }
 }
 
-/// Runs `removal`, and meanwhile detaches the volumes of lost nodes, as its refusals ask.
-pub(super) async fn vacating(site: &Site, removal: impl Future<Output = Checked>) -> Checked {
+/// Runs `removal`, and meanwhile detaches the volumes on lost nodes, which would block it.
+pub(super) async fn while_detaching_stranded(site: &Site, removal: impl Future<Output = Checked>) -> Checked {
     let detach =
         async {
             loop {
@@ -127,9 +127,10 @@ pub(super) async fn vacating(site: &Site, removal: impl Future<Output = Checked>
     }
 }
 
-/// A node without metadata gets a new identity, while the export assigns its disk to the old one.
+/// Makes each node take over its own disk, and removes the old node entries. A node without
+/// metadata gets a new identity, while the export assigns its disk to the old one.
 async fn take_disks_over(site: &Site) -> Checked {
-    let cluster = &site.field.cluster;
+    let cluster = &site.injector.cluster;
     for node in 0..site.nodes() {
         let path = cluster.disk(node).unwrap_or_else(|| cluster.dir(node).join("disk"));
         eventually(async || {
@@ -140,12 +141,12 @@ async fn take_disks_over(site: &Site) -> Checked {
     }
     let nodes = site.get("list_nodes", &[]).await?;
     for lost in items(&nodes).iter().filter(|it| text(&it["name"]).starts_with("lost-")) {
-        vacating(site, site.remove("remove_node", &[text(&lost["id"]), "force=true"])).await?;
+        while_detaching_stranded(site, site.remove("remove_node", &[text(&lost["id"]), "force=true"])).await?;
     }
     if site.index == 0 {
         site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;
     }
-    Ok(blocking(&site.field, |field| field.cluster.wait_formed()).await?)
+    Ok(blocking(&site.injector, |injector| injector.cluster.wait_formed()).await?)
 }
 
 impl Tenant<'_> {

@@ -110,7 +110,8 @@ impl Scenario {
     pub(super) fn event(&self, phase: u64) -> Event {
         match self.events[phase as usize - 1] {
             _ if phase == 1 && self.previous.is_some() => Event::Upgrade,
-            // An old export lacks the keys of newer encrypted volumes, which is a documented loss.
+            // Recover the unencrypted cluster instead. An old export lacks the keys of newer
+            // encrypted volumes, which is a documented loss.
             Event::Recover(0) if self.campaign.secure => Event::Recover(1),
             event => event,
         }

@@ -28,7 +28,7 @@ pub(super) fn number(value: &Value) -> u64 {
 #[derive(Clone)]
 pub(super) struct Site {
     pub(super) index: usize,
-    pub(super) field: Arc<FaultInjector>,
+    pub(super) injector: Arc<FaultInjector>,
     pub(super) journal: Rc<Journal>,
     /// The name under which the journal lists the requests.
     pub(super) user: String,
@@ -38,7 +38,7 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn nodes(&self) -> usize {
-        self.field.cluster.len()
+        self.injector.cluster.len()
     }
 
     pub(super) fn replicas(&self) -> usize {
@@ -54,7 +54,7 @@ impl Site {
     }
 
     pub(super) fn node_name(&self, node: usize) -> &str {
-        self.field.cluster.name(node)
+        self.injector.cluster.name(node)
     }
 
     /// A node's data directory within that of the campaign.
@@ -81,7 +81,7 @@ impl Site {
         let mut path = segments.collect::<Vec<_>>().join("/");
         path.extend(args.map(|query| format!("?{query}")));
         let method = operation.route.method.as_str();
-        let answer = Box::pin(self.field.cluster.request(node, method, &path, &body)).await;
+        let answer = Box::pin(self.injector.cluster.request(node, method, &path, &body)).await;
         let body = if body.is_null() { String::new() } else { format!(" '{body}'") };
         let line = format!("api {} {method} {path}{body}", self.path(node));
         match &answer {
@@ -117,7 +117,7 @@ impl Site {
     }
 
     /// Like [`Self::must`], but returns `None` if the node's release lacks the operation.
-    pub(super) async fn if_offered(
+    pub(super) async fn call_if_supported(
         &self,
         id: &'static str,
         args: &[&str],
@@ -137,7 +137,8 @@ impl Site {
     /// Like [`Self::must`], but it is also a success if the object does not exist.
     pub(super) async fn remove(&self, id: &'static str, args: &[&str]) -> Checked {
         eventually(async || match self.call(id, args, NONE).await {
-            // A recovery or a delayed request can also bring a volume's lock back.
+            // A recovery or a delayed request can re-enable deletion protection, so disable it and
+            // retry.
             Err(error) if error.is("deletion-protected") => {
                 self.call("set_deletion_protection", args, json!({"enabled": false})).await?;
                 Err(error.into())
@@ -161,7 +162,8 @@ impl Site {
     /// Deletes a volume and its snapshots, if they exist.
     pub(super) async fn delete_volume(&self, name: &str) -> Checked {
         self.remove("detach_volume", &[name]).await?;
-        // A backup job outlives its volume, and a former primary's job can never complete.
+        // Cancel the backup jobs first. They would outlive the volume, and a former primary's job
+        // can never complete.
         for job in self.transfers(name, "backup").await? {
             let backup = format!("{name}@{}", text(&job["backup"]));
             self.attempt("delete_backup", &[text(&job["target"]), &backup], NONE).await;

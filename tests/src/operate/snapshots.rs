@@ -34,7 +34,8 @@ impl Snapshot {
         })
         .await?;
         self.expected.check(&what, &found)?;
-        // In mid-upgrade, no replica may be able to measure the snapshot.
+        // A failed preview is tolerated, because during an upgrade there may be no replica that can
+        // measure the snapshot.
         let query = format!("snapshots={name}");
         if let Ok(preview) = site.call("preview_snapshot_deletion", &[&query], NONE).await {
             require!(

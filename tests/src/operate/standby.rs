@@ -67,7 +67,7 @@ impl Tenant<'_> {
         let is_failback = self.secondary.is_some();
         let request = json!({
             "source": stored["id"], "standby": true, "overwrite": is_failback, "with_schedules": true,
-            "replicas": site.replicas(), "encrypted": site.field.campaign.secure,
+            "replicas": site.replicas(), "encrypted": site.injector.campaign.secure,
         });
         let volume = Volume::new(site, &site.must("restore_volume", &[TARGET], request).await?);
         self.stored_ids.insert(volume.id.clone());
@@ -104,7 +104,7 @@ impl Tenant<'_> {
         }
         let (sent_ms, mut attempts, mut accepted) = (now_ms(), 0, false);
         let result = eventually(async || {
-            // The response to an earlier attempt may have been lost.
+            // Stop if an earlier attempt promoted the standby but its response was lost.
             if attempts > 0 && volume.show().await?["backups"]["standby"] == false {
                 return Ok(Value::Null);
             }

@@ -127,7 +127,8 @@ impl<'a> Tenant<'a> {
     }
 
     fn draw(&self) -> Step {
-        // The previous release only builds up state for the upgrade, because its own faults are known.
+        // Some steps have weight zero before the upgrade, because the previous release has known
+        // bugs and only has to build up state.
         let upgraded = usize::from(self.world.is_upgraded.get());
         let (standby, snapshots) =
             (usize::from(self.standby.is_some()), self.snapshots.len().min(1));

@@ -54,7 +54,7 @@ impl Volume {
         size_bytes: usize,
         replicas: usize,
     ) -> Checked<Volume> {
-        let campaign = &site.field.campaign;
+        let campaign = &site.injector.campaign;
         let create = json!({
             "name": name, "size_bytes": size_bytes, "replicas": replicas,
             "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
@@ -240,7 +240,7 @@ pub(super) async fn connect<T>(
     name: &str,
     io: &impl AsyncFn(&Connection) -> Checked<T>,
 ) -> Checked<T> {
-    let target = site.field.cluster.target(node);
+    let target = site.injector.cluster.target(node);
     let done = tokio::time::timeout(IO_MAX, async {
         io(&Connection::open(&target.endpoints[0], name).await?).await
     });

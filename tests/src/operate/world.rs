@@ -43,11 +43,11 @@ impl<'a> World<'a> {
     pub(super) fn new(
         dir: &'a Path,
         scenario: &'a Scenario,
-        fields: [&Arc<FaultInjector>; 2],
+        injectors: [&Arc<FaultInjector>; 2],
         journal: &'a Rc<Journal>,
     ) -> Result<Self> {
         let (bucket, mut listeners) = (S3Server::start()?, Vec::new());
-        for cluster in fields.map(|it| &it.cluster) {
+        for cluster in injectors.map(|it| &it.cluster) {
             for node in 0..cluster.len() {
                 let listener = cluster
                     .network()
@@ -58,7 +58,7 @@ impl<'a> World<'a> {
         }
         let sites = [0, 1].map(|index| Site {
             index,
-            field: fields[index].clone(),
+            injector: injectors[index].clone(),
             journal: journal.clone(),
             user: "admin".to_owned(),
             turn: Rc::default(),
@@ -91,8 +91,8 @@ impl<'a> World<'a> {
     /// Starts the second cluster, and adds the target to both.
     pub(super) async fn start(&self) -> Checked {
         std::fs::write(self.key_file(), &self.key).map_err(Error::io("write a key"))?;
-        blocking(&self.sites[1].field, |field| {
-            field.cluster.bootstrap(|node| field.start(node, None))
+        blocking(&self.sites[1].injector, |injector| {
+            injector.cluster.bootstrap(|node| injector.start(node, None))
         })
         .await?;
         for site in &self.sites {
@@ -204,13 +204,13 @@ impl<'a> World<'a> {
         )
         .await?;
         try_join_all(self.sites.iter().map(|it| it.audit_reports("no-space", false))).await?;
-        Ok(blocking(&self.sites[1].field, quiescence::no_others).await?)
+        Ok(blocking(&self.sites[1].injector, quiescence::check_processes).await?)
     }
 
     /// Requests what each cluster does by itself once in a real day.
     async fn run_daily_work(&self) -> Checked {
         for site in &self.sites {
-            site.if_offered("verify_stored", &[TARGET], json!({"quick": true})).await?;
+            site.call_if_supported("verify_stored", &[TARGET], json!({"quick": true})).await?;
             site.must("collect_garbage", &[TARGET], json!({"grace_s": 0})).await?;
         }
         Ok(())
@@ -218,9 +218,9 @@ impl<'a> World<'a> {
 
     /// Deletes every volume, which must end all jobs and return the space of disks and bucket.
     pub(super) async fn delete_everything(&self, tenants: &mut [Tenant<'_>]) -> Checked {
-        blocking(&self.sites[1].field, quiescence::inspect).await?;
+        blocking(&self.sites[1].injector, quiescence::inspect).await?;
         for site in &self.sites {
-            blocking(&site.field, FaultInjector::heal).await?;
+            blocking(&site.injector, FaultInjector::heal).await?;
         }
         self.wait_healthy().await?;
         self.each(tenants, async |tenant| tenant.start_again().await).await?;
@@ -240,10 +240,11 @@ impl<'a> World<'a> {
             .await?;
         }
         eventually(async || {
-            // A shipper can append to a stored volume that has just lost all of its roots.
+            // Log shipping can append to a stored volume that has just lost all its roots. Accept
+            // the loss for such ownerless volumes, so that their objects are collected.
             let site = &self.sites[0];
             let checked =
-                site.if_offered("verify_stored", &[TARGET], json!({"quick": true})).await?;
+                site.call_if_supported("verify_stored", &[TARGET], json!({"quick": true})).await?;
             for it in items(&checked.unwrap_or_default()) {
                 if it["volume"]["owner"] == "" {
                     let accept = json!({"volume": it["volume"]["id"], "accept_data_loss": true});
@@ -266,10 +267,10 @@ impl<'a> World<'a> {
             eventually(async || {
                 // Only the offline inspection separates data from the metadata that even an empty
                 // disk has.
-                let reports = blocking(&site.field, |field| {
-                    field.heal()?;
-                    field.cluster.wait_formed()?;
-                    quiescence::inspect(field)
+                let reports = blocking(&site.injector, |injector| {
+                    injector.heal()?;
+                    injector.cluster.wait_formed()?;
+                    quiescence::inspect(injector)
                 });
                 for report in reports.await? {
                     require!(

@@ -105,7 +105,7 @@ struct State {
     /// The send time and the reply time of the last answered request. A pause clears them.
     answered: Option<(Instant, Instant)>,
     /// The time at which the target was last set.
-    told: Instant,
+    target_set_at: Instant,
     /// Whether `ENOSPC` is an acceptable reply.
     may_be_full: bool,
 }
@@ -120,7 +120,7 @@ impl Client {
             report: Report::default(),
             down_since: None,
             answered: None,
-            told: Instant::now(),
+            target_set_at: Instant::now(),
             may_be_full: false,
         };
         let client = Client {
@@ -140,7 +140,7 @@ impl Client {
 
     /// Starts the load on `target`, or redirects it there.
     pub fn serve(&self, target: Target) {
-        self.shared.state.borrow_mut().told = Instant::now();
+        self.shared.state.borrow_mut().target_set_at = Instant::now();
         self.shared.target.send_replace(Some(target));
     }
 
@@ -196,7 +196,7 @@ impl Client {
     #[must_use]
     pub fn silence(&self) -> Duration {
         let state = self.shared.state.borrow();
-        state.answered.map_or(state.told, |(_, at)| at.max(state.told)).elapsed()
+        state.answered.map_or(state.target_set_at, |(_, at)| at.max(state.target_set_at)).elapsed()
     }
 
     /// Sets whether requests that need space may fail with `ENOSPC`.
@@ -359,7 +359,7 @@ impl Shared {
             None => {
                 let has = |flag| export.flags & flag != 0;
                 let area = if self.load.area == 0 { export.bytes } else { self.load.area };
-                let shape = WorkloadLimits {
+                let limits = WorkloadLimits {
                     bytes: export.bytes,
                     area: area.min(export.bytes),
                     single_blocks: self.load.single_blocks,
@@ -372,10 +372,10 @@ impl Shared {
                     state.report.error("the server does not allow several connections");
                 }
                 let history = History::new(export.bytes / SECTOR_BYTES as u64);
-                state.volume = Some((shape, history));
+                state.volume = Some((limits, history));
             }
-            Some((shape, _)) if shape.bytes != export.bytes => {
-                let text = format!("the volume had {} bytes, now {}", shape.bytes, export.bytes);
+            Some((limits, _)) if limits.bytes != export.bytes => {
+                let text = format!("the volume had {} bytes, now {}", limits.bytes, export.bytes);
                 state.report.error(text);
             }
             Some(_) => {}
@@ -393,10 +393,10 @@ impl Shared {
         while self.target.borrow().as_ref() == Some(serving) && !connection.is_lost() {
             let operation = {
                 let State { volume, rng, .. } = &mut *self.state.borrow_mut();
-                let Some((shape, _)) = volume else {
+                let Some((limits, _)) = volume else {
                     unreachable!("the first connection sets this")
                 };
-                shape.draw(rng)
+                limits.draw(rng)
             };
             let performed = tokio::select! {
                 outcome = self.perform(connection, operation, Some(opened)) => outcome,

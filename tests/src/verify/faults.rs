@@ -117,7 +117,7 @@ impl fmt::Display for FaultImpact {
 /// # Errors
 /// The cluster does not recover, or its replicas differ. Wrong replies appear in the report
 /// instead.
-pub fn run_alone(
+pub fn run_blocking(
     cluster: &Arc<Cluster>,
     load: Load,
     sequence: &[Fault],
@@ -125,7 +125,7 @@ pub fn run_alone(
     run(cluster, load, async |run| {
         let mut seen = Vec::new();
         for kind in sequence {
-            seen.push(run.take(*kind).await?);
+            seen.push(run.run_fault(*kind).await?);
         }
         Ok(seen)
     })
@@ -135,8 +135,8 @@ pub fn run_alone(
 /// has passed.
 ///
 /// # Errors
-/// See [`run_alone`].
-pub fn repeat_alone(
+/// See [`run_blocking`].
+pub fn repeat_blocking(
     cluster: &Arc<Cluster>,
     load: Load,
     kind: Fault,
@@ -148,7 +148,7 @@ pub fn repeat_alone(
         let mut seen = Vec::new();
         while began.elapsed() < duration {
             let next = Instant::now() + every;
-            seen.push(run.take(kind).await?);
+            seen.push(run.run_fault(kind).await?);
             run.client.serve(run.cluster.target(run.client_node));
             tokio::time::sleep_until(next.into()).await;
         }
@@ -184,7 +184,7 @@ struct FaultRun {
 }
 
 impl FaultRun {
-    async fn take(&mut self, kind: Fault) -> Result<FaultImpact> {
+    async fn run_fault(&mut self, kind: Fault) -> Result<FaultImpact> {
         let before = self.client.report();
         self.client.note(|report| {
             (report.longest_operation, report.longest_silence) = Default::default();
@@ -246,7 +246,7 @@ impl FaultRun {
             }
             _ => {
                 let client_node = self.client_node;
-                let act = move |cluster: &Cluster| disturb(cluster, kind, engine, client_node);
+                let act = move |cluster: &Cluster| inject_in_place(cluster, kind, engine, client_node);
                 let node = blocking(&self.cluster, act).await?;
                 if let Fault::MoveEngine | Fault::LoseMovedEngine | Fault::StopMovedEngine = kind {
                     self.engine = node;
@@ -284,7 +284,7 @@ impl FaultRun {
 
 /// Injects and undoes a fault that leaves the clients where they are. Returns the engine's new node
 /// if it has moved, and otherwise the affected node.
-fn disturb(cluster: &Cluster, kind: Fault, engine: usize, client_node: usize) -> Result<usize> {
+fn inject_in_place(cluster: &Cluster, kind: Fault, engine: usize, client_node: usize) -> Result<usize> {
     use Fault::*;
     let other = (engine + 1) % cluster.len();
     let wait = |node, what, done: &dyn Fn(&Value, &[Value]) -> bool| {

@@ -58,7 +58,7 @@ impl Check<'_> {
                 Content::Zero => found == SectorContent::Zero,
                 Content::Written(op) => found == SectorContent::Written(op),
             });
-            // Several operations may have left zeroes.
+            // Several operations may have left zeroes, so merge the lifetimes of all matches.
             let lifetime = matching.map(|it| (it.issued, it.overwritten));
             let Some((issued, overwritten)) = lifetime.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
             else {

@@ -57,7 +57,8 @@ impl MaintenanceTask {
                 let old = disks_of(cluster, asked, node)?;
                 replace_disk(cluster, node)?;
                 cluster.start(node)?;
-                // Until the new disk is registered, the volume may still appear healthy.
+                // Wait for the new disk first. Until it is registered, the volume may still appear
+                // healthy.
                 let new = |disks: &Value| {
                     let here = |disk: &Value| {
                         disk["node"] == cluster.name(node)
@@ -146,7 +147,8 @@ pub(crate) fn replace_disk(cluster: &Cluster, node: usize) -> Result<()> {
         (1..).map(disk_path).find(|path| !path.exists() && !path.with_extension("lost").exists());
     let Some(path) = free else { unreachable!("the range is unbounded") };
     std::fs::create_dir(&path).map_err(Error::io("a disk"))?;
-    // A node opens a disk that it has taken over even if its arguments no longer name it.
+    // Move the old disk away, because a node opens a disk that it has taken over even if its
+    // arguments no longer name it.
     if let Some(old) = cluster.disk(node).filter(|old| old.exists()) {
         std::fs::rename(&old, old.with_extension("lost")).map_err(Error::io("remove a disk"))?;
     }

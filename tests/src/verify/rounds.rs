@@ -50,7 +50,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// See [`run`].
-pub fn run_alone(server: &mut impl Server, plan: Plan) -> Result<Report> {
+pub fn run_blocking(server: &mut impl Server, plan: Plan) -> Result<Report> {
     crate::tools::block_on(run(server, plan))
 }
 

@@ -121,7 +121,7 @@ mod tests {
     fn operations_stay_in_the_area_and_reach_its_ends() {
         for unit in [512, 4096] {
             let bytes = 8 << 20;
-            let shape = WorkloadLimits {
+            let limits = WorkloadLimits {
                 bytes,
                 area: bytes,
                 single_blocks: false,
@@ -133,9 +133,9 @@ mod tests {
             let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(1);
             let (mut first, mut last, mut largest) = (u64::MAX, 0, 0);
             for _ in 0..20_000 {
-                let operation = shape.draw(&mut rng);
+                let operation = limits.draw(&mut rng);
                 let end = operation.offset + operation.len;
-                assert!(end <= shape.bytes, "{operation:?}");
+                assert!(end <= limits.bytes, "{operation:?}");
                 assert!(operation.offset.is_multiple_of(unit), "{operation:?}");
                 assert!(operation.len.is_multiple_of(unit), "{operation:?}");
                 if operation.command == wire::CMD_FLUSH {
@@ -146,7 +146,7 @@ mod tests {
                 last = last.max(end);
                 largest = largest.max(operation.len);
             }
-            assert_eq!((first, last), (0, shape.bytes));
+            assert_eq!((first, last), (0, limits.bytes));
             assert!(largest > LEN_MAX);
         }
     }

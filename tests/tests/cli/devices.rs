@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 const BYTES: u64 = 64 * MIB;
 
 /// Returns the loop device, or reports that the test is skipped.
-fn had(device: Result<LoopDevice>) -> Option<LoopDevice> {
+fn or_skip(device: Result<LoopDevice>) -> Option<LoopDevice> {
     device.map_err(|error| println!("skipped, no such loop device here: {error}")).ok()
 }
 
@@ -39,7 +39,7 @@ fn fingerprint(output: &str) -> &str {
 }
 
 /// Asserts that `wipefs` and `blkid` find no signature on the device.
-fn nothing_foreign_is_on(device: &Path) {
+fn assert_no_signature(device: &Path) {
     let seen = tools::succeed(&mut command!("wipefs", "--no-act", device)).unwrap();
     assert_eq!(seen, "");
     let output = tools::run(&mut command!("blkid", "--probe", device)).unwrap();
@@ -50,7 +50,7 @@ fn nothing_foreign_is_on(device: &Path) {
 fn existing_contents_are_reported_and_preserved() {
     let dir = tempfile::tempdir().unwrap();
     // Each signature is at its real offset, and the first 8 KiB are zero.
-    let held: [(&str, u64, &[u8]); 7] = [
+    let signatures: [(&str, u64, &[u8]); 7] = [
         ("btrfs", 65600, b"_BHRfS_M"),
         ("zfs_member", (256 << 10) + (132 << 10), &[0x0c, 0xb1, 0xba, 0, 0, 0, 0, 0]),
         ("jfs", 32768, b"JFS1"),
@@ -59,9 +59,9 @@ fn existing_contents_are_reported_and_preserved() {
         ("gpt", BYTES - 512, b"EFI PART"),
         ("linux_raid_member", BYTES - 65536, &[0xfc, 0x4e, 0x2b, 0xa9, 0, 0, 0, 0, 90, 0, 0, 0]),
     ];
-    for (name, at, bytes) in held {
+    for (name, at, bytes) in signatures {
         let file = dir.path().join(name);
-        let Some(device) = had(LoopDevice::new(&file, BYTES)) else { return };
+        let Some(device) = or_skip(LoopDevice::new(&file, BYTES)) else { return };
         put(&file, at, bytes);
         let before = read(&file).unwrap();
         let line = refused(&on(device.path(), &dir.path().join("data")));
@@ -73,7 +73,7 @@ fn existing_contents_are_reported_and_preserved() {
 /// Creates a device with btrfs, or with only its signatures if `mkfs.btrfs` is missing.
 fn btrfs(dir: &Path, name: &str) -> Option<(LoopDevice, PathBuf)> {
     let file = dir.join(name);
-    let device = had(LoopDevice::new(&file, 256 * MIB + 512))?;
+    let device = or_skip(LoopDevice::new(&file, 256 * MIB + 512))?;
     if tools::succeed(&mut command!("mkfs.btrfs", "--quiet", device.path())).is_err() {
         put(&file, 65536, name.as_bytes());
         put(&file, 65600, b"_BHRfS_M");
@@ -92,17 +92,17 @@ fn overwriting_a_device_needs_the_fingerprint_of_its_contents() {
     let data = dir.path().join("data");
     let line = refused(&on(one.path(), &data));
     assert!(line.contains("btrfs") && line.contains("gpt"), "{line}");
-    let leave = ["--overwrite", fingerprint(&line)];
+    let overwrite = ["--overwrite", fingerprint(&line)];
     // Permission to overwrite one disk does not extend to another, which may have its name after a
     // reboot.
     let before = read(&other_file).unwrap();
-    let line = refused(&on(other.path(), &data).with(leave));
-    assert!(line.contains("btrfs") && fingerprint(&line) != leave[1], "{line}");
+    let line = refused(&on(other.path(), &data).with(overwrite));
+    assert!(line.contains("btrfs") && fingerprint(&line) != overwrite[1], "{line}");
     assert!(read(&other_file).unwrap() == before, "the other device was modified");
 
-    let options = on(one.path(), &data).with(leave);
+    let options = on(one.path(), &data).with(overwrite);
     serve_once(&options, &["write -P 9 0 1M"]);
-    nothing_foreign_is_on(one.path());
+    assert_no_signature(one.path());
     let copy = &read(&file).unwrap()[64 * MIB as usize..][..4096];
     assert!(!copy.windows(8).any(|bytes| bytes == b"_BHRfS_M"), "a btrfs superblock copy survived");
     // The flag has no effect at later starts.
@@ -117,7 +117,7 @@ fn overwriting_a_partition_table_removes_its_partitions() {
     std::fs::write(&file, b"").unwrap();
     put(&file, 446, &[0, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 0x40, 0, 0]);
     put(&file, 510, &[0x55, 0xaa]);
-    let Some(device) = had(LoopDevice::with(&file, BYTES, &["--partscan"])) else { return };
+    let Some(device) = or_skip(LoopDevice::with(&file, BYTES, &["--partscan"])) else { return };
     let name = device.path().file_name().unwrap().to_str().unwrap();
     let partition = Path::new("/sys/block").join(name).join(format!("{name}p1"));
     if !partition.exists() {
@@ -132,25 +132,25 @@ fn overwriting_a_partition_table_removes_its_partitions() {
     let (mut daemon, _) = Daemon::start(&options).unwrap();
     assert!(!partition.exists(), "the kernel still lists the old partition");
     daemon.stop().unwrap();
-    nothing_foreign_is_on(device.path());
+    assert_no_signature(device.path());
 }
 
 #[test]
 fn disk_add_overwrites_existing_contents_on_request() {
     let mut fixture = Fixture::start(["--size", "8MiB"]).unwrap();
     let file = fixture.path("device");
-    let Some(device) = had(LoopDevice::new(&file, BYTES)) else { return };
+    let Some(device) = or_skip(LoopDevice::new(&file, BYTES)) else { return };
     put(&file, 32768, b"JFS1");
     let path = device.path().to_str().unwrap();
     let output = fixture.holdfast(&["disk", "add", path]).unwrap();
     assert!(output.code == 1 && output.err.contains("jfs"), "{output:?}");
-    let leave = fingerprint(&output.err).to_owned();
+    let overwrite = fingerprint(&output.err).to_owned();
     for wrong in ["yes", path, "00000000-0000-0000-0000-000000000000"] {
         let output = fixture.holdfast(&["disk", "add", path, "--overwrite", wrong]).unwrap();
         assert_ne!(output.code, 0, "{output:?}");
     }
-    fixture.holdfast(&["disk", "add", path, "--overwrite", &leave]).unwrap().exits(0, "");
-    nothing_foreign_is_on(device.path());
+    fixture.holdfast(&["disk", "add", path, "--overwrite", &overwrite]).unwrap().exits(0, "");
+    assert_no_signature(device.path());
     fixture.restart().unwrap();
     assert_eq!(fixture.status().unwrap()["disks"].as_array().unwrap().len(), 2);
     fixture.daemon.stop().unwrap();
@@ -159,17 +159,17 @@ fn disk_add_overwrites_existing_contents_on_request() {
 #[test]
 fn a_disk_of_another_cluster_is_overwritten_by_its_id() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(device) = had(LoopDevice::new(&dir.path().join("device"), BYTES)) else { return };
+    let Some(device) = or_skip(LoopDevice::new(&dir.path().join("device"), BYTES)) else { return };
     let (mut first, _) = Daemon::start(&on(device.path(), &dir.path().join("one"))).unwrap();
     first.stop().unwrap();
     let line = refused(&on(device.path(), &dir.path().join("two")));
     let (mut first, _) = Daemon::start(&on(device.path(), &dir.path().join("one"))).unwrap();
     first.stop().unwrap();
-    let leave = ["--overwrite", fingerprint(&line)];
-    let options = on(device.path(), &dir.path().join("three")).with(leave);
+    let overwrite = ["--overwrite", fingerprint(&line)];
+    let options = on(device.path(), &dir.path().join("three")).with(overwrite);
     let (mut third, _) = Daemon::start(&options).unwrap();
     third.stop().unwrap();
-    refused(&on(device.path(), &dir.path().join("one")).with(leave));
+    refused(&on(device.path(), &dir.path().join("one")).with(overwrite));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn sectors_larger_than_a_block_are_refused_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let file = dir.path().join("device");
-    let Some(device) = had(LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"])) else {
+    let Some(device) = or_skip(LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"])) else {
         return;
     };
     let line = refused(&on(device.path(), &data));
@@ -200,17 +200,17 @@ fn devices_of_odd_sizes_and_sectors() {
     let sizes = [("512", BYTES + 7 * 512), ("1024", BYTES + 3 * 1024), ("4096", BYTES + 4096)];
     for (sector, bytes) in sizes {
         let file = dir.path().join(sector);
-        let device = had(LoopDevice::with(&file, bytes, &["--sector-size", sector]));
+        let device = or_skip(LoopDevice::with(&file, bytes, &["--sector-size", sector]));
         let Some(device) = device else { return };
         let options = on(device.path(), &dir.path().join(format!("data-{sector}")));
         for _ in 0..2 {
             serve_once(&options, &["write -P 5 0 8M", "read -P 5 0 8M"]);
         }
-        nothing_foreign_is_on(device.path());
+        assert_no_signature(device.path());
     }
     for bytes in [512, 4096, 5 * 512, MIB, 16 * MIB] {
         let file = dir.path().join(format!("small-{bytes}"));
-        let Some(device) = had(LoopDevice::new(&file, bytes)) else { return };
+        let Some(device) = or_skip(LoopDevice::new(&file, bytes)) else { return };
         let line = refused(&on(device.path(), &dir.path().join("small")));
         assert!(
             line.contains(&format!("has {bytes} bytes")) && line.contains("at least"),

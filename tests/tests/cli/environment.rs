@@ -14,7 +14,7 @@ use std::os::unix::fs::PermissionsExt as _;
 fn client_commands_ignore_a_nodes_environment_variables() {
     let fixture = Fixture::start(["--size", "1MiB"]).unwrap();
     let data = fixture.data_dir().to_str().unwrap().to_owned();
-    let of_a_node = [
+    let node_variables = [
         ("HOLDFAST_NAME", "n1"),
         ("HOLDFAST_ZONE", ""),
         ("HOLDFAST_LISTEN", "10.0.0.1:10819"),
@@ -32,7 +32,7 @@ fn client_commands_ignore_a_nodes_environment_variables() {
     ] {
         for words in [&["status"][..], &["volume", "list"], &["node", "list"], &["version"]] {
             let mut ask = command!(binary().unwrap());
-            ask.args(words).envs(of_a_node).envs(further.iter().copied()).current_dir("/");
+            ask.args(words).envs(node_variables).envs(further.iter().copied()).current_dir("/");
             let output = tools::run(&mut ask).unwrap();
             assert_eq!((output.code, &*output.err), (0, ""), "{further:?} {words:?}");
         }
@@ -69,11 +69,11 @@ fn a_user_without_access_gets_a_remedy() {
             .unwrap()
     };
     // First the socket's directories are inaccessible, and then only the socket is.
-    for way in [0o700, 0o755] {
-        fs::set_permissions(data.parent().unwrap(), fs::Permissions::from_mode(way)).unwrap();
-        fs::set_permissions(data, fs::Permissions::from_mode(way)).unwrap();
+    for mode in [0o700, 0o755] {
+        fs::set_permissions(data.parent().unwrap(), fs::Permissions::from_mode(mode)).unwrap();
+        fs::set_permissions(data, fs::Permissions::from_mode(mode)).unwrap();
         let output = ask();
-        println!("{way:o}: {}", output.err);
+        println!("{mode:o}: {}", output.err);
         assert_eq!((output.code, output.err.lines().count()), (1, 1), "{output:?}");
         assert!(output.err.contains("may not use") && output.err.contains("sudo"), "{output:?}");
     }
@@ -94,8 +94,8 @@ fn a_closed_output_pipe_is_not_an_error() {
     for words in ["status", "status -o json", "volume list", "volume show demo", "--help"] {
         assert_eq!(code(&fixture, words), "0", "{words}");
     }
-    for goes_on in ["volume show demo --watch", "events --follow"] {
-        assert_eq!(code(&fixture, goes_on), "0", "{goes_on}");
+    for streaming in ["volume show demo --watch", "events --follow"] {
+        assert_eq!(code(&fixture, streaming), "0", "{streaming}");
     }
     assert_eq!(code(&fixture, "volume show no"), "1");
     assert_eq!(code(&fixture, "volume show NO"), "2");

@@ -57,7 +57,7 @@ fn stopped() -> Fixture {
     fixture
 }
 
-fn still_holds_its_bytes(mut fixture: Fixture) {
+fn assert_data_intact(mut fixture: Fixture) {
     fixture.start_again().unwrap();
     qemu_io(fixture.unix(), &["read -P 9 0 1M", "read -P 0 1M 15M"]);
 }
@@ -74,7 +74,7 @@ fn a_stopped_node_refuses_queries_another_block_size_and_a_taken_port() {
     let line = refused(&options_at(fixture.data_dir(), &address));
     assert!(line.contains(&address) && line.contains("--nbd"), "{line}");
     assert_eq!(contents(fixture.data_dir()), before);
-    still_holds_its_bytes(fixture);
+    assert_data_intact(fixture);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_directory_in_use_is_refused() {
         fixture.holdfast(&words).unwrap().exits(1, "in use");
     }
     fixture.daemon.stop().unwrap();
-    still_holds_its_bytes(fixture);
+    assert_data_intact(fixture);
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_directory_of_a_newer_format_is_refused() {
     assert!(line.contains(&format!("format {version}")) && line.contains("newer"), "{line}");
     assert_eq!(contents(fixture.data_dir()), before);
     fs::write(&marker, ours).unwrap();
-    still_holds_its_bytes(fixture);
+    assert_data_intact(fixture);
 }
 
 #[test]

@@ -28,9 +28,9 @@ fn three() -> Fixture {
 fn is_healthy(fixture: &Fixture) -> bool {
     let output = fixture.ask("volume show demo -o json");
     let Ok(volume) = serde_json::from_str::<Value>(&output.out) else { return false };
-    let level = |replica: &Value| replica["voter"] == true && replica["state"] == "streaming";
+    let is_in_sync = |replica: &Value| replica["voter"] == true && replica["state"] == "streaming";
     let replicas = volume["replicas"].as_array().unwrap();
-    volume["state"] == "serving" && replicas.len() == 3 && replicas.iter().all(level)
+    volume["state"] == "serving" && replicas.len() == 3 && replicas.iter().all(is_in_sync)
 }
 
 #[test]

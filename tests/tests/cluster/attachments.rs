@@ -91,7 +91,7 @@ fn an_attachment_lasts_until_the_volume_is_taken() {
 }
 
 /// Detaches the volume and attaches it to the same node again, even if that node is unresponsive.
-fn take_again(cluster: &Arc<Cluster>, asked: usize, before: u64) {
+fn reattach(cluster: &Arc<Cluster>, asked: usize, before: u64) {
     let ask = |args: &'static [&'static str]| {
         let cluster = cluster.clone();
         // Both commands wait for that node, so they run in the background.
@@ -119,7 +119,7 @@ fn a_pending_write_never_takes_effect_in_the_next_attachment() {
         // attachment.
         cluster.freeze(0).unwrap();
         assert!(timeout(Duration::from_millis(10), write_block(&old, 0, 1)).await.is_err());
-        take_again(cluster, 1, first);
+        reattach(cluster, 1, first);
         let second = number(cluster, 1);
         let now = open(cluster, 0, second).await.unwrap();
         write_block(&now, 0, 2).await.unwrap();
@@ -136,7 +136,7 @@ fn a_pending_write_never_takes_effect_in_the_next_attachment() {
         assert_eq!(read_block(&old, 0).await.unwrap(), 2);
         cluster.freeze(1).unwrap();
         assert!(timeout(Duration::from_millis(10), write_block(&old, 0, 4)).await.is_err());
-        take_again(cluster, 2, second);
+        reattach(cluster, 2, second);
         cluster.cli(0, &relay).unwrap();
         let third = number(cluster, 0);
         let now = open(cluster, 0, third).await.unwrap();

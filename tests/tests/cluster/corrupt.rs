@@ -32,8 +32,8 @@ fn a_flipped_byte_is_found_and_healed() {
     data[..MARK.len()].copy_from_slice(&MARK);
     assert_eq!(nbd(cluster, 0, VOLUME).write(9 * LEN as u64, &data), 0);
     cluster.identical(0).unwrap();
-    // An unapplied block would be written to its slot from memory, which would undo the
-    // corruption.
+    // Wait until the block is applied. Otherwise it would later be written from memory, which would
+    // undo the corruption.
     cluster.wait_applied(0, COME_UP_MAX).unwrap();
     let disk = cluster.dir(1).join("disk");
     let files = [disk.join("wal"), disk.join("data")];

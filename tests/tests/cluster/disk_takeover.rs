@@ -28,7 +28,7 @@ fn the_replicas_of_a_disk_vote_again_on_another_node() {
     let disk = dir.join("brought");
     tools::succeed(Command::new("cp").arg("-a").arg(cluster.dir(lost).join("disk")).arg(&disk))
         .unwrap();
-    let away = |left: &Value| left["needed"] == true;
+    let away = |recovery: &Value| recovery["needed"] == true;
     let recover = ["volume", "recover", VOLUME];
     cluster.wait(spare[0], &recover, COME_UP_MAX, "the loss of the quorum", away).unwrap();
 

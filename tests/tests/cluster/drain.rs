@@ -99,7 +99,8 @@ fn the_default_is_three_replicas_while_nodes_are_cordoned_or_have_not_started() 
     cluster.until_at(0, "volume list", |volumes| {
         volumes.as_array().unwrap().iter().all(|volume| volume["health"]["state"] == "healthy")
     });
-    // The feature level guarantees that a node that is down can read a disk drain.
+    // A disk drain is accepted while a node is down, because the feature level guarantees that the
+    // node can decode the command when it returns.
     let disk = first_disk(&cluster, 0);
     cluster.stop(2).unwrap();
     cluster.run_at(0, &format!("disk drain {disk} --no-wait"));

@@ -15,7 +15,7 @@ struct Verdict {
     /// The first finding names the injected cause and its node.
     is_right: bool,
     /// The problems that are neither the cause nor one of its known consequences.
-    invented: Vec<String>,
+    spurious: Vec<String>,
 }
 
 fn judge(case: &Case, explanation: &Value) -> Verdict {
@@ -26,7 +26,7 @@ fn judge(case: &Case, explanation: &Value) -> Verdict {
         })
     };
     let problems = findings.iter().filter(|finding| finding["severity"] != "info");
-    let invented = problems.filter(|finding| {
+    let spurious = problems.filter(|finding| {
         let name = format!(
             "{} {}",
             finding["cause"].as_str().unwrap(),
@@ -34,16 +34,16 @@ fn judge(case: &Case, explanation: &Value) -> Verdict {
         );
         !is_cause(finding) && !case.consequences.contains(&name.as_str())
     });
-    let invented: Vec<String> = invented.map(|finding| finding["summary"].to_string()).collect();
+    let spurious: Vec<String> = spurious.map(|finding| finding["summary"].to_string()).collect();
     let is_right = match case.cause {
         Some(_) => {
-            // A loaded machine adds a note about its CPU, which precedes other notes.
+            // Skip the note about CPU load that a busy test machine puts before other notes.
             let is_load = |it: &&Value| it["cause"] == "cpu" && it["severity"] == "info";
             findings.iter().find(|it| !is_load(it)).is_some_and(is_cause)
         }
-        None => invented.is_empty(),
+        None => spurious.is_empty(),
     };
-    Verdict { is_right, invented }
+    Verdict { is_right, spurious }
 }
 
 /// Asserts that the case's volume and the cluster are both explained correctly.
@@ -56,8 +56,8 @@ fn check(fault: &str) -> Scene {
         [scene.explain(case.volume), whole.join().unwrap()]
     });
     for explanation in explanations {
-        let Verdict { is_right, invented } = judge(case, &explanation);
-        assert!(is_right && invented.is_empty(), "{invented:?} in {explanation:#}");
+        let Verdict { is_right, spurious } = judge(case, &explanation);
+        assert!(is_right && spurious.is_empty(), "{spurious:?} in {explanation:#}");
     }
     surfaces::assert_agreement(&scene, case);
     scene
@@ -121,7 +121,7 @@ fn a_lost_store_is_reported_for_its_target_and_its_volume() {
 #[ignore = "takes minutes; prints the diagnosis of each fault"]
 fn fault_table() {
     let only = std::env::var("EXPLAIN_CASES").unwrap_or_default();
-    let (mut wrong, mut invented) = (0, 0);
+    let (mut wrong, mut spurious) = (0, 0);
     println!("| Injected fault | Answer | Result |\n|---|---|---|");
     for case in CASES
         .iter()
@@ -134,14 +134,14 @@ fn fault_table() {
         let answer = explanation["summary"].as_str().unwrap();
         let answer = answer.replace(scene.cluster.root().to_str().unwrap(), "…");
         let mut result = if verdict.is_right { "right" } else { "WRONG" }.to_owned();
-        result.extend(verdict.invented.iter().map(|summary| format!(", INVENTED {summary}")));
+        result.extend(verdict.spurious.iter().map(|summary| format!(", INVENTED {summary}")));
         println!("| {} | {answer} | {result} |", case.fault);
         if result != "right" {
             eprintln!("{explanation}");
         }
         surfaces::assert_agreement(&scene, case);
         wrong += usize::from(!verdict.is_right);
-        invented += verdict.invented.len();
+        spurious += verdict.spurious.len();
     }
-    assert!(wrong <= 1 && invented == 0, "{wrong} wrong answers, {invented} spurious causes");
+    assert!(wrong <= 1 && spurious == 0, "{wrong} wrong answers, {spurious} spurious causes");
 }

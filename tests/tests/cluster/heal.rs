@@ -41,11 +41,11 @@ fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
     let renewed = |it: &Value| healthy_without(it, "") && (&replica_ids(it) - &old).len() == 1;
     cluster.until_volume(0, |volume| {
         let all = volume["replicas"].as_array();
-        let far = |replica: &Value| {
+        let is_partly_copied = |replica: &Value| {
             let fill = &replica["fill"];
             fill["copied_bytes"].as_u64() > Some(0) && fill["percent"].as_u64() < Some(100)
         };
-        all.is_some_and(|all| all.iter().any(far))
+        all.is_some_and(|all| all.iter().any(is_partly_copied))
     });
     cluster.until_volume(0, renewed);
     cluster.identical(0).unwrap();

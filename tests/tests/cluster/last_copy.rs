@@ -29,10 +29,10 @@ fn recover_cluster(cluster: &Cluster, dir: &Path) {
 
 /// Recovers the volume from the replica on the last node, and returns its first blocks.
 fn recover_volume(cluster: &Cluster) -> Vec<u8> {
-    cluster.until_at(2, "volume recover demo", |left| {
-        let best = |it: &&Value| it["id"] == left["best"];
-        let best = items(&left["replicas"]).find(best);
-        left["needed"] == true && best.is_some_and(|it| it["unlisted"] == true)
+    cluster.until_at(2, "volume recover demo", |recovery| {
+        let best = |it: &&Value| it["id"] == recovery["best"];
+        let best = items(&recovery["replicas"]).find(best);
+        recovery["needed"] == true && best.is_some_and(|it| it["unlisted"] == true)
     });
     accept_loss(cluster, 2, "node3").exits(0, "");
     cluster.attach(2).unwrap();

@@ -57,34 +57,34 @@ fn a_group_that_lost_its_majority_is_recovered_from_one_node() {
     let cluster = &demo_cluster(four("10m"));
     let dir = cluster.root();
     let (voters, spare) = voters_and_spare(cluster);
-    let [left, second, third] = voters[..] else { panic!("{voters:?}") };
-    let before = cluster.show_at(left, "status");
+    let [survivor, second, third] = voters[..] else { panic!("{voters:?}") };
+    let before = cluster.show_at(survivor, "status");
     let file = dir.join("export.json");
-    cluster.cli(left, &["cluster", "export", file.to_str().unwrap()]).unwrap();
+    cluster.cli(survivor, &["cluster", "export", file.to_str().unwrap()]).unwrap();
     let export: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     assert_eq!(export["cluster"], before["cluster"]["id"]);
     assert_eq!(export["volumes"].as_array().unwrap().len(), 1);
 
     // Recovery is refused while the node or the rest of its group is running.
-    cluster.ask(left, "cluster recover --majority-is-lost").exits(1, "in use");
-    cluster.stop(left).unwrap();
-    cluster.ask(left, "cluster recover --majority-is-lost").exits(1, "start");
+    cluster.ask(survivor, "cluster recover --majority-is-lost").exits(1, "in use");
+    cluster.stop(survivor).unwrap();
+    cluster.ask(survivor, "cluster recover --majority-is-lost").exits(1, "start");
 
     cluster.kill(second).unwrap();
     cluster.kill(third).unwrap();
-    let look = cluster.ask(left, "cluster recover");
-    println!("{}", look.out);
+    let preview = cluster.ask(survivor, "cluster recover");
+    println!("{}", preview.out);
     for part in ["Nothing was changed", "unreachable", "this node", "latest.json"] {
-        assert!(look.code == 0 && look.out.contains(part), "{part}: {look:?}");
+        assert!(preview.code == 0 && preview.out.contains(part), "{part}: {preview:?}");
     }
-    let older = cluster.ask(left, &format!("cluster recover --from {}", file.display()));
+    let older = cluster.ask(survivor, &format!("cluster recover --from {}", file.display()));
     assert!(older.code == 0 && older.out.contains("when the export was written"), "{older:?}");
-    cluster.run_at(left, "cluster recover --majority-is-lost");
+    cluster.run_at(survivor, "cluster recover --majority-is-lost");
 
     // The spare node joins the new group automatically, without a restart.
-    cluster.start(left).unwrap();
+    cluster.start(survivor).unwrap();
     let name = cluster.name(spare);
-    cluster.until_at(left, "node list", |nodes| {
+    cluster.until_at(survivor, "node list", |nodes| {
         let node = role_of(nodes, name).unwrap();
         node["online"] == true && votes(node)
     });

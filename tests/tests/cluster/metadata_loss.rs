@@ -22,8 +22,8 @@ fn a_cluster_without_any_metadata_is_recovered_from_its_disks() {
     cluster.start(1).unwrap();
     cluster.start(2).unwrap();
 
-    let look = cluster.ask(0, "cluster recover");
-    println!("{}", look.out);
+    let preview = cluster.ask(0, "cluster recover");
+    println!("{}", preview.out);
     let parts = [
         VOLUME,
         "labels of the replicas",
@@ -31,9 +31,9 @@ fn a_cluster_without_any_metadata_is_recovered_from_its_disks() {
         "one of its 3 replicas is on this node",
     ];
     for part in parts {
-        assert!(look.code == 0 && look.out.contains(part), "{part}: {look:?}");
+        assert!(preview.code == 0 && preview.out.contains(part), "{part}: {preview:?}");
     }
-    assert!(!look.out.contains("old"), "{}", look.out);
+    assert!(!preview.out.contains("old"), "{}", preview.out);
     cluster.run_at(0, "cluster recover --majority-is-lost");
     cluster.start(0).unwrap();
     cluster.wait_formed().unwrap();
@@ -56,46 +56,46 @@ fn writes_acknowledged_after_an_old_export_are_not_lost() {
     let setup = Setup::three().with(["--replace-after", "2s", "--shrink-after-ms", "1000"]);
     let cluster = &demo_cluster(Setup { nodes: 4, ..setup });
     let dir = cluster.root();
-    let [left, _, gone] = cluster.holders(0).unwrap()[..] else { panic!("three replicas") };
+    let [survivor, _, gone] = cluster.holders(0).unwrap()[..] else { panic!("three replicas") };
     let spare = (0..4).find(|node| !cluster.holders(0).unwrap().contains(node)).unwrap();
-    cluster.attach(left).unwrap();
-    write(cluster, left, 0..8, 1);
-    wait_healthy(cluster, left, 3);
+    cluster.attach(survivor).unwrap();
+    write(cluster, survivor, 0..8, 1);
+    wait_healthy(cluster, survivor, 3);
     let file = dir.join("old.json");
-    cluster.cli(left, &["cluster", "export", file.to_str().unwrap()]).unwrap();
+    cluster.cli(survivor, &["cluster", "export", file.to_str().unwrap()]).unwrap();
     cluster.kill(gone).unwrap();
     let name = cluster.name(spare);
-    cluster.until_volume(left, |volume| {
+    cluster.until_volume(survivor, |volume| {
         let replicas = volume["replicas"].as_array().unwrap();
         volume["health"]["state"] == "healthy"
             && replicas.len() == 3
             && replicas.iter().any(|replica| replica["node"] == name)
     });
-    write(cluster, left, 4..12, 2);
+    write(cluster, survivor, 4..12, 2);
     for node in (0..4).filter(|node| *node != gone) {
         cluster.stop(node).unwrap();
     }
-    cluster.lose_metadata(left);
+    cluster.lose_metadata(survivor);
     let from = format!("cluster recover --majority-is-lost --from {}", file.display());
-    let done = cluster.ask(left, &from);
+    let done = cluster.ask(survivor, &from);
     assert!(done.code == 0 && done.out.contains("has a newer replica set than"), "{done:?}");
 
     // These nodes hold two of the three replicas in the export, and one of them is unaware of the
     // change.
-    cluster.start(left).unwrap();
+    cluster.start(survivor).unwrap();
     cluster.start(gone).unwrap();
-    cluster.until_at(left, "node list", |nodes| {
+    cluster.until_at(survivor, "node list", |nodes| {
         let online = |node: &&Value| node["online"] == true;
         nodes.as_array().unwrap().iter().filter(online).count() == 2
     });
     std::thread::sleep(Duration::from_secs(3));
-    let show = cluster.show_at(left, "volume show demo");
+    let show = cluster.show_at(survivor, "volume show demo");
     assert_ne!(show["health"]["state"], "healthy", "{show:#}");
     assert_eq!(show["commit_lsn"], 0, "no engine may serve the volume: {show:#}");
-    let events = cluster.run_at(left, "events");
+    let events = cluster.run_at(survivor, "events");
     assert!(events.contains("may be older than the volume"), "{events}");
 
     cluster.start(spare).unwrap();
-    cluster.wait_served(left).unwrap();
-    assert_eq!(read(cluster, left, 0..12), [1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2, 2]);
+    cluster.wait_served(survivor).unwrap();
+    assert_eq!(read(cluster, survivor, 0..12), [1, 1, 1, 1, 2, 2, 2, 2, 2, 2, 2, 2]);
 }

@@ -7,7 +7,7 @@ use holdfast_tests::verify::faults::{self, Fault, FaultImpact, OPERATIONS_MIN};
 
 fn survive_on(setup: Setup, load: Load, these: &[Fault]) -> Vec<FaultImpact> {
     let cluster = demo_cluster(setup);
-    let (report, seen) = faults::run_alone(&cluster, load, these).unwrap();
+    let (report, seen) = faults::run_blocking(&cluster, load, these).unwrap();
     println!("{report}");
     report.verdict(OPERATIONS_MIN * these.len() as u64).unwrap();
     seen

@@ -26,13 +26,13 @@ fn a_volume_is_recovered_from_its_last_disk() {
         accept_loss(cluster, 0, "node1").exits(1, "the volume is served on node1: nothing is lost");
 
         lose_disks(cluster, dir);
-        let needed = |left: &Value| {
-            let known = replicas(left).iter().filter(|replica| replica["error"].is_null());
-            left["needed"] == true && known.count() == 1
+        let needed = |recovery: &Value| {
+            let known = replicas(recovery).iter().filter(|replica| replica["error"].is_null());
+            recovery["needed"] == true && known.count() == 1
         };
-        let left = cluster.until_at(0, "volume recover demo", needed);
-        let best = replicas(&left).iter().find(|replica| replica["id"] == left["best"]);
-        assert_eq!(best.unwrap()["node"], "node1", "{left:#}");
+        let recovery = cluster.until_at(0, "volume recover demo", needed);
+        let best = replicas(&recovery).iter().find(|replica| replica["id"] == recovery["best"]);
+        assert_eq!(best.unwrap()["node"], "node1", "{recovery:#}");
         accept_loss(cluster, 0, "node2").exits(1, "the state of the replica on node2 is unknown");
         accept_loss(cluster, 1, "node1").exits(0, "continues from the replica on node1");
 
@@ -116,9 +116,9 @@ fn writes_lost_in_a_recovery_do_not_return_with_their_nodes() {
     }
     cluster.start(kept).unwrap();
     let name = cluster.name(kept);
-    cluster.until_at(asked, "volume recover demo", |left| {
+    cluster.until_at(asked, "volume recover demo", |recovery| {
         let here = |replica: &&Value| replica["node"] == name && replica["error"].is_null();
-        left["needed"] == true && replicas(left).iter().any(|replica| here(&replica))
+        recovery["needed"] == true && replicas(recovery).iter().any(|replica| here(&replica))
     });
     let hint = format!("holdfast volume recover {VOLUME}");
     let health = cluster.show_at(asked, "volume show demo")["health"].clone();
@@ -163,9 +163,9 @@ fn the_only_replica_is_recovered_without_the_damaged_part_of_its_log() {
     std::fs::write(&log, bytes).unwrap();
 
     cluster.start(holder).unwrap();
-    let damaged = |left: &Value| left["replicas"][0]["log_whole"] == false;
-    let left = cluster.until_at(asked, "volume recover demo", damaged);
-    assert_eq!(left["needed"], true, "{left:#}");
+    let damaged = |recovery: &Value| recovery["replicas"][0]["log_whole"] == false;
+    let recovery = cluster.until_at(asked, "volume recover demo", damaged);
+    assert_eq!(recovery["needed"], true, "{recovery:#}");
     let from = cluster.name(holder);
     accept_loss(cluster, asked, from).exits(0, "");
     cluster.wait_served(asked).unwrap();

@@ -55,8 +55,8 @@ fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
     });
 }
 
-/// A host with two paths keeps an optimized one. The new engine waits for no lease, so it serves
-/// before the old engine's node has exited.
+/// The handover leaves a multipath host with an optimized path. The new engine waits for no lease,
+/// so it serves before the old engine's node has exited.
 #[test]
 fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
     let cluster = &demo_cluster(Setup::three());

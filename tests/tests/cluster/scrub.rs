@@ -12,7 +12,7 @@ const BLOCKS: u64 = 40;
 const BLOCK: [u8; 4096] = [7; 4096];
 
 /// Detaches the volume, stops a node, and corrupts every block of its replica. Returns that node.
-fn spoil_a_replica(cluster: &Cluster) -> usize {
+fn corrupt_a_replica(cluster: &Cluster) -> usize {
     write(cluster, 0, 0..BLOCKS, BLOCK[0]);
     cluster.wait_applied(0, COME_UP_MAX).unwrap();
     cluster.run_at(0, "volume detach demo");
@@ -23,9 +23,9 @@ fn spoil_a_replica(cluster: &Cluster) -> usize {
     let bytes = std::fs::read(&path).unwrap();
     let file = OpenOptions::new().write(true).open(path).unwrap();
     let written = bytes.chunks(BLOCK.len()).enumerate().filter(|(_, block)| *block == BLOCK);
-    let spoiled =
+    let corrupted =
         written.map(|(at, _)| file.write_all_at(&[0], (at * BLOCK.len()) as u64).unwrap());
-    assert_eq!(spoiled.count() as u64, BLOCKS);
+    assert_eq!(corrupted.count() as u64, BLOCKS);
     node
 }
 
@@ -36,7 +36,7 @@ fn wait_for_event(cluster: &Cluster, words: &str) {
 #[test]
 fn a_scrub_waits_for_an_offline_replica_and_repairs_all_of_it() {
     let cluster = &demo_cluster(Setup::three());
-    let node = spoil_a_replica(cluster);
+    let node = corrupt_a_replica(cluster);
     cluster.run_at(0, "volume scrub demo");
     wait_for_event(cluster, &format!("did not finish: the replica on {}", cluster.name(node)));
     let scrub = &cluster.show_at(0, "volume show demo")["scrub"];
@@ -56,7 +56,7 @@ fn a_scrub_waits_for_an_offline_replica_and_repairs_all_of_it() {
 #[test]
 fn one_automatic_scrub_repairs_a_detached_volume() {
     let cluster = &demo_cluster(Setup::three().with(["--scrub-every", "2s"]));
-    let node = spoil_a_replica(cluster);
+    let node = corrupt_a_replica(cluster);
     cluster.start(node).unwrap();
     wait_for_event(cluster, &format!("repaired {BLOCKS} bad copies of blocks"));
     cluster.attach(0).unwrap();

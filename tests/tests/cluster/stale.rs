@@ -13,7 +13,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 /// The time that a resumed engine gets to answer its queued requests.
-const ANSWER: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A round: the engine moves from `old` to `new` while `old` is stopped. Writes
 /// `round` before and `round + 1` after.
@@ -49,14 +49,14 @@ async fn take_over(cluster: &Cluster, old: usize, new: usize, round: u8) {
 
     cluster.signal(old, Signal::CONT).unwrap();
     for asked in asked {
-        if let Ok(Ok(Ok(found))) = timeout(ANSWER, asked).await {
+        if let Ok(Ok(Ok(found))) = timeout(REPLY_TIMEOUT, asked).await {
             panic!("a replaced engine answered a read with {found}, round {round}");
         }
     }
-    if let Ok(Ok(Ok(()))) = timeout(ANSWER, late).await {
+    if let Ok(Ok(Ok(()))) = timeout(REPLY_TIMEOUT, late).await {
         panic!("a replaced engine acknowledged a write, round {round}");
     }
-    if let Ok(Ok(Ok(found))) = timeout(ANSWER, fresh).await {
+    if let Ok(Ok(Ok(found))) = timeout(REPLY_TIMEOUT, fresh).await {
         panic!("a replaced engine answered a new connection with {found}, round {round}");
     }
     match open_export(cluster, old, VOLUME).await {

@@ -28,8 +28,8 @@ fn survive(scenario: &Scenario) -> Totals {
         assert!(outcome.blocks_compared > 0, "{outcome}");
         assert!(outcome.snapshots.created + outcome.snapshots.failed > 0, "{outcome}");
         for (kind, planned) in FaultKind::KINDS.iter().zip(planned(campaign)) {
-            let struck = outcome.fault_counts.get(kind).copied().unwrap_or(0);
-            assert_eq!(struck, planned, "{kind}: {outcome}");
+            let injected = outcome.fault_counts.get(kind).copied().unwrap_or(0);
+            assert_eq!(injected, planned, "{kind}: {outcome}");
         }
     });
     totals

@@ -25,7 +25,7 @@ fn survive(name: &str, dir: &Path, options: Options, rounds: u64, seed: u64) -> 
         progress_every: 10,
     };
     let mut server = DaemonServer::new(options);
-    let outcome = verify::run_alone(&mut server, plan).map_err(|error| error.to_string());
+    let outcome = verify::run_blocking(&mut server, plan).map_err(|error| error.to_string());
     let outcome = outcome.and_then(|report| {
         println!("{name}: {report}");
         report.verdict(plan.operations_min).map(|()| report)

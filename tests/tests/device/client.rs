@@ -118,13 +118,13 @@ impl Database {
     pub(crate) fn store(&self, stop: &AtomicBool, progress: &Progress) {
         let mut client = Client::new((self.kind.client)(&self.dir));
         if !self.kind.table.is_empty() {
-            client.say(self.kind.table);
+            client.send_line(self.kind.table);
         }
         let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
             let began = Instant::now();
-            client.say(&(self.kind.store)(count + 1));
-            let answer = client.hear();
+            client.send_line(&(self.kind.store)(count + 1));
+            let answer = client.receive_line();
             assert_eq!(answer, (count + 1).to_string(), "{}", self.kind.name);
             count += 1;
             progress.longest_ms.fetch_max(began.elapsed().as_millis() as u64, Ordering::SeqCst);
@@ -135,8 +135,8 @@ impl Database {
     /// Returns how many numbers the database holds, and checks that they have no gap.
     pub(crate) fn count(&self) -> u64 {
         let mut client = Client::new((self.kind.client)(&self.dir));
-        client.say(self.kind.count);
-        let (count, last) = (client.hear(), client.hear());
+        client.send_line(self.kind.count);
+        let (count, last) = (client.receive_line(), client.receive_line());
         assert_eq!(count, last, "{}: the count differs from the last number", self.kind.name);
         count.parse().unwrap()
     }
@@ -181,11 +181,11 @@ impl Client {
         Client { stdin, stdout: BufReader::new(stdout), _process: Process(process) }
     }
 
-    fn say(&mut self, statement: &str) {
+    fn send_line(&mut self, statement: &str) {
         writeln!(self.stdin, "{statement}").unwrap();
     }
 
-    fn hear(&mut self) -> String {
+    fn receive_line(&mut self) -> String {
         let mut line = String::new();
         self.stdout.read_line(&mut line).unwrap();
         line.trim().to_owned()

@@ -21,7 +21,7 @@ const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
 /// Enough space for all writes, until a fault fills the disk.
 const DISK_BYTES: u64 = 4 << 30;
 /// The number of further transactions that prove that a database makes progress.
-const FURTHER: u64 = 5;
+const PROGRESS_TRANSACTIONS: u64 = 5;
 
 #[test]
 fn every_acknowledged_transaction_outlives_nodes_networks_disks_and_a_crash() {
@@ -64,21 +64,21 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
         let devices = devices;
         let all = databases.iter().zip(&progress);
         let clients: Vec<_> = all.map(|(db, own)| scope.spawn(|| db.store(stop, own))).collect();
-        let go_on = &|| {
+        let await_progress = &|| {
             let before = counts();
             until("further transactions", || {
                 assert!(!clients.iter().any(|client| client.is_finished()), "{}", cluster.logs());
-                counts().iter().zip(&before).all(|(now, before)| *now >= before + FURTHER)
+                counts().iter().zip(&before).all(|(now, before)| *now >= before + PROGRESS_TRANSACTIONS)
             });
         };
-        let scene = FaultContext { cluster, disk: &disk, mounts, cut, go_on };
-        go_on();
+        let scene = FaultContext { cluster, disk: &disk, mounts, cut, await_progress };
+        await_progress();
         scene.recover();
         progress.iter().for_each(|one| one.longest_ms.store(0, SeqCst));
-        for (what, deal) in node_faults::ALL {
+        for (what, inject) in node_faults::ALL {
             let began = Instant::now();
-            deal(&scene);
-            go_on();
+            inject(&scene);
+            await_progress();
             scene.recover();
             let what = format!("{what} ({:.0?})", began.elapsed());
             row(&what, progress.iter().map(|one| one.longest_ms.swap(0, SeqCst)));
@@ -90,11 +90,11 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
         assert!(load.0.try_wait().unwrap().is_none(), "pgbench has ended with an error");
     }
     for (device, log) in devices.iter().zip(logs) {
-        let is = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
-        let lines = log.map_or(Vec::new(), |mut log| log.about(&is).unwrap());
+        let kernel_name = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
+        let lines = log.map_or(Vec::new(), |mut log| log.about(&kernel_name).unwrap());
         // This compares whole words, because `loop10` contains `loop1`.
         let names_it =
-            |line: &&String| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == is);
+            |line: &&String| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == kernel_name);
         assert!(!lines.iter().filter(names_it).any(|line| line.contains("rror")), "{lines:#?}");
     }
 

@@ -46,7 +46,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
         let mut kernel = KernelLog::from_now().ok();
         let device = Device::attach(cluster, 0, &name, &args).unwrap();
         let helper = device.helper().unwrap();
-        let is = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
+        let kernel_name = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
         let (file, stop) = (mount.join("records"), AtomicBool::new(false));
         let (count, longest) = thread::scope(|scope| {
             let appending = scope.spawn(|| append(&file, &stop));
@@ -72,7 +72,7 @@ fn a_file_system_waits_while_its_node_is_away_and_its_engine_moves() {
         assert!(count > 10, "{count}");
         assert_eq!(device.helper().unwrap(), helper, "the helper must not have been replaced");
         if let Some(kernel) = &mut kernel {
-            let errors = kernel.about(&is).unwrap();
+            let errors = kernel.about(&kernel_name).unwrap();
             let errors: Vec<_> = errors.iter().filter(|line| line.contains("rror")).collect();
             assert!(errors.is_empty(), "{errors:#?}");
         }

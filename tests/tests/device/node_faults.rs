@@ -26,7 +26,7 @@ pub(crate) struct FaultContext<'a> {
     /// The minimum duration of a partition.
     pub(crate) cut: Duration,
     /// Waits until every application has made further progress.
-    pub(crate) go_on: &'a dyn Fn(),
+    pub(crate) await_progress: &'a dyn Fn(),
 }
 
 /// A fault's name, and the function that injects and undoes it.
@@ -45,10 +45,10 @@ pub(crate) const ALL: [Fault; 9] = [
     }),
     ("a replica's node is killed", |scene| {
         scene.cluster.kill(OTHER).unwrap();
-        (scene.go_on)();
+        (scene.await_progress)();
         scene.cluster.start(OTHER).unwrap();
     }),
-    ("a replica's node is cut off", |scene| scene.cut_off(OTHER, scene.go_on)),
+    ("a replica's node is cut off", |scene| scene.cut_off(OTHER, scene.await_progress)),
     ("its node is cut off", |scene| scene.cut_off(OWN, &|| {})),
     ("a replica's disk is full", |scene| scene.fill_disk()),
     ("the engine moves", |scene| {
@@ -64,7 +64,7 @@ impl FaultContext<'_> {
     /// them.
     pub(crate) fn recover(&self) {
         for (name, _) in self.mounts {
-            let is_healthy = |volume: &Value| following(volume) == self.cluster.len();
+            let is_healthy = |volume: &Value| in_sync_voters(volume) == self.cluster.len();
             let show = ["volume", "show", name];
             self.cluster.wait(OWN, &show, COME_UP_MAX, "all replicas", is_healthy).unwrap();
         }
@@ -92,15 +92,15 @@ impl FaultContext<'_> {
             let volume = self.cluster.show_at(OWN, &format!("volume show {name}"));
             let disks = self.cluster.show_at(OWN, "disk list");
             let is_full = |disk: &Value| disk["used_percent"].as_u64() >= Some(99);
-            following(&volume) < self.cluster.len() && disks.as_array().unwrap().iter().any(is_full)
+            in_sync_voters(&volume) < self.cluster.len() && disks.as_array().unwrap().iter().any(is_full)
         });
-        (self.go_on)();
-        self.disk.relieve().unwrap();
+        (self.await_progress)();
+        self.disk.undo_fill().unwrap();
     }
 }
 
 /// Returns the number of replicas that vote and are streaming.
-fn following(volume: &Value) -> usize {
+fn in_sync_voters(volume: &Value) -> usize {
     let replicas = volume["replicas"].as_array().into_iter().flatten();
     replicas.filter(|replica| replica["voter"] == true && replica["state"] == "streaming").count()
 }

@@ -21,7 +21,7 @@ fn a_service_waits_for_its_node_and_does_not_reclaim_a_volume_after_a_takeover()
         let socket = cluster.root().join("notify");
         let manager = UnixDatagram::bind(&socket).unwrap();
         manager.set_read_timeout(Some(COME_UP_MAX)).unwrap();
-        let hear = |what: &str| {
+        let await_notification = |what: &str| {
             until(what, || {
                 let mut output = [0; 1024];
                 manager.recv(&mut output).unwrap();
@@ -39,22 +39,22 @@ fn a_service_waits_for_its_node_and_does_not_reclaim_a_volume_after_a_takeover()
         // At boot, the service and its node start concurrently.
         cluster.stop(0).unwrap();
         let service = start();
-        hear("STATUS=waiting: no node runs");
+        await_notification("STATUS=waiting: no node runs");
         cluster.start(0).unwrap();
-        hear("READY=1");
+        await_notification("READY=1");
         let device = Device::attach(cluster, 0, &name, &[]).unwrap();
         processes::kill(device.helper().unwrap()).unwrap();
         assert_eq!(exit_code(service), Some(75), "the service must request a restart");
 
         let service = start();
-        hear("READY=1");
+        await_notification("READY=1");
         assert_eq!(device.listed().unwrap()["helper_lives"], true);
         kill_process(Pid::from_child(&service.0), Signal::TERM).unwrap();
         assert_eq!(exit_code(service), Some(0));
         assert!(!device.path().exists() && holder().is_null());
 
         let service = start();
-        hear("READY=1");
+        await_notification("READY=1");
         cluster.run_at(1, &format!("volume attach {name}"));
         assert_eq!(exit_code(service), Some(1));
         assert_eq!(exit_code(start()), Some(1));

@@ -18,7 +18,8 @@ fn a_device_and_a_share_recover_after_their_engine_has_moved() {
             cluster.show_at(0, &format!("volume show {name}"))["sessions"] == 1
         });
 
-        // The holder's machine has restarted, and its idle relay is no user of the volume.
+        // As after a reboot of the attached machine, only its idle relay has a session. That must
+        // not keep a device from attaching.
         let device = Device::attach(cluster, 0, &name, &[]).unwrap();
         move_engine();
         drop(device);

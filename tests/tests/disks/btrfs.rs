@@ -52,7 +52,7 @@ fn fills_up(data_dir: impl Fn(&SmallDisk, &Path) -> std::path::PathBuf) {
             assert!(!log.contains("the disk has failed"), "{log}");
 
             tools::succeed(&mut command!("btrfs", "subvolume", "delete", &snapshot)).unwrap();
-            disk.relieve().unwrap();
+            disk.undo_fill().unwrap();
             client.write_all_soon().await;
             client.check().await;
             assert!(!daemon.has_ended().unwrap(), "the node must keep running");

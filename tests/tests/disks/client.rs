@@ -11,7 +11,7 @@ const BLOCK: usize = 4096;
 /// The NBD error code for `ENOSPC`.
 const NO_SPACE: u32 = 28;
 /// A write that takes longer than this is assumed to be waiting for space.
-const WAITS: Duration = Duration::from_secs(4);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The node must notice freed space within this time.
 const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -51,7 +51,7 @@ impl Client {
             data: &data,
         };
         self.written[at].1.push(self.version);
-        match timeout(WAITS, self.connection.call(request)).await {
+        match timeout(WRITE_TIMEOUT, self.connection.call(request)).await {
             Ok(Ok(_)) => {
                 self.written[at] = (self.version, Vec::new());
                 true

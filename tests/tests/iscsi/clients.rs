@@ -74,7 +74,8 @@ fn a_session_sees_the_holes_that_another_client_makes() {
     let fixture = serve(&[]);
     let (_bridge, uri) = bridge(&fixture);
     let map = |uri: &str| ok(&mut command!("nbdinfo", "--map", "--totals", uri));
-    // QEMU remembers only the last run of data.
+    // QEMU caches the last data extent that it saw. This write keeps that extent away from the
+    // ranges that change below.
     qemu_io(fixture.unix(), &["write 100M 4k"]);
     for change in ["write 0 8M", "discard 3M 64k", "write -z -u 1M 4k", "write 3M 8k"] {
         qemu_io(fixture.unix(), &[change]);

@@ -1,6 +1,6 @@
 //! Authentication and authorisation in the management API.
 
-use super::rig::{SecureCluster, done, has, mistyped, refused, run, secure};
+use super::rig::{SecureCluster, expect_success, assert_contains, mistyped, expect_failure, run, secure};
 use crate::support::soon;
 use holdfast_tests::cluster::API_PORT;
 use holdfast_tests::command;
@@ -21,15 +21,15 @@ pub(crate) fn curl(rig: &SecureCluster, authority: &str, token: &str, path: &str
 
 #[track_caller]
 pub(crate) fn status(curl: &mut Command) -> u16 {
-    let out = done(run(curl));
+    let out = expect_success(run(curl));
     out[out.len() - 3..].parse().unwrap()
 }
 
 #[test]
 fn each_role_has_exactly_its_permissions() {
     let rig = SecureCluster::serving(secure(1));
-    rig.does("volume create other --size 1MiB --replicas 1");
-    let token = |role| rig.does(&format!("token create --role {role}"));
+    rig.run_ok("volume create other --size 1MiB --replicas 1");
+    let token = |role| rig.run_ok(&format!("token create --role {role}"));
     let tokens = ["join", "user --volume demo", "viewer", "operator", "admin"].map(token);
     for (line, may) in [
         ("volume show demo", "-uvoa"),
@@ -58,19 +58,19 @@ fn each_role_has_exactly_its_permissions() {
         }
     }
     let user = &tokens[1];
-    assert!(!done(rig.with_token(user, "status -o json")).contains("\"other\""));
-    rig.does("volume detach demo");
-    rig.does("volume delete demo");
+    assert!(!expect_success(rig.with_token(user, "status -o json")).contains("\"other\""));
+    rig.run_ok("volume detach demo");
+    rig.run_ok("volume delete demo");
     soon("its name", || rig.ask(0, "volume create demo --size 1MiB --replicas 1").code == 0);
-    refused(rig.with_token(user, "volume show demo"), "was deleted");
+    expect_failure(rig.with_token(user, "volume show demo"), "was deleted");
 }
 
 /// The routes come from the API's own list, so new ones are tested too.
 #[test]
 fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
     let rig = SecureCluster::founded(secure(1));
-    let (authority, viewer) = (rig.authority(), rig.does("token create --role viewer"));
-    let document = done(run(curl(&rig, &authority, "", "/openapi.json").args(["-w", ""])));
+    let (authority, viewer) = (rig.authority(), rig.run_ok("token create --role viewer"));
+    let document = expect_success(run(curl(&rig, &authority, "", "/openapi.json").args(["-w", ""])));
     let document: Value = serde_json::from_str(&document).unwrap();
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.contains_key("/v1/tokens"));
@@ -84,10 +84,10 @@ fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
             assert!(method == "GET" || with(&viewer) == 403, "{method} {path}");
         }
     }
-    refused(run(curl(&rig, &authority, &viewer, "/v1/status").args(["--tls-max", "1.2"])), "alert");
+    expect_failure(run(curl(&rig, &authority, &viewer, "/v1/status").args(["--tls-max", "1.2"])), "alert");
     let in_the_clear = format!("http://{}/v1/status", rig.at(0, API_PORT));
-    has(
-        &done(run(&mut command!(
+    assert_contains(
+        &expect_success(run(&mut command!(
             "curl",
             "--noproxy",
             "*",
@@ -102,20 +102,20 @@ fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
 #[test]
 fn bad_tokens_get_a_reason_until_they_are_rate_limited() {
     let rig = SecureCluster::founded(secure(1));
-    let token = |further| rig.does(&format!("token create --role viewer {further}"));
+    let token = |further| rig.run_ok(&format!("token create --role viewer {further}"));
     let [brief, gone, used, unused] = ["brief --expires 1s", "gone", "used", "unused"].map(token);
     std::fs::write(rig.path("token"), format!("{used}\n")).unwrap();
-    done(run(rig.remote("status").args(["--token-file", &rig.path("token")])));
-    done(rig.with_token(&gone, "status"));
-    rig.does("token revoke gone");
-    refused(rig.with_token(&gone, "status"), "was revoked");
-    refused(rig.with_token(&mistyped(&used), "status"), "unknown to this cluster");
-    refused(rig.with_token(&used[..50], "status"), "is not a valid token");
+    expect_success(run(rig.remote("status").args(["--token-file", &rig.path("token")])));
+    expect_success(rig.with_token(&gone, "status"));
+    rig.run_ok("token revoke gone");
+    expect_failure(rig.with_token(&gone, "status"), "was revoked");
+    expect_failure(rig.with_token(&mistyped(&used), "status"), "unknown to this cluster");
+    expect_failure(rig.with_token(&used[..50], "status"), "is not a valid token");
     soon("its end", || rig.with_token(&brief, "status").err.contains("brief expired"));
 
     assert!((0..10).any(|_| rig.with_token(&gone, "status").err.contains("too many tries")));
-    refused(rig.with_token(&unused, "status"), "too many tries");
-    done(rig.with_token(&used, "status"));
+    expect_failure(rig.with_token(&unused, "status"), "too many tries");
+    expect_success(rig.with_token(&used, "status"));
     let mut elsewhere = curl(&rig, &rig.authority(), &unused, "/v1/status");
     assert_eq!(status(elsewhere.args(["--interface", "127.0.0.2"])), 200);
 }
@@ -132,8 +132,8 @@ fn the_socket_group_can_use_the_api_but_not_read_the_keys() {
             ["curl", "-fsS", "-X", "DELETE", "http://localhost/v1/tokens/nodes", "--unix-socket"];
         run(of(group).args(curl).arg(rig.dir(0).join("api.sock")))
     };
-    refused(revoke("47111"), "connect");
-    done(revoke("47110"));
-    has(&rig.does("audit"), "uid 65534");
-    refused(run(of("47110").arg("cat").arg(rig.dir(0).join("keys"))), "Permission denied");
+    expect_failure(revoke("47111"), "connect");
+    expect_success(revoke("47110"));
+    assert_contains(&rig.run_ok("audit"), "uid 65534");
+    expect_failure(run(of("47110").arg("cat").arg(rig.dir(0).join("keys"))), "Permission denied");
 }

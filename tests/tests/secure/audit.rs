@@ -1,7 +1,7 @@
 //! The audit log, which records the caller, the time and the origin of each action.
 
 use super::api::{curl, status};
-use super::rig::{SecureCluster, done, refused, run, secure};
+use super::rig::{SecureCluster, expect_success, expect_failure, run, secure};
 use crate::support::soon;
 use holdfast_tests::command;
 use serde_json::Value;
@@ -15,20 +15,20 @@ fn now_ms() -> u64 {
 fn audit_events_and_refusals_of_all_nodes_survive_a_kill() {
     let began_ms = now_ms();
     let rig = SecureCluster::serving(secure(2));
-    let anna = done(rig.ask(1, "token create anna --role operator"));
-    done(rig.with_token(&anna, "volume create hers --size 1MiB --replicas 1"));
-    refused(rig.with_token(&anna, "token revoke nodes"), "may not");
-    refused(run(&mut rig.remote("token revoke anna")), "a token");
+    let anna = expect_success(rig.ask(1, "token create anna --role operator"));
+    expect_success(rig.with_token(&anna, "volume create hers --size 1MiB --replicas 1"));
+    expect_failure(rig.with_token(&anna, "token revoke nodes"), "may not");
+    expect_failure(run(&mut rig.remote("token revoke anna")), "a token");
     let mut padded = curl(&rig, &rig.authority(), &anna, &format!("/v1/volumes?{:x<2000}", ""));
     status(padded.args(["-d", r#"{"name":"hidden","size_bytes":4096,"replicas":1}"#]));
-    done(run(&mut command!("nbdinfo", rig.uri(&rig.client("app", ""), "demo"))));
-    soon("the last entry", || rig.does("audit").contains("client app"));
+    expect_success(run(&mut command!("nbdinfo", rig.uri(&rig.client("app", ""), "demo"))));
+    soon("the last entry", || rig.run_ok("audit").contains("client app"));
     let span = began_ms..=now_ms();
 
     (0..2).for_each(|node| rig.kill(node).unwrap());
     (0..2).for_each(|node| rig.start(node).unwrap());
     rig.wait_formed().unwrap();
-    let audit = rig.shows("audit");
+    let audit = rig.run_json("audit");
     for wanted in [
         ["node1", "token nodes", "127.", "join as node node2", "done"],
         ["node2", "uid ", "unix socket", "anna", "done"],

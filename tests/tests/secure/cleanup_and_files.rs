@@ -1,6 +1,6 @@
 //! Clean-up commands are idempotent, and files that were saved on Windows are accepted.
 
-use super::rig::{SecureCluster, done, has, refused, run, secure};
+use super::rig::{SecureCluster, expect_success, assert_contains, expect_failure, run, secure};
 use crate::support::holdfast;
 use holdfast_tests::cluster::API_PORT;
 use std::fs;
@@ -8,9 +8,9 @@ use std::fs;
 #[test]
 fn clean_up_commands_succeed_when_their_object_is_gone() {
     let rig = SecureCluster::serving(secure(1));
-    let disk = rig.shows("disk list")[0]["id"].as_str().unwrap().to_owned();
+    let disk = rig.run_json("disk list")[0]["id"].as_str().unwrap().to_owned();
     let gone = "0123abcd-0000-4000-8000-000000000000";
-    rig.does("volume create idle --size 1MiB --replicas 1");
+    rig.run_ok("volume create idle --size 1MiB --replicas 1");
     for (line, output) in [
         ("volume delete gone", "no volume gone"),
         (&format!("volume delete demo --if-id {gone}"), "with the id"),
@@ -35,9 +35,9 @@ fn clean_up_commands_succeed_when_their_object_is_gone() {
         rig.ask(0, line).exits(0, output);
     }
     // These commands must fail, because what the user wanted to remove may still exist.
-    refused(rig.ask(0, "volume detach demo --if-node gone"), "no node gone");
-    refused(rig.ask(0, "disk remove /dev/sdz"), "no disk");
-    assert_eq!(rig.shows("volume show demo")["state"], "serving");
+    expect_failure(rig.ask(0, "volume detach demo --if-node gone"), "no node gone");
+    expect_failure(rig.ask(0, "disk remove /dev/sdz"), "no disk");
+    assert_eq!(rig.run_json("volume show demo")["state"], "serving");
 }
 
 #[test]
@@ -49,16 +49,16 @@ fn files_are_read_as_powershell_saves_them() {
         fs::write(rig.path(name), bytes).unwrap();
         rig.path(name)
     };
-    let token = save("token", &rig.does("token create --role viewer"));
-    done(run(&mut rig.remote(&format!("status --token-file {token}"))));
+    let token = save("token", &rig.run_ok("token create --role viewer"));
+    expect_success(run(&mut rig.remote(&format!("status --token-file {token}"))));
     // A shell keeps the carriage returns of a file that it sources.
     let variables = [("HOLDFAST_API", rig.at(0, API_PORT)), ("HOLDFAST_TOKEN_FILE", token)];
-    done(run(holdfast("status").envs(variables.map(|(name, value)| (name, value + "\r")))));
+    expect_success(run(holdfast("status").envs(variables.map(|(name, value)| (name, value + "\r")))));
 
     let config = save("node.toml", "# A comment\nno_such_key = 1");
-    refused(run(&mut holdfast(&format!("node --config {config}"))), "no_such_key");
+    expect_failure(run(&mut holdfast(&format!("node --config {config}"))), "no_such_key");
 
-    let export = save("export", &rig.does("cluster export"));
+    let export = save("export", &rig.run_ok("cluster export"));
     rig.stop(0).unwrap();
-    has(&rig.ask(0, &format!("cluster recover --from {export}")).out, "node1");
+    assert_contains(&rig.ask(0, &format!("cluster recover --from {export}")).out, "node1");
 }

@@ -1,6 +1,6 @@
 //! One node's wall clock jumps by years while the node runs.
 
-use super::rig::{SecureCluster, done, plain, refused, shifted};
+use super::rig::{SecureCluster, expect_success, plain, expect_failure, with_clock_offset};
 
 /// Starts the cluster with a last node whose clock offset the returned function sets.
 fn with_jumping_clock(nodes: usize) -> (SecureCluster, impl Fn(&str)) {
@@ -17,7 +17,7 @@ fn with_jumping_clock(nodes: usize) -> (SecureCluster, impl Fn(&str)) {
     let start = |node| match node + 1 == nodes {
         true => rig.start_as(node, |command| {
             let from_file = [("FAKETIME_TIMESTAMP_FILE", &*file), ("FAKETIME_NO_CACHE", "1")];
-            shifted(command, "").env_remove("FAKETIME").envs(from_file)
+            with_clock_offset(command, "").env_remove("FAKETIME").envs(from_file)
         }),
         false => rig.start(node),
     };
@@ -30,20 +30,20 @@ fn a_clock_that_jumps_deletes_no_token_and_no_client() {
     for nodes in [1, 3] {
         let (rig, jump) = with_jumping_clock(nodes);
         let wrong = nodes - 1;
-        rig.does("volume create demo --size 16MiB");
-        let admin = rig.does("cluster secure");
+        rig.run_ok("volume create demo --size 16MiB");
+        let admin = rig.run_ok("cluster secure");
         rig.client("app", "");
         // This opens the node's connections to its peers, which would refuse new ones after the jump.
-        done(rig.ask(wrong, "token create grafana --role viewer"));
+        expect_success(rig.ask(wrong, "token create grafana --role viewer"));
         for (by, name) in [("+730d", "ahead"), ("-730d", "behind")] {
             jump(by);
-            done(rig.ask(wrong, &format!("token create {name} --role viewer")));
-            refused(rig.ask(wrong, "token create grafana --role viewer"), "revoke it");
+            expect_success(rig.ask(wrong, &format!("token create {name} --role viewer")));
+            expect_failure(rig.ask(wrong, "token create grafana --role viewer"), "revoke it");
         }
         jump("+0");
-        done(rig.with_token(&admin, "volume list"));
-        assert_eq!(rig.shows("client list")[0]["name"], "app");
-        let tokens = rig.shows("token list");
+        expect_success(rig.with_token(&admin, "volume list"));
+        assert_eq!(rig.run_json("client list")[0]["name"], "app");
+        let tokens = rig.run_json("token list");
         let expired = tokens.as_array().unwrap().iter().filter(|token| token["expired"] == true);
         assert_eq!(
             expired.count(),

@@ -1,7 +1,7 @@
 //! Encrypted volumes, and the wrapping keys that protect their volume keys.
 
 use super::rig::{
-    BLOCKS, PLAINTEXT, SecureCluster, done, files_with, has, plain, refused, run, secure,
+    BLOCKS, PLAINTEXT, SecureCluster, expect_success, files_with, assert_contains, plain, expect_failure, run, secure,
 };
 use crate::support::{items, soon};
 use holdfast_tests::cluster::{COME_UP_MAX, wrapping_key};
@@ -22,17 +22,17 @@ fn nodes_without_the_key_store_rebuild_and_scrub_ciphertext() {
     rig.fill(0);
     rig.wait_applied(0, COME_UP_MAX).unwrap();
     rig.give_wrapping_keys(&[&wrapping_key()]).unwrap();
-    refused(rig.ask(0, "volume move demo node2"), "which this node lacks");
+    expect_failure(rig.ask(0, "volume move demo node2"), "which this node lacks");
     assert!(rig.is_filled(0));
-    rig.does("volume detach demo");
-    refused(rig.ask(0, "volume attach demo"), "which this node lacks");
+    rig.run_ok("volume detach demo");
+    expect_failure(rig.ask(0, "volume attach demo"), "which this node lacks");
 
-    let before = rig.shows("volume show demo").to_string();
+    let before = rig.run_json("volume show demo").to_string();
     rig.stop(2).unwrap();
     rig.exchange_disk(2, rig.dir(2).join("empty"));
     rig.start(2).unwrap();
     soon("a new replica", || {
-        let volume = rig.shows("volume show demo");
+        let volume = rig.run_json("volume show demo");
         let mut ids = items(&volume["replicas"]).map(|it| it["id"].to_string());
         volume["health"]["state"] == "healthy"
             && ids.len() == 3
@@ -40,12 +40,12 @@ fn nodes_without_the_key_store_rebuild_and_scrub_ciphertext() {
     });
     // Until the maintenance attachment ends, another node may run the scrub.
     soon("its engine ends", || {
-        rig.does("events").contains("volume demo: maintenance attachment ended")
+        rig.run_ok("events").contains("volume demo: maintenance attachment ended")
     });
-    rig.does("volume detach demo");
-    rig.does("volume scrub demo");
-    soon("a scrub", || rig.shows("volume show demo")["scrub"]["age_s"].is_u64());
-    assert_eq!(rig.shows("volume show demo")["scrub"]["different"], 0);
+    rig.run_ok("volume detach demo");
+    rig.run_ok("volume scrub demo");
+    soon("a scrub", || rig.run_json("volume show demo")["scrub"]["age_s"].is_u64());
+    assert_eq!(rig.run_json("volume show demo")["scrub"]["different"], 0);
 
     fs::write(rig.wrapping_keys(2), key).unwrap();
     rig.attach(2).unwrap();
@@ -59,29 +59,29 @@ fn the_wrapping_key_changes_under_a_client_once_every_node_has_the_new_one() {
     let (old, new) = (fs::read_to_string(rig.wrapping_keys(0)).unwrap(), wrapping_key());
     rig.under_load(|| {
         fs::write(rig.wrapping_keys(0), format!("{new}\n{old}")).unwrap();
-        refused(rig.ask(0, "cluster rewrap"), "node2 cannot unwrap");
+        expect_failure(rig.ask(0, "cluster rewrap"), "node2 cannot unwrap");
         rig.give_wrapping_keys(&[&new, &old]).unwrap();
-        rig.does("cluster rewrap");
+        rig.run_ok("cluster rewrap");
         rig.give_wrapping_keys(&[&old]).unwrap();
-        refused(rig.ask(0, "volume move demo node2"), "which this node lacks");
+        expect_failure(rig.ask(0, "volume move demo node2"), "which this node lacks");
         rig.give_wrapping_keys(&[&new]).unwrap();
-        rig.does("volume move demo node2");
+        rig.run_ok("volume move demo node2");
     });
 }
 
 /// Forces the engine off the second node with `leave`, while the first node relays for a client.
 /// Returns the engine's new node.
-fn next_home(relay_has_key: bool, leave: impl Fn(&SecureCluster) + Sync) -> String {
+fn next_engine_node(relay_has_key: bool, leave: impl Fn(&SecureCluster) + Sync) -> String {
     let rig = SecureCluster::serving(secure(3).with(["--shrink-after-ms", "1000"]));
     let mut home = String::new();
     rig.under_load(|| {
-        rig.does("volume move demo node2");
+        rig.run_ok("volume move demo node2");
         if !relay_has_key {
             fs::write(rig.wrapping_keys(0), wrapping_key()).unwrap();
         }
         leave(&rig);
         soon("another engine", || {
-            let volume = rig.shows("volume show demo");
+            let volume = rig.run_json("volume show demo");
             volume["attached"]["node"].as_str().unwrap().clone_into(&mut home);
             volume["state"] == "serving" && home != "node2"
         });
@@ -91,15 +91,15 @@ fn next_home(relay_has_key: bool, leave: impl Fn(&SecureCluster) + Sync) -> Stri
 
 #[test]
 fn an_engine_that_is_lost_or_stopped_passes_over_a_relay_without_the_key() {
-    assert_eq!(next_home(false, |rig| rig.kill(1).unwrap()), "node3");
-    assert_eq!(next_home(false, |rig| rig.stop(1).unwrap()), "node3");
+    assert_eq!(next_engine_node(false, |rig| rig.kill(1).unwrap()), "node3");
+    assert_eq!(next_engine_node(false, |rig| rig.stop(1).unwrap()), "node3");
 }
 
 #[test]
 fn a_drain_sends_the_engine_to_a_relay_if_that_has_the_key() {
-    let drain = |rig: &SecureCluster| drop(rig.does("node drain node2 --no-wait"));
-    assert_eq!(next_home(true, drain), "node1");
-    assert_eq!(next_home(false, drain), "node3");
+    let drain = |rig: &SecureCluster| drop(rig.run_ok("node drain node2 --no-wait"));
+    assert_eq!(next_engine_node(true, drain), "node1");
+    assert_eq!(next_engine_node(false, drain), "node3");
 }
 
 #[test]
@@ -122,20 +122,20 @@ fn a_key_moves_from_a_variable_to_vault_and_a_node_waits_for_vault() {
     fs::write(rig.path("token"), TOKEN).unwrap();
     rig.kill(0).unwrap();
     rig.bootstrap(|_| start(&[&vault.source(), "env:KEY"])).unwrap();
-    has(&rig.does("cluster rewrap"), "vault:holdfast:v1");
+    assert_contains(&rig.run_ok("cluster rewrap"), "vault:holdfast:v1");
     vault.post("transit/keys/holdfast/rotate", "{}").unwrap();
-    rig.does("cluster rewrap");
-    has(&rig.does("volume show demo"), "vault:holdfast:v2");
+    rig.run_ok("cluster rewrap");
+    assert_contains(&rig.run_ok("volume show demo"), "vault:holdfast:v2");
 
     fs::write(rig.path("token"), "expired").unwrap();
     rig.kill(0).unwrap();
     rig.bootstrap(|_| start(&[&vault.source()])).unwrap();
-    soon("the cause", || rig.does("volume show demo").contains("permission denied"));
+    soon("the cause", || rig.run_ok("volume show demo").contains("permission denied"));
     fs::write(rig.path("token"), TOKEN).unwrap();
     soon("the volume", || rig.is_filled(0));
 
     vault.post("sys/seal", "{}").unwrap();
-    refused(rig.ask(0, "volume create late --size 1MiB --replicas 1 --encrypted"), "sealed");
+    expect_failure(rig.ask(0, "volume create late --size 1MiB --replicas 1 --encrypted"), "sealed");
     assert!(rig.is_filled(0));
     rig.keep_log(0).unwrap();
     assert_eq!(files_with(&key, rig.root()), "");
@@ -145,7 +145,7 @@ fn a_key_moves_from_a_variable_to_vault_and_a_node_waits_for_vault() {
 #[test]
 fn an_unencrypted_volume_stores_plaintext() {
     let rig = SecureCluster::serving(plain(1));
-    refused(
+    expect_failure(
         rig.ask(0, "volume create other --size 1MiB --replicas 1 --encrypted"),
         "--wrapping-key",
     );
@@ -167,9 +167,9 @@ fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() 
         fs::copy(rig.dir(node).join("catalogue/latest.json"), day(node)).unwrap();
         assert!(keeps(node, "meta", WRAPPED));
     }
-    rig.does("volume detach demo");
+    rig.run_ok("volume detach demo");
     rig.stop(1).unwrap();
-    rig.does("volume delete demo");
+    rig.run_ok("volume delete demo");
     soon("no key in the store", || !keeps(0, "meta", WRAPPED));
     rig.start(1).unwrap();
     for node in 0..2 {
@@ -177,29 +177,29 @@ fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() 
         assert!(!keeps(node, ".", WRAPPED) && !keeps(node, ".", &in_hex));
     }
 
-    rig.does("volume create next --size 1MiB --replicas 1");
+    rig.run_ok("volume create next --size 1MiB --replicas 1");
     rig.kill(0).unwrap();
     rig.start(0).unwrap();
     soon("what went into the new store", || rig.ask(0, "volume show next").code == 0);
     (0..2).for_each(|node| rig.kill(node).unwrap());
     let copy = day(0).display().to_string();
-    has(&rig.ask(0, &format!("cluster recover --from {copy}")).out, &format!("->  {copy}"));
+    assert_contains(&rig.ask(0, &format!("cluster recover --from {copy}")).out, &format!("->  {copy}"));
 }
 
 #[test]
 fn a_cluster_that_is_recovered_stays_secure_and_reads_its_volume() {
     let rig = SecureCluster::serving(secure(3));
-    let viewer = rig.does("token create --role viewer");
+    let viewer = rig.run_ok("token create --role viewer");
     rig.fill(0);
     (0..3).for_each(|node| rig.kill(node).unwrap());
-    rig.does("cluster recover --majority-is-lost");
+    rig.run_ok("cluster recover --majority-is-lost");
     rig.start(0).unwrap();
     soon("an answer", || rig.with_token(&viewer, "volume list").code == 0);
-    refused(run(&mut rig.remote("status")), "needs TLS and a token");
+    expect_failure(run(&mut rig.remote("status")), "needs TLS and a token");
     (1..3).for_each(|node| rig.start(node).unwrap());
     rig.wait_formed().unwrap();
     soon("the volume", || rig.is_filled(0));
-    done(rig.ask(2, "cluster rotate-keys"));
+    expect_success(rig.ask(2, "cluster rotate-keys"));
 }
 
 #[test]
@@ -210,14 +210,14 @@ fn an_encrypted_volume_is_recovered_from_an_export_a_disk_and_the_wrapping_key()
     rig.bootstrap(|node| rig.start(node)).unwrap();
     rig.create_volume(&["--size", "1MiB"]).unwrap();
     rig.fill(0);
-    rig.does(&format!("cluster export {export}"));
+    rig.run_ok(&format!("cluster export {export}"));
     rig.kill(0).unwrap();
     fs::remove_dir_all(rig.dir(0)).unwrap();
-    rig.does(&format!("cluster recover --majority-is-lost --from {export} --disk {disk}"));
+    rig.run_ok(&format!("cluster recover --majority-is-lost --from {export} --disk {disk}"));
     rig.start(0).unwrap();
-    rig.logs_soon(0, "node is up");
-    rig.does(&format!("disk add {disk} --take-over"));
+    rig.wait_for_log(0, "node is up");
+    rig.run_ok(&format!("disk add {disk} --take-over"));
     rig.attach(0).unwrap();
     soon("the volume", || rig.is_filled(0));
-    done(rig.with_token(&rig.does("token create --role viewer"), "status"));
+    expect_success(rig.with_token(&rig.run_ok("token create --role viewer"), "status"));
 }

@@ -1,11 +1,11 @@
 //! The metadata group keeps working while its members and their keys change.
 
-use super::rig::{SecureCluster, done, secure};
+use super::rig::{SecureCluster, expect_success, secure};
 use crate::support::soon;
 
 fn joins(rig: &SecureCluster, node: usize) {
     rig.start(node).unwrap();
-    rig.logs_soon(node, "node is up");
+    rig.wait_for_log(node, "node is up");
 }
 
 #[test]
@@ -17,16 +17,16 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     rig.kill(away).unwrap();
     joins(&rig, new);
     // This change commits only when the witness has all earlier entries.
-    rig.does("token create --role viewer");
+    rig.run_ok("token create --role viewer");
     rig.kill(witness).unwrap();
     // The only voter stays until the other running node has become a voter.
-    done(rig.ask(new, "node remove node1"));
+    expect_success(rig.ask(new, "node remove node1"));
     soon("the new one leads", || rig.ask(new, "status").out.contains("led by node4"));
     soon("the old one ends", || rig.has_ended(0).unwrap());
 
     rig.start(away).unwrap();
-    rig.logs_soon(away, "is not listed");
+    rig.wait_for_log(away, "is not listed");
     rig.start(witness).unwrap();
     soon("node4 as the leader", || rig.ask(away, "status").out.contains("led by node4"));
-    done(rig.ask(away, "cluster rotate-keys"));
+    expect_success(rig.ask(away, "cluster rotate-keys"));
 }

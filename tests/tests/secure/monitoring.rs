@@ -1,6 +1,6 @@
 //! Failures and expiring credentials appear in the status, events and metrics.
 
-use super::rig::{SecureCluster, done, has, plain, run, shifted};
+use super::rig::{SecureCluster, expect_success, assert_contains, plain, run, with_clock_offset};
 use crate::support::{holdfast, items, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT};
 use holdfast_tests::command;
@@ -9,16 +9,16 @@ use serde_json::Value;
 /// The value of a series on a node's page.
 fn metric(rig: &SecureCluster, node: usize, series: &str) -> Option<f64> {
     let mut curl = command!("curl", "--silent", "http://localhost/metrics", "--unix-socket");
-    let page = done(run(curl.arg(rig.dir(node).join("api.sock"))));
+    let page = expect_success(run(curl.arg(rig.dir(node).join("api.sock"))));
     page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
 #[test]
 fn health_is_reported_without_an_engine_and_without_a_leader() {
     let rig = SecureCluster::serving(plain(3));
-    rig.does("volume attach demo --node node3");
+    rig.run_ok("volume attach demo --node node3");
     rig.fill(2);
-    rig.does("volume create archive --size 16MiB");
+    rig.run_ok("volume create archive --size 16MiB");
     let health = |volume: &str| format!("holdfast_volume_health{{volume=\"{volume}\"}}");
     let values = |nodes: usize, series: &str| -> Vec<f64> {
         (0..nodes).filter_map(|node| metric(&rig, node, series)).collect()
@@ -45,22 +45,22 @@ fn health_is_reported_without_an_engine_and_without_a_leader() {
 #[test]
 fn expiry_is_announced_in_status_events_and_metrics() {
     let rig = SecureCluster::serving(plain(1));
-    rig.does("cluster secure");
+    rig.run_ok("cluster secure");
     rig.client("billing", "--expires 1h");
-    rig.does("token create soon --role viewer --expires 29d");
-    rig.does("token create later --role viewer --expires 31d");
-    rig.does("token create newcomer --role join");
-    let user = rig.does("token create app --role user --volume demo");
-    soon("the events", || rig.does("events").contains("token soon"));
-    for output in [rig.does("status"), rig.does("events")] {
+    rig.run_ok("token create soon --role viewer --expires 29d");
+    rig.run_ok("token create later --role viewer --expires 31d");
+    rig.run_ok("token create newcomer --role join");
+    let user = rig.run_ok("token create app --role user --volume demo");
+    soon("the events", || rig.run_ok("events").contains("token soon"));
+    for output in [rig.run_ok("status"), rig.run_ok("events")] {
         assert_eq!(
             output.matches("client billing: its certificate expires within a day").count(),
             1
         );
-        has(&output, "token soon: it expires within 30 days");
+        assert_contains(&output, "token soon: it expires within 30 days");
         assert!(!output.contains("later") && !output.contains("newcomer"), "{output}");
     }
-    assert!(!done(rig.with_token(&user, "status")).contains("billing"));
+    assert!(!expect_success(rig.with_token(&user, "status")).contains("billing"));
 
     let expiry = |labels: &str| {
         metric(&rig, 0, &format!("holdfast_credential_expiry_timestamp_seconds{{{labels}}}"))
@@ -69,8 +69,8 @@ fn expiry_is_announced_in_status_events_and_metrics() {
     let hours = |labels| ((expiry(labels).unwrap() - billing) / 3600.0).round();
     assert_eq!(hours("kind=\"token\",name=\"later\""), 31.0 * 24.0 - 1.0);
     assert_eq!(hours("kind=\"join-token\",name=\"newcomer\""), 0.0);
-    rig.does("client revoke billing");
-    assert!(!rig.does("status").contains("billing"));
+    rig.run_ok("client revoke billing");
+    assert!(!rig.run_ok("status").contains("billing"));
     assert_eq!(expiry("kind=\"client\",name=\"billing\""), None);
 }
 
@@ -79,10 +79,10 @@ fn doctor_measures_clock_skew_with_and_without_a_local_node() {
     let rig = SecureCluster::prepare(plain(2));
     let start = |node| match node {
         0 => rig.start(node),
-        _ => rig.start_as(node, |command| shifted(command, "+10m")),
+        _ => rig.start_as(node, |command| with_clock_offset(command, "+10m")),
     };
     rig.bootstrap(start).unwrap();
-    rig.does("cluster secure");
+    rig.run_ok("cluster secure");
     let finding = |report: &str, check: &str| {
         let report: Value = serde_json::from_str(report).unwrap();
         let mut findings = items(&report["findings"]);
@@ -101,7 +101,7 @@ fn doctor_measures_clock_skew_with_and_without_a_local_node() {
     let mut fresh = holdfast(&format!("doctor -o json --data-dir {dir} --peer-api {api}"));
     let report = run(&mut fresh).out;
     assert!(is_ahead(&finding(&report, "clock")), "{report}");
-    let clock = finding(&run(shifted(&mut fresh, "+1d")).out, "clock");
+    let clock = finding(&run(with_clock_offset(&mut fresh, "+1d")).out, "clock");
     assert_eq!(clock["severity"], "failure");
-    has(clock["message"].as_str().unwrap(), "s behind this host's");
+    assert_contains(clock["message"].as_str().unwrap(), "s behind this host's");
 }

@@ -1,6 +1,6 @@
 //! libnbd and qemu with certificates. `tests/vm/prove-tls.sh` has nbd-client.
 
-use super::rig::{PLAINTEXT, SecureCluster, done, has, refused, run, secure, shifted};
+use super::rig::{PLAINTEXT, SecureCluster, expect_success, assert_contains, expect_failure, run, secure, with_clock_offset};
 use crate::support::soon;
 use holdfast_tests::cluster::{NBD_PORT, Setup};
 use holdfast_tests::command;
@@ -26,27 +26,27 @@ fn libnbd(uri: &str, script: &str) -> Command {
 #[test]
 fn a_certificate_grants_only_its_volume_and_access_mode() {
     let rig = SecureCluster::serving(secure(1));
-    rig.does("volume create other --size 1MiB --replicas 1");
-    rig.does("volume attach other");
+    rig.run_ok("volume create other --size 1MiB --replicas 1");
+    rig.run_ok("volume attach other");
     let (writer, reader) = (rig.client("writer", ""), rig.client("reader", "--read-only"));
     assert_eq!(fs::metadata(format!("{writer}/client-key.pem")).unwrap().mode() & 0o077, 0);
-    done(run(&mut qemu(&rig, &writer, "demo", "write -P 7 512 3M")));
-    done(run(&mut libnbd(&rig.uri(&writer, "demo"), "h.pwrite(h.pread(3 << 20, 512), 8 << 20)")));
-    done(run(qemu(&rig, &reader, "demo", "read -P 7 8M 3M").arg("-r")));
+    expect_success(run(&mut qemu(&rig, &writer, "demo", "write -P 7 512 3M")));
+    expect_success(run(&mut libnbd(&rig.uri(&writer, "demo"), "h.pwrite(h.pread(3 << 20, 512), 8 << 20)")));
+    expect_success(run(qemu(&rig, &reader, "demo", "read -P 7 8M 3M").arg("-r")));
 
     rig.fill(0);
-    refused(run(&mut qemu(&rig, &reader, "demo", "write 0 4k")), "Permission denied");
+    expect_failure(run(&mut qemu(&rig, &reader, "demo", "write 0 4k")), "Permission denied");
     for change in ["h.pwrite(bytes(4096), 0)", "h.trim(65536, 0)", "h.zero(4096, 0)"] {
-        refused(run(&mut libnbd(&rig.uri(&reader, "demo"), change)), "not permitted");
+        expect_failure(run(&mut libnbd(&rig.uri(&reader, "demo"), change)), "not permitted");
     }
-    has(&done(run(&mut libnbd(&rig.uri(&reader, "demo"), "print(h.pread(512, 0))"))), PLAINTEXT);
+    assert_contains(&expect_success(run(&mut libnbd(&rig.uri(&reader, "demo"), "print(h.pread(512, 0))"))), PLAINTEXT);
 
     for volume in ["other", "other@1", "none"] {
-        refused(run(&mut qemu(&rig, &writer, volume, "read 0 4k")), "is not for this volume");
+        expect_failure(run(&mut qemu(&rig, &writer, volume, "read 0 4k")), "is not for this volume");
     }
-    let listed = done(run(&mut command!("nbdinfo", "--list", rig.uri(&writer, ""))));
+    let listed = expect_success(run(&mut command!("nbdinfo", "--list", rig.uri(&writer, ""))));
     assert!(listed.contains("demo") && !listed.contains("other"), "{listed}");
-    done(run(&mut command!("nbdinfo", format!("nbd://{}/other", rig.at(0, NBD_PORT)))));
+    expect_success(run(&mut command!("nbdinfo", format!("nbd://{}/other", rig.at(0, NBD_PORT)))));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
         client
     };
     let (mut stays, mut goes) = (connect(&good), connect(&revoked));
-    rig.does("client revoke revoked");
+    rig.run_ok("client revoke revoked");
     soon("its connection ends", || goes.has_ended().unwrap());
 
     for file in ["cert", "key"] {
@@ -70,10 +70,10 @@ fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
     }
     let other = SecureCluster::serving(Setup { first_address: 1, ..secure(1) });
     let foreign = other.client("good", "");
-    refused(run(&mut qemu(&rig, &foreign, "demo", "read 0 4k")), "issuer");
+    expect_failure(run(&mut qemu(&rig, &foreign, "demo", "read 0 4k")), "issuer");
     let both = [&foreign, &good].map(|dir| fs::read(format!("{dir}/ca-cert.pem")).unwrap());
     fs::write(format!("{foreign}/ca-cert.pem"), both.concat()).unwrap();
-    soon("its end", || rig.shows("client list")[0]["expired"] == true);
+    soon("its end", || rig.run_json("client list")[0]["expired"] == true);
 
     for (certificates, cause) in [
         (&foreign, "unknown to this cluster"),
@@ -81,15 +81,15 @@ fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
         (&missing, "presented no certificate"),
         (&brief, "expired"),
     ] {
-        refused(run(&mut qemu(&rig, certificates, "demo", "read 0 4k")), cause);
-        refused(run(&mut command!("nbdcopy", rig.uri(certificates, "demo"), "null:")), "policy");
+        expect_failure(run(&mut qemu(&rig, certificates, "demo", "read 0 4k")), cause);
+        expect_failure(run(&mut command!("nbdcopy", rig.uri(certificates, "demo"), "null:")), "policy");
         assert!(
             !run(&mut command!("nbdinfo", "--list", rig.uri(certificates, "")))
                 .out
                 .contains("demo")
         );
-        rig.logs_soon(0, cause);
+        rig.wait_for_log(0, cause);
     }
-    refused(run(shifted(&mut qemu(&rig, &good, "demo", "read 0 4k"), "+1d")), "ertificate");
+    expect_failure(run(with_clock_offset(&mut qemu(&rig, &good, "demo", "read 0 4k"), "+1d")), "ertificate");
     assert!(!stays.has_ended().unwrap());
 }

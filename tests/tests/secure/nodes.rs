@@ -1,13 +1,13 @@
 //! The admission of nodes, and the errors on both sides when a node is refused.
 
-use super::rig::{SecureCluster, done, has, mistyped, plain, refused, run, secure, shifted};
+use super::rig::{SecureCluster, expect_success, assert_contains, mistyped, plain, expect_failure, run, secure, with_clock_offset};
 use crate::support::{holdfast, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT, Setup};
 use holdfast_tests::command;
 use std::fs;
 
 fn online(rig: &SecureCluster) -> usize {
-    rig.shows("node list").as_array().unwrap().iter().filter(|node| node["online"] == true).count()
+    rig.run_json("node list").as_array().unwrap().iter().filter(|node| node["online"] == true).count()
 }
 
 /// Starts two nodes. The first is the only voter, so it works without the second.
@@ -21,11 +21,11 @@ fn pair() -> SecureCluster {
 #[test]
 fn only_a_good_token_lets_a_node_join() {
     let rig = SecureCluster::founded(secure(2));
-    let brief = rig.does("token create brief --expires 1s");
-    let (good, revoked) = (rig.does("token create"), rig.does("token create gone"));
-    let admin = rig.does("token create --role admin");
-    rig.does("token revoke gone");
-    soon("its end", || rig.shows("token list").to_string().contains(r#""expired":true"#));
+    let brief = rig.run_ok("token create brief --expires 1s");
+    let (good, revoked) = (rig.run_ok("token create"), rig.run_ok("token create gone"));
+    let admin = rig.run_ok("token create --role admin");
+    rig.run_ok("token revoke gone");
+    soon("its end", || rig.run_json("token list").to_string().contains(r#""expired":true"#));
     for (token, cause) in [
         (mistyped(&good), "unknown to this cluster"),
         (revoked, "was revoked"),
@@ -34,8 +34,8 @@ fn only_a_good_token_lets_a_node_join() {
     ] {
         fs::write(rig.join_token(), token).unwrap();
         rig.start(1).unwrap();
-        rig.logs_soon(1, cause);
-        rig.logs_soon(0, cause);
+        rig.wait_for_log(1, cause);
+        rig.wait_for_log(0, cause);
         soon("it gives up", || rig.has_ended(1).unwrap());
     }
 
@@ -44,9 +44,9 @@ fn only_a_good_token_lets_a_node_join() {
         ..plain(1).with(["--seed", &rig.at(0, PEER_PORT)])
     });
     without.start(0).unwrap();
-    without.logs_soon(0, "needs a token");
-    rig.logs_soon(0, "needs a token");
-    assert_eq!(rig.shows("node list").as_array().unwrap().len(), 1);
+    without.wait_for_log(0, "needs a token");
+    rig.wait_for_log(0, "needs a token");
+    assert_eq!(rig.run_json("node list").as_array().unwrap().len(), 1);
 
     fs::write(rig.join_token(), format!("{good}\r\n")).unwrap();
     rig.start(1).unwrap();
@@ -59,16 +59,16 @@ fn a_removed_node_is_cut_off_at_once_and_stays_out() {
     // A compromised node would not leave voluntarily, so this one is paused.
     rig.freeze(1).unwrap();
     let stolen = rig.root().join("stolen");
-    done(run(&mut command!("cp", "-a", rig.dir(1), &stolen)));
+    expect_success(run(&mut command!("cp", "-a", rig.dir(1), &stolen)));
     let connections = || {
-        done(run(&mut command!("ss", "-Htn", "state", "established", "src", rig.at(0, PEER_PORT))))
+        expect_success(run(&mut command!("ss", "-Htn", "state", "established", "src", rig.at(0, PEER_PORT))))
     };
-    rig.does("node remove node2 --force");
+    rig.run_ok("node remove node2 --force");
     assert_eq!(connections(), "");
     rig.kill(1).unwrap();
     let copy = rig.start_copy(1, &stolen, 1).unwrap();
     soon("its refusal", || copy.log().contains("was removed"));
-    rig.logs_soon(0, "is not listed");
+    rig.wait_for_log(0, "is not listed");
     assert_eq!(online(&rig), 1);
 }
 
@@ -77,14 +77,14 @@ fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
     let rig = SecureCluster::prepare(plain(2).with(["--voters", "1"]));
     rig.bootstrap(|node| rig.start_as(node, |it| it.args(["--form", ["alone", "never"][node]])))
         .unwrap();
-    rig.does("cluster secure");
+    rig.run_ok("cluster secure");
     let other = SecureCluster::founded(Setup { first_address: 2, ..secure(1) });
     for (owner, cause) in [(&rig, "claims to be node"), (&other, "belongs to another cluster")] {
         rig.kill(1).unwrap();
         fs::copy(owner.dir(0).join("keys"), rig.dir(1).join("keys")).unwrap();
         rig.start(1).unwrap();
-        rig.logs_soon(0, cause);
-        rig.logs_soon(1, cause);
+        rig.wait_for_log(0, cause);
+        rig.wait_for_log(1, cause);
         assert_eq!(online(&rig), 1);
     }
 
@@ -103,19 +103,19 @@ fn a_node_with_the_keys_of_another_node_or_cluster_is_refused() {
 #[test]
 fn a_join_token_is_refused_for_a_name_in_use_and_by_another_cluster() {
     let rig = pair();
-    let id = || rig.shows("node list")[1]["id"].take();
+    let id = || rig.run_json("node list")[1]["id"].take();
     let before = id();
     let twin = rig.start_copy(1, &rig.root().join("twin"), 2).unwrap();
     soon("the join to be refused", || twin.log().contains("does not let this node join"));
-    has(&twin.log(), "node2");
+    assert_contains(&twin.log(), "node2");
     assert_eq!((online(&rig), id()), (2, before));
 
     let other = SecureCluster::founded(Setup { first_address: 3, ..secure(2) });
     fs::copy(rig.join_token(), other.join_token()).unwrap();
     other.start(1).unwrap();
-    (0..2).for_each(|node| other.logs_soon(node, "belongs to another cluster"));
-    refused(
-        other.with_token(&rig.does("token create --role admin"), "status"),
+    (0..2).for_each(|node| other.wait_for_log(node, "belongs to another cluster"));
+    expect_failure(
+        other.with_token(&rig.run_ok("token create --role admin"), "status"),
         "belongs to another cluster",
     );
 }
@@ -124,19 +124,19 @@ fn a_join_token_is_refused_for_a_name_in_use_and_by_another_cluster() {
 fn a_clock_that_is_off_by_a_day_is_named_and_an_hour_does_no_harm() {
     const CAUSE: &str = "clocks differ by about 24 h";
     let rig = pair();
-    let viewer = rig.does("token create --role viewer");
+    let viewer = rig.run_ok("token create --role viewer");
     for by in ["+1d", "-1d"] {
         rig.kill(1).unwrap();
-        rig.start_as(1, |node| shifted(node, by)).unwrap();
-        (0..2).for_each(|node| rig.logs_soon(node, CAUSE));
+        rig.start_as(1, |node| with_clock_offset(node, by)).unwrap();
+        (0..2).for_each(|node| rig.wait_for_log(node, CAUSE));
         assert_eq!(online(&rig), 1);
-        refused(run(shifted(rig.remote("status").env("HOLDFAST_TOKEN", &viewer), by)), CAUSE);
-        done(rig.with_token(&viewer, "volume list"));
+        expect_failure(run(with_clock_offset(rig.remote("status").env("HOLDFAST_TOKEN", &viewer), by)), CAUSE);
+        expect_success(rig.with_token(&viewer, "volume list"));
     }
     // A member restarts without its token.
-    rig.does("token revoke nodes");
+    rig.run_ok("token revoke nodes");
     fs::remove_file(rig.join_token()).unwrap();
     rig.kill(1).unwrap();
-    rig.start_as(1, |node| shifted(node, "+1h")).unwrap();
+    rig.start_as(1, |node| with_clock_offset(node, "+1h")).unwrap();
     rig.wait_formed().unwrap();
 }

@@ -54,13 +54,13 @@ impl SecureCluster {
 
     /// Runs a command that must succeed on the first node, and returns its output.
     #[track_caller]
-    pub(crate) fn does(&self, line: &str) -> String {
-        done(self.ask(0, line))
+    pub(crate) fn run_ok(&self, line: &str) -> String {
+        expect_success(self.ask(0, line))
     }
 
     #[track_caller]
-    pub(crate) fn shows(&self, line: &str) -> Value {
-        serde_json::from_str(&self.does(&format!("{line} -o json"))).unwrap()
+    pub(crate) fn run_json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.run_ok(&format!("{line} -o json"))).unwrap()
     }
 
     /// A command for the first node's TCP port.
@@ -75,14 +75,14 @@ impl SecureCluster {
     /// The file with the certificate of the cluster's authority.
     pub(crate) fn authority(&self) -> String {
         let path = self.path("authority.pem");
-        std::fs::write(&path, self.shows("status")["security"]["authority"].as_str().unwrap())
+        std::fs::write(&path, self.run_json("status")["security"]["authority"].as_str().unwrap())
             .unwrap();
         path
     }
 
     /// Creates a client certificate for `demo`, and returns its directory.
     pub(crate) fn client(&self, name: &str, further: &str) -> String {
-        self.does(&format!(
+        self.run_ok(&format!(
             "client create {name} --volume demo --out {} {further}",
             self.path(name)
         ));
@@ -96,7 +96,7 @@ impl SecureCluster {
 
     pub(crate) fn fill(&self, node: usize) {
         std::fs::write(self.path("filling"), filling()).unwrap();
-        done(run(&mut command!("nbdcopy", self.path("filling"), self.unix(node, "demo"))));
+        expect_success(run(&mut command!("nbdcopy", self.path("filling"), self.unix(node, "demo"))));
     }
 
     /// Whether a node serves what [`SecureCluster::fill`] wrote.
@@ -105,7 +105,7 @@ impl SecureCluster {
     }
 
     #[track_caller]
-    pub(crate) fn logs_soon(&self, node: usize, words: &str) {
+    pub(crate) fn wait_for_log(&self, node: usize, words: &str) {
         soon(&format!("{words:?} from {}", self.name(node)), || self.log(node).contains(words));
     }
 
@@ -150,7 +150,7 @@ fn filling() -> String {
 }
 
 /// Offsets the command's wall clock by an amount such as `+1d`.
-pub(crate) fn shifted<'a>(command: &'a mut Command, by: &str) -> &'a mut Command {
+pub(crate) fn with_clock_offset<'a>(command: &'a mut Command, by: &str) -> &'a mut Command {
     command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
     command.envs([("FAKETIME", by), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")])
 }
@@ -173,18 +173,18 @@ pub(crate) fn run(command: &mut Command) -> ToolOutput {
 }
 
 #[track_caller]
-pub(crate) fn done(output: ToolOutput) -> String {
+pub(crate) fn expect_success(output: ToolOutput) -> String {
     assert_eq!(output.code, 0, "{}\n{}", output.out, output.err);
     output.out.trim().to_owned()
 }
 
 #[track_caller]
-pub(crate) fn refused(output: ToolOutput, words: &str) {
+pub(crate) fn expect_failure(output: ToolOutput, words: &str) {
     assert_ne!(output.code, 0, "{output:?}");
-    has(&(output.out + &output.err), words);
+    assert_contains(&(output.out + &output.err), words);
 }
 
 #[track_caller]
-pub(crate) fn has(text: &str, words: &str) {
+pub(crate) fn assert_contains(text: &str, words: &str) {
     assert!(text.contains(words), "no {words:?} in:\n{text}");
 }

@@ -1,6 +1,6 @@
 //! A cluster becomes secure, and gets new keys, while it is in use.
 
-use super::rig::{PLAINTEXT, SecureCluster, done, files_with, has, plain, refused, run};
+use super::rig::{PLAINTEXT, SecureCluster, expect_success, files_with, assert_contains, plain, expect_failure, run};
 use crate::support::soon;
 use holdfast_tests::cluster::{API_PORT, NBD_PORT, PEER_PORT};
 use holdfast_tests::command;
@@ -11,24 +11,24 @@ use serde_json::json;
 fn a_client_notices_neither_securing_nor_rotating() {
     let rig = SecureCluster::serving(plain(3));
     assert_eq!(
-        rig.shows("status")["security"]["warnings"],
+        rig.run_json("status")["security"]["warnings"],
         json!([]),
         "a cluster on loopback must not warn"
     );
-    refused(rig.ask(0, "token create"), "holdfast cluster secure");
-    done(run(&mut rig.remote("status")));
+    expect_failure(rig.ask(0, "token create"), "holdfast cluster secure");
+    expect_success(run(&mut rig.remote("status")));
     // The engine moves, so that the client's requests also pass between nodes.
-    rig.does("volume move demo node2");
+    rig.run_ok("volume move demo node2");
     rig.under_load(|| {
-        let admin = rig.does("cluster secure");
-        refused(run(&mut rig.remote("status")), "needs TLS and a token");
-        assert_eq!(rig.does("cluster secure"), "", "the token is printed only once");
-        let (client, before) = (rig.client("old", ""), rig.shows("status")["security"].take());
-        done(rig.with_token(&admin, "cluster rotate-keys"));
-        let after = rig.shows("status")["security"].take();
+        let admin = rig.run_ok("cluster secure");
+        expect_failure(run(&mut rig.remote("status")), "needs TLS and a token");
+        assert_eq!(rig.run_ok("cluster secure"), "", "the token is printed only once");
+        let (client, before) = (rig.client("old", ""), rig.run_json("status")["security"].take());
+        expect_success(rig.with_token(&admin, "cluster rotate-keys"));
+        let after = rig.run_json("status")["security"].take();
         assert!(after["generation"] == 2 && after["authority"] != before["authority"], "{after}");
-        done(rig.with_token(&admin, "status"));
-        done(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
+        expect_success(rig.with_token(&admin, "status"));
+        expect_success(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
     });
     rig.identical(0).unwrap();
 }
@@ -38,23 +38,23 @@ fn a_change_of_keys_waits_for_a_node_that_is_down() {
     let rig = SecureCluster::serving(plain(3));
     rig.under_load(|| {
         rig.kill(2).unwrap();
-        refused(rig.ask(0, "cluster secure"), "node3");
+        expect_failure(rig.ask(0, "cluster secure"), "node3");
         rig.start(2).unwrap();
         for (generation, line) in [(1, "cluster secure"), (2, "cluster rotate-keys")] {
             rig.wait_formed().unwrap();
             let keys = || std::fs::read(rig.dir(2).join("keys")).ok();
             let before = keys();
             std::thread::scope(|threads| {
-                threads.spawn(|| rig.does(line));
+                threads.spawn(|| rig.run_ok(line));
                 soon("its first step", || keys() != before);
                 rig.kill(2).unwrap();
                 soon("the others' steps", || {
-                    let now = &rig.shows("status")["security"];
+                    let now = &rig.run_json("status")["security"];
                     now["waits_for"] == json!(["node3"]) || now["generation"] == generation
                 });
                 rig.start(2).unwrap();
             });
-            assert_eq!(rig.shows("status")["security"]["generation"], generation);
+            assert_eq!(rig.run_json("status")["security"]["generation"], generation);
         }
     });
     rig.identical(0).unwrap();
@@ -62,7 +62,7 @@ fn a_change_of_keys_waits_for_a_node_that_is_down() {
 
 /// Captures the second node's traffic. Returns whether it reveals a client's data, and whether it
 /// reveals the name of a new volume.
-fn overheard(rig: &SecureCluster, name: &str) -> [bool; 2] {
+fn visible_on_wire(rig: &SecureCluster, name: &str) -> [bool; 2] {
     const END: &str = "the-end-of-the-recording";
     let file = rig.path(name);
     let mut tcpdump = rig.network().command(1, "tcpdump");
@@ -70,7 +70,7 @@ fn overheard(rig: &SecureCluster, name: &str) -> [bool; 2] {
     let tcpdump = Daemon::spawn_command(tcpdump).unwrap();
     soon("tcpdump", || tcpdump.log().contains("listening on"));
     rig.fill(0);
-    rig.does(&format!("volume create {name} --size 1MiB"));
+    rig.run_ok(&format!("volume create {name} --size 1MiB"));
     rig.identical(0).unwrap();
     soon("all packets", || {
         let last = format!("http://{}/{END}", rig.at(1, API_PORT));
@@ -91,19 +91,19 @@ fn an_insecure_cluster_warns_and_a_secured_one_sends_no_plaintext() {
         assert!(
             rig.log(0).lines().any(|line| line.contains("WARN") && line.contains(&warning(port)))
         );
-        has(&done(rig.ask(1, "status")), &warning(port));
+        assert_contains(&expect_success(rig.ask(1, "status")), &warning(port));
     }
-    assert_eq!(overheard(&rig, "made-in-the-open"), [true; 2]);
-    done(plain_nbd());
+    assert_eq!(visible_on_wire(&rig, "made-in-the-open"), [true; 2]);
+    expect_success(plain_nbd());
 
-    rig.does("cluster secure");
-    assert_eq!(rig.shows("status")["security"]["warnings"], json!([]));
-    assert_eq!(overheard(&rig, "made-in-secret"), [false; 2]);
-    refused(plain_nbd(), "TLS");
-    done(run(rig.network().command(1, "nbdinfo").arg(rig.uri(&rig.client("far", ""), "demo"))));
+    rig.run_ok("cluster secure");
+    assert_eq!(rig.run_json("status")["security"]["warnings"], json!([]));
+    assert_eq!(visible_on_wire(&rig, "made-in-secret"), [false; 2]);
+    expect_failure(plain_nbd(), "TLS");
+    expect_success(run(rig.network().command(1, "nbdinfo").arg(rig.uri(&rig.client("far", ""), "demo"))));
 
     rig.stop(0).unwrap();
     rig.start_with(0, &["--nbd-plain".into()]).unwrap();
     soon("plain NBD that was asked for", || plain_nbd().code == 0);
-    has(&rig.does("status"), &warning(NBD_PORT));
+    assert_contains(&rig.run_ok("status"), &warning(NBD_PORT));
 }

@@ -1,6 +1,6 @@
 //! Uses and misuses known secrets, and then searches all visible output for them.
 
-use super::rig::{PLAINTEXT, SecureCluster, done, has, mistyped, run, secure};
+use super::rig::{PLAINTEXT, SecureCluster, expect_success, assert_contains, mistyped, run, secure};
 use crate::support::{holdfast, soon};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_keys::Keyring;
@@ -57,8 +57,8 @@ impl Planted {
 
 /// Unwraps the volume's key, as anyone with the catalogue and the wrapping key could.
 async fn volume_key(rig: &SecureCluster) -> [u8; 32] {
-    let wrapped = done(run(&mut command!("grep", "-rahoE", "hf1:key:.{97}", rig.dir(0))));
-    let id = rig.shows("volume show demo")["id"].as_str().unwrap().replace('-', "");
+    let wrapped = expect_success(run(&mut command!("grep", "-rahoE", "hf1:key:.{97}", rig.dir(0))));
+    let id = rig.run_json("volume show demo")["id"].as_str().unwrap().replace('-', "");
     let source = format!("file:{}", rig.wrapping_keys(0).display());
     let keys = Keyring::new(vec![source.parse().unwrap()]);
     *keys
@@ -69,10 +69,10 @@ async fn volume_key(rig: &SecureCluster) -> [u8; 32] {
 
 #[tokio::test]
 async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_file() {
-    let rig = talkative();
+    let rig = start_with_tracing();
     let read = |path| fs::read_to_string(path).unwrap().trim().to_owned();
     let (join, key) = (read(rig.join_token()), read(rig.wrapping_keys(0)));
-    let (admin, client) = (rig.does("token create --role admin"), rig.client("app", ""));
+    let (admin, client) = (rig.run_ok("token create --role admin"), rig.client("app", ""));
     let pem = read(rig.root().join("app/client-key.pem"));
     let mut planted = Planted::default();
     planted.text(PLAINTEXT);
@@ -87,7 +87,7 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
     (0..2).for_each(|node| planted.private_keys(&fs::read(rig.dir(node).join("keys")).unwrap()));
 
     rig.fill(0);
-    done(run(&mut command!("nbdcopy", rig.uri(&client, "demo"), "null:")));
+    expect_success(run(&mut command!("nbdcopy", rig.uri(&client, "demo"), "null:")));
     let mut number = 0;
     let mut keep = |command: &mut std::process::Command| {
         let output = run(command.env("HOLDFAST_LOG", "trace").current_dir(rig.root()));
@@ -124,7 +124,7 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
         assert_ne!(keep(rig.remote("status").env("HOLDFAST_TOKEN", bad)).code, 0);
     }
     for help in ["--help", "node --help", "status --help", "device attach --help", "csi --help"] {
-        done(keep(holdfast(help).env("HOLDFAST_TOKEN", &admin).env("HOLDFAST_JOIN_TOKEN", &join)));
+        expect_success(keep(holdfast(help).env("HOLDFAST_TOKEN", &admin).env("HOLDFAST_JOIN_TOKEN", &join)));
     }
     let listings = [
         "status",
@@ -141,12 +141,12 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
     for line in
         listings.chain(["cluster export export".to_owned(), "support-bundle bundle".to_owned()])
     {
-        done(keep(rig.remote(&line).env("HOLDFAST_TOKEN", &admin).env("VAULT_TOKEN", TOKEN)));
+        expect_success(keep(rig.remote(&line).env("HOLDFAST_TOKEN", &admin).env("VAULT_TOKEN", TOKEN)));
     }
-    has(&read(rig.root().join("bundle")), "node2");
+    assert_contains(&read(rig.root().join("bundle")), "node2");
 
     abort(&rig);
-    let meant = [
+    let expected_files = [
         "app/client-key.pem",
         "filling",
         "join-token",
@@ -156,11 +156,11 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
         "node2.wrapping",
         "node2/keys",
     ];
-    assert_eq!(planted.found(rig.root()), meant);
+    assert_eq!(planted.found(rig.root()), expected_files);
 }
 
 /// Starts two nodes with trace logging, whose core dumps would go to the cluster's directory.
-fn talkative() -> SecureCluster {
+fn start_with_tracing() -> SecureCluster {
     let maximum = getrlimit(Resource::Core).maximum;
     setrlimit(Resource::Core, Rlimit { current: maximum, maximum }).unwrap();
     let rig = SecureCluster::prepare(secure(2));
@@ -177,7 +177,7 @@ fn talkative() -> SecureCluster {
 fn abort(rig: &SecureCluster) {
     for (node, pid) in rig.pids().unwrap().into_iter().enumerate() {
         // This check covers machines that store core dumps elsewhere.
-        has(&fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(), "00000000");
+        assert_contains(&fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(), "00000000");
         rig.signal(node, Signal::ABORT).unwrap();
         soon("its end", || rig.has_ended(node).unwrap());
         rig.keep_log(node).unwrap();

@@ -1,6 +1,6 @@
 //! Tests a keyring against the mock Vault, the real one, and servers that misbehave.
 
-use super::rig::has;
+use super::rig::assert_contains;
 use crate::support::soon;
 use holdfast_keys::{KeyError, Keyring, wrapped_by};
 use holdfast_tests::command;
@@ -31,13 +31,13 @@ async fn wraps_rotates_and_refuses(vault: &Vault, dir: &Path) {
         ("VAULT_CACERT", vault.authority.to_str().unwrap()),
     ];
     let keys = keyring(&source, &variables);
-    has(&refusal(&keyring(&source, &[])).await, "there is no token");
-    has(&refusal(&keys).await, "VAULT_TOKEN_FILE: No such file");
+    assert_contains(&refusal(&keyring(&source, &[])).await, "there is no token");
+    assert_contains(&refusal(&keys).await, "VAULT_TOKEN_FILE: No such file");
     std::fs::write(&token, "wrong").unwrap();
-    has(&refusal(&keys).await, "`update` on transit/encrypt/holdfast");
+    assert_contains(&refusal(&keys).await, "`update` on transit/encrypt/holdfast");
     std::fs::write(&token, format!("{TOKEN}\r\n")).unwrap();
-    has(&refusal(&keyring(&source, &variables[..1])).await, "UnknownIssuer; VAULT_CACERT");
-    has(
+    assert_contains(&refusal(&keyring(&source, &variables[..1])).await, "UnknownIssuer; VAULT_CACERT");
+    assert_contains(
         &refusal(&keyring(&source.replace("transit", "other"), &variables)).await,
         "answers 404 no handler",
     );
@@ -45,17 +45,17 @@ async fn wraps_rotates_and_refuses(vault: &Vault, dir: &Path) {
     let old = keys.wrap(1, &KEY).await.unwrap();
     assert_eq!(keys.unwrap(2, &old).await, Err(KeyError::Changed));
     let changed = keys.unwrap(1, &old.replace(":v1:", ":v1:AAAA")).await;
-    has(&changed.unwrap_err().to_string(), "authentication failed");
+    assert_contains(&changed.unwrap_err().to_string(), "authentication failed");
 
     vault.post("transit/keys/holdfast/rotate", "{}").unwrap();
     let new = keys.wrap(1, &keys.unwrap(1, &old).await.unwrap()).await.unwrap();
     assert_eq!([wrapped_by(&old), wrapped_by(&new)], ["vault:holdfast:v1", "vault:holdfast:v2"]);
     vault.post("transit/keys/holdfast/config", r#"{"min_decryption_version":2}"#).unwrap();
-    has(&keys.unwrap(1, &old).await.unwrap_err().to_string(), "too old");
+    assert_contains(&keys.unwrap(1, &old).await.unwrap_err().to_string(), "too old");
     assert_eq!(*keys.unwrap(1, &new).await.unwrap(), KEY);
 
     vault.post("sys/seal", "{}").unwrap();
-    has(&refusal(&keys).await, "503 Vault is sealed; unseal it");
+    assert_contains(&refusal(&keys).await, "503 Vault is sealed; unseal it");
 }
 
 #[tokio::test]
@@ -106,12 +106,12 @@ async fn a_misbehaving_server_causes_an_error_that_contains_no_secret() {
             &json!({ "errors": [headers["x-vault-namespace"], headers["x-vault-token"], body["plaintext"]] }),
         )
     };
-    has(&error_for(echo).await, "400 team … …;");
-    has(&error_for(|_| answer(307, &json!(null))).await, "name the active server");
-    has(&error_for(|_| answer(200, &json!("a page"))).await, "must name a transit engine");
-    has(&error_for(|_| answer(200, &json!("x".repeat(1 << 20)))).await, "length limit");
+    assert_contains(&error_for(echo).await, "400 team … …;");
+    assert_contains(&error_for(|_| answer(307, &json!(null))).await, "name the active server");
+    assert_contains(&error_for(|_| answer(200, &json!("a page"))).await, "must name a transit engine");
+    assert_contains(&error_for(|_| answer(200, &json!("x".repeat(1 << 20)))).await, "length limit");
     let long =
         |_| answer(200, &json!({ "data": { "ciphertext": format!("vault:v1:{:A<344}", "") } }));
-    has(&error_for(long).await, "aes256-gcm96");
-    has(&error_for(|_| Vec::new()).await, "no answer within");
+    assert_contains(&error_for(long).await, "aes256-gcm96");
+    assert_contains(&error_for(|_| Vec::new()).await, "no answer within");
 }

@@ -85,7 +85,7 @@ fn cluster_with_directory() -> (CliCluster, String) {
 }
 
 /// Replaces the catalogue of a stopped cluster of one node by the file `export`.
-fn go_back(rig: &CliCluster) {
+fn recover_from_export(rig: &CliCluster) {
     rig.lose_metadata(0);
     rig.set_program(0, None);
     rig.run("cluster recover --majority-is-lost --from export");

@@ -82,7 +82,8 @@ fn volumes_that_fill_the_same_disks_get_enospc_and_can_discard() {
     rig.run("volume create other --size 32MiB");
     rig.run(&format!("volume attach other --node {}", rig.name(1)));
     let mut clients = [rig.connect(1, "other"), rig.connect(0, VOLUME)];
-    // The second engine got its credits before the first one filled the disks.
+    // The second engine was granted space before the first one filled the disks. Its client must
+    // still get ENOSPC.
     clients.iter_mut().for_each(|client| fill(client, 0));
     clients.iter_mut().for_each(|client| discard(client, 0, VOLUME_MIB));
     std::thread::scope(|scope| {

@@ -31,7 +31,7 @@ fn verify(bug: ServerBug, rounds: u64, seed: u64) -> Report {
         progress_every: 0,
     };
     let mut server = FaultyServer::new(bug, VOLUME_BYTES, dir.path().join("nbd.sock"), seed);
-    let report = verify::run_alone(&mut server, plan).unwrap();
+    let report = verify::run_blocking(&mut server, plan).unwrap();
     println!("{bug:?}, seed {seed}: {report}");
     report
 }
@@ -136,7 +136,7 @@ fn an_independent_server_passes() {
         round_max: Duration::from_millis(200),
         progress_every: 0,
     };
-    let report = verify::run_alone(&mut server, plan).unwrap();
+    let report = verify::run_blocking(&mut server, plan).unwrap();
     println!("{report}");
     report.verdict(OPERATIONS_MIN).unwrap();
 }

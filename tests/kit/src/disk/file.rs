@@ -67,7 +67,8 @@ impl File {
         let end = offset + data.len() as u64;
         self.len = self.len.max(end);
         if durable {
-            // An earlier write that this one covers can never come back.
+            // Drop the unsynced writes that this one covers, so that a later sync or power cut
+            // cannot apply them over it.
             self.unsynced.retain(|(at, old)| *at < offset || at + old.len() as u64 > end);
             self.overwrite(offset, data);
             self.durable_len = self.len;

@@ -31,7 +31,7 @@ impl TestDisk {
         self.flights.iter().map(|flight| &flight.op).collect()
     }
 
-    /// Ends one operation, which must lie within the file.
+    /// Completes the pending operation at `index`. Panics if it reaches beyond the file.
     pub fn end(&mut self, index: usize) -> Completion {
         let (Flight { token, op, .. }, len) = (self.flights.remove(index), self.image.files[0].len);
         let result = match op {
@@ -89,7 +89,7 @@ impl TestDisk {
         }
     }
 
-    /// Reads the file without an operation.
+    /// Reads the file directly, bypassing the I/O queue.
     pub fn bytes(&self, range: Range<usize>) -> Vec<u8> {
         let mut bytes = vec![0; range.len()];
         self.look(FileId(0), range.start as u64, &mut bytes);

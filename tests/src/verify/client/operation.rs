@@ -40,7 +40,7 @@ impl Shared {
             _ => {}
         });
         let client = opened.map_or(0, |opened| opened.client);
-        let mut under_way = InFlightOp { shared: self, op, client, read_issued, over: false };
+        let mut in_flight = InFlightOp { shared: self, op, client, read_issued, is_complete: false };
         let started = Instant::now();
         let call = connection.call(Request { command, flags, offset, len, data: &data });
         let answer = match tokio::time::timeout(self.load.hang, call).await {
@@ -56,14 +56,14 @@ impl Shared {
                 }
                 // The write may be partly applied, but nothing more of it can take effect.
                 self.history(|history| history.refused(op));
-                under_way.over = true;
+                in_flight.is_complete = true;
                 let mut state = self.state.borrow_mut();
                 state.report.full += 1;
                 state.answered = Some((started, Instant::now()));
                 return Ok(());
             }
         };
-        under_way.over = true;
+        in_flight.is_complete = true;
 
         let State { volume, report, down_since, answered, .. } = &mut *self.state.borrow_mut();
         let Some((_, history)) = volume else { unreachable!("the first connection sets this") };
@@ -114,12 +114,12 @@ struct InFlightOp<'a> {
     op: u64,
     client: u64,
     read_issued: Option<Tick>,
-    over: bool,
+    is_complete: bool,
 }
 
 impl Drop for InFlightOp<'_> {
     fn drop(&mut self) {
-        if self.over {
+        if self.is_complete {
             return;
         }
         self.shared.history(|history| match self.read_issued {

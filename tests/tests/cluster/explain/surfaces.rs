@@ -50,7 +50,8 @@ fn compare(scene: &Scene, case: &Case) -> Result<(), String> {
             it["since_ms"] != 0 && it["remedy"] != "" && it["evidence"][0].is_object();
         assert!(is_complete, "{it:#}");
     }
-    // A rebuild may have ended by now.
+    // `status` must list the injected cause, unless only `explain` measures it, or it is a rebuild,
+    // which may have ended by now.
     if let Some((cause, _)) =
         case.cause.filter(|(it, _)| !MEASURED.contains(it) && *it != "rebuild")
     {

@@ -133,7 +133,8 @@ fn with_backup() -> Scene {
     scene
 }
 
-/// The restart saves a minute, because a new leader reads its targets at once.
+/// Makes the backup target unreachable, and waits until that is reported. Restarting the node saves
+/// a minute, because a new leader reads its targets at once.
 fn lose_store(scene: &Scene) {
     let root = scene.cluster.root();
     fs::rename(root.join("store"), root.join("gone")).unwrap();

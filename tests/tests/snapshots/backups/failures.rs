@@ -55,7 +55,7 @@ fn damaged_objects_and_a_wrong_key_are_named_and_never_give_wrong_data() {
     let export = format!("backup export demo@one image --url {access}");
     for path in [object(&directory, "roots"), object(&directory, "packs")] {
         let original = fs::read(&path).unwrap();
-        // Without its newest root, a repository is as it was one commit earlier.
+        // Skip the deletion of a root, which would only revert the repository by one commit.
         let is_root = path.parent().unwrap().ends_with("roots");
         for (damaged, words) in damages(&original).into_iter().skip(is_root.into()) {
             damaged.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();

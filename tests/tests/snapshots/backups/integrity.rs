@@ -119,7 +119,8 @@ fn protection_makes_a_new_base_after_it_loses_its_last_object_or_its_base() {
         status["restorable"].as_array().unwrap().last().and_then(|it| it["until_ms"].as_i64())
     };
     rig.until("volume protection demo", |it| end(it) >= Some(lost.as_millisecond()));
-    // On a slow machine, an empty object can follow the one that has the write.
+    // Delete log objects back to the one with the write, because on a slow machine an empty object
+    // can follow it.
     loop {
         let path = last(&rig, "log");
         let bytes = fs::metadata(&path).unwrap().len();

@@ -1,7 +1,7 @@
 //! A catalogue that has gone back in time never overwrites newer data, and never hides missing data.
 
 use super::{
-    LEAF, access, cluster_with_store, go_back, is_empty, moment, number, second_cluster,
+    LEAF, access, cluster_with_store, recover_from_export, is_empty, moment, number, second_cluster,
     standby::wait_for_standby,
 };
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
@@ -24,7 +24,8 @@ fn a_restore_neither_repeats_nor_undoes_a_discard() {
     rig.run("volume restore demo --as new");
     rig.run("volume attach new");
     rig.run("cluster export export");
-    // A restore stores its cursor with the first piece that arrives after two seconds.
+    // Hold the downloads for over two seconds, so that the restore persists its cursor with the
+    // next piece that arrives.
     WAIT.until("both downloads", || store.counts().held >= 2);
     std::thread::sleep(std::time::Duration::from_millis(2100));
     store.set(|faults| faults.hold_from_bytes = Some(2 * MIB));
@@ -32,13 +33,13 @@ fn a_restore_neither_repeats_nor_undoes_a_discard() {
     discard(&rig, &mut model, 0);
     rig.kill(0).unwrap();
     store.set(|faults| faults.hold_from_bytes = None);
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.until("backup status", is_empty);
 
     discard(&rig, &mut model, LEAF);
     rig.kill(0).unwrap();
     store.set(|faults| faults.outage = true);
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.until("backup status", is_empty);
     rig.check_attached("new", &model);
 }
@@ -57,7 +58,7 @@ fn an_adopted_restore_continues_and_a_deleted_volume_can_be_forgotten() {
     rig.until("status", |status| status["volumes"][1].is_null());
     rig.stop(0).unwrap();
     store.set(|faults| faults.hold_from_bytes = None);
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.run("volume adopt new");
     rig.check_attached("new", &model);
 
@@ -75,7 +76,7 @@ fn a_forgotten_export_is_deleted_and_a_forgotten_clone_keeps_its_name() {
     rig.run("volume clone demo@one copy");
     rig.run("snapshot attach demo@one");
     rig.kill(0).unwrap();
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.until("volume adopt", |all| all[0]["name"] == "copy" && all[1].is_null());
     let attach = || rig.command("snapshot attach demo@one").output().unwrap().status.success();
     WAIT.until("the check of the recovered snapshots", attach);
@@ -124,7 +125,7 @@ fn a_promoted_standby_does_not_follow_again() {
     new.kill(0).unwrap();
     old.fill();
     old.run("backup create demo --name two");
-    go_back(&new);
+    recover_from_export(&new);
     new.until("standby list", is_empty);
     new.check_attached("demo", &model);
 }
@@ -138,7 +139,7 @@ fn an_adopted_volume_continues_the_protection_that_it_had_taken_over() {
     new.run("standby create demo");
     new.run("standby promote demo --accept-data-loss");
     new.stop(0).unwrap();
-    go_back(&new);
+    recover_from_export(&new);
     new.run("volume adopt demo");
     new.run("volume attach demo");
     let model = new.fill();
@@ -199,7 +200,7 @@ fn copies_that_release_0_5_began_survive_an_upgrade_and_an_old_export() {
     discard(&rig, &mut model, 0);
     rig.stop(0).unwrap();
 
-    go_back(&rig);
+    recover_from_export(&rig);
     let asks = |all: &serde_json::Value| all.to_string().matches("volume resolve").count() == 2;
     rig.until("backup status", asks);
     rig.run("volume attach new");

@@ -1,6 +1,6 @@
 //! Each test provokes errors, and follows the remedies that they name to the end.
 
-use super::{KEY, access, cluster_with_directory, cluster_with_store, go_back, is_empty, moment};
+use super::{KEY, access, cluster_with_directory, cluster_with_store, recover_from_export, is_empty, moment};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::cluster::wrapping_key;
 use holdfast_tests::s3::S3Server;
@@ -184,7 +184,7 @@ fn an_old_export_does_not_bring_a_deleted_backup_back() {
     rig.run("backup collect --grace 0s");
 
     rig.stop(0).unwrap();
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.until("backup status", is_empty);
     assert_eq!(rig.backups(), ["demo@newest"]);
     WAIT.until("a new backup", || rig.try_run("backup create demo --name next").code == 0);

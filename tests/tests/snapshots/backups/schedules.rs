@@ -1,6 +1,6 @@
 //! Calendar schedules, their restore, and their retention after a cluster recovery.
 
-use super::{cluster_with_store, go_back, has, moment, number, second_cluster};
+use super::{cluster_with_store, recover_from_export, has, moment, number, second_cluster};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::tools;
 use serde_json::Value;
@@ -97,7 +97,8 @@ fn an_outdated_retention_deletes_nothing_older_than_the_recovery_until_it_is_con
     rig.write("demo", &mut model, 0, MIB);
     let (at, then) = (moment(), model.clone());
     WAIT.until("three runs", || made(&rig).iter().all(|it| it.len() >= 3));
-    // A backup that runs while its schedule is removed becomes a manual one, and never expires.
+    // List the backups before removing the schedules. A backup that runs during the removal becomes
+    // a manual one, and never expires.
     let old = made(&rig);
     both("remove demo often");
     rig.run("backup create demo");
@@ -105,7 +106,7 @@ fn an_outdated_retention_deletes_nothing_older_than_the_recovery_until_it_is_con
     rig.write("demo", &mut model, 0, MIB);
     rig.kill(0).unwrap();
 
-    go_back(&rig);
+    recover_from_export(&rig);
     rig.protection_is("current");
     wait_for_expiry(&rig, &old);
     assert!(made(&rig).iter().zip(&old).all(|(now, old)| now.is_superset(old)), "{old:?}");
