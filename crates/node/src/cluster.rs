@@ -29,7 +29,7 @@ pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 /// A leader that has not heard from a quorum for this long may have been replaced.
 pub(crate) const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
-/// This node's membership in its cluster. Clones share everything.
+/// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct Cluster {
     /// This node's entry in the catalogue.

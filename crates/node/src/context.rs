@@ -1,5 +1,5 @@
-//! The handles of the layers that answer for the whole node: the management API, the metrics page
-//! and the peer service. Controllers and frontends cannot import it; each takes what it needs.
+//! The shared handles that the management API, the metrics page and the peer service use.
+//! Controllers and frontends must not import this module, and take only the handles that they need.
 
 use crate::{
     cluster::Cluster,
@@ -16,7 +16,7 @@ use crate::{
 use holdfast_meta::repair_controller::RepairPolicy;
 use std::sync::Arc;
 
-/// Every shared handle of a node. Clones share everything.
+/// Every shared handle of a node. Cloned handles share the same state.
 pub(crate) type NodeContext = Arc<NodeHandles>;
 
 /// The fields of a [`NodeContext`].

@@ -62,7 +62,7 @@ pub(crate) async fn enforce_level(identity: NodeIdentity, meta: MetaGroup) {
     }
 }
 
-/// The identity that this node presents to its peers. Clones share it.
+/// The identity that this node presents to its peers. Cloned handles share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeIdentity {
     pub(crate) node: NodeId,

@@ -211,7 +211,8 @@ impl RecoverySurvey {
                 "the metadata group is working without this node; start the node and it will rejoin".to_owned(),
             );
         }
-        // A sole voter that has lost its store has no peer to get it back from.
+        // Allow the recovery of a sole voter that has lost its store, because no peer can restore
+        // it.
         (there > all / 2 && (self.has_store || all > 1)).then(|| {
             format!(
                 "{there} of {all} voters are available, which is a majority; start this node \

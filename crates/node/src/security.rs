@@ -146,7 +146,7 @@ impl Security {
     }
 
     /// Writes the keys of a secure node again if their file was deleted. Returns whether it did.
-    /// Blocks.
+    /// This call blocks.
     pub(crate) fn restore(&self) -> io::Result<bool> {
         match self
             .stored

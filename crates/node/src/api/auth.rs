@@ -35,7 +35,7 @@ impl AccessControl for ApiService {
 
     fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody> {
         let (security, catalogue) = (&self.context.security, self.context.cluster.catalogue());
-        let taken = match (origin, token) {
+        let authenticated = match (origin, token) {
             (RequestOrigin::Socket(Some(uid)), _) => {
                 return Ok(Caller::admin(format!("uid {uid}")));
             }
@@ -51,10 +51,10 @@ impl AccessControl for ApiService {
                 return Err(ErrorBody::new(ErrorCode::Unauthorized, message, remedy));
             }
         };
-        let (name, grant) = taken.map_err(|not| match not {
-            TokenRejection::Bad(_) => ErrorBody::new(ErrorCode::Unauthorized, not.to_string(), ""),
+        let (name, grant) = authenticated.map_err(|rejection| match rejection {
+            TokenRejection::Bad(_) => ErrorBody::new(ErrorCode::Unauthorized, rejection.to_string(), ""),
             TokenRejection::RateLimited => {
-                ErrorBody::new(ErrorCode::TooManyTries, not.to_string(), "")
+                ErrorBody::new(ErrorCode::TooManyTries, rejection.to_string(), "")
             }
         })?;
         let volume = match grant.right {

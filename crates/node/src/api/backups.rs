@@ -236,7 +236,7 @@ pub(super) fn classify(rejection: &BackupRejection) -> (ErrorCode, Reason, &'sta
     }
 }
 
-/// The error's text already holds its remedy.
+/// Converts a backup error into an API error. It adds no remedy, because the text includes one.
 fn failed(error: Error) -> ErrorBody {
     let (code, reason) = match error {
         Error::Unreachable(..) | Error::Volume(_) | Error::Superseded => {

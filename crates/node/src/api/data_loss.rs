@@ -70,18 +70,18 @@ pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
 
 /// Describes in one sentence what a recovery from `copy` would lose, or `None` if it is unusable.
 pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
-    let stays = copy.recoverable()?;
-    let after = |lsn: Lsn| format!("records {} to {lsn}", stays.lsn.next());
+    let recovered_end = copy.recoverable()?;
+    let after = |lsn: Lsn| format!("records {} to {lsn}", recovered_end.lsn.next());
     // An unlisted replica may belong to an abandoned history, whose LSNs are not comparable.
     let history = copy.found.as_ref().ok()?.history;
     let all = copies.iter().filter_map(|other| other.found.as_ref().ok());
     let commits = all.filter(|found| found.history == history).map(|found| found.commit);
-    let committed = commits.max().filter(|lsn| *lsn > stays.lsn);
+    let committed = commits.max().filter(|lsn| *lsn > recovered_end.lsn);
     let mut lost = Vec::new();
     if let Some(committed) = committed {
         lost.push(format!("{}, which were committed", after(committed)));
     }
-    if let Some(better) = best(copies).filter(|better| better.recoverable() > Some(stays)) {
+    if let Some(better) = best(copies).filter(|better| better.recoverable() > Some(recovered_end)) {
         let end = better.recoverable().unwrap_or_default();
         lost.push(format!(
             "the writes that the replica on {} holds up to record {} of epoch {}",

@@ -20,7 +20,7 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The replica count that the volume should have.
 pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
-    // A node that was wiped is registered twice, at the same address.
+    // Count addresses instead of ids, because a wiped node is registered twice at the same address.
     let registered: BTreeSet<&str> =
         catalogue.storage_nodes().map(|node| node.peer.as_str()).collect();
     // Nodes join the metadata group before they register, and seeds may not have started yet.

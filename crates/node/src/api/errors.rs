@@ -97,12 +97,14 @@ fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Rea
     }
 }
 
-/// Waits until the local catalogue is current. Clean-up commands take a 404 for success, so it must not be stale.
+/// Waits until the local catalogue is current. Clean-up commands treat a 404 as success, so a stale
+/// catalogue must not cause one.
 pub(super) async fn catch_up(cluster: &Cluster) -> Result<(), ErrorBody> {
     cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|error| refused(cluster, error))
 }
 
-/// Keeps an operation of several steps from starting unless the cluster can take its last step.
+/// Fails unless the cluster can use `level`. Multi-step operations call this first, so that they do
+/// not fail halfway.
 pub(super) async fn require_level(cluster: &Cluster, level: FeatureLevel) -> Result<(), ErrorBody> {
     cluster.meta.require_level(level, PROPOSE_MAX).await.map_err(|error| refused(cluster, error))
 }

@@ -26,22 +26,22 @@ pub(super) async fn move_engine(
     let began = Instant::now();
     loop {
         let attached = cluster.volume(volume.id).and_then(|now| now.attached);
-        let there = attached.is_some_and(|attached| attached.node == to);
-        if there
+        let has_arrived = attached.is_some_and(|attached| attached.node == to);
+        if has_arrived
             && let Ok(report) = cluster.volume_report(to, volume.id).await
             && report.engine(volume.id).is_some_and(|engine| engine.serving)
         {
             return Ok(());
         }
-        let goes = cluster.catalogue().moves_to(volume.id) == Some(to);
-        if !there && !goes {
+        let is_moving = cluster.catalogue().moves_to(volume.id) == Some(to);
+        if !has_arrived && !is_moving {
             let message = "the volume was attached elsewhere or detached meanwhile";
             let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
             return Err(overtaken.because(Reason::Overtaken));
         }
         if began.elapsed() >= MOVE_MAX {
             let at = attached.map_or_else(String::new, |at| name_of(cluster, at.node));
-            let message = match there {
+            let message = match has_arrived {
                 true => format!("the engine of {name} is on {at} but is not serving yet"),
                 false => format!("the engine of {name} is still on {at}"),
             };

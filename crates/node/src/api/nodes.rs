@@ -68,7 +68,8 @@ pub(super) async fn remove(
 ) -> Result<(), ErrorBody> {
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
-    // A recovered catalogue may trust the key of a node that it does not list.
+    // Accept ids from the trust store too, because a recovered catalogue may trust the key of a
+    // node that it does not list.
     let listed = context.cluster.catalogue().trust_store().nodes();
     let id = match node.parse() {
         Ok(id) if listed.contains(&id) => id,
@@ -78,8 +79,8 @@ pub(super) async fn remove(
     removed.map_err(|error| errors::refused(&context.cluster, error))?;
     // Revoke the key now, although the other nodes would do so automatically a moment later.
     if listed.contains(&id) && id != context.cluster.me.id {
-        let struck = key_rotation::revoke_node_key(&context.security, id).await;
-        struck.map_err(|cause| {
+        let revoked = key_rotation::revoke_node_key(&context.security, id).await;
+        revoked.map_err(|cause| {
             ErrorBody::new(
                 ErrorCode::Timeout,
                 cause.to_string(),
@@ -182,16 +183,16 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     if path.to_string_lossy().contains('\n') {
         return Err(failed(NodeError::ControlCharacter { path }));
     }
-    let brought = config.clone();
+    let new_disk = config.clone();
     if add.take_over {
         errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
         // The disk is already open if it was configured at startup, or was refused earlier.
         if let Some(disk) = disk_takeover::open_at(&context.cluster, &path).await {
-            disk_takeover::take_over(context, disk, &brought, true).await?;
+            disk_takeover::take_over(context, disk, &new_disk, true).await?;
             let added = context.added_disks.clone();
             let remembered = blocking(move || {
-                let cannot = |source| NodeError::DiskOpen { path: brought.path.clone(), source };
-                added.add(&brought).map_err(cannot)
+                let cannot = |source| NodeError::DiskOpen { path: new_disk.path.clone(), source };
+                added.add(&new_disk).map_err(cannot)
             });
             remembered.await.map_err(failed)?;
             return Ok(disk);
@@ -204,11 +205,11 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
         .collect::<Result<_, holdfast_io::signature::BadFingerprint>>();
     let overwrite =
         overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error.to_string(), ""))?;
-    let laid_out = StoreConfig { overwrite, ..store.clone() };
+    let format_config = StoreConfig { overwrite, ..store.clone() };
     let added = context.added_disks.clone();
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
-        disks::format_if_needed(&prepared, &laid_out)?;
+        disks::format_if_needed(&prepared, &format_config)?;
         // Once the disk is recorded, the next start opens it even if this request fails.
         let remembered = added.add(&config);
         let cannot = |source| NodeError::DiskOpen { path: config.path, source };
@@ -234,7 +235,7 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || opened.record([(at, disk)])).await {
         tracing::warn!(%disk, %error, "cannot record the disk's path");
     }
-    if let Err(refused) = disk_takeover::take_over(context, disk, &brought, add.take_over).await {
+    if let Err(refused) = disk_takeover::take_over(context, disk, &new_disk, add.take_over).await {
         forget(context, path).await;
         return Err(refused);
     }
@@ -376,7 +377,7 @@ async fn unregister_disk(context: &NodeContext, disk: &Disk) -> Result<(), Error
     }
     .await;
     context.disks.set_leaving(disk.id, false);
-    // A replacement may have taken the disk's path.
+    // Keep the path in the disk lists if a replacement disk now uses it.
     let is_replaced =
         context.known_disks.at(disk.path.as_ref()).is_some_and(|other| other != disk.id);
     if here && removed.is_ok() && !is_replaced {

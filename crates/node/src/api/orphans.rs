@@ -78,13 +78,13 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
     // The barrier keeps a volume that was just adopted from still appearing as an orphan.
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
-    let is_it = |(id, orphans): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
+    let is_requested = |(id, orphans): &(VolumeId, Vec<(NodeId, OrphanReplica)>)| {
         let replica_labels =
             || orphans.iter().filter_map(|(_, orphan)| orphan.label.replica_label.as_ref());
         id.to_string() == which
             || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
     };
-    let mut found = collect(context).await.into_iter().filter(is_it);
+    let mut found = collect(context).await.into_iter().filter(is_requested);
     let orphans = match (found.next(), found.next()) {
         (Some((_, orphans)), None) => orphans,
         (None, _) => return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}")),
@@ -98,9 +98,9 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
     let Some((node, OrphanReplica { disk, label: report })) = orphans.into_iter().next() else {
         return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}"));
     };
-    let member_there = Copy { replica: report.replica, node, disk, ready: true };
+    let found_member = Copy { replica: report.replica, node, disk, ready: true };
     let floor = Epoch::new(incarnation.0);
-    let command = Command::Adopt { report: Box::new(report), member: member_there, floor };
+    let command = Command::Adopt { report: Box::new(report), member: found_member, floor };
     match context.cluster.propose(command).await {
         Ok(CommandOutcome::Volume(volume)) => {
             let name = volume.name.to_string();

@@ -114,7 +114,8 @@ async fn begin(
     cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 
-/// Ends a reader. An engine that failed over to it first returns to a node that holds the attachment.
+/// Ends a node's read-only access. If the engine has failed over to that node, this first moves it
+/// back to a node that holds the attachment.
 pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Result<(), ErrorBody> {
     let catalogue = cluster.catalogue();
     let has_engine = volume.attached.is_some_and(|attached| attached.node == node)

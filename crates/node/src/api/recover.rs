@@ -280,14 +280,14 @@ async fn engine(cluster: &Cluster, volume: &Volume) -> EngineActivity {
 }
 
 fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
-    let stays = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
-    let (lsn, epoch) = (stays.lsn, stays.epoch);
+    let recovered_end = kept.found.as_ref().map(|found| found.recoverable).unwrap_or_default();
+    let (lsn, epoch) = (recovered_end.lsn, recovered_end.epoch);
     let mut summary = format!(
         "the volume continues from the replica on {}, at LSN {lsn} of epoch {epoch}",
         kept.node
     );
     let better = data_loss::best(copies)
-        .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > stays));
+        .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > recovered_end));
     if let Some(better) = better {
         summary += &format!(", although the replica on {} was more up to date", better.node);
     }

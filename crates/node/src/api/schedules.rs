@@ -88,7 +88,7 @@ async fn set(
     action: ScheduleAction,
     put: PutSchedule,
 ) -> Result<ScheduleDetail, ErrorBody> {
-    let (key, spec) = ((action, errors::parse(&put.name)?), specify(action, &put)?);
+    let (key, spec) = ((action, errors::parse(&put.name)?), build_spec(action, &put)?);
     let id = find(cluster, put.volume).await?.map(|it| it.id);
     store(cluster, id, key.clone(), Some(spec.clone())).await?;
     let catalogue = cluster.catalogue();
@@ -98,7 +98,7 @@ async fn set(
 
 /// Builds a schedule and validates the parts that the state machine cannot, because the state
 /// machine does not evaluate calendars.
-fn specify(action: ScheduleAction, put: &PutSchedule) -> Result<ScheduleSpec, ErrorBody> {
+fn build_spec(action: ScheduleAction, put: &PutSchedule) -> Result<ScheduleSpec, ErrorBody> {
     let keep_periods =
         [put.keep_daily, put.keep_weekly, put.keep_monthly].map(|it| it.unwrap_or(0));
     let (keep, has_periods) = (put.keep.unwrap_or(0), keep_periods != [0; 3]);

@@ -219,7 +219,8 @@ pub(super) async fn check_after_recovery(
     if catalogue.snapshots_of(volume).next().is_none()
         && catalogue.feature_level() >= FeatureLevel::V4
     {
-        // The replica may have missed the deletion of its snapshots, which then return.
+        // The replica may still hold snapshots whose deletion it missed. If so, request a check,
+        // which adds them back to the catalogue.
         let held = context.cluster.replica_snapshots(volume, kept).await;
         if held.is_ok_and(|held| !held.is_empty()) {
             let _ = propose(context, SnapshotChange::RequestCheck(volume)).await;

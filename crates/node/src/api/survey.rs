@@ -1,5 +1,6 @@
-//! The background survey. It dates conditions, notices stalled tasks, records events, and keeps
-//! scrapes from querying other nodes (ADRs 0057 and 0072).
+//! The periodic health survey. It tracks when conditions began, detects stalled tasks, records
+//! events, and caches cluster-wide metrics so that a scrape queries no other node (ADRs 0057 and
+//! 0072).
 
 mod tasks;
 
@@ -72,7 +73,7 @@ impl ApiService {
         working.collect()
     }
 
-    /// Returns false if the leader runs a release that keeps no history.
+    /// Copies the leader's health history. Returns `false` if the leader's release keeps none.
     async fn copy_history(&self) -> bool {
         let Some(leader) = self.context.cluster.meta.status().leader else { return true };
         let history = &self.context.diagnostics.history;
@@ -94,7 +95,7 @@ impl ApiService {
         let scope = Scope::everything(context.cluster.node_ids().into_iter().filter(|_| reports));
         let (mut view, spaces) =
             tokio::join!(ClusterView::of_health(context, &[]), context.cluster.disk_space(&scope));
-        // A node that is shutting down cannot judge the others.
+        // Discard the survey if this node cannot even query itself, as happens during a shutdown.
         if !view.evidence.is_up(context.cluster.me.id) {
             return PAUSE_MIN;
         }
@@ -123,8 +124,9 @@ impl ApiService {
             + PAUSE_PER_EXAMINED * view.evidence.volumes.len() as u32
     }
 
-    /// The leader reports. So does every storage node that has lost contact with the leader, because the
-    /// health of volumes matters most when a majority is down.
+    /// Whether this node publishes cluster-wide events and metrics. The leader does, and so does
+    /// any storage node that has lost contact with it, because volume health matters most when a
+    /// majority is down.
     async fn reports_for_cluster(&self) -> bool {
         let meta = self.context.cluster.meta.status();
         match meta.leader {

@@ -175,7 +175,8 @@ impl ClusterView {
         let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
 
         let missing = report.is_some() && live.is_none();
-        // A disk that is failed or absent will never confirm a deletion.
+        // Count replicas that await deletion only on a working disk, because a failed or absent
+        // disk never confirms a deletion.
         let works = live.is_some_and(|live| live.failure.is_none());
         let undeleted = self.catalogue.dropped().filter(|gone| works && gone.copy.disk == disk.id);
         DiskStatus {
@@ -254,13 +255,13 @@ impl ClusterView {
 
     fn status(&self, volume: &Volume) -> VolumeStatus {
         let engine = self.engine(volume);
-        let beside = volume.attached.and_then(|attached| {
+        let engine_replica = volume.attached.and_then(|attached| {
             let mut all = volume.set.all();
             let copy = all.find(|copy| copy.node == attached.node)?;
             self.replica(copy.node, copy.replica)
         });
         let all = volume.set.all().filter_map(|copy| self.replica(copy.node, copy.replica));
-        let most = all.map(|held| held.applied.get()).max();
+        let max_applied = all.map(|held| held.applied.get()).max();
         let voters = volume.set.members.iter().map(|copy| self.copy(volume, copy, true, engine));
         let learners =
             volume.set.learners.iter().map(|copy| self.copy(volume, copy, false, engine));
@@ -313,7 +314,7 @@ impl ClusterView {
             replicas_wanted: volume.replicas,
             min_replicas: volume.min_replicas,
             commit_lsn: engine.map_or(0, |engine| engine.commit.get()),
-            applied_lsn: beside.map(|held| held.applied.get()).or(most).unwrap_or(0),
+            applied_lsn: engine_replica.map(|held| held.applied.get()).or(max_applied).unwrap_or(0),
             sessions: engine.map_or(0, |engine| engine.sessions),
             in_flight: engine.map_or(0, |engine| engine.in_flight),
             counters: engine.map(|engine| engine.counters.into()).unwrap_or_default(),
@@ -380,7 +381,8 @@ impl ClusterView {
         let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
         let seen = member.map(|member| member.state.as_str());
         let Some(report) = self.report(copy.node) else {
-            // An engine keeps trying to fence a frozen node, which is not a rebuild.
+            // The engine reports `joining` while it retries fencing an unresponsive node. Show that
+            // as unreachable, so that it is not mistaken for a rebuild.
             return seen.filter(|state| *state != "joining").unwrap_or("unreachable");
         };
         let disk_works = report.disks.iter().any(|it| it.disk == copy.disk && it.failure.is_none());

@@ -112,13 +112,13 @@ pub(super) async fn create_from(
             }
         },
     )?;
-    let thin = overcommit_warning(&context.cluster, &members, create.size_bytes);
+    let overcommit = overcommit_warning(&context.cluster, &members, create.size_bytes);
     let volume = VolumeId::random();
     let (size_bytes, history) = (create.size_bytes, HistoryId::random());
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
-    // The catalogue refuses a minimum above the count.
+    // Cap a valid minimum at the initial count. Pass an invalid one on for the catalogue to reject.
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     // Lower the minimum if the cluster is too small to meet it, because writes would block.
     let least = if may_degrade { min_replicas } else { least };
@@ -201,7 +201,7 @@ pub(super) async fn create_from(
         ));
     }
     let missing = wait_ready(&context.cluster, volume).await?;
-    Ok(both(degraded, both(thin, missing)))
+    Ok(both(degraded, both(overcommit, missing)))
 }
 
 /// The replica count that is still to be set if an earlier attempt at this request failed between
@@ -453,8 +453,8 @@ pub(super) async fn resize(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let change = VolumeChange::Resize { size_bytes: resize.size_bytes };
     preconditions::propose(cluster, volume.id, expect, change).await?;
-    let thin = overcommit_warning(cluster, &volume.set.members, resize.size_bytes);
-    Ok(both(thin, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
+    let overcommit = overcommit_warning(cluster, &volume.set.members, resize.size_bytes);
+    Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }
 
 /// Waits for the engine to apply the new size. Returns a notice of when clients will see it.

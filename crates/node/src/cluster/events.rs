@@ -28,7 +28,7 @@ const RESPONSE_EVENTS_MAX: usize = 1000;
 /// The delay before a save, which batches a burst of events into one write.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 
-/// This node's recent events. Clones share them.
+/// This node's recent events. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct EventLog {
     file: Arc<PathBuf>,

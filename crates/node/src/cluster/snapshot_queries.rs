@@ -46,7 +46,8 @@ impl Cluster {
         within: Duration,
     ) -> Result<SnapshotResponse, SnapshotCallError> {
         let asked = self.query(node, PeerQuery::Snapshot { volume, query }, within);
-        // A query to this node has no timeout of its own, and an engine may lack a quorum.
+        // Apply the timeout here, because a local query has none and would hang on an engine
+        // without a quorum.
         let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
         match tokio::time::timeout(within, asked).await.map_err(|_| timed_out)?? {
             PeerResponse::Snapshot(SnapshotResponse::NoSnapshot) => {

@@ -105,9 +105,9 @@ impl AttachmentTask {
         loop {
             let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
             let (volume, access) = (self.volume, wanted.access);
-            let turn_over =
+            let switch =
                 move |_| async move { shard_exports::switch_attachment(volume, access) };
-            match self.cluster.shard.of_volume(volume).run(turn_over).await {
+            match self.cluster.shard.of_volume(volume).run(switch).await {
                 // The volume stays on its shard while it is exported there, because connections
                 // cannot move between shards.
                 Ok(true) => {}
@@ -137,7 +137,7 @@ impl AttachmentTask {
                     let reason = failure.to_string();
                     backoff.set_max(failure.backoff_max());
                     if self.failures.set_waiting(self.volume, Some(reason.clone())) {
-                        self.note(&format!("is not served yet: {reason}"));
+                        self.record_event(&format!("is not served yet: {reason}"));
                         tracing::warn!(volume = %self.volume, reason, "volume is not served yet");
                     }
                     tokio::select! {
@@ -168,7 +168,7 @@ impl AttachmentTask {
     }
 
     /// Relays I/O until this node should stop relaying, or the attachment number changes.
-    async fn relay(&mut self, by: AttachmentNo) {
+    async fn relay(&mut self, relayed_attachment: AttachmentNo) {
         // A local engine may still run if there was no handover. Its clients stay connected
         // provided that it completes their requests first.
         if let Err(reason) = handover::pause(&self.cluster, self.volume).await {
@@ -183,15 +183,15 @@ impl AttachmentTask {
             else {
                 break;
             };
-            if attachment != by {
+            if attachment != relayed_attachment {
                 break;
             }
             let Some(volume) = self.cluster.volume(self.volume) else { break };
             let export = exports::export(&volume, read_only);
-            if relay::relay_to(&self.cluster, volume.id, engine, export, by).await.is_err() {
+            if relay::relay_to(&self.cluster, volume.id, engine, export, relayed_attachment).await.is_err() {
                 return;
             }
-            self.exports.publish(&volume, read_only, by);
+            self.exports.publish(&volume, read_only, relayed_attachment);
             let cluster = self.cluster.clone();
             let changed = tokio::select! {
                 () = reservations::follow(&cluster, self.volume, None, self.touched.clone()) => return,
@@ -213,7 +213,7 @@ impl AttachmentTask {
         match handover::hand_over(&self.cluster, self.volume, epoch, to).await {
             Ok(()) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
-                self.note(&format!("its engine is moving to {name}; clients stay connected"));
+                self.record_event(&format!("its engine is moving to {name}; clients stay connected"));
                 self.detach().await;
                 // The local catalogue already has the change, so the new desired state arrives
                 // soon.
@@ -227,7 +227,7 @@ impl AttachmentTask {
         }
     }
 
-    fn note(&self, what: &str) {
+    fn record_event(&self, what: &str) {
         if let Some(volume) = self.cluster.volume(self.volume) {
             self.cluster.events.record(format!("volume {}: {what}", volume.name));
         }
@@ -247,7 +247,8 @@ impl AttachmentTask {
         let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
         let epoch = granted.epoch;
         let cluster = self.cluster.clone();
-        // The progress of a restore is final only in a catalogue that has this grant.
+        // Wait until the local catalogue includes the new epoch. Until then, it may lack restore
+        // progress that the previous engine recorded.
         let is_granted =
             |it: &Arc<Catalogue>| it.volume(self.volume).is_none_or(|it| it.epoch >= epoch);
         let held = cluster
@@ -283,7 +284,8 @@ impl AttachmentTask {
             }
         };
         attached?;
-        // No client may see recovered replicas whose restore is incomplete.
+        // After a recovery, the replicas may hold an unfinished restore that the catalogue does not
+        // know. If so, record it and start over, so that no client reads incomplete data.
         if held.snapshots_unchecked && cluster.catalogue().marks_inflows() {
             let engine =
                 snapshots::local::LocalEngine { cluster: &cluster, volume: held.id, epoch };
@@ -314,7 +316,7 @@ impl AttachmentTask {
             });
             open.await?;
         }
-        self.offer(&serving);
+        self.publish_export(&serving);
         Ok(Some((serving, transfers)))
     }
 
@@ -341,7 +343,7 @@ impl AttachmentTask {
             .await
     }
 
-    fn offer(&self, serving: &RunningEngine) {
+    fn publish_export(&self, serving: &RunningEngine) {
         if let AttachMode::Clients { read_only, attachment } = serving.access {
             self.exports.publish(&serving.volume, read_only, attachment);
         }
@@ -349,7 +351,8 @@ impl AttachmentTask {
 
     /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
     async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
-        // The repair controller can replace a clone's members only until it has had an epoch.
+        // Wait for a clone's first replicas before acquiring an epoch, because the repair
+        // controller can restart a failed clone only before its first epoch.
         let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
         let may_start =
             |it: &Arc<Catalogue>| it.volume(id).is_none_or(|it| !it.awaits_first_members());
@@ -427,7 +430,7 @@ impl AttachmentTask {
                 if self.hand_over(serving.volume.epoch, to).await {
                     return;
                 }
-                self.offer(&serving);
+                self.publish_export(&serving);
                 next = Instant::now() + backoff.next_delay();
             }
             let cluster = self.cluster.clone();
@@ -441,7 +444,7 @@ impl AttachmentTask {
                 grown = grow => match grown {
                     Ok(()) => {
                         serving.volume.size_bytes = size_bytes;
-                        self.offer(&serving);
+                        self.publish_export(&serving);
                         tracing::info!(volume = %self.volume, size_bytes, "volume grown");
                     }
                     Err(error) => {
@@ -451,7 +454,7 @@ impl AttachmentTask {
                 },
                 stopped = &mut stopped => {
                     if stopped.is_ok() {
-                        self.note("its engine stopped and is restarting");
+                        self.record_event("its engine stopped and is restarting");
                         tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
                     }
                     return;

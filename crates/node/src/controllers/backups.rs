@@ -54,7 +54,7 @@ const RETRY_MAX: Duration = Duration::from_secs(15);
 /// How long a stopping node waits for the last changes of its engines to be shipped.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// The node's transfers. Clones share everything.
+/// The node's transfers. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct Backups {
     pub(crate) cluster: Cluster,

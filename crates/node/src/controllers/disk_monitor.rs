@@ -215,7 +215,7 @@ impl DiskMonitor {
         if !ids.iter().any(is_back) {
             return;
         }
-        // Nothing is overwritten without a restart or a command.
+        // Ignore `--overwrite`, which must not take effect during an automatic reopen.
         let store = StoreConfig { overwrite: Vec::new(), ..store };
         match self.try_open(config, store).await {
             Ok(disk) => {

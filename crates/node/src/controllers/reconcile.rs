@@ -86,20 +86,20 @@ impl Reconciler {
         while self.tasks.try_join_next().is_some() {}
         self.healing.retain(|_, task| !task.is_finished());
         // If the metadata group is unavailable, later steps skip it, and the next pass retries.
-        let mut open = self.reconcile_promise_floors(status).await?;
-        open = open && self.update_label(catalogue, status).await;
+        let mut meta_available = self.reconcile_promise_floors(status).await?;
+        meta_available = meta_available && self.update_label(catalogue, status).await;
         let me = self.cluster.me.id;
         self.retire(catalogue, status);
         // Unconfirmed volumes are skipped, because their catalogue records may be outdated.
         let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
-                open = open && self.reconcile_replica(catalogue, volume, copy, status).await;
-                open = open
+                meta_available = meta_available && self.reconcile_replica(catalogue, volume, copy, status).await;
+                meta_available = meta_available
                     && self.search_for_snapshots(catalogue, volume, copy.disk, copy.replica).await;
             }
         }
-        Ok(open)
+        Ok(meta_available)
     }
 
     /// Records an event for each disk that has failed since the last pass.
@@ -117,14 +117,14 @@ impl Reconciler {
     /// covers all such replicas, even obsolete ones, because this node's lease grants wait for all
     /// of them. Returns `false` if the metadata group was needed but unavailable.
     async fn reconcile_promise_floors(&mut self, status: &ShardStatus) -> Result<bool, NodeError> {
-        let mut unsure = Vec::new();
+        let mut needing_floor = Vec::new();
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let held = disk.replicas.iter().filter(|held| !held.floored);
-            unsure.extend(held.map(|held| (disk.disk, held.volume, held.replica)));
+            needing_floor.extend(held.map(|held| (disk.disk, held.volume, held.replica)));
         }
-        unsure.retain(|(_, _, replica)| !self.healing.contains_key(replica));
+        needing_floor.retain(|(_, _, replica)| !self.healing.contains_key(replica));
         // The floors need a read barrier, because a stale catalogue could miss a granted epoch.
-        if unsure.is_empty() && status.unfloored.is_empty() {
+        if needing_floor.is_empty() && status.unfloored.is_empty() {
             return Ok(true);
         }
         if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
@@ -139,7 +139,7 @@ impl Reconciler {
             };
             delivered.map_err(|_| NodeError::shard_gone())?;
         }
-        for (disk, id, replica) in unsure {
+        for (disk, id, replica) in needing_floor {
             match self.cluster.volume(id) {
                 Some(now) => self.set_floor(disk, &now, replica),
                 None => self.discard_orphan(disk, id, replica),

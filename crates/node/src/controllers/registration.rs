@@ -54,7 +54,8 @@ pub(crate) async fn await_engines_if_moved(cluster: &Cluster) {
 pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result<bool, NodeError> {
     let catalogue = cluster.catalogue();
     if catalogue.was_removed(cluster.me.id) {
-        // A group of one or two voters needs this node's vote to commit its removal.
+        // Wait before exiting, because a group of one or two voters needs this node's vote to
+        // commit its removal.
         let (me, mut group) = (cluster.me.id, cluster.meta.watch_status());
         let has_left = |now: &MetaStatus| !now.voters.contains(&me) && now.leader != Some(me);
         let _ = tokio::time::timeout(LEAVE_MAX, group.wait_for(has_left)).await;

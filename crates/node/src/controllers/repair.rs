@@ -191,7 +191,8 @@ impl RepairController {
                     if !std::mem::replace(&mut self.warned_level, true) {
                         tracing::warn!("repairs are waiting: {blocked}");
                     }
-                    // Only this step needs a higher level than the other repairs.
+                    // Restarting a clone needs a higher feature level than the other repairs, so
+                    // those may still succeed.
                     if !restarts_clone {
                         break;
                     }
@@ -350,7 +351,7 @@ impl RepairController {
             observed.unstarted_ms.insert(volume.id, (now - since).as_millis() as u64);
         }
         self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
-        let mut still = BTreeMap::new();
+        let mut still_missing = BTreeMap::new();
         let copies = volumes
             .iter()
             .flat_map(|volume| volume.set.all().map(move |copy| (volume.name.as_str(), copy)));
@@ -372,29 +373,30 @@ impl RepairController {
                 }
             }
             let since = known.unwrap_or(now);
-            still.insert(copy.replica, since);
+            still_missing.insert(copy.replica, since);
             let missing_ms = (now - since).as_millis() as u64;
             observed.missing_ms.insert(copy.replica, missing_ms);
             // A disk that a running node has lacked for this long is assumed to have been replaced.
-            let without = |report: &NodeReport| {
+            let has_lost_disk = |report: &NodeReport| {
                 failed(report, copy.disk) || !is_slow && missing_ms >= self.rules.replace_after_ms
             };
-            if reports.get(&copy.node).is_some_and(without) {
+            if reports.get(&copy.node).is_some_and(has_lost_disk) {
                 observed.lost.insert(copy.replica);
             }
         }
-        self.missing = still;
+        self.missing = still_missing;
         for engine in reports.values().flat_map(|report| &report.engines) {
             // Under load, the slowest replica always lags by a few records.
             let lag = |copy: &MemberReport| engine.commit.get().saturating_sub(copy.matched.get());
             let streams =
                 |copy: &&MemberReport| copy.state == "streaming" && lag(copy) <= LAG_RECORDS_MAX;
-            // A disk that cannot be reopened after a restart may still serve.
-            let lasts = |copy: &&MemberReport| !observed.lost.contains(&copy.replica);
-            let level = engine.members.iter().filter(streams).filter(lasts);
+            // Do not count a lost replica as in sync. It may still stream from open files on a disk
+            // that cannot be reopened after a restart.
+            let is_not_lost = |copy: &&MemberReport| !observed.lost.contains(&copy.replica);
+            let in_sync = engine.members.iter().filter(streams).filter(is_not_lost);
             if engine.state == "serving" {
-                let level = level.map(|copy| copy.replica).collect();
-                observed.served.insert(engine.volume, level);
+                let in_sync = in_sync.map(|copy| copy.replica).collect();
+                observed.served.insert(engine.volume, in_sync);
             }
         }
         observed

@@ -62,8 +62,8 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
 /// Records an event that lists the nodes of the new voting replicas.
 fn record_event(cluster: &Cluster, volume: VolumeId, members: &[ReplicaId]) {
     let Some(volume) = cluster.volume(volume) else { return };
-    let counts = volume.set.all().filter(|copy| members.contains(&copy.replica));
-    let nodes: Vec<String> = counts.map(|copy| name_of(cluster, copy.node)).collect();
+    let voters = volume.set.all().filter(|copy| members.contains(&copy.replica));
+    let nodes: Vec<String> = voters.map(|copy| name_of(cluster, copy.node)).collect();
     let text = format!("volume {}: voting replicas are now on {}", volume.name, nodes.join(", "));
     cluster.events.record(text);
 }

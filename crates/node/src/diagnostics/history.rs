@@ -50,7 +50,7 @@ pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions,
     for (key, onset) in &before.onsets {
         let is_hidden = |id| evidence.disks.get(id).is_some_and(|disk| !evidence.is_up(disk.node));
         match onset.announced.as_ref().filter(|_| !onsets.contains_key(key)) {
-            // A failed disk has not recovered when its node stops reporting it.
+            // Keep a disk's condition while its node is down, instead of reporting it as resolved.
             Some((Subject::Disk(id), _)) if is_hidden(id) => {
                 _ = onsets.insert(key.clone(), onset.clone())
             }

@@ -134,7 +134,7 @@ impl Acceptor {
         let machine = ClientHost::of(&stream, &peer);
         let (gate, required) =
             (&self.control.security.gate, clients::needs_tls(&self.control.security, &peer));
-        let is_near = peer.is_local();
+        let is_local_peer = peer.is_local();
         let peer = peer.to_string();
         let origin = ClientOrigin { address: peer.clone(), machine };
         let admission = Admission::new(self.control.clone(), slot.ticket(), origin);
@@ -166,7 +166,7 @@ impl Acceptor {
             }
         };
         let Some(permit) = admission.into_permit() else { return };
-        if !is_near && !stream.is_tls() {
+        if !is_local_peer && !stream.is_tls() {
             self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
         clients::watch(&self.control.security, &stream);

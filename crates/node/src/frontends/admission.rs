@@ -36,7 +36,7 @@ const SERVED_WAIT: Duration = Duration::from_secs(10);
 /// The interval at which a volume that is not serving yet is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The handles that decide whether a client may open a volume. Clones share them.
+/// The handles that decide whether a client may open a volume. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct AdmissionControl {
     pub(crate) cluster: Cluster,
@@ -104,7 +104,7 @@ pub(crate) struct Admission {
 #[derive(Debug, Default)]
 struct AdmissionState {
     /// The last export name that required a catalogue refresh, and whether the refresh succeeded.
-    heard: Option<(String, bool)>,
+    refreshed: Option<(String, bool)>,
     /// The export that was asked for last, and the answer.
     answer: Option<(String, Result<Export, ClientRefusal>)>,
     pass: Option<AdmissionPermit>,
@@ -237,7 +237,7 @@ impl Admission {
     /// Returns `false` on timeout.
     async fn sync_catalogue(&self, asked: &ExportSelector) -> bool {
         let mut catalogues = self.control.cluster.meta.catalogue();
-        let heard =
+        let refreshed =
             catalogues.wait_for(|now| asked.look_up(now) != ExportLookup::AttachmentUnknown);
         let all = async {
             if self.control.cluster.meta.read_barrier(SERVED_WAIT).await.is_err() {
@@ -246,7 +246,7 @@ impl Admission {
         };
         let either = async {
             tokio::select! {
-                _ = heard => {}
+                _ = refreshed => {}
                 () = all => {}
             }
         };
@@ -327,7 +327,7 @@ impl Exports for Admission {
     fn may_be_stale(&self, name: &str) -> bool {
         let Some(asked) = ExportSelector::parse(name) else { return false };
         asked.look_up(&self.control.cluster.catalogue()) == ExportLookup::AttachmentUnknown
-            && self.decided.lock().heard.as_ref().is_none_or(|(heard, _)| heard != name)
+            && self.decided.lock().refreshed.as_ref().is_none_or(|(refreshed, _)| refreshed != name)
     }
 
     fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
@@ -335,7 +335,7 @@ impl Exports for Admission {
             let Some(asked) = ExportSelector::parse(name) else { return };
             let _aside = self.ticket.step_aside();
             let is_certain = self.sync_catalogue(&asked).await;
-            self.decided.lock().heard = Some((name.to_owned(), is_certain));
+            self.decided.lock().refreshed = Some((name.to_owned(), is_certain));
         })
     }
 
@@ -354,9 +354,9 @@ impl Exports for Admission {
                 if !self
                     .decided
                     .lock()
-                    .heard
+                    .refreshed
                     .as_ref()
-                    .is_some_and(|(heard, sure)| heard == name && *sure) =>
+                    .is_some_and(|(refreshed, sure)| refreshed == name && *sure) =>
             {
                 return format!(
                     "volume {name} is not in this node's catalogue, and the metadata group does \
@@ -401,9 +401,9 @@ impl Exports for Admission {
 
     fn decide<'a>(&'a self, export: &'a Export) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(async move {
-            let judged = self.evaluate(export).await;
+            let evaluated = self.evaluate(export).await;
             let mut decided = self.decided.lock();
-            let answer = match judged {
+            let answer = match evaluated {
                 Ok((export, pass)) => {
                     decided.pass = Some(pass);
                     Ok(export)

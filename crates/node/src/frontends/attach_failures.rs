@@ -4,7 +4,8 @@ use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Written by the attachment controller and read by admission and reports. Clones share it.
+/// Written by the attachment controller and read by admission and reports. Cloned handles share the
+/// same state.
 #[derive(Clone, Default)]
 pub(crate) struct AttachFailures {
     /// The last error of each volume that is attached here but not served.

@@ -52,7 +52,7 @@ pub(crate) struct HostConnections {
     pub(crate) connections: usize,
 }
 
-/// The clients of all volumes served here. Clones share them.
+/// The clients of all volumes served here. Cloned handles share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClientRegistry(Arc<Mutex<BTreeMap<VolumeId, Vec<HostConnections>>>>);
 

@@ -16,7 +16,7 @@ const CONNECTION_WAIT: Duration = Duration::from_secs(1);
 #[error("{0}")]
 pub(crate) struct LimitReached(String);
 
-/// Enforces the node's connection limit. Clones share the slots.
+/// Enforces the node's connection limit. Cloned handles share the slots.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionLimiter {
     slots: Arc<Semaphore>,

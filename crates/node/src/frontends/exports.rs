@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
-/// The served volumes. Clones share one list.
+/// The served volumes. Cloned handles share one list.
 #[derive(Clone, Debug)]
 pub(crate) struct ExportList {
     /// Each volume's export, and the attachment under which it is served.

@@ -10,8 +10,8 @@ pub(crate) struct IoTimeoutDevice {
 }
 
 impl IoTimeoutDevice {
-    pub(crate) fn new(device: Rc<dyn BlockDevice>, most: Duration) -> Self {
-        Self { device, timeout: most }
+    pub(crate) fn new(device: Rc<dyn BlockDevice>, max_timeout: Duration) -> Self {
+        Self { device, timeout: max_timeout }
     }
 }
 
@@ -30,7 +30,7 @@ impl BlockDevice for IoTimeoutDevice {
 
     fn submit(&self, session: &Rc<Session>, mut request: Request) {
         let io_timeout =
-            request.context.io_timeout.map_or(self.timeout, |less| less.min(self.timeout));
+            request.context.io_timeout.map_or(self.timeout, |requested| requested.min(self.timeout));
         request.context.io_timeout = Some(io_timeout);
         self.device.submit(session, request);
     }
@@ -68,12 +68,12 @@ mod tests {
         let recorder = Rc::new(Recorder::default());
         let device = IoTimeoutDevice::new(recorder.clone(), Duration::from_secs(7));
         let session = device.open();
-        let less = Duration::from_secs(1);
-        for io_timeout in [None, Some(less), Some(Duration::from_secs(60))] {
+        let requested = Duration::from_secs(1);
+        for io_timeout in [None, Some(requested), Some(Duration::from_secs(60))] {
             let context = Context { arrived: Instant::now(), io_timeout };
             device.submit(&session, Request { tag: 0, context, op: Op::Flush });
         }
-        let most = Some(Duration::from_secs(7));
-        assert_eq!(*recorder.0.borrow(), [most, Some(less), most]);
+        let max_timeout = Some(Duration::from_secs(7));
+        assert_eq!(*recorder.0.borrow(), [max_timeout, Some(requested), max_timeout]);
     }
 }

@@ -119,17 +119,17 @@ impl Acceptor {
         mut slot: HandshakeSlot,
     ) {
         let machine = ClientHost::of(&stream, &peer);
-        let came_by = stream.local_ip();
-        let is_unproven = !peer.is_local() && self.iscsi.secrets.is_none();
-        let lacks_secret = is_unproven && self.control.security.gate.is_secure();
+        let portal_ip = stream.local_ip();
+        let is_unauthenticated = !peer.is_local() && self.iscsi.secrets.is_none();
+        let lacks_secret = is_unauthenticated && self.control.security.gate.is_secure();
         let peer = peer.to_string();
         let origin = ClientOrigin { address: peer.clone(), machine };
 
         let admission = Admission::new(self.control.clone(), slot.ticket(), origin);
         let login = async {
-            let asking = self.initiator_targets(admission, came_by, lacks_secret).await;
-            let negotiated = iscsi::negotiate(&mut stream, &asking).await;
-            (negotiated, asking.admission)
+            let visible = self.initiator_targets(admission, portal_ip, lacks_secret).await;
+            let negotiated = iscsi::negotiate(&mut stream, &visible).await;
+            (negotiated, visible.admission)
         };
         let (negotiated, admission) = tokio::select! {
             () = until_stopped(self.stopped.clone()) => return,
@@ -146,7 +146,7 @@ impl Acceptor {
         };
         let Some(permit) = admission.into_permit() else { return };
         let volume = permit.volume;
-        if is_unproven {
+        if is_unauthenticated {
             self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
         let socket = stream.detach();
@@ -170,7 +170,7 @@ impl Acceptor {
     async fn initiator_targets(
         &self,
         admission: Admission,
-        came_by: Option<IpAddr>,
+        portal_ip: Option<IpAddr>,
         lacks_secret: bool,
     ) -> InitiatorTargets {
         portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
@@ -182,7 +182,7 @@ impl Acceptor {
             .collect();
         targets.sort_by(|a, b| a.name.cmp(&b.name));
         let group = portals::portal_group_tag(&catalogue, cluster.me.id);
-        if let (Some(port), Some(ip)) = (self.portals.own.wildcard_port, came_by) {
+        if let (Some(port), Some(ip)) = (self.portals.own.wildcard_port, portal_ip) {
             let own = targets.iter_mut().flat_map(|target| &mut target.portals);
             let address = SocketAddr::new(ip.to_canonical(), port).to_string();
             own.filter(|portal| portal.group == group)

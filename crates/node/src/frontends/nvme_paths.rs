@@ -53,7 +53,8 @@ pub(super) fn find(
     Some((subsystem(volume, attachment, for_readers), state)).filter(|found| found.0.nqn == nqn)
 }
 
-/// Shared and unnumbered attachments fence a node by ending its relay, which a host must not undo.
+/// Whether a connecting host may make `node` a relay. This excludes shared and unnumbered
+/// attachments, which fence a node by ending its relay: reconnecting would undo the fence.
 fn can_add(catalogue: &Catalogue, volume: &Volume, node: NodeId) -> bool {
     volume.shared_attachments.is_empty()
         && catalogue.attachment_no(volume.id) != AttachmentNo::ZERO

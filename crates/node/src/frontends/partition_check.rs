@@ -27,7 +27,7 @@ const BOOT: [u8; 2] = [0x55, 0xaa];
 /// The byte range of the MBR's four 16-byte partition entries.
 const ENTRIES: std::ops::Range<usize> = 446..510;
 
-/// The warning for each volume with a mismatch. Clones share the map.
+/// The warning for each volume with a mismatch. Cloned handles share the map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SectorSizeMismatches(Arc<Mutex<BTreeMap<VolumeId, String>>>);
 

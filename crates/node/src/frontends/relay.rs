@@ -83,9 +83,9 @@ pub(crate) async fn relay_to(
     let (me, geometry) = (cluster.me.id, export.geometry);
     let begin = move |shard: Shard| async move {
         let known = ACTIVE_RELAYS.with_borrow(|all| {
-            let passing = all.get(&id).filter(|passing| passing.attachment == attachment)?;
-            passing.relay.set_geometry(geometry.clone());
-            Some((passing.relay.clone(), passing.engine.replace(engine)))
+            let active = all.get(&id).filter(|active| active.attachment == attachment)?;
+            active.relay.set_geometry(geometry.clone());
+            Some((active.relay.clone(), active.engine.replace(engine)))
         });
         if let Some((relay, before)) = known {
             if before != engine {
@@ -97,8 +97,8 @@ pub(crate) async fn relay_to(
         let engine = Rc::new(Cell::new(engine));
         let (offered, withdrawn) = oneshot::channel();
         let (at, _offered) = (engine.clone(), offered);
-        let passing = ActiveRelay { relay: relay.clone(), attachment, engine: at, _offered };
-        ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, passing));
+        let active = ActiveRelay { relay: relay.clone(), attachment, engine: at, _offered };
+        ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
         shard_exports::publish(id, relay.clone(), attachment);
         spawn_local(async move {
             let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
@@ -119,9 +119,9 @@ pub(crate) async fn switch_to_local_engine(
 ) -> Result<(), ShardGone> {
     let me = cluster.me.id;
     let end = move |_| async move {
-        if let Some(passing) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&volume)) {
-            passing.engine.set(me);
-            passing.relay.engine_moved();
+        if let Some(active) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&volume)) {
+            active.engine.set(me);
+            active.relay.engine_moved();
         }
     };
     cluster.shard.of_volume(volume).run(end).await
@@ -129,11 +129,11 @@ pub(crate) async fn switch_to_local_engine(
 
 /// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
 pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<bool> {
-    let is = move |_| async move {
+    let check = move |_| async move {
         ACTIVE_RELAYS
-            .with_borrow(|all| all.get(&volume).map(|passing| passing.relay.is_connected()))
+            .with_borrow(|all| all.get(&volume).map(|active| active.relay.is_connected()))
     };
-    cluster.shard.of_volume(volume).run(is).await.ok().flatten()
+    cluster.shard.of_volume(volume).run(check).await.ok().flatten()
 }
 
 /// Resolves when the relay has been withdrawn and only its own task still refers to it.

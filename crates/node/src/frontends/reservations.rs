@@ -225,7 +225,7 @@ pub(crate) async fn follow(
             }
             last = Some(now);
         }
-        let behind = match engine {
+        let needs_retry = match engine {
             Some(epoch) if fence > enforced => match enforce(cluster, volume, epoch).await {
                 Some(up_to) => {
                     enforced = up_to;
@@ -237,7 +237,7 @@ pub(crate) async fn follow(
         };
         tokio::select! {
             changed = touched.changed() => if changed.is_err() { return std::future::pending().await },
-            () = sleep(RETRY_INTERVAL), if behind => {}
+            () = sleep(RETRY_INTERVAL), if needs_retry => {}
         }
     }
 }

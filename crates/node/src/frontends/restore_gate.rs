@@ -97,14 +97,15 @@ impl BlockDevice for RestoreGate {
         }
         let bytes = offset..offset.saturating_add(len);
         let cursor = gate.link.cursor.load(SeqCst);
-        // A recovery can set the cursor back, so no slot may look absent before the restore has ended.
-        let is_free = match request.op {
+        // Intercept deallocations until the restore ends, even below the cursor. A recovery can
+        // rewind the cursor, and the restore would then overwrite deallocated slots with old data.
+        let can_bypass = match request.op {
             Op::Discard { .. } | Op::WriteZeroes { keep_allocated: false, .. } => {
                 cursor == u64::MAX
             }
             _ => bytes.end.div_ceil(SLOT) <= cursor,
         };
-        if is_free || !gate.is_valid(&bytes) {
+        if can_bypass || !gate.is_valid(&bytes) {
             return gate.forward(session, request);
         }
         match request.op {

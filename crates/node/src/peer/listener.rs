@@ -63,7 +63,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
 pub(crate) struct PeerListener {
     identity: NodeIdentity,
     shard: ShardHandle,
-    answers: Arc<dyn PeerHandler>,
+    handler: Arc<dyn PeerHandler>,
     slots: Arc<Semaphore>,
     handshakes: HandshakeLimiter,
     stopped: watch::Receiver<bool>,
@@ -73,11 +73,11 @@ impl PeerListener {
     pub(crate) fn new(
         identity: NodeIdentity,
         shard: ShardHandle,
-        answers: Arc<dyn PeerHandler>,
+        handler: Arc<dyn PeerHandler>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { identity, shard, answers, slots, handshakes: HandshakeLimiter::default(), stopped }
+        Self { identity, shard, handler, slots, handshakes: HandshakeLimiter::default(), stopped }
     }
 
     pub(crate) async fn accept(self, listener: Listener) {
@@ -121,7 +121,7 @@ impl PeerListener {
         let hello = match arrival {
             Ok(InboundPeer::Node(hello)) => hello,
             Ok(InboundPeer::Applicant(key, applicant)) => {
-                let reply = self.answers.apply(key, applicant, from).await;
+                let reply = self.handler.apply(key, applicant, from).await;
                 // An applicant that gets no reply retries.
                 let _ = tokio::time::timeout(
                     greeting::GREETING_MAX,
@@ -136,7 +136,7 @@ impl PeerListener {
         // A node without a cluster must be able to discover this one, whatever its release.
         let refusal = checked.err().map(|it| it.to_string()).or_else(|| {
             hello.cluster?;
-            Some(self.answers.check_peer(hello.from, level_of(hello.version)).err()?.to_string())
+            Some(self.handler.check_peer(hello.from, level_of(hello.version)).err()?.to_string())
         });
         if let Some(reason) = refusal {
             tracing::debug!(peer, from = %hello.from, reason, "refused a connection");
@@ -147,16 +147,16 @@ impl PeerListener {
         if hello.purpose == HelloPurpose::Meta {
             return self.serve_requests(stream, hello, peer).await;
         }
-        let passed = match hello.purpose {
+        let relayed = match hello.purpose {
             HelloPurpose::Volume { volume } => Some((volume, AttachmentNo::ZERO, 0)),
             HelloPurpose::Reserved { volume, fence, attachment } => {
                 Some((volume, attachment, fence))
             }
             _ => None,
         };
-        if let Some((volume, attachment, fence)) = passed {
+        if let Some((volume, attachment, fence)) = relayed {
             let from = RelayOrigin { node: hello.from, attachment, fence };
-            return self.answers.admit_relay(stream, from, volume).await;
+            return self.handler.admit_relay(stream, from, volume).await;
         }
         if self.shard.accept(stream.detach(), hello).await.is_err() {
             tracing::debug!(peer, "the shard stopped before a connection reached it");
@@ -176,16 +176,16 @@ impl PeerListener {
                 Err(error) => return tracing::trace!(peer, %error, "peer request stream ended"),
             };
             let supported = level_of(hello.version);
-            if hello.cluster.is_some() && self.answers.check_peer(hello.from, supported).is_err() {
+            if hello.cluster.is_some() && self.handler.check_peer(hello.from, supported).is_err() {
                 // The feature level has risen since the handshake. The peer learns the reason when
                 // it reconnects.
                 return;
             }
             let answer = match query::decode_request(request.into()) {
-                query::PeerRequest::Meta(request) => self.answers.meta(supported, request).await,
+                query::PeerRequest::Meta(request) => self.handler.meta(supported, request).await,
                 // Only members of the cluster may send queries.
                 query::PeerRequest::Query(question) if hello.cluster.is_some() => {
-                    query::encode_response(&self.answers.ask(question).await)
+                    query::encode_response(&self.handler.ask(question).await)
                 }
                 query::PeerRequest::Query(_) => {
                     let reason = "the node must join the cluster first".to_owned();

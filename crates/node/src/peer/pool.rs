@@ -23,7 +23,7 @@ const IDLE_MAX: usize = 4;
 /// reached, all idle connections are closed, and are reopened on demand.
 const ADDRESSES_MAX: usize = 2048;
 
-/// Connections to other nodes. Clones share them.
+/// Connections to other nodes. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct PeerPool {
     identity: NodeIdentity,
@@ -92,7 +92,7 @@ impl PeerPool {
         frame: &[u8],
     ) -> Result<Vec<u8>, QueryError> {
         let answer = match connection.level >= needs {
-            true => Ok(once(&mut connection.stream, frame).await?),
+            true => Ok(round_trip(&mut connection.stream, frame).await?),
             false => Err(QueryError::Unsupported(needs)),
         };
         self.put_idle(address, connection);
@@ -164,7 +164,7 @@ impl PeerPool {
     }
 }
 
-async fn once(stream: &mut Stream, frame: &[u8]) -> Result<Vec<u8>, QueryError> {
+async fn round_trip(stream: &mut Stream, frame: &[u8]) -> Result<Vec<u8>, QueryError> {
     let exchanged = async {
         stream.write_all(frame).await?;
         greeting::receive(stream, KindSet::META).await

@@ -56,7 +56,7 @@ pub(crate) async fn join(
                     )));
                 }
                 Ok(reply) => {
-                    take(security, reply).await.err().map(|it| it.to_string()).unwrap_or_default()
+                    store_keys(security, reply).await.err().map(|it| it.to_string()).unwrap_or_default()
                 }
                 Err(error) => error.to_string(),
             };
@@ -119,7 +119,7 @@ async fn apply_again(
     let token = text.and_then(|it| it.parse().ok()).or_else(|| config.join_token.clone()?.ok());
     let missing = || SecurityError::Withheld("--join-token-file has no token".to_owned());
     let applicant = applicant(security, token.ok_or_else(missing)?);
-    take(security, security.gate.apply(address, Some(applicant)).await?).await
+    store_keys(security, security.gate.apply(address, Some(applicant)).await?).await
 }
 
 /// The addresses of the seeds and the known members, except this node's own.
@@ -128,7 +128,7 @@ fn addresses(security: &Security, seeds: &[String]) -> BTreeSet<String> {
     all.filter(|at| !at.is_empty() && *at != security.cluster.me.peer).collect()
 }
 
-async fn take(security: &Security, reply: AdmissionReply) -> Result<(), SecurityError> {
+async fn store_keys(security: &Security, reply: AdmissionReply) -> Result<(), SecurityError> {
     let (trust_store, keys) = match reply {
         AdmissionReply::Keys(trust_store, keys) => (trust_store, keys),
         AdmissionReply::No(cause) | AdmissionReply::Later(cause) => {
@@ -148,7 +148,7 @@ async fn take(security: &Security, reply: AdmissionReply) -> Result<(), Security
 
 async fn fetch(security: &Security, address: &str) -> Result<(), SecurityError> {
     let reply = security.gate.apply(address, None).await;
-    take(security, reply?).await
+    store_keys(security, reply?).await
 }
 
 /// Fetches the certificate authority's key from the first of `holders` that provides it.
@@ -226,8 +226,8 @@ async fn admit(
     }
     let (who, grant) = match security.authenticate_token(&catalogue, Ok(token), from.ip()) {
         Ok((name, grant)) => (format!("token {name}"), grant),
-        Err(often @ TokenRejection::RateLimited) => {
-            return Err(AdmissionReply::Later(often.to_string()));
+        Err(limited @ TokenRejection::RateLimited) => {
+            return Err(AdmissionReply::Later(limited.to_string()));
         }
         Err(bad) => return no("anybody", bad.to_string()),
     };

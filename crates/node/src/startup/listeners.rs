@@ -54,10 +54,10 @@ impl Listeners {
         Ok(Self { nbd, api, peer, iscsi, nvme })
     }
 
-    fn portal(listeners: &[Listener], told: &Option<String>, peer: &str) -> LocalPortal {
+    fn portal(listeners: &[Listener], configured: &Option<String>, peer: &str) -> LocalPortal {
         let Some(bound) = tcp(listeners) else { return LocalPortal::default() };
-        let is_any = told.is_none() && bound.ip().is_unspecified();
-        let address = match reachable(told, Some(bound), peer) {
+        let is_any = configured.is_none() && bound.ip().is_unspecified();
+        let address = match reachable(configured, Some(bound), peer) {
             // A standalone node has no peer address to take the host from.
             address if address.is_empty() => format!("127.0.0.1:{}", bound.port()),
             address => address,
@@ -68,7 +68,7 @@ impl Listeners {
     pub(crate) fn advertised(&self, config: &Config) -> Result<AdvertisedAddresses, NodeError> {
         let peer = match (&config.advertise, tcp(self.peer.as_slice())) {
             (_, None) => String::new(),
-            (Some(told), Some(_)) => told.clone(),
+            (Some(configured), Some(_)) => configured.clone(),
             (None, Some(bound)) if bound.ip().is_unspecified() => {
                 let option = "--advertise";
                 return Err(NodeError::Advertise { address: bound.to_string(), option });
@@ -130,10 +130,10 @@ fn tcp(listeners: &[Listener]) -> Option<SocketAddr> {
 
 /// Returns the configured advertise address, or else the bound address. A wildcard IP address is
 /// replaced by the host of the peer address.
-fn reachable(told: &Option<String>, bound: Option<SocketAddr>, peer: &str) -> String {
-    match (told, bound) {
+fn reachable(configured: &Option<String>, bound: Option<SocketAddr>, peer: &str) -> String {
+    match (configured, bound) {
         (_, None) => String::new(),
-        (Some(told), Some(_)) => told.clone(),
+        (Some(configured), Some(_)) => configured.clone(),
         (None, Some(bound)) if bound.ip().is_unspecified() => match peer.rsplit_once(':') {
             Some((host, _)) => format!("{host}:{}", bound.port()),
             None => String::new(),
@@ -150,13 +150,13 @@ mod tests {
     fn a_wildcard_listener_is_advertised_with_the_peer_host() {
         let all: SocketAddr = "0.0.0.0:10829".parse().unwrap();
         let one: SocketAddr = "10.0.0.1:10829".parse().unwrap();
-        let told = Some("lb:1".to_owned());
+        let configured = Some("lb:1".to_owned());
         assert_eq!(reachable(&None, Some(all), "n1.lan:10819"), "n1.lan:10829");
         assert_eq!(reachable(&None, Some(all), "[fd00::1]:10819"), "[fd00::1]:10829");
         assert_eq!(reachable(&None, Some(one), "n1.lan:10819"), "10.0.0.1:10829");
-        assert_eq!(reachable(&told, Some(all), "n1.lan:10819"), "lb:1");
+        assert_eq!(reachable(&configured, Some(all), "n1.lan:10819"), "lb:1");
         assert_eq!(
-            reachable(&told, None, "n1.lan:10819"),
+            reachable(&configured, None, "n1.lan:10819"),
             "",
             "a disabled listener is not advertised"
         );

@@ -44,7 +44,8 @@ pub async fn check_settings(config: &Config) -> Result<(), NodeError> {
     Ok(())
 }
 
-/// An invalid file should fail the start instead of the first login.
+/// Validates the iSCSI secrets and NVMe hosts files, so that an invalid one fails at startup
+/// instead of at the first login.
 pub(super) fn check_client_files(config: &Config) -> Result<(), NodeError> {
     if let Some(file) = &config.iscsi.secrets {
         iscsi_sessions::credentials(file)

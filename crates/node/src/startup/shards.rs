@@ -48,12 +48,12 @@ pub(super) async fn start(
     let count = shard_count(config, candidates.len());
     tracing::info!(shards = count, disks = candidates.len(), "starting the data plane");
     let ids: Vec<_> = candidates.iter().map(CandidateDisk::id).collect();
-    let mut dealt: Vec<Vec<CandidateDisk>> = (0..count).map(|_| Vec::new()).collect();
-    for (candidate, shard) in candidates.into_iter().zip(deal(&ids, count)) {
-        dealt[shard].push(candidate);
+    let mut by_shard: Vec<Vec<CandidateDisk>> = (0..count).map(|_| Vec::new()).collect();
+    for (candidate, shard) in candidates.into_iter().zip(assign_shards(&ids, count)) {
+        by_shard[shard].push(candidate);
     }
     let (report, failures) = mpsc::channel();
-    let builds = dealt.into_iter().map(|candidates| {
+    let builds = by_shard.into_iter().map(|candidates| {
         let (store, inventory, report) = (config.store.clone(), inventory.clone(), report.clone());
         let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } =
             settings.clone();
@@ -76,7 +76,7 @@ pub(super) async fn start(
         SpawnError::Build(error) => error,
     })?;
     for (disk, error) in failures.try_iter() {
-        // A quick start exists only to serve its volume from this node.
+        // Fail a quick start if no disk opened, because it could not serve its volume.
         if config.volume.is_some() && inventory.open_disks().is_empty() {
             return Err(error);
         }
@@ -100,7 +100,7 @@ pub(super) async fn allow_redirects(meta: MetaGroup, shards: ShardHandle) {
 /// Assigns disks to shards round-robin, given the ids of those that are formatted. The first shard
 /// comes last, because it also renews the leases. A copy of a disk goes to the shard of the
 /// original, so that the path that is listed first is the one that opens.
-fn deal(ids: &[Option<DiskId>], count: usize) -> Vec<usize> {
+fn assign_shards(ids: &[Option<DiskId>], count: usize) -> Vec<usize> {
     let original = |at: usize| ids.iter().position(|id| id.is_some() && *id == ids[at]);
     (0..ids.len()).map(|at| count - 1 - original(at).unwrap_or(at) % count).collect()
 }
@@ -121,6 +121,6 @@ mod tests {
     #[test]
     fn disks_are_assigned_round_robin_and_a_copy_follows_its_original() {
         let id = |n| Some(DiskId::from_u128(n));
-        assert_eq!(deal(&[id(1), None, None, id(1), id(2)], 2), [1, 0, 1, 1, 1]);
+        assert_eq!(assign_shards(&[id(1), None, None, id(1), id(2)], 2), [1, 0, 1, 1, 1]);
     }
 }

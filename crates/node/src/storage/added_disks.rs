@@ -24,7 +24,7 @@ pub fn added_disks(data_dir: &Path) -> io::Result<Vec<DiskConfig>> {
     AddedDisks::load(data_dir.join(FILE)).map(|list| list.disks())
 }
 
-/// The list of added disks. Clones share it.
+/// The list of added disks. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct AddedDisks {
     file: Arc<PathBuf>,
@@ -80,7 +80,7 @@ impl AddedDisks {
         Ok(())
     }
 
-    /// Writes the list again if its file was deleted. Returns whether it did. Blocks.
+    /// Writes the list again if its file was deleted. Returns whether it did. This call blocks.
     pub(crate) fn restore(&self) -> io::Result<bool> {
         let held = self.entries.lock();
         Ok(!held.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)

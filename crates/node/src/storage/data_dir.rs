@@ -178,7 +178,8 @@ pub(crate) fn marker_text(node: NodeId) -> String {
     format!("{MARKER_START}{FORMAT_VERSION}\n{node}\n")
 }
 
-/// Writes `content` to `file` if the file is missing or empty. Returns whether it did. Blocks.
+/// Writes `content` to `file` if the file is missing or empty. Returns whether it did. This call
+/// blocks.
 pub(crate) fn restore_file(file: &Path, content: &[u8]) -> io::Result<bool> {
     let is_lost = match file.metadata() {
         Ok(found) => found.len() == 0,

@@ -21,7 +21,7 @@ pub(crate) fn format(
         if disk.is_device() { log } else { log.initial_layout() };
     let capacity_bytes = config.capacity_bytes;
     let options = FormatOptions { segment_bytes, segments, capacity_bytes };
-    let consent = WipeConsent { device: attachment(&config.path), given: overwrite.to_vec() };
+    let consent = WipeConsent { device: device_instance(&config.path), given: overwrite.to_vec() };
     let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
     let path = config.path.display();
     tracing::info!(disk = %id, %path, "disk formatted");
@@ -41,7 +41,7 @@ pub(crate) fn format(
 /// Returns an error message suffix that suggests `--overwrite` for another cluster's disk. It is
 /// empty unless the disk is a block device.
 pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
-    let device = attachment(path);
+    let device = device_instance(path);
     if device == DeviceInstance::default() {
         return String::new();
     }
@@ -49,7 +49,7 @@ pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
     format!(", or destroy what it holds with --overwrite {fingerprint}")
 }
 
-fn attachment(path: &Path) -> DeviceInstance {
+fn device_instance(path: &Path) -> DeviceInstance {
     // The error can be ignored, because a device that cannot be opened cannot be formatted either.
     DeviceInstance::of(path).unwrap_or_default()
 }

@@ -18,7 +18,7 @@ use std::{
 const PREFIX: &str = "part-";
 
 /// Lists the disks of the settings, with the parts in place of each divided directory. Changes
-/// nothing. Blocks.
+/// nothing. This call blocks.
 #[must_use]
 pub fn divided_disks(config: &Config) -> Vec<DiskConfig> {
     // A list that cannot be read stops the node before it gets here.

@@ -51,7 +51,8 @@ fn default_map_cache_bytes(memory_bytes: u64, disks: usize, arena_bytes: usize) 
     (memory_bytes / MAP_CACHE_DIVISOR / disks as u64).max(arena_bytes as u64 / 2)
 }
 
-/// The control plane's state for each disk, which complements the shards' status. Clones share it.
+/// The control plane's state for each disk, which complements the shards' status. Cloned handles
+/// share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct DiskInventory {
     disks: Arc<Mutex<BTreeMap<DiskId, InventoryEntry>>>,
@@ -269,7 +270,8 @@ pub(crate) fn open(
     let began = Instant::now();
     let extent = DiskSize::of(config).map_err(open_failed)?;
     let pools = [pool.clone()];
-    // Only a disk whose log is on the log disk fails without it.
+    // Continue without an unavailable log disk. The open then fails only if this disk's WAL is
+    // there.
     let log_disk = prepare::log_disk(store).unwrap_or_else(|error| {
         tracing::warn!(path = %path.display(), %error, "opening a disk without the log disk");
         None

@@ -23,7 +23,7 @@ use std::{
 pub(crate) const FILE: &str = "opened";
 const FIRST_LINE: &str = "holdfast opened disks 1";
 
-/// The disk that was last opened at each path. Clones share the list.
+/// The disk that was last opened at each path. Cloned handles share the list.
 #[derive(Clone)]
 pub(crate) struct KnownDisks {
     file: Arc<PathBuf>,
@@ -93,7 +93,7 @@ impl KnownDisks {
         })
     }
 
-    /// Writes the list again if its file was deleted. Returns whether it did. Blocks.
+    /// Writes the list again if its file was deleted. Returns whether it did. This call blocks.
     pub(crate) fn restore(&self) -> io::Result<bool> {
         let held = self.entries.lock();
         Ok(!held.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)

@@ -36,7 +36,8 @@ pub(super) async fn create(
         let found = existing(opened, &volumes, &snapshots, &candidate).await?;
         match (found.len(), &name) {
             (0, _) => break candidate,
-            // A second request within a second must get a backup of its own.
+            // The generated name is taken, so try the next second's. Each unnamed request must get
+            // its own backup.
             (_, None) => at_s += 1,
             (count, Some(_)) if count == volumes.len() => return Ok(found),
             (_, Some(_)) => return Err(taken(&candidate)),

@@ -1,4 +1,5 @@
-//! Promotes standbys, and resolves the inflows that a cluster recovery has left in doubt.
+//! Promotes standbys. Also records an operator's decision on whether a restore or standby had
+//! ended, when a recovered catalogue does not know.
 
 use super::{failed, open, propose, rejected, transfers};
 use crate::{
@@ -32,16 +33,16 @@ pub(super) async fn promote(
         return Err(rejected(&node.cluster, BackupRejection::NoStandby(volume.name)));
     };
     let standby = Standby { node, volume: &volume, inflow };
-    let would_lose = |outlook: Promotion, first: &str| {
+    let would_lose = |prediction: Promotion, first: &str| {
         let remedy = format!("{first}, or give --accept-data-loss");
-        ErrorBody::new(ErrorCode::Conflict, outlook.summary, remedy).because(Reason::WouldLoseData)
+        ErrorBody::new(ErrorCode::Conflict, prediction.summary, remedy).because(Reason::WouldLoseData)
     };
     let cause = match standby.assess().await {
-        Ok(outlook) if dry_run => return Ok(outlook),
-        Ok(outlook) if !(outlook.complete || accept_data_loss || *is_requested) => {
+        Ok(prediction) if dry_run => return Ok(prediction),
+        Ok(prediction) if !(prediction.complete || accept_data_loss || *is_requested) => {
             let first =
                 "detach the volume in the old cluster, and wait until its protection is idle";
-            return Err(would_lose(outlook, first));
+            return Err(would_lose(prediction, first));
         }
         Ok(_) => {
             propose(node, BackupChange::Promote(volume.id)).await?;
@@ -53,12 +54,12 @@ pub(super) async fn promote(
         }
         Err(error) => error,
     };
-    let outlook = standby.assess_locally(&cause.message).await?;
+    let prediction = standby.assess_locally(&cause.message).await?;
     if dry_run {
-        return Ok(outlook);
+        return Ok(prediction);
     }
     if !accept_data_loss {
-        return Err(would_lose(outlook, "make the target usable"));
+        return Err(would_lose(prediction, "make the target usable"));
     }
     errors::require_level(&node.cluster, FeatureLevel::V6).await?;
     let (from, to) = (errors::volume(&node.cluster, name)?.inflow_guard, InflowGuard::Released);
@@ -105,15 +106,15 @@ impl Standby<'_> {
     async fn assess(&self) -> Result<Promotion, ErrorBody> {
         let (held_ms, timeline) = (self.held_ms().await.unwrap_or(0), self.timeline().await?);
         let latest = timeline.latest().await.map_err(failed)?;
-        let complete = latest.stopped && held_ms <= latest.time_ms && shows_every_write(&timeline);
-        let mut outlook = describe(false, latest.time_ms.max(held_ms), complete);
+        let complete = latest.stopped && held_ms <= latest.time_ms && target_has_every_write(&timeline);
+        let mut prediction = describe(false, latest.time_ms.max(held_ms), complete);
         if let Some(head_ms) = timeline.unrestorable_after(&latest) {
-            outlook.summary += &format!(
+            prediction.summary += &format!(
                 ". It has shipped writes up to {}, which need a complete base backup",
                 format_time(head_ms)
             );
         }
-        Ok(outlook)
+        Ok(prediction)
     }
 
     /// Predicts what a promotion would keep without the target, which is unusable because of
@@ -124,9 +125,9 @@ impl Standby<'_> {
             let message = format!("standby {} has no complete copy yet: {cause}", self.volume.name);
             return Err(ErrorBody::new(ErrorCode::Conflict, message, ""));
         };
-        let mut outlook = describe(false, held_ms, false);
-        outlook.summary += &format!(". It cannot take its backups over ({cause})");
-        Ok(outlook)
+        let mut prediction = describe(false, held_ms, false);
+        prediction.summary += &format!(". It cannot take its backups over ({cause})");
+        Ok(prediction)
     }
 
     /// Waits until the volume is promoted, for as long as that makes progress.
@@ -173,7 +174,7 @@ impl Standby<'_> {
             && let Some((until_ms, complete)) = timeline.root.taken_over
             && held_ms.is_none_or(|held_ms| held_ms == until_ms)
         {
-            result = describe(true, until_ms, complete && shows_every_write(&timeline));
+            result = describe(true, until_ms, complete && target_has_every_write(&timeline));
         }
         Ok(result)
     }
@@ -181,7 +182,7 @@ impl Standby<'_> {
 
 /// Whether the target reflects every write. Without protection, the old cluster can attach and
 /// write the volume without a trace in the target. A lost root or log object may also hide writes.
-fn shows_every_write(timeline: &Timeline) -> bool {
+fn target_has_every_write(timeline: &Timeline) -> bool {
     stored_settings(&timeline.root).protection_keep_s.is_some() && timeline.uncertainty().is_none()
 }
 

@@ -44,10 +44,10 @@ pub(super) async fn protect(
         (None, Some(_)) => Some("its protection is turned off".to_owned()),
         _ => None,
     };
-    let is_left = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
-    let left = volume.protection.as_ref().map(|it| &it.target).filter(is_left);
+    let is_abandoned = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
+    let old_target = volume.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
     propose(context, BackupChange::Protect { volume: volume.id, protection }).await?;
-    if let Some(target) = left {
+    if let Some(target) = old_target {
         // If this fails, the leader stores the settings when the target is back.
         let _ = timeout(READ_MAX / 2, note_unprotected(context, &volume, target)).await;
     }
@@ -57,7 +57,8 @@ pub(super) async fn protect(
     Ok(())
 }
 
-/// Tells standbys that the end of the log is no longer the end of the volume's writes.
+/// Clears the protection setting in the target, so that standbys no longer assume that the shipped
+/// log contains all of the volume's writes.
 async fn note_unprotected(
     context: &NodeContext,
     volume: &Volume,
@@ -96,13 +97,13 @@ pub(super) async fn status(
     let timeline = timeline.and_then(|read| read.map_err(|error| error.to_string()));
     let restorable = timeline.as_ref().map(stored::spans).unwrap_or_default();
     let owner = context.backups.owner(volume.id);
-    let is_taken = timeline.as_ref().is_ok_and(|it| it.root.check_owner(owner).is_err());
+    let has_other_owner = timeline.as_ref().is_ok_and(|it| it.root.check_owner(owner).is_err());
     // The error of a base that is being retried is recorded with the volume.
     let base_error = volume.backup_results.get(&protection.target).and_then(|it| it.error.clone());
     let base_error = base_error.filter(|_| protection.needs_base);
     let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
     let state = match &report {
-        _ if is_taken || report.as_ref().is_some_and(|it| it.superseded) => "superseded",
+        _ if has_other_owner || report.as_ref().is_some_and(|it| it.superseded) => "superseded",
         _ if error.is_some() => "behind",
         _ if protection.needs_base => "starting",
         Some(report)

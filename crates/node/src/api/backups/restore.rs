@@ -105,7 +105,7 @@ pub(super) async fn restore(
                 },
             };
             let inflow = Inflow { target: opened.name.clone(), repository, stage };
-            let new = specify(&name, &settings, &point, &request)?;
+            let new = build_create_request(&name, &settings, &point, &request)?;
             let created = volumes::create_from(context, new, Some((inflow, source))).await?;
             wait_for_marker(opened, &name).await;
             let state = format!("{} ({repository}) in {}", settings.name, opened.name);
@@ -146,8 +146,8 @@ fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Poi
         && has_same_data
 }
 
-/// Refuses a time at which several clusters had a volume of that name. The only log that covers the
-/// time may be that of a rehearsal.
+/// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
+/// time. It might otherwise restore the copy from a disaster recovery test.
 async fn check_cluster(
     opened: &Opened<'_>,
     stored: &Stored,
@@ -186,7 +186,8 @@ fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option
     })
 }
 
-/// Waits briefly, so that an export of the catalogue that follows the request knows the marker.
+/// Waits briefly until the catalogue records the marker snapshot of the new restore or standby, so
+/// that a catalogue export taken after this request includes that record.
 async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let is_waiting =
         |it: &Volume| it.inflow().is_some() && it.inflow_guard == InflowGuard::Unmarked;
@@ -265,7 +266,7 @@ async fn point(
 }
 
 /// Completes the request with the stored settings.
-fn specify(
+fn build_create_request(
     name: &str,
     stored: &VolumeSettings,
     point: &Point,
@@ -361,7 +362,7 @@ async fn apply_settings(
     if opened.writable().is_err() {
         return Ok(());
     }
-    // A standby takes the protection that its source has at its promotion.
+    // Skip a standby, which inherits its source's protection setting when it is promoted.
     if let Some(keep_s) = settings.protection_keep_s.filter(|_| !request.standby) {
         let protection = Some((opened.name.clone(), keep_s));
         propose(context, BackupChange::Protect { volume: id, protection }).await?;

@@ -272,7 +272,8 @@ pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorB
     let done = match running(&context.cluster.catalogue(), &opened.name, volume, name) {
         Some(Running { view, job, repository, .. }) => {
             propose(context, BackupChange::End { view, job, is_complete: false }).await?;
-            // A backup is often cancelled because its store fails. The collector then closes its writer.
+            // Only log a failure, because backups are often cancelled when their store is failing.
+            // Garbage collection then closes the abandoned upload.
             if let Err(error) = target.repository(repository).delete_backup(job).await {
                 tracing::warn!(%error, "cannot note a backup's cancellation in its target");
             }

@@ -18,7 +18,7 @@ use holdfast_meta::{
 use std::time::Duration;
 
 const GRACE_S_DEFAULT: u64 = 86_400;
-/// At a lower rate, one pack would take longer than ten minutes.
+/// The lowest accepted rate limit. Below it, one pack would take about ten minutes or more.
 const RATE_BYTES_MIN: u64 = 64 << 10;
 /// The wait for another node to read the target.
 const PROBE_MAX: Duration = Duration::from_secs(20);
@@ -80,7 +80,7 @@ pub(super) async fn add(
         grace_s: add.grace_s.unwrap_or(GRACE_S_DEFAULT),
         read_only: add.read_only,
     };
-    // A request that the catalogue would refuse must not leave a marker in the store.
+    // Check for a name conflict first, so that a rejected request does not initialise the store.
     if context.cluster.catalogue().backup_target(&name).is_ok_and(|old| old.url != target.url) {
         return Err(rejected(&context.cluster, BackupRejection::TargetExists(name)));
     }
@@ -89,7 +89,8 @@ pub(super) async fn add(
     if target.read_only {
         opened.check().await.map_err(failed)?;
     } else {
-        // A full store must accept new credentials, or nothing could ever be deleted from it.
+        // Use the reserved space, so that a full store still accepts new credentials. Without them,
+        // nothing could be deleted from it.
         opened.with_half_reserve().initialize().await.map_err(failed)?;
         opened.refill_reserve().await;
     }
@@ -119,7 +120,8 @@ fn cannot_wrap(cause: KeyError) -> ErrorBody {
     ErrorBody::new(ErrorCode::Conflict, format!("cannot wrap the target's key: {cause}"), "")
 }
 
-/// Stores a target, unless a node that answers cannot read it. Any node may get a volume's transfer.
+/// Stores a target in the catalogue. Fails if a reachable node cannot read the target, because a
+/// transfer may run on any node.
 async fn store(
     context: &NodeContext,
     name: &TargetName,

@@ -22,8 +22,8 @@ use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
-/// The time that a probe or a key source gets. A starved node answers late, and is the very node
-/// that the diagnosis needs to hear from.
+/// The timeout for a probe or a key check. It is generous, because a CPU-starved node answers late
+/// and its answer matters most to the diagnosis.
 const PROBE_MAX: Duration = PROBE_WINDOW.saturating_add(Duration::from_secs(3));
 /// A diagnosis of the whole cluster traces this many top volumes from each of two rankings.
 const TRACED_PER_RANKING: usize = 8;

@@ -53,7 +53,7 @@ async fn create_new(
         VolumeSource::Volume(name) => (None, errors::volume(&context.cluster, name)?),
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
-    let (wanted, rules) = specify(&context.cluster, name, create, &volume, source_bytes)?;
+    let (wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
         None => hidden_snapshot(&context.cluster, &volume).await?,
@@ -83,7 +83,7 @@ async fn create_new(
 }
 
 /// Completes the request with the source's settings, and validates the result.
-fn specify(
+fn build_spec(
     cluster: &Cluster,
     name: &VolumeName,
     create: &CreateVolume,

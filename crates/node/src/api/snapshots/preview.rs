@@ -36,7 +36,7 @@ pub(super) async fn preview(
         found.snapshots.push(status::full_name(snapshot));
         found.clones.extend(catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()));
         found.blocked.extend(catalogue.check_deletable(snapshot).err().map(|it| it.to_string()));
-        families.entry(family(&catalogue, snapshot.volume)).or_default().push(snapshot);
+        families.entry(root_ancestor(&catalogue, snapshot.volume)).or_default().push(snapshot);
     }
     let mut disks = BTreeMap::new();
     for snapshots in families.values() {
@@ -116,8 +116,9 @@ fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody
     Ok(found)
 }
 
-/// The oldest known volume that a clone descends from. Relatives must be measured together.
-fn family(catalogue: &Catalogue, volume: VolumeId) -> VolumeId {
+/// The oldest known ancestor of a clone. Volumes with the same ancestor can share data, so their
+/// snapshots are measured together.
+fn root_ancestor(catalogue: &Catalogue, volume: VolumeId) -> VolumeId {
     let origin = |id: &VolumeId| Some(catalogue.volume(*id)?.origin.as_ref()?.volume);
     std::iter::successors(Some(volume), origin).take(SNAPSHOTS_MAX).last().unwrap_or(volume)
 }

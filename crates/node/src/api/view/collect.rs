@@ -238,7 +238,7 @@ async fn drains(context: &NodeContext, catalogue: &Catalogue) -> BTreeMap<Subjec
         RepairController::observe_cluster(&context.cluster, context.rules, catalogue).await;
     let planned = left.into_iter().map(|(target, drain)| {
         let stuck = preview::drain(catalogue, &observed, context.rules, target).stuck;
-        // A volume is unavailable for a moment while the drain hands its engine over.
+        // Ignore volumes whose engine is moving, because a handover makes them briefly unavailable.
         let obstacle = stuck.into_iter().find_map(|(id, reason)| {
             let volume = catalogue.volume(id).filter(|it| it.engine_move.is_none())?;
             Some(format!("volume {} cannot move: {reason}", volume.name))

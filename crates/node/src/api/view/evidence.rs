@@ -99,7 +99,7 @@ impl ClusterView {
 
     fn disk_evidence(&self, disk: DiskStatus) -> Option<(DiskId, DiskEvidence)> {
         let id = disk.id.parse().ok()?;
-        // The catalogue learns of a full disk only after some seconds.
+        // Check the live usage too, because the catalogue's fullness lags by some seconds.
         let fullness = match (disk.fullness, disk.used_percent.zip(disk.limits)) {
             (DiskFullness::Room, Some((used, limits))) if used >= limits.nearly_full.min(99) => {
                 DiskFullness::NearlyFull
@@ -146,7 +146,9 @@ impl ClusterView {
         }
     }
 
-    /// An engine stays in the state `serving` while it waits for leases or for a quorum.
+    /// Why an attached volume cannot serve I/O. This also checks the node's list of waiting
+    /// volumes, because an engine stays in the state `serving` while it waits for leases or a
+    /// quorum.
     fn why_not_serving(&self, volume: &Volume) -> Option<String> {
         let node = volume.attached?.node;
         Some(self.state(volume, self.engine(volume))).filter(|state| state != "serving").or_else(

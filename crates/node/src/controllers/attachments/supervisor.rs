@@ -21,7 +21,7 @@ use std::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
-/// The handles that serving a volume needs. Clones share them.
+/// The handles that serving a volume needs. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct AttachmentHandles {
     pub(crate) cluster: Cluster,

@@ -40,7 +40,8 @@ async fn check_wanted(backups: &Backups) {
     loop {
         sleep(SUSPECTS_INTERVAL).await;
         let catalogue = backups.cluster.catalogue();
-        // Each checkpoint of an upload is a commit, and one check after the last is enough.
+        // Defer the check during an upload, unless an object is suspected of damage. Otherwise each
+        // of the upload's checkpoints could trigger another check.
         let is_uploading = |(target, id): &Key| {
             writer_of(&catalogue, target, *id)
                 .is_some_and(|it| !catalogue.backup_jobs(it.id, target).is_empty())
@@ -112,7 +113,8 @@ impl Backups {
         wanted: Check,
     ) -> Result<Checked> {
         let opened = self.targets.open(target).await?;
-        // In a full store, the collector may be waiting for this commit.
+        // Accepting a loss may use the reserved space, because garbage collection in a full store
+        // may be blocked until that is committed.
         let opened = if wanted.accept_loss { opened.with_reserve() } else { opened };
         let repository = opened.repository(id);
         let wanted = Check {

@@ -114,11 +114,11 @@ async fn collection(
         )));
     }
     let protection = catalogue.volume(owner.volume).and_then(|it| it.protection.as_ref());
-    // Only the owner's cluster knows that a volume is no longer protected.
+    // Treat other clusters' volumes as protected, because only the owner knows when that ends.
     let protected = !is_ours
         || protection.is_some_and(|it| it.target == *name)
         || super::retention::may_be_protected(backups, repository, owner.volume).await?;
     let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
-    // The owner of a purged volume may no longer exist.
+    // Collect a purged volume regardless of its owner, because that cluster may no longer exist.
     Ok((all || is_ours || repository.root().await?.is_empty()).then_some(collection))
 }

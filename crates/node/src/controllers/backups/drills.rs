@@ -19,7 +19,7 @@ use tokio::{
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of concurrent drills in the cluster. Each may hold a snapshot view and a
 /// snapshot.
-const BEGUN_MAX: usize = 8;
+const RUNNING_MAX: usize = 8;
 /// The attempts before an unreachable store or snapshot fails the drill.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -43,7 +43,7 @@ pub(crate) async fn run(backups: Backups) {
                 let mut catalogues = drill.backups.cluster.meta.catalogue();
                 let ended = async { _ = catalogues.wait_for(|it| !drill.is_requested(it)).await };
                 let change = tokio::select! {
-                    change = attempts(|| drill.start()) => change,
+                    change = with_retries(|| drill.start()) => change,
                     () = ended => None,
                 };
                 drill.report(change).await;
@@ -72,7 +72,7 @@ fn startable(
         }
     }
     waiting.sort();
-    waiting.truncate(BEGUN_MAX.saturating_sub(begun));
+    waiting.truncate(RUNNING_MAX.saturating_sub(begun));
     waiting
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
         let drill = Drill { backups: engine.backups.clone(), volume, target, requested_ms };
         let is_over = |view: &Volume| (job_of(view).as_ref() != Some(&job)).then_some(());
         let change = tokio::select! {
-            change = Box::pin(attempts(|| drill.restore(backup, Some(engine)))) => change,
+            change = Box::pin(with_retries(|| drill.restore(backup, Some(engine)))) => change,
             () = engine.wait_for(&mut touched, is_over) => None,
         };
         drill.report(change).await;
@@ -97,7 +97,7 @@ pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
 }
 
 /// Retries transient errors, and turns the last error into the drill's result.
-async fn attempts<F: Future<Output = Result<Option<DrillChange>>>>(
+async fn with_retries<F: Future<Output = Result<Option<DrillChange>>>>(
     attempt: impl Fn() -> F,
 ) -> Option<DrillChange> {
     let (mut backoff, mut made) = (Backoff::new(RETRY_FIRST, RETRY_MAX), 1);
@@ -184,7 +184,7 @@ impl Drill {
         let _permit = self.backups.drills.acquire().await;
         let (began, repository) = (Instant::now(), self.open().await?);
         let root = repository.root().await?;
-        // A drill does not delay the deletion of its backup, and that deletion is no failure.
+        // A backup may be deleted during its drill. The drill then restarts instead of failing.
         let Some(backup) = root.stored(id) else { return Ok(Some(DrillChange::Restart)) };
         let restored = drill(&repository, backup, snapshot.map(|it| it as &dyn Blocks)).await;
         if restored.is_err() && repository.root().await?.stored(id).is_none() {

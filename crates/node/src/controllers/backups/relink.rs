@@ -1,7 +1,8 @@
 //! Reconnects the volumes of a recovered catalogue with the stored volumes that they own.
 //!
-//! The catalogue may have forgotten a promotion or a protection. Standbys would then follow a stored
-//! volume that gets no more writes, and take the end of its log for the volume's final state.
+//! The catalogue may have forgotten a promotion or a protection. Without relinking, standbys would
+//! follow a stored volume that gets no more writes, and mistake the end of its log for the volume's
+//! final state.
 
 use super::{Backups, stored_settings};
 use holdfast_backup::{Error, Result};

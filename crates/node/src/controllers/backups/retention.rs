@@ -43,7 +43,8 @@ pub(super) async fn expire(
             .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
         schedules::expired(&volume, &key, own.map(|it| (it, it.taken_ms)).collect())
     };
-    // A damaged backup must not take the place of an intact one.
+    // Apply retention to the intact backups separately, so that a damaged backup never causes an
+    // intact one to expire.
     let mut expired = expired_among(true);
     expired.retain(|it| root.is_damaged(it));
     expired.extend(expired_among(false));

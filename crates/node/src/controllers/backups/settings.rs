@@ -81,8 +81,8 @@ async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut St
     unreachable.is_empty()
 }
 
-/// The settings that a new backup stores. The target's settings may be newer than a recovered
-/// catalogue.
+/// The settings that a new backup stores. After a catalogue recovery, this keeps the target's
+/// settings, because they may be newer.
 pub(super) async fn for_backup(
     backups: &Backups,
     volume: &Volume,

@@ -20,7 +20,7 @@ pub(crate) const KEY_OWNER: VolumeId = VolumeId::from_u128(0);
 /// The name under which a target's credentials are sealed.
 const CREDENTIALS: &str = "credentials";
 
-/// The targets that this node has opened. Clones share them.
+/// The targets that this node has opened. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct Targets {
     cluster: Cluster,
@@ -135,7 +135,7 @@ impl Targets {
 struct CurrentStore {
     targets: Targets,
     name: TargetName,
-    /// The name can be removed and then given to another location.
+    /// The URL at the time of opening. Requests fail if the name is reused for another URL.
     url: String,
 }
 

@@ -68,7 +68,7 @@ impl Upload<'_> {
             let result = self.attempt(&transfer).await;
             let error = result.as_ref().err();
             let is_final = matches!(error, None | Some(Error::NotOwner(_) | Error::NameTaken(_)));
-            // The success of another job clears the volume's error.
+            // Report the error again if another job's success has cleared it from the catalogue.
             let is_unreported =
                 catalogue.borrow().backup_error(origin.volume, &job.target).is_none();
             if transfer.attempted(error) || is_final || is_unreported {

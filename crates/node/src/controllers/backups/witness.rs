@@ -13,8 +13,9 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// The end of a running log is stored after this many objects, or about ten minutes of writes. A loss
-/// before that becomes a hole in the listing as soon as the next object is shipped.
+/// The catalogue's record of a running log's end may lag by this many objects, or about ten minutes
+/// of writes. The loss of a newer object is still detected, as a gap in the listing, once the next
+/// object is shipped.
 const LOG_OBJECTS_UNSTORED_MAX: u64 = 150;
 /// The maximum number of suspect objects that are remembered per stored volume.
 const SUSPECTS_MAX: usize = 1000;

@@ -105,7 +105,8 @@ async fn holders(
                 _ => {}
             }
         }
-        // A replica of a detached volume may have the record without knowing that it is committed.
+        // A replica of a detached volume may have the snapshot's record without knowing that it is
+        // committed. Start a maintenance engine to propagate the commit LSN.
         let idle =
             cluster.volume(source.id).filter(|it| cluster.catalogue().engine_node(it).is_none());
         if let Some(idle) = idle.filter(|_| needs_engine && limit == LAG_MAX) {

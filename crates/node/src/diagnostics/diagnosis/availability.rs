@@ -138,7 +138,7 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
     let evidence = report.evidence;
     let mut cuts = Vec::new();
     for (from, probe) in evidence.probes() {
-        // A starved node misses lease renewals although the network works.
+        // Skip CPU-starved nodes, which miss lease renewals although the network works.
         let is_starved = |node: NodeId| report.blames(Component::Node(node), &[Cause::Cpu]);
         let cut = probe.unreachable.iter().filter(|(to, _)| {
             is_running(*to) && !answers(probe, *to) && !is_starved(from) && !is_starved(*to)

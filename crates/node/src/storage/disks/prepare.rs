@@ -39,13 +39,13 @@ pub(crate) struct CandidateDisk {
 }
 
 impl CandidateDisk {
-    /// Reads the id of a disk that is usable and formatted. Blocks.
+    /// Reads the id of a disk that is usable and formatted. This call blocks.
     pub(crate) fn id(&self) -> Option<DiskId> {
         disk_ids_at(&self.prepared.as_ref().ok()?.config.path).ok()?.first().copied()
     }
 }
 
-/// Prepares the disks of the settings and those that were added later. Blocks.
+/// Prepares the disks of the settings and those that were added later. This call blocks.
 pub(crate) fn prepare_all(
     config: &Config,
     (added, opened): (&AddedDisks, &KnownDisks),
@@ -73,7 +73,7 @@ pub(crate) fn prepare_all(
     Ok(candidates)
 }
 
-/// Prepares a path where the node had a disk before. Blocks.
+/// Prepares a path where the node had a disk before. This call blocks.
 pub(crate) fn prepare_known(
     config: &DiskConfig,
     store: &StoreConfig,
@@ -87,7 +87,8 @@ pub(crate) fn prepare_known(
     lock(config.clone(), may_overwrite)
 }
 
-/// Prepares a path that the operator names as a new disk, and creates its directory. Blocks.
+/// Prepares a path that the operator names as a new disk, and creates its directory. This call
+/// blocks.
 pub(crate) fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
     let path = &config.path;
     // Opening the disk reports an unreadable superblock with a better message.
@@ -107,7 +108,7 @@ pub(crate) fn prepare(config: DiskConfig) -> Result<PreparedDisk, NodeError> {
 }
 
 /// Checks that a path without a Holdfast disk may become one. Changes nothing, and does not look at
-/// the contents of a device. Blocks.
+/// the contents of a device. This call blocks.
 ///
 /// # Errors
 /// The path is invalid, its file system is not mounted, or it is a directory with other files.
@@ -140,7 +141,7 @@ fn lock(config: DiskConfig, may_format: bool) -> Result<PreparedDisk, NodeError>
     Ok(PreparedDisk { config, lock, may_format })
 }
 
-/// Returns the directory for the write-ahead logs, if one is configured. Blocks.
+/// Returns the directory for the write-ahead logs, if one is configured. This call blocks.
 ///
 /// # Errors
 /// It is configured and cannot be used.

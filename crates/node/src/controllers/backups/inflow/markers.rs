@@ -1,4 +1,5 @@
-//! Keeps a marker on the replicas for exactly as long as an inflow may write to them (ADR 0065).
+//! Manages the markers of an inflow (a restore or standby). A marker is an internal snapshot that
+//! exists on the replicas for exactly as long as the inflow may write to them (ADR 0065).
 
 use super::Task;
 use crate::controllers::{

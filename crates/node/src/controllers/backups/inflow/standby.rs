@@ -29,7 +29,8 @@ impl Task<'_> {
             Start::Ended => return self.finish(None, self.owned_root().await).await,
             Start::Run(Some((id, Inflow { stage: InflowStage::Standby { position, .. }, .. }))) => {
                 let held = Held::parse(&position);
-                // The last engine may have stopped halfway through a change. A first copy is resumed.
+                // Revert to the marker, because the last engine may have applied only part of a
+                // change. An unfinished initial copy is resumed instead.
                 if held.position != Position::Unknown {
                     self.retry(|| async { Ok(self.replicas().revert(id).await?) }).await;
                 }
@@ -55,7 +56,8 @@ impl Task<'_> {
         match (root, follower.state()) {
             (Some(root), held) => self.finish(held, Some(root)).await,
             (None, Some(held)) => self.release(held).await,
-            // Writes may be in flight. The next engine returns to the last marker.
+            // The standby is partway through a change, so restart the engine. The next one reverts
+            // to the last marker.
             (None, None) => false,
         }
     }
@@ -105,8 +107,8 @@ impl Task<'_> {
                 None => {}
             }
             let pause = if step.is_some() { POLL_INTERVAL } else { backoff.next_delay() };
-            let is_news = |it: &Volume| promote(it).filter(|()| !is_promoted);
-            let _ = timeout(pause, engine.wait_for(&mut touched, is_news)).await;
+            let newly_promoted = |it: &Volume| promote(it).filter(|()| !is_promoted);
+            let _ = timeout(pause, engine.wait_for(&mut touched, newly_promoted)).await;
         }
     }
 
