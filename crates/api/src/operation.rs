@@ -88,7 +88,8 @@ macro_rules! operations {
                     $(.conditional(<$Context as $crate::operation::Input>::IS_PRECONDITION))*
                     $(.query(<$Query as $crate::operation::Query>::encode($query)))?
                     $(.body(serde_json::to_vec($body)))?;
-                // A plain function is compiled once, and an async one in every calling crate.
+                // Decode in a plain function, which is compiled once. The body of an async function
+                // is compiled in every calling crate.
                 #[inline(never)]
                 fn decode(
                     body: &[u8],

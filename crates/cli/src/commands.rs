@@ -100,10 +100,10 @@ fn nothing_to_do(cause: &str) {
     remark(&format!("{cause}; nothing to do"));
 }
 
-/// Warns about each unreachable node. `so` states the consequence.
-async fn name_absent(client: &Client, so: &str) {
+/// Warns about each unreachable node. `consequence` ends each warning.
+async fn warn_offline(client: &Client, consequence: &str) {
     for node in client.nodes().await.iter().flatten().filter(|node| !node.online) {
-        remark(&format!("node {} is unreachable: {so}", node.name));
+        remark(&format!("node {} is unreachable: {consequence}", node.name));
     }
 }
 

@@ -53,7 +53,7 @@ Unless you set the size of the write-ahead log, the quick start uses 1/64 of `--
 
 ";
 
-const NOT_THERE: &str = "
+const MISSING_DISKS: &str = "
 ## Missing disks
 
 A node never formats a path where its data is merely not mounted. It recognises such a path by
@@ -107,7 +107,7 @@ pub(crate) fn configuration() -> String {
             || !of_each_node.contains(&arg.get_long())
     };
     sections(&mut page, &cli, &is_own, &|_| false);
-    page += NOT_THERE;
+    page += MISSING_DISKS;
     page += CLIENT;
     table(&mut page, find(&["status"]).get_arguments().filter(|arg| shown(arg)), &|_| false);
     page += LOG;

@@ -38,10 +38,10 @@ pub(crate) fn drop_carriage_returns() -> io::Result<()> {
 /// setting therefore does not break `holdfast status`, although the top-level command has that
 /// setting.
 pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
-    let command = lenient(without_empty(command));
-    let called = without_any(command.clone()).try_get_matches_from(typed);
+    let command = lenient(without_empty_env(command));
+    let called = without_env(command.clone()).try_get_matches_from(typed);
     let command = match called {
-        Ok(called) => without_callers(command, &called),
+        Ok(called) => without_parent_env(command, &called),
         // The full command is used, because its help lists the variables. Errors in arguments are
         // reported before errors in variables.
         Err(_) => command,
@@ -60,23 +60,23 @@ fn lenient(command: Command) -> Command {
 }
 
 /// Removes the environment variables from the ancestors of the invoked subcommand.
-fn without_callers(command: Command, called: &ArgMatches) -> Command {
+fn without_parent_env(command: Command, called: &ArgMatches) -> Command {
     match called.subcommand() {
         Some((name, called)) => {
             let command = command.mut_args(|arg| arg.env(Resettable::Reset));
-            command.mut_subcommand(name, |command| without_callers(command, called))
+            command.mut_subcommand(name, |command| without_parent_env(command, called))
         }
         None => command,
     }
 }
 
-fn without_any(command: Command) -> Command {
+fn without_env(command: Command) -> Command {
     let command = command.mut_args(|arg| arg.env(Resettable::Reset));
-    command.mut_subcommands(without_any)
+    command.mut_subcommands(without_env)
 }
 
 /// Ignores empty variables, which service managers and shells often produce for unset ones.
-fn without_empty(command: Command) -> Command {
+fn without_empty_env(command: Command) -> Command {
     let is_empty = |arg: &Arg| {
         let value = arg.get_env().and_then(env::var_os);
         value.is_some_and(|value| value.is_empty())
@@ -85,7 +85,7 @@ fn without_empty(command: Command) -> Command {
         true => arg.env(Resettable::Reset),
         false => arg,
     });
-    command.mut_subcommands(without_empty)
+    command.mut_subcommands(without_empty_env)
 }
 
 /// The variable that a refused value came from, if it was not typed.

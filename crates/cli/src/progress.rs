@@ -52,7 +52,8 @@ impl Progress {
         if self.samples.back().is_some_and(|(last, _)| now - *last < REDRAW_MIN) {
             return;
         }
-        // A resumed transfer reports its earlier bytes together with its total.
+        // Samples start only once the total is known. A resumed transfer reports its earlier bytes
+        // at that moment, and they would otherwise inflate the rate.
         self.samples.retain(|(at, _)| now - *at < RATE_WINDOW);
         let rate = self.samples.front().map(|(at, then)| {
             (done.saturating_sub(*then) as f64 / (now - *at).as_secs_f64()) as u64

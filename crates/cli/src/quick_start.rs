@@ -125,8 +125,8 @@ impl Ports {
             for address in [self.nbd(index), self.peer(index), self.api(index)] {
                 // The listener is only a probe, and is closed at once.
                 while let Err(error) = Listener::bind(&Address::Tcp(address)).await {
-                    let may_pass = error.kind() == io::ErrorKind::AddrInUse;
-                    if !may_pass || Instant::now() >= deadline {
+                    let is_transient = error.kind() == io::ErrorKind::AddrInUse;
+                    if !is_transient || Instant::now() >= deadline {
                         return Err(format!("{error} (--address)").into());
                     }
                     sleep(PORTS_FREE_POLL).await;
@@ -138,7 +138,7 @@ impl Ports {
 }
 
 /// Returns the address if it can be bound.
-fn free(address: SocketAddr, protocol: &str) -> Option<SocketAddr> {
+fn if_bindable(address: SocketAddr, protocol: &str) -> Option<SocketAddr> {
     match TcpListener::bind(address) {
         Ok(_) => Some(address),
         Err(error) => {
@@ -162,11 +162,11 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
     option("--nbd", ports.nbd(index).to_string().into());
     option("--nbd-advertise", ports.reach(ports.nbd(index)).to_string().into());
     // Another iSCSI target may hold the port, which must not keep the node from serving NBD.
-    if let Some(address) = free(ports.iscsi(index), "iSCSI") {
+    if let Some(address) = if_bindable(ports.iscsi(index), "iSCSI") {
         option("--iscsi", address.to_string().into());
         option("--iscsi-advertise", ports.reach(address).to_string().into());
     }
-    if let Some(address) = free(ports.nvme(index), "NVMe") {
+    if let Some(address) = if_bindable(ports.nvme(index), "NVMe") {
         option("--nvme", address.to_string().into());
         option("--nvme-advertise", ports.reach(address).to_string().into());
     }
@@ -180,7 +180,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
         let mib = (client_bytes_default() >> 20) / u64::from(args.nodes);
         option("--client-memory-mib", mib.max(CLIENT_MEMORY_MIB_MIN).to_string().into());
     }
-    for (name, value) in handed_on(matches) {
+    for (name, value) in forwarded_settings(matches) {
         option(&name, value);
     }
     if let Some(fitting) = wal_sizing::segment_mib(&args.store, args.size) {
@@ -190,7 +190,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
 }
 
 /// Returns the settings that the user gave and that are passed to every node.
-fn handed_on(matches: &ArgMatches) -> Vec<(String, OsString)> {
+fn forwarded_settings(matches: &ArgMatches) -> Vec<(String, OsString)> {
     let command = Command::new("each");
     let command = ClientArgs::augment_args(StoreArgs::augment_args(command));
     let command = TimingArgs::augment_args(FaultArg::augment_args(command));

@@ -8,16 +8,18 @@ use holdfast_node::{
 use holdfast_types::size;
 use std::{fmt::Write, os::unix::fs::MetadataExt as _, path::Path, process::ExitCode};
 
-/// Prints what has survived. With `go`, it also creates a new metadata group from that state.
+/// Prints what has survived. With `execute`, it also creates a new metadata group from that state.
 pub(crate) async fn run(
     dir: &Path,
     search_paths: SearchPaths<'_>,
-    go: bool,
+    execute: bool,
 ) -> Result<ExitCode, Failure> {
     // The new files are readable only by their owner, who must therefore be the node's user.
     let owner =
         dir.join(holdfast_node::MARKER).metadata().or_else(|_| dir.metadata()).map(|it| it.uid());
-    if let Some(uid) = owner.ok().filter(|uid| go && *uid != rustix::process::geteuid().as_raw()) {
+    if let Some(uid) =
+        owner.ok().filter(|uid| execute && *uid != rustix::process::geteuid().as_raw())
+    {
         return Err(format!(
             "{} belongs to another user; run this command as the node's user (sudo -u '#{uid}')",
             dir.display()
@@ -30,10 +32,10 @@ pub(crate) async fn run(
         false => DataDir::open_or_create(dir).map_err(|error| error.to_string())?,
     };
     let survey = survey(&data, search_paths).await.map_err(|error| error.to_string())?;
-    let mut text = shown(&survey);
+    let mut text = describe(&survey);
     let refusal = survey.refusal();
     // Writing to a String cannot fail.
-    let _ = match (&refusal, go) {
+    let _ = match (&refusal, execute) {
         (Some(refusal), false) => writeln!(text, "\nThere is nothing to recover: {refusal}."),
         (None, false) => writeln!(
             text,
@@ -42,7 +44,7 @@ pub(crate) async fn run(
         (_, true) => Ok(()),
     };
     print(|out| out.write_all(holdfast_types::text::printable_lines(&text).as_bytes()))?;
-    if go {
+    if execute {
         survey.execute(&data).map_err(|error| error.to_string())?;
         let dir = dir.display();
         print(|out| {
@@ -57,7 +59,7 @@ pub(crate) async fn run(
     Ok(ExitCode::SUCCESS)
 }
 
-fn shown(survey: &RecoverySurvey) -> String {
+fn describe(survey: &RecoverySurvey) -> String {
     let export = survey.export();
     let catalogue = export.catalogue();
     let name = |id| match catalogue.node(id) {

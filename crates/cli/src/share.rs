@@ -71,7 +71,7 @@ pub(crate) async fn settings(args: &ShareServerArgs) -> Result<Settings, Failure
     })
 }
 
-/// A standby listens on a floating address before it has that address.
+/// Binds the listener. `IP_FREEBIND` lets a standby bind a floating address that it does not hold.
 fn listen(address: SocketAddr, is_floating: bool) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;

@@ -18,7 +18,7 @@ pub(crate) struct VolumeUsageMode {
     /// Whether all access is read-only.
     pub(crate) read_only: bool,
     /// Whether the volume may be published to only one workload.
-    pub(crate) alone: bool,
+    pub(crate) single_writer: bool,
     /// The file system settings, or `None` for a raw block device.
     pub(crate) files: Option<FilesystemUsage>,
 }
@@ -37,7 +37,7 @@ impl VolumeUsageMode {
     pub(crate) fn of(capability: Option<&VolumeCapability>) -> Result<Self, Status> {
         let capability = capability.ok_or_else(|| missing("volume capability"))?;
         let mode = capability.access_mode.as_ref().map(|mode| mode.mode()).unwrap_or_default();
-        let (shared, read_only, alone) = match mode {
+        let (shared, read_only, single_writer) = match mode {
             Mode::Unknown => return Err(missing("access mode")),
             Mode::SingleNodeWriter | Mode::SingleNodeMultiWriter => (false, false, false),
             Mode::SingleNodeSingleWriter => (false, false, true),
@@ -67,7 +67,7 @@ impl VolumeUsageMode {
                 Some(FilesystemUsage { fs, options: mount.mount_flags.clone() })
             }
         };
-        Ok(Self { shared, read_only, alone, files })
+        Ok(Self { shared, read_only, single_writer, files })
     }
 
     /// The file system, if several nodes write to it and therefore need an NFS server.

@@ -38,7 +38,7 @@ impl Identity for IdentityService {
         let service = |kind: service::Type| Type::Service(Service { r#type: kind as i32 });
         let growth = VolumeExpansion { r#type: volume_expansion::Type::Online as i32 };
         // The capabilities describe the whole driver, whichever services this process runs.
-        let can = [
+        let kinds = [
             service(service::Type::ControllerService),
             service(service::Type::VolumeAccessibilityConstraints),
             service(service::Type::GroupControllerService),
@@ -48,7 +48,7 @@ impl Identity for IdentityService {
             Type::VolumeExpansion(growth),
         ];
         let capabilities =
-            can.into_iter().map(|kind| PluginCapability { r#type: Some(kind) }).collect();
+            kinds.into_iter().map(|kind| PluginCapability { r#type: Some(kind) }).collect();
         Ok(Response::new(GetPluginCapabilitiesResponse { capabilities }))
     }
 

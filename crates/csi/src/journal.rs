@@ -17,8 +17,9 @@ use holdfast_api::{
 
 const LABEL: &str = "csi.holdfast.internal/journal-replayed";
 
-/// Whether a read-only mount of this volume follows these steps. An existing read-only attachment
-/// cannot become writable while it is in use.
+/// Whether a read-only mount of this volume needs the journal replay that this module describes. A
+/// copy that is already attached read-only skips it, because that attachment cannot become
+/// writable.
 pub(crate) fn needs_replay(volume: &VolumeStatus) -> bool {
     let is_copy = volume.origin.is_some() || volume.backups.restored_from.is_some();
     is_copy && volume.attached.as_ref().is_none_or(|attached| !attached.read_only)
@@ -29,7 +30,8 @@ pub(crate) fn is_replayed(volume: &VolumeStatus) -> bool {
     volume.attached.is_some() && volume.labels.get(LABEL) == Some(&value(volume))
 }
 
-/// Admits further nodes. This fails if the attachment has ended.
+/// Labels the journal as replayed, which lets other nodes attach. This fails if the attachment has
+/// ended.
 pub(crate) async fn record_replay(
     client: &Client,
     volume: &VolumeStatus,
@@ -40,7 +42,8 @@ pub(crate) async fn record_replay(
     client.label_volume(&volume.name, &ChangeLabels { labels }).await
 }
 
-/// The value includes the id, because a restore can bring the label from another cluster.
+/// The label's value for the current attachment. It includes the volume id, because a restore can
+/// bring the label from another cluster.
 fn value(volume: &VolumeStatus) -> String {
     format!("{}/{}", volume.id, volume.attachment)
 }

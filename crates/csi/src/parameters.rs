@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
 /// The prefix of the parameters that the orchestrator adds.
-const FOREIGN: &str = "csi.storage.k8s.io/";
+const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
@@ -49,7 +49,7 @@ impl Parameters {
     ) -> Result<Self, Status> {
         longhorn::check(fixed)?;
         let mut found = Self { backups: BackupPolicy::of(fixed)?, ..Self::default() };
-        for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(FOREIGN)) {
+        for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(SIDECAR_PREFIX)) {
             match name.as_str() {
                 "blockSize" => found.block_bytes = Some(number(name, value)?),
                 "snapshotSchedules" => {
@@ -165,7 +165,7 @@ impl SnapshotParameters {
                 ("target", _) if is_name(value) => found.target = Some(value.clone()),
                 ("target", _) => return Err(refused(name, value, "a backup target's name")),
                 _ => {
-                    let field = name.strip_prefix(FOREIGN);
+                    let field = name.strip_prefix(SIDECAR_PREFIX);
                     if let Some((
                         "volumesnapshot" | "volumegroupsnapshot",
                         key @ ("name" | "namespace"),
@@ -219,8 +219,8 @@ mod tests {
 
     #[test]
     fn invalid_parameters_are_refused_by_name() {
-        let said = [("replicas", "2"), ("tags", "ssd, fast"), ("csi.storage.k8s.io/pvc/name", "a")];
-        let found = Parameters::of_new(&map(&said), &map(&[("replicas", "3")])).unwrap();
+        let good = [("replicas", "2"), ("tags", "ssd, fast"), ("csi.storage.k8s.io/pvc/name", "a")];
+        let found = Parameters::of_new(&map(&good), &map(&[("replicas", "3")])).unwrap();
         assert_eq!(found.replicas, Some(3));
         assert_eq!(found.tags, Some(["ssd".to_owned(), "fast".to_owned()].into()));
         for bad in [

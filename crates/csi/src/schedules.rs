@@ -45,7 +45,8 @@ pub(crate) fn parse(
     Ok(all)
 }
 
-/// `M` means months to humantime, but is more likely a typo for minutes.
+/// Parses a duration of whole seconds, up to a year. It refuses `M`, which means months to
+/// humantime but is more likely a typo for minutes.
 pub(crate) fn seconds(text: &str) -> Option<u64> {
     let duration = humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))?;
     let is_valid =

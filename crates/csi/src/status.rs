@@ -20,7 +20,7 @@ pub(crate) fn of_api(error: &ClientError) -> Status {
             (Reason::NoTarget, _) => Code::FailedPrecondition,
             (Reason::WouldShrink | Reason::SmallerThanSource, _) => Code::OutOfRange,
             (Reason::Overtaken | Reason::Deleting | Reason::InProgress, _) => Code::Aborted,
-            // During an upgrade, this machine's node can be older than the driver.
+            // Let the caller retry: during an upgrade, the node can be older than the driver.
             (Reason::NoPath, _) => Code::Unavailable,
             (_, ErrorCode::Invalid | ErrorCode::TooLarge) => Code::InvalidArgument,
             (_, ErrorCode::NotFound) => Code::NotFound,
@@ -51,7 +51,7 @@ pub(crate) fn of_device(error: &Error) -> Status {
 }
 
 /// Whether the volume does not exist.
-pub(crate) fn is_gone(error: &ClientError) -> bool {
+pub(crate) fn is_no_volume(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused(body) if body.reason == Reason::NoVolume)
 }
 

@@ -13,11 +13,11 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use std::collections::BTreeSet;
 use zeroize::Zeroizing;
 
-const MAKE: &str = "`head -c 32 /dev/urandom | base64` makes a key";
+const KEY_HINT: &str = "`head -c 32 /dev/urandom | base64` makes a key";
 
 /// The minimum number of distinct byte values in a key. The chance that 32 random bytes have fewer
 /// is below 10⁻¹⁸.
-const DIFFERENT_MIN: usize = 12;
+const DISTINCT_BYTES_MIN: usize = 12;
 
 pub(crate) struct WrappingKey(Zeroizing<[u8; KEY_BYTES]>);
 
@@ -42,9 +42,9 @@ pub(crate) async fn keys(
 /// Why a file or a variable yields no keys.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalError {
-    #[error("{0}; it must be text that the node's user may read, and {remedy}", remedy = MAKE)]
+    #[error("{0}; it must be text that the node's user may read, and {remedy}", remedy = KEY_HINT)]
     Unreadable(std::io::Error),
-    #[error("the variable is not set for the node; {}", MAKE)]
+    #[error("the variable is not set for the node; {}", KEY_HINT)]
     Unset,
     #[error(transparent)]
     Invalid(#[from] KeyFileError),
@@ -54,16 +54,16 @@ pub(crate) enum LocalError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
     /// The text has no key.
-    #[error("it holds no key; {}", MAKE)]
+    #[error("it holds no key; {}", KEY_HINT)]
     Empty,
     /// The text has this many keys, but only one is allowed.
     #[error("it holds {0} keys instead of one")]
     Several(usize),
     /// This line cannot be decoded.
-    #[error("line {0} is not 32 bytes in base64 or hex; {remedy}", remedy = MAKE)]
+    #[error("line {0} is not 32 bytes in base64 or hex; {remedy}", remedy = KEY_HINT)]
     Malformed(usize),
     /// The key on this line is not random.
-    #[error("line {0} is not random and could be guessed; {remedy}", remedy = MAKE)]
+    #[error("line {0} is not random and could be guessed; {remedy}", remedy = KEY_HINT)]
     Weak(usize),
 }
 
@@ -112,8 +112,8 @@ pub(crate) fn decode(line: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
 fn is_weak(key: &[u8; KEY_BYTES]) -> bool {
     let steps: BTreeSet<u8> = key.windows(2).map(|pair| pair[1].wrapping_sub(pair[0])).collect();
     key.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace())
-        || key.iter().collect::<BTreeSet<_>>().len() < DIFFERENT_MIN
-        || steps.len() < DIFFERENT_MIN
+        || key.iter().collect::<BTreeSet<_>>().len() < DISTINCT_BYTES_MIN
+        || steps.len() < DISTINCT_BYTES_MIN
 }
 
 impl WrappingKey {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! hf1:key:ID:BASE64             ID: 16 hex digits, derived from the wrapping key
-//! hf1:vault:NAME:vN:BASE64      NAME: the transit key; then what Vault wrote behind "vault:"
+//! hf1:vault:NAME:vN:BASE64      NAME: the transit key; then what Vault wrote after "vault:"
 //! ```
 
 use crate::vault;

@@ -43,19 +43,19 @@ impl Check {
         if status.cluster.stale.is_some() {
             return status.cluster.stale.clone();
         }
-        let is_missed = |node: &&NodeStatus| {
+        let is_failed_voter = |node: &&NodeStatus| {
             node.role == NodeRole::Voter && (!node.online || node.metadata_fault.is_some())
         };
         let matters = |node: &&NodeStatus| {
             self == Self::Healthy || self == Self::Others && node.name != status.name
         };
-        if let Some(voter) = status.nodes.iter().filter(matters).find(is_missed) {
+        if let Some(voter) = status.nodes.iter().filter(matters).find(is_failed_voter) {
             return Some(format!(
                 "voter {} is offline or has a metadata fault; see `holdfast node list`",
                 voter.name
             ));
         }
-        let hinders = |volume: &&VolumeStatus| match self {
+        let blocks = |volume: &&VolumeStatus| match self {
             Self::Level => {
                 volume.replicas.iter().any(|copy| copy.node == status.name && !copy.holds_all())
             }
@@ -74,8 +74,8 @@ impl Check {
             }
             Self::Empty => true,
         };
-        let living = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);
-        let names: Vec<&str> = living.filter(hinders).map(|volume| volume.name.as_str()).collect();
+        let active = status.volumes.iter().filter(|volume| volume.phase == VolumePhase::Active);
+        let names: Vec<&str> = active.filter(blocks).map(|volume| volume.name.as_str()).collect();
         let what = match self {
             Self::Level => "volumes whose replica on this node is not in sync yet",
             Self::Others => "volumes whose replica on another node is not in sync yet",

@@ -88,11 +88,11 @@ async fn reconcile(
     }
     let handles = stored.keys().cloned().chain(wanted.keys().map(ToString::to_string));
     // A wanted handle `NAME` refers to the same volume as a stored handle `NAME.ID`.
-    let is_renamed = |handle: &str| {
+    let is_alias = |handle: &str| {
         let bare = handle.split_once('.').map(|(name, _)| name);
         !wanted.contains_key(handle) && bare.is_some_and(|name| wanted.contains_key(name))
     };
-    for handle in handles.filter(|handle| !is_renamed(handle)).collect::<BTreeSet<_>>() {
+    for handle in handles.filter(|handle| !is_alias(handle)).collect::<BTreeSet<_>>() {
         let labels = wanted.get(&*handle);
         if labels == stored.get(&handle) {
             continue;
@@ -111,7 +111,7 @@ async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), Clie
     let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
     let mut change =
         ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
-    // The record outlives the claim, which may have been deleted by mistake.
+    // Never remove the record: it is needed to restore a claim that was deleted by mistake.
     change.labels.retain(|key, value| key != record::LABEL || value.is_some());
     match client.expecting(expect).label_volume(name, &change).await {
         // The volume is gone or has too many labels, or the cluster is below feature level 5. The
@@ -136,7 +136,8 @@ struct Claim<'a> {
     name: &'a str,
 }
 
-/// A released volume still refers to its deleted claim, so the phase decides.
+/// Returns the claim of a bound Holdfast volume. It checks the phase, because a released volume
+/// still refers to its deleted claim.
 fn bound_claim(volume: &PersistentVolume) -> Option<Claim<'_>> {
     volume.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound"))?;
     let spec = volume.spec.as_ref()?;

@@ -79,7 +79,8 @@ pub(crate) fn decide(record: &Record, me: Candidate<'_>, peers: &Peers<'_>) -> D
     if me.is_member {
         return founded(EXISTING);
     }
-    // The ConfigMap was emptied under a running cluster.
+    // A node has started but no founder is recorded, so the ConfigMap was emptied under a running
+    // cluster. Join that cluster.
     if peers.any_started {
         return Decision::Join { secure };
     }

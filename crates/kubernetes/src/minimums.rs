@@ -18,7 +18,8 @@ use std::{convert::Infallible, time::Duration};
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The attribute that `holdfast-csi` sets.
 pub(crate) const PENDING: &str = "pendingMinReplicas";
-/// Attributes are immutable, so this annotation keeps later changes of the minimum from being undone.
+/// Marks a PersistentVolume whose minimum has been restored, so that a later change of the minimum
+/// is not undone. The `PENDING` attribute itself is immutable and cannot be removed.
 pub(crate) const RESTORED: &str = "csi.holdfast.internal/min-replicas-restored";
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {

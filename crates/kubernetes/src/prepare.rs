@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-/// The file beside the lot that names a storage node's pool.
+/// The file that records a storage node's pool, in the directory of [`Prepare::lot`].
 const POOL_FILE: &str = "pool";
 /// The directory of catalogue exports, which a storage node has once it is in a cluster.
 const CATALOGUE_DIR: &str = "catalogue";
@@ -267,7 +267,8 @@ impl Prepare {
         )))
     }
 
-    /// The DaemonSet's status counts no pods until its controller has first seen it.
+    /// The number of pods that the DaemonSet wants. Its status shows 0 until its controller has
+    /// seen it, so 0 becomes `usize::MAX`, which keeps a cluster from forming too early.
     async fn pods_expected(&self, kube: &Client) -> Result<usize, Error> {
         let Some(name) = &self.daemon_set else { return Ok(0) };
         let status = Api::<DaemonSet>::default_namespaced(kube.clone()).get(name).await?.status;

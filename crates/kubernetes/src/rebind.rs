@@ -168,7 +168,7 @@ impl Rebind {
 
     /// Ends an attachment of the old cluster, for which no VolumeAttachment will ever be deleted.
     async fn detach(&self, client: &Client, volume: &VolumeStatus) -> Result<(), RebindError> {
-        // Lists of volumes omit the clients.
+        // Fetch the volume again, because lists of volumes omit the clients.
         if !client.volume(&volume.name).await?.clients.is_empty() {
             return Err(RebindError::InUse(users(volume).join(", ")));
         }

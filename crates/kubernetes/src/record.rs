@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 
 /// The key of the label.
 pub(crate) const LABEL: &str = "kubernetes-objects";
-/// Leaves a quarter of a volume's label size limit for other labels.
+/// The maximum size of a record. It leaves a quarter of a volume's label size limit for other
+/// labels.
 const BYTES_MAX: usize = 3072;
 /// The attribute with which the provisioner marks its own process.
 const PROVISIONER_IDENTITY: &str = "storage.kubernetes.io/csiProvisionerIdentity";
@@ -102,7 +103,8 @@ impl Record {
             attributes.entry(minimums::PENDING.to_owned()).or_insert(min_replicas.to_string());
         }
         let capacity = size_bytes.to_string();
-        // A claim binds only if it fits, and the restored state may predate an expansion.
+        // Lower the request to the volume's size, or the claim would not bind. The restored state
+        // may predate an expansion.
         let requests = claim_spec.resources.as_mut().and_then(|it| it.requests.as_mut());
         if let Some(request) = requests.and_then(|it| it.get_mut("storage"))
             && bytes(&request.0).is_none_or(|bytes| bytes > size_bytes)

@@ -183,7 +183,8 @@ impl Restore {
             ..self.overrides.clone()
         });
         if let Some(volume) = existing.iter().find(|it| it.name == *name) {
-            // An interrupted request may have created the volume without its settings.
+            // Repeat the request, in case an interrupted one created the volume without its
+            // settings.
             let mut volume = volume.clone();
             if let Some(request) = request.filter(|_| volume.backups.restoring && !self.dry_run) {
                 match client.restore_volume(&self.target, &request).await {

@@ -105,7 +105,7 @@ impl TokenStore {
             data.insert(name_key, ByteString(name.clone().into_bytes()));
             secret = match secrets.replace(&self.secret, &PostParams::default(), &secret).await {
                 Ok(stored) => stored,
-                // If the token was stored after all, the next check finds it revoked.
+                // Revoke the new token. If the write did succeed, the next check replaces it.
                 Err(error) => {
                     client.revoke(GrantKind::Token, &name).await?;
                     return Err(error.into());
@@ -140,7 +140,8 @@ fn is_managed(name: &str, key: &str) -> bool {
     suffix.is_some_and(|it| it.len() == 8 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-/// A token outlasts only five key rotations, so it is replaced after each.
+/// Whether a token exists, has not expired, and is of the current key generation. A token stays
+/// valid for only five key rotations, so it is replaced after each.
 fn is_current(grant: Option<&GrantStatus>, generation: u64) -> bool {
     grant.is_some_and(|grant| !grant.expired && grant.generation >= generation)
 }

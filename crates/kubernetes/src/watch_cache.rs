@@ -101,12 +101,12 @@ impl<T: Clone + PartialEq> WatchCache<T> {
     where
         K: Resource + Clone + DeserializeOwned + Debug,
     {
-        let broke = |error: &kube::Error| tracing::debug!(%error, "a Kubernetes watch failed");
+        let log_error = |error: &kube::Error| tracing::debug!(%error, "a Kubernetes watch failed");
         let params = WatchParams::default().labels(self.selector).timeout(WATCH_S);
         let events = api.watch(&params, &version).await;
-        let mut events = pin!(events.inspect_err(broke).ok()?);
+        let mut events = pin!(events.inspect_err(log_error).ok()?);
         while let Some(event) = events.next().await {
-            version = match event.inspect_err(broke).ok()? {
+            version = match event.inspect_err(log_error).ok()? {
                 WatchEvent::Added(it) | WatchEvent::Modified(it) => {
                     self.note(it.name_any(), of(&it));
                     it.resource_version()?

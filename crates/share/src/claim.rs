@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 /// This label names the attachment whose server should stop. It reaches a server that is cut off
 /// from Kubernetes, whose clients would get I/O errors if it were fenced while it runs.
 const YIELD_LABEL: &str = "share-yield";
-/// A server that has not stopped by then is fenced. This exceeds its limit for a clean unmount.
+/// How long a server may take to yield before it is fenced. This exceeds its limit for a clean
+/// unmount.
 const YIELD_MAX: Duration = Duration::from_secs(20);
 
 /// The characters of an error that are reported, because all labels of a volume share 4 KiB.
@@ -57,8 +58,8 @@ impl Claim {
                 return Err(Error::Waiting(format!("the volume is attached to {holder}")));
             }
             let seen = Expect { if_attachment: Some(volume.attachment), ..same };
-            // Attaching to the same node would keep the old number. For another node, a detach would
-            // wait for that node's confirmation.
+            // If this node holds the volume, detach it first to get a new attachment number.
+            // Otherwise take it over directly, because a detach would wait for the holder.
             if client.status().await?.name == *holder {
                 client.expecting(seen).detach_volume(name).await?;
             } else {
@@ -94,7 +95,8 @@ async fn is_abandoned(
     }
     let status = client.status().await?;
     if status.name == holder {
-        // This machine has restarted. Clients can connect only once the volume is served.
+        // This node holds the volume but has no client, as after a restart. That shows that the
+        // server is gone only once the volume is served, because clients cannot connect earlier.
         return Ok(volume.state == "serving");
     }
     // Another machine's server may not have connected yet, so its node must be silent or removed.

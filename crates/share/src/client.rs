@@ -23,7 +23,8 @@ use tokio::{
 /// kernel drop a silent connection after 4 s instead of 3 min. Its next connection has a new source
 /// port, so that connection tracking does not send it to the previous server.
 const OPTIONS: &str = "vers=4.1,proto=tcp,hard,timeo=20,retrans=1,noresvport";
-/// A first server may have to format its volume. The kubelet waits for two minutes.
+/// How long a mount is retried. A first server may have to format its volume. The kubelet waits for
+/// two minutes.
 const MOUNT_MAX: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,8 +19,9 @@ const PROGRAM: &str = "ganesha.nfsd";
 pub(crate) const ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 2049);
 /// The clients' recovery records. Applications already expect `lost+found` in a volume's root.
 const RECOVERY_DIR: &str = "lost+found/holdfast-nfs";
-/// At each start, Ganesha complains about these services, which a share does not use.
-const UNUSED: [&str; 7] =
+/// At each start, Ganesha complains about these services, which a share does not use. Log lines
+/// that mention them are demoted to the debug level.
+const LOG_NOISE: [&str; 7] =
     [":DBUS :", "RADOS", "krb5", "ccache", "keytab", "Cannot register NFS", ":LOG :"];
 
 /// Checks that the server is installed, so that a machine without it never claims a volume.
@@ -54,9 +55,10 @@ pub(crate) fn start(
     let mut command = Command::new(PROGRAM);
     command.args(["-F", "-L", "STDERR", "-E", &epoch.to_string()]).stdin(Stdio::null());
     command.arg("-f").arg(config).arg("-p").arg(pid);
-    // File handles contain the file system's UUID, and a cache could have that of an earlier device.
+    // Disable the blkid cache. File handles contain the file system's UUID, and a cache could have
+    // that of an earlier device.
     command.env("BLKID_FILE", "/dev/null");
-    // Only one Ganesha can own its name on the machine's D-Bus.
+    // Disable D-Bus, because only one Ganesha per machine can own its bus name.
     command.env("DBUS_SYSTEM_BUS_ADDRESS", "unix:path=/dev/null");
     // Ctrl-C must reach only this process, which then stops the server in order.
     std::os::unix::process::CommandExt::process_group(&mut command, 0);
@@ -78,7 +80,7 @@ async fn forward_log(output: ChildStderr) {
         let line = line.split_once("] ").map_or(&*line, |(_, rest)| rest);
         if line.contains("GRACE") {
             tracing::info!("NFS-Ganesha: {line}");
-        } else if line.contains(":EVENT :") || UNUSED.iter().any(|part| line.contains(part)) {
+        } else if line.contains(":EVENT :") || LOG_NOISE.iter().any(|part| line.contains(part)) {
             tracing::debug!("NFS-Ganesha: {line}");
         } else {
             tracing::warn!("NFS-Ganesha: {line}");
@@ -103,8 +105,9 @@ fn prepare_recovery(root: &Path, volume_id: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A client takes a server with the same owner and scope for the one that it knows. They must be the
-/// same after a failover, and differ between shares (RFC 8881, section 2.10.4).
+/// Returns Ganesha's configuration. Clients identify a server by its owner and scope (RFC 8881,
+/// section 2.10.4). Both derive from the volume id, so they survive a failover and differ between
+/// shares.
 fn configuration(Share { volume, volume_id, .. }: &Share, root: &Path, lease_s: u32) -> String {
     let (root, port) = (root.display(), ADDRESS.port());
     format!(

@@ -30,11 +30,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after a failure, which lets other machines claim the volume first and prevents a
 /// restart loop.
 const FAILURE_PAUSE: Duration = Duration::from_secs(2);
-/// Ganesha does not flush changes of attributes, so a crash can lose those of this last interval.
+/// The interval between syncs of the file system. Ganesha does not flush changes of attributes, so
+/// a crash can lose those of this last interval.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the volume is checked for growth and for a waiting successor.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// A killed server can be stuck in I/O until its device is removed.
+/// How long to wait for a killed server, which can be stuck in I/O until its device is removed.
 const EXIT_MAX: Duration = Duration::from_secs(2);
 
 /// The settings that all shares of a machine have in common.
@@ -165,7 +166,8 @@ impl Running {
             never = sync(&root) => match never {},
             Some(Err(error)) = async { Some(self.address.as_ref()?.hold().await) } => Err(error),
         };
-        // After a failure, the remaining replies could be errors, which must not reach the clients.
+        // Forward pending replies only on a clean stop. After a failure they could be I/O errors,
+        // which must not reach the clients.
         if ended.is_ok() {
             self.gate.drain().await;
         }
@@ -206,7 +208,8 @@ impl Running {
         if mountinfo::on(root).is_some_and(|mounted| mounted.kind == "btrfs") {
             return Err(Error::Refused("btrfs cannot be shared; use ext4 or XFS".to_owned()));
         }
-        // Clients control the file system's contents. Linux before 5.10 ignores the last flag.
+        // Disable device files, setuid and symlinks, because clients control the contents. Linux
+        // before 5.10 ignores `NOSYMFOLLOW`.
         let flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOSYMFOLLOW;
         mount_remount(root, MountFlags::BIND | flags, "").map_err(cannot("restrict the mount"))?;
         Ok(device)

@@ -57,7 +57,7 @@ impl Authority {
     }
 }
 
-/// RFC 7468 §2: lines of 64 characters.
+/// Encodes a certificate as PEM, in lines of 64 characters (RFC 7468 §2).
 fn pem(der: &[u8]) -> String {
     let lines: Vec<String> = der.chunks(48).map(|line| STANDARD.encode(line)).collect();
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))

@@ -144,8 +144,8 @@ impl KeyStore {
         let above = self.trust_store.authorities().skip_while(|it| it.key != by.fingerprint());
         chain.extend(above.map(|authority| authority.bridge.clone().into()));
         let der = Zeroizing::new(PrivateKeyDer::Pkcs8(Vec::from(key.clone()).into()));
-        let signs = any_ecdsa_type(&der).map_err(|error| TrustError(error.to_string()))?;
-        Ok(CertifiedKey::new(chain, signs))
+        let signer = any_ecdsa_type(&der).map_err(|error| TrustError(error.to_string()))?;
+        Ok(CertifiedKey::new(chain, signer))
     }
 
     /// Issues a key and a certificate for a client. They give no access without a grant.
@@ -171,8 +171,8 @@ impl KeyStore {
     /// The data is corrupt or was written by a later release.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, TrustError> {
         let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk);
-        let whole = parts.filter(|(sum, body)| Fingerprint::of(body) == Fingerprint(**sum));
-        let key_store = whole.and_then(|(_, body)| codec::decode::<_, BYTES_MAX>(body).ok());
+        let intact = parts.filter(|(sum, body)| Fingerprint::of(body) == Fingerprint(**sum));
+        let key_store = intact.and_then(|(_, body)| codec::decode::<_, BYTES_MAX>(body).ok());
         key_store.ok_or_else(|| TrustError::new("it is damaged, or was written by a later release"))
     }
 }

@@ -86,12 +86,12 @@ impl Drop for Token {
 #[must_use]
 pub fn redact(text: &str) -> String {
     /// The number of characters after the prefix that encode only the public authority.
-    const HARMLESS: usize = 42;
+    const PUBLIC_CHARS: usize = 42;
     let (mut clean, mut rest) = (String::new(), text);
-    while let Some((before, behind)) = rest.split_once(PREFIX) {
-        rest = behind.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
-        let word = &behind[..behind.len() - rest.len()];
-        clean.extend([before, PREFIX, if word.len() > HARMLESS { "..." } else { word }]);
+    while let Some((before, after)) = rest.split_once(PREFIX) {
+        rest = after.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let word = &after[..after.len() - rest.len()];
+        clean.extend([before, PREFIX, if word.len() > PUBLIC_CHARS { "..." } else { word }]);
     }
     clean + rest
 }

@@ -309,12 +309,12 @@ impl TrustStore {
             }
         }
         self.version = self.version.saturating_add(1);
-        self.settle();
+        self.finish_or_abandon_rotation();
         Ok(())
     }
 
     /// Completes a finished rotation, or abandons one whose authority key no node holds any more.
-    fn settle(&mut self) {
+    fn finish_or_abandon_rotation(&mut self) {
         let is_done = self.reached() == Some(RotationStep::Moved);
         if let Some(KeyRotation { authority, nodes, .. }) = self.rotation.take_if(|_| is_done) {
             self.nodes =

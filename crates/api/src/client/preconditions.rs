@@ -4,7 +4,7 @@ use super::{Client, ClientError, request::escape};
 use crate::types::{ErrorBody, ErrorCode, Expect, Reason};
 
 /// The first release that checks preconditions. Earlier ones ignore them and make the change.
-const EXPECTS: (u32, u32) = (0, 2);
+const PRECONDITIONS_SINCE: (u32, u32) = (0, 2);
 
 impl Client {
     /// Returns a client that sends `expect` with every operation that accepts preconditions.
@@ -16,7 +16,7 @@ impl Client {
     /// Returns the preconditions as a query string, after checking that the node supports them.
     pub(super) async fn precondition_query(&self) -> Result<String, ClientError> {
         let version = self.version().await?.version;
-        if release(&version) < EXPECTS {
+        if release(&version) < PRECONDITIONS_SINCE {
             let message =
                 format!("the node runs release {version}, which does not support preconditions");
             let refused = ErrorBody::new(

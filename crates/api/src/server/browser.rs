@@ -37,7 +37,8 @@ fn value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-/// Browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `Origin` from simple reads.
+/// Whether `Origin`, `Referer` or `Sec-Fetch-Site` shows another origin. All three are needed:
+/// browsers send `Sec-Fetch-Site` only to HTTPS and loopback, and omit `Origin` from simple reads.
 fn is_cross_origin(headers: &HeaderMap, host: &str) -> bool {
     let is_host = |url: &str| {
         let authority = url.split_once("://").and_then(|(_, rest)| rest.split('/').next());
@@ -49,10 +50,12 @@ fn is_cross_origin(headers: &HeaderMap, host: &str) -> bool {
             .is_some_and(|site| !matches!(site, "same-origin" | "none"))
 }
 
-/// A rebound page can suppress `Referer`, and in Firefox it can replace `User-Agent`, but `Accept-Language` stays.
+/// Whether the request comes from a browser. A page that uses DNS rebinding can suppress `Referer`,
+/// and in Firefox it can replace `User-Agent`, but `Accept-Language` stays.
 ///
-/// Two programs resemble browsers. PowerShell calls itself Mozilla. Node.js sends `Accept-Language`, but with a lone
-/// `Sec-Fetch-Mode`, which no browser sends and no script may set.
+/// Two programs that resemble browsers are exempt. PowerShell calls itself Mozilla. Node.js sends
+/// `Accept-Language`, but with a lone `Sec-Fetch-Mode`, which no browser sends and no script may
+/// set.
 fn is_browser(headers: &HeaderMap) -> bool {
     let has = |name: &str| headers.contains_key(name);
     let agent = value(headers, "user-agent").unwrap_or_default();

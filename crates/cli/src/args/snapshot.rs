@@ -235,7 +235,8 @@ impl FromStr for DataSource {
     }
 }
 
-/// A snapshot's name follows the rules for volumes, but `VOLUME@NUMBER` names an attachment.
+/// Parses a snapshot name. It follows the rules for volumes but cannot be a number, because
+/// `VOLUME@NUMBER` names an attachment.
 pub(super) fn name(text: &str) -> Result<String, String> {
     if text.parse::<VolumeName>().is_err() || text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!(

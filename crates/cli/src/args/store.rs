@@ -73,14 +73,14 @@ pub(crate) struct StoreArgs {
 
 impl StoreArgs {
     /// The default segment size in MiB and segment count, used when only one of them is given.
-    const ALONE: (u32, u32) = (64, 16);
+    const DEFAULT_LOG_SHAPE: (u32, u32) = (64, 16);
 
     /// Returns the log's segment size in MiB and its segment count, if either was given.
     pub(crate) fn log_shape(&self) -> Option<(u32, u32)> {
-        let (mib, segments) = Self::ALONE;
-        let is_said = self.wal_segment_mib.is_some() || self.wal_segments.is_some();
+        let (mib, segments) = Self::DEFAULT_LOG_SHAPE;
+        let is_given = self.wal_segment_mib.is_some() || self.wal_segments.is_some();
         let shape = (self.wal_segment_mib.unwrap_or(mib), self.wal_segments.unwrap_or(segments));
-        is_said.then_some(shape)
+        is_given.then_some(shape)
     }
 
     /// Returns the separate disk for write-ahead logs, if one was given.

@@ -27,7 +27,8 @@ fn exactly(amount: u128, unit: u128) -> Option<u128> {
     amount.is_multiple_of(unit).then_some(amount / unit)
 }
 
-/// `M` means months to humantime, but is more likely a typo for minutes.
+/// Parses a duration as a whole number of `unit_ns`. It refuses `M`, which means months to
+/// humantime but is more likely a typo for minutes.
 fn time_in(text: &str, unit_ns: u128) -> Option<u128> {
     let time = humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))?;
     exactly(time.as_nanos(), unit_ns)

@@ -56,8 +56,8 @@ impl FromStr for DurationArg {
         if text.trim().eq_ignore_ascii_case("never") {
             return Ok(Self(u64::MAX));
         }
-        // `M` means months to humantime, but is more likely a typo for minutes. Several flags
-        // have a resolution of one second.
+        // Refuse `M`, which means months to humantime but is more likely a typo for minutes. Refuse
+        // fractions of a second too, because several flags count whole seconds.
         let duration = humantime::parse_duration(text).ok();
         let duration = duration.filter(|it| !text.contains('M') && it.subsec_nanos() == 0);
         match duration.and_then(|it| it.as_secs().checked_mul(1000)) {

@@ -1,6 +1,6 @@
 //! `holdfast audit`
 
-use super::{name_absent, show};
+use super::{show, warn_offline};
 use crate::{
     args::{ApiArgs, DurationArg, Output},
     failure::Failure,
@@ -27,6 +27,6 @@ pub(crate) async fn run(
         }
         table.to_string()
     })?;
-    name_absent(&client, "its audit entries are missing").await;
+    warn_offline(&client, "its audit entries are missing").await;
     Ok(ExitCode::SUCCESS)
 }

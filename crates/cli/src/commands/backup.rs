@@ -190,7 +190,8 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         let (name, taken) = (tables::full_name(old), time::show(old.taken_ms));
         remark(&format!("backup {name} exists since {taken}, so no new one was made"));
     }
-    // A node that is out of date may not list the transfers yet.
+    // Wait again until every backup is complete, because a stale node may not list its transfer
+    // yet.
     while !args.no_wait && backups.iter().any(|it| !it.complete) {
         let names: Vec<_> = backups.iter().map(tables::full_name).collect();
         let is_ours = |it: &Transfer| {
@@ -199,12 +200,12 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
             };
             it.kind == TransferKind::Backup && it.target == target && backups.iter().any(is)
         };
-        let outlook = format!(
+        let advice = format!(
             "the backup continues in the background, and is retried after errors; see `holdfast \
              backup status`, or cancel it with `holdfast backup delete {} --from {target}`",
             names.join(" ")
         );
-        wait::until_done(&args.call.api, &mut client, "backup", is_ours, &outlook).await?;
+        wait::until_done(&args.call.api, &mut client, "backup", is_ours, &advice).await?;
         for backup in &mut backups {
             *backup = completed(&client, backup).await?;
         }

@@ -1,6 +1,6 @@
 //! `holdfast support-bundle`. A bundle contains only API listings, which hold no secrets.
 
-use super::cluster::keep;
+use super::cluster::write_output;
 use crate::{args::ApiArgs, failure::Failure};
 use holdfast_api::{GrantKind, client::ClientError, types::VolumeFilter};
 use serde::Serialize;
@@ -29,5 +29,5 @@ pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, 
         "tokens": part(client.grants(GrantKind::Token).await),
         "clients": part(client.grants(GrantKind::Client).await),
     });
-    keep(file, &format!("{bundle:#}\n"))
+    write_output(file, &format!("{bundle:#}\n"))
 }

@@ -16,11 +16,11 @@ pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCod
     if let Some(stale) = &export.stale {
         remark(&format!("the export may be out of date: {stale}"));
     }
-    keep(file, &export.text)
+    write_output(file, &export.text)
 }
 
 /// Writes `text` to `file`, or to standard output if `file` is absent or `-`.
-pub(super) fn keep(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
+pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
     match file.filter(|file| *file != "-") {
         Some(file) if !holdfast_image::is_plain_name(file) => {
             let remedy = "use a name that ends in .json, or pipe the output into another program";

@@ -65,7 +65,7 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
 
 async fn delete(name: &str, yes: bool, mut expect: Expect, api: &ApiArgs) -> Result<(), Failure> {
     let client = api.client().await?;
-    // With an id, the API succeeds silently when that volume is gone.
+    // With an id, the API succeeds silently if that volume is gone. Check first, to tell the user.
     let gone = match &expect.if_id {
         Some(id) => client.volumes().await?.iter().all(|it| it.id != *id).then(|| id.clone()),
         None => None,

@@ -30,14 +30,14 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
                 return Ok(ExitCode::SUCCESS);
             };
             if !keep_attached {
-                free(&gone.device, token).await?;
+                release_attachment(&gone.device, token).await?;
             }
         }
         DeviceCommand::List { output } => {
             show(&list(), output.output, |found| devices(found))?;
         }
         DeviceCommand::Keep { check: true, .. } => holdfast_device::supervisor::check_handover()?,
-        DeviceCommand::Keep { hand_over, .. } => keep(*hand_over).await?,
+        DeviceCommand::Keep { hand_over, .. } => run_supervisor(*hand_over).await?,
         DeviceCommand::Serve { .. } => {
             unreachable!("`device serve` is handled before the runtime starts")
         }
@@ -50,8 +50,8 @@ pub(super) async fn attach_and_show(
     args: &DeviceAttachArgs,
     output: Output,
 ) -> Result<(), Failure> {
-    let device = have(args).await.map_err(
-        |(AttachFailure::NotYet(why) | AttachFailure::Used(why) | AttachFailure::Never(why))| why,
+    let device = try_attach(args).await.map_err(
+        |(AttachFailure::Retry(why) | AttachFailure::InUse(why) | AttachFailure::Fatal(why))| why,
     )?;
     if args.mount.is_some() && matches!(args.name, DataSource::Snapshot(_)) {
         remark(
@@ -71,17 +71,17 @@ impl From<Error> for Failure {
 /// The reason why a device could not be attached.
 enum AttachFailure {
     /// A failure that may be temporary, for example while the nodes are starting.
-    NotYet(Failure),
+    Retry(Failure),
     /// The volume has a client on this node: another machine, or a stale connection from before
     /// this machine lost power.
-    Used(Failure),
+    InUse(Failure),
     /// A failure that needs an operator.
-    Never(Failure),
+    Fatal(Failure),
 }
 
 impl From<Error> for AttachFailure {
     fn from(error: Error) -> Self {
-        Self::Never(error.into())
+        Self::Fatal(error.into())
     }
 }
 
@@ -94,16 +94,16 @@ impl From<ClientError> for AttachFailure {
                     ErrorCode::Invalid | ErrorCode::NotFound | ErrorCode::Forbidden
                 ) =>
             {
-                Self::Never(error.into())
+                Self::Fatal(error.into())
             }
-            _ => Self::NotYet(error.into()),
+            _ => Self::Retry(error.into()),
         }
     }
 }
 
 /// Runs the device supervisor until SIGTERM or Ctrl-C. PID 1 of a container receives these signals
 /// only if it installs handlers.
-async fn keep(hand_over: bool) -> Result<(), Failure> {
+async fn run_supervisor(hand_over: bool) -> Result<(), Failure> {
     let mut stop = crate::stop::StopSignals::new()?;
     let supervisor = holdfast_device::supervisor::Supervisor::start()?;
     stop.next().await;
@@ -113,11 +113,11 @@ async fn keep(hand_over: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
+async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
     // This check comes first, so that a command that cannot succeed changes nothing.
     holdfast_device::needs_root()?;
     let name = args.name.as_str();
-    let client = args.api.client().await.map_err(AttachFailure::NotYet)?;
+    let client = args.api.client().await.map_err(AttachFailure::Retry)?;
     let status = client.status().await?;
     let is_snapshot = matches!(args.name, DataSource::Snapshot(_));
     let read_only = args.read_only || is_snapshot;
@@ -126,23 +126,23 @@ async fn have(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailure> {
         let attach = AttachVolume { node: None, read_only };
         client.attach_snapshot(name, &attach).await.map(|it| it.volume).map_err(Into::into)
     } else {
-        own(&client, &status, args).await
+        claim_volume(&client, &status, args).await
     };
     let volume = volume.map_err(|not| match not {
-        AttachFailure::Never(why) if status.cluster.stale.is_some() => AttachFailure::NotYet(why),
+        AttachFailure::Fatal(why) if status.cluster.stale.is_some() => AttachFailure::Retry(why),
         not => not,
     })?;
     let order = DeviceSpec::of(client.target(), &status, &volume, number(&volume))?;
     let mut order = DeviceSpec { wait_s: args.fail_after.0, ..order.with(args.kind.into()) };
     let certificates = args.certificates.as_ref().map(absolute).transpose();
     order.source.certificates =
-        certificates.map_err(|error| AttachFailure::Never(error.to_string().into()))?;
+        certificates.map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
     let attached = attach(&order)?;
     if !read_only && !status.volumes.iter().any(|before| before.attachment == volume.attachment) {
         back_off_if_contended(&client, name).await?;
     }
     if let Some(dir) = &args.mount {
-        let dir = absolute(dir).map_err(|error| AttachFailure::Never(error.to_string().into()))?;
+        let dir = absolute(dir).map_err(|error| AttachFailure::Fatal(error.to_string().into()))?;
         let options = args.mount_options.clone();
         let mount = Mount { dir, fs: args.fs.into(), make_options: Vec::new(), options, read_only };
         holdfast_device::mount(&attached.device, &mount).await?;
@@ -165,7 +165,7 @@ async fn back_off_if_contended(client: &Client, name: &str) -> Result<(), Attach
     let why = match client.volume(name).await {
         Ok(volume) if volume.clients.len() <= 1 => return Ok(()),
         Ok(_) => {
-            AttachFailure::Used(format!("another machine has just requested volume {name}").into())
+            AttachFailure::InUse(format!("another machine has just requested volume {name}").into())
         }
         Err(error) => error.into(),
     };
@@ -175,7 +175,7 @@ async fn back_off_if_contended(client: &Client, name: &str) -> Result<(), Attach
 
 /// Returns the volume under an attachment that no other device uses. Only the attachment number
 /// fences one machine from another.
-async fn own(
+async fn claim_volume(
     client: &Client,
     status: &Status,
     args: &DeviceAttachArgs,
@@ -201,7 +201,7 @@ async fn own(
                 let why = format!(
                     "volume {name} has a device on this machine in the other mode; run `holdfast device detach {name}` first"
                 );
-                return Err(AttachFailure::Never(why.into()));
+                return Err(AttachFailure::Fatal(why.into()));
             }
             // A reader may have been ended, and is then attached again below.
             if !is_reader {
@@ -211,7 +211,8 @@ async fn own(
         // This is the node to which the volume was attached. Its engine may have moved since.
         let home = if attached.home.is_empty() { &attached.node } else { &attached.home };
         let is_here = *home == status.name;
-        // The engine's sessions include idle relays, and only a single volume's status lists clients.
+        // Fetch the volume to see its clients, which the cluster status omits. The session count
+        // cannot replace them, because it includes idle relays.
         let is_used = attached.shared || !client.volume(name).await?.clients.is_empty();
         if args.read_only && !is_here {
             return Ok(client.expecting(same()).attach_volume(name, &attach).await?.volume);
@@ -220,7 +221,7 @@ async fn own(
             let why = format!(
                 "volume {name} is in use on {home}; ask another node for a read-only device (--api)"
             );
-            return Err(AttachFailure::Used(why.into()));
+            return Err(AttachFailure::InUse(why.into()));
         }
         if !args.take_over && (!is_here || is_used) {
             let used = if is_used { ", and in use" } else { "" };
@@ -228,9 +229,9 @@ async fn own(
                 "volume {name} is attached to {home}{used}; pass --take-over to attach it here, which cuts off its clients there"
             );
             return Err(if is_here {
-                AttachFailure::Used(why.into())
+                AttachFailure::InUse(why.into())
             } else {
-                AttachFailure::Never(why.into())
+                AttachFailure::Fatal(why.into())
             });
         }
         let seen = client.expecting(Expect { if_attachment: Some(volume.attachment), ..same() });
@@ -245,7 +246,7 @@ async fn own(
 }
 
 /// Detaches the volume, unless it has a newer attachment.
-async fn free(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
+async fn release_attachment(device: &ListedDevice, token: &TokenArg) -> Result<(), Failure> {
     const GONE: &[Reason] = &[Reason::NoVolume, Reason::NoSnapshot];
     let order = &device.record.order;
     let name = &order.source.volume;

@@ -2,7 +2,7 @@
 
 use super::{
     drain::{self, DrainTarget},
-    node::{name_missing_tags, words},
+    node::{report_missing_tags, words},
     placement::{moves, warn_of_cost},
     show, unless_gone,
 };
@@ -153,7 +153,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
             let before = client.disks().await?.into_iter().find(|it| it.id == *disk);
             unless_gone(client.tag_disk(disk, &change).await, gone(disk))?;
             if let Some(before) = before {
-                name_missing_tags(&format!("disk {disk}"), &before.tags, &change);
+                report_missing_tags(&format!("disk {disk}"), &before.tags, &change);
             }
         }
         DiskCommand::Limits(args) => {

@@ -10,7 +10,7 @@ use holdfast_types::text::printable;
 use std::{process::ExitCode, time::Duration};
 
 /// The polling interval of `--watch`.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the last events. With `watch`, it then prints new ones as they occur.
 pub(crate) async fn run(
@@ -32,19 +32,19 @@ pub(crate) async fn run(
         skipped = 0;
         // Successive queries overlap, so events that were already printed are filtered out.
         seen.append(&mut events);
-        // One event from a clock that was ahead must not hide all later ones.
+        // Cap times at now, so that an event from a fast clock does not hide all later ones.
         let now_ms = holdfast_trust::now_s() * 1000;
         let latest_ms = seen.iter().map(|event| event.at_ms.min(now_ms)).max().unwrap_or(0);
-        let since_ms = latest_ms.saturating_sub(CLOCKS_MS);
+        let since_ms = latest_ms.saturating_sub(OVERLAP_MS);
         seen.retain(|event| event.at_ms >= since_ms);
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         events = client.events(since_ms).await?;
         events.retain(|event| !seen.contains(event));
     }
 }
 
 /// The overlap between queries, which allows for clock skew between nodes and for late replies.
-const CLOCKS_MS: u64 = 10_000;
+const OVERLAP_MS: u64 = 10_000;
 
 fn line(event: &Event, output: Output) -> String {
     match output {

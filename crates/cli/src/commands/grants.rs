@@ -1,6 +1,6 @@
 //! `holdfast token …` and `holdfast client …`
 
-use super::{name_absent, show, unless_gone};
+use super::{show, unless_gone, warn_offline};
 use crate::{
     args::{ClientCommand, DurationArg, GrantCommand, TokenCommand},
     failure::Failure,
@@ -87,7 +87,7 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
         GrantCommand::Revoke { name, api } => {
             let client = api.client().await?;
             unless_gone(client.revoke(kind, &name).await, &[Reason::Other])?;
-            name_absent(&client, "the revocation takes effect there when it reconnects").await;
+            warn_offline(&client, "the revocation takes effect there when it reconnects").await;
             Ok(())
         }
     }

@@ -159,7 +159,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             let before = find(&client, node).await?;
             unless_gone(client.tag_node(node, &change).await, &[Reason::NoNode])?;
             if let Some(before) = before {
-                name_missing_tags(&format!("node {node}"), &before.tags, &change);
+                report_missing_tags(&format!("node {node}"), &before.tags, &change);
             }
         }
         NodeCommand::Remove { node, force, api } => {
@@ -178,7 +178,7 @@ async fn find(client: &Client, node: &str) -> Result<Option<NodeStatus>, Failure
 }
 
 /// Reports the tags that were to be removed from a node or disk that did not have them.
-pub(super) fn name_missing_tags(owner: &str, had: &[String], change: &ChangeTags) {
+pub(super) fn report_missing_tags(owner: &str, had: &[String], change: &ChangeTags) {
     for tag in change.remove.iter().filter(|tag| !had.contains(tag)) {
         nothing_to_do(&format!("{owner} did not have the tag {tag}"));
     }
@@ -223,12 +223,12 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
             text += &format!("{}: {error}\n", node.name);
         }
     }
-    text += &voters_missed(nodes).unwrap_or_default();
+    text += &voter_warning(nodes).unwrap_or_default();
     text
 }
 
 /// Returns a warning if any voter of the metadata group is not working.
-fn voters_missed(nodes: &[NodeStatus]) -> Option<String> {
+fn voter_warning(nodes: &[NodeStatus]) -> Option<String> {
     let voters = nodes.iter().filter(|n| matches!(n.role, NodeRole::Leader | NodeRole::Voter));
     let (all, work) = (voters.clone().count(), voters.filter(|node| works(node)).count());
     let need = all / 2 + 1;
@@ -284,7 +284,7 @@ mod tests {
     fn failed_voters_are_reported() {
         let works = node(NodeRole::Voter, true, None);
         let all = [node(NodeRole::Leader, true, None), works.clone(), works];
-        assert_eq!(voters_missed(&all), None);
+        assert_eq!(voter_warning(&all), None);
         let [leader, works, _] = all;
         let faulty = node(NodeRole::Voter, true, Some("no room"));
         let gone = node(NodeRole::Learner, false, None);

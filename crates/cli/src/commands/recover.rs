@@ -48,7 +48,7 @@ fn table(recovery: &Recovery) -> String {
     // Writing to a String cannot fail.
     let _ = writeln!(out, "\nvolume {}: {}", recovery.volume, recovery.reason);
     for replica in &recovery.replicas {
-        let _ = writeln!(out, "  {}: {}", replica.node, prospect(replica, recovery));
+        let _ = writeln!(out, "  {}: {}", replica.node, describe_outcome(replica, recovery));
     }
     let best = recovery.best.as_ref().filter(|_| recovery.needed);
     if let Some(best) = recovery.replicas.iter().find(|replica| Some(&replica.id) == best) {
@@ -66,7 +66,7 @@ fn table(recovery: &Recovery) -> String {
 }
 
 /// Describes the outcome of recovering from this replica.
-fn prospect(replica: &RemainingReplica, recovery: &Recovery) -> String {
+fn describe_outcome(replica: &RemainingReplica, recovery: &Recovery) -> String {
     match (&replica.error, &replica.loss) {
         (Some(error), _) => format!("state unknown: {error}"),
         (None, Some(loss)) => format!("data lost by recovering from this replica: {loss}"),

@@ -170,7 +170,8 @@ async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
         api: args.call.api.clone(),
     };
     let attached = device::attach_and_show(&device, args.call.output).await;
-    // A forgotten export would keep the snapshot from being deleted, also by its schedule.
+    // After a failure, remove the export that this command created. It would keep users and
+    // schedules from deleting the snapshot.
     if attached.is_err()
         && is_first
         && let Err(error) = detach(&client, name).await

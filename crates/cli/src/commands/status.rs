@@ -97,7 +97,7 @@ fn verdict(status: &Status) -> String {
 
 /// Each category of condition with its subjects, or `None` if the node reports no conditions.
 fn problems(status: &Status) -> Option<Vec<String>> {
-    // The list is cut in a large cluster, but each volume has all its own conditions.
+    // Add each volume's own conditions, because the cluster's list may be truncated.
     let all = status
         .conditions
         .as_ref()?

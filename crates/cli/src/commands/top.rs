@@ -84,7 +84,7 @@ struct TerminalGuard(ManuallyDrop<DefaultTerminal>);
 impl TerminalGuard {
     fn enter() -> Result<Self, Failure> {
         let terminal = ratatui::try_init().inspect_err(|_| drop(ratatui::try_restore()));
-        // The terminal's own destructor prints errors, which would panic after a hangup.
+        // Skip the terminal's destructor, which prints errors and would panic after a hangup.
         Ok(Self(ManuallyDrop::new(terminal.map_err(terminal_error)?)))
     }
 }
@@ -105,7 +105,8 @@ async fn sample(client: &Client, filter: ActivityFilter) -> Result<Sample, Clien
     tokio::try_join!(client.activity(filter), client.health_summary())
 }
 
-/// Requests run as tasks, so that a node that hangs does not block the keyboard.
+/// Runs the event loop. Requests run as tasks, so that a node that hangs does not block the
+/// keyboard.
 async fn interact(
     terminal: &mut DefaultTerminal,
     mut screen: Screen,

@@ -85,14 +85,14 @@ fn in_sync(volume: &VolumeStatus) -> usize {
 }
 
 /// A rebuild's progress and remaining time.
-fn filled(fill: &FillStatus) -> String {
+fn describe_rebuild(fill: &FillStatus) -> String {
     let (copied, speed) = (size::show(fill.copied_bytes), size::show(fill.bytes_per_s));
     let left = fill.left_s.map(|left| format!(", about {} left", duration(left)));
     format!("{} % done, {copied} copied at {speed}/s{}", fill.percent, left.unwrap_or_default())
 }
 
 /// A scrub's progress and result.
-fn scrubbed(scrub: &ScrubStatus) -> String {
+fn describe_scrub(scrub: &ScrubStatus) -> String {
     let last = match scrub.age_s {
         Some(age) => format!("done {} ago", duration(age)),
         None => "not yet run on this node".to_owned(),
@@ -198,7 +198,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     }
     for (replica, fill) in volume.replicas.iter().filter_map(|one| Some((one, one.fill.as_ref()?)))
     {
-        let _ = writeln!(out, "rebuilding {}: {}", replica.node, filled(fill));
+        let _ = writeln!(out, "rebuilding {}: {}", replica.node, describe_rebuild(fill));
     }
     out += &qos_lines(&volume.qos);
     if let Some(rules) = describe_placement(&volume.placement) {
@@ -209,7 +209,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
         let _ = writeln!(out, "moving     the replica on {} to {to}", replica.node);
     }
     if let Some(scrub) = &volume.scrub {
-        let _ = writeln!(out, "scrub      {}", scrubbed(scrub));
+        let _ = writeln!(out, "scrub      {}", describe_scrub(scrub));
     }
     let _ = writeln!(out, "attached   {attached}");
     if volume.attached.is_some() && volume.attachment > 0 {

@@ -26,7 +26,7 @@ pub(super) struct BlockDevice(PathBuf);
 impl BlockDevice {
     fn of_numbers((major, minor): (u32, u32)) -> Option<Self> {
         let dir = fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()?;
-        // A partition has no queue of its own.
+        // A partition has no `queue` directory, so use its parent device.
         let whole = dir.ancestors().take(2).find(|dir| dir.join("queue").exists())?;
         Some(Self(whole.to_owned()))
     }
@@ -35,7 +35,8 @@ impl BlockDevice {
         Self::of_numbers(loop_device::numbers(path).ok()??)
     }
 
-    /// btrfs has device numbers of its own, but its mount names a real device.
+    /// Finds the device under a mount. btrfs has virtual device numbers, so its mount source is
+    /// used.
     pub(super) fn of_mount(mount: &MountEntry) -> Option<Self> {
         let by_name = || Self::at(Path::new(&mount.what)).filter(|_| mount.kind == "btrfs");
         Self::of_numbers(mount.numbers).or_else(by_name)

@@ -90,7 +90,7 @@ fn members(data_dir: &Path) -> BTreeMap<String, Peer> {
     let others =
         export.catalogue().nodes().filter(|node| node.id != export.node && !node.peer.is_empty());
     let peers = others.map(|node| {
-        // The loopback address of another machine would lead to this one.
+        // Ignore a remote node's loopback API address, which would lead to this machine.
         let is_reachable = !node.api.is_empty() && (is_local(&node.peer) || !is_local(&node.api));
         (node.peer.clone(), Peer { api: is_reachable.then(|| node.api.clone()), seen: None })
     });

@@ -19,9 +19,9 @@ use tokio::{process::Command, time::Instant};
 /// the same version as the others.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// A node that has run for this long counts as healthy, and is restarted without delay.
-const WELL_AFTER: Duration = Duration::from_secs(5);
+const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// The shorter threshold for a node that got SIGKILL, which is unlikely to recur at once.
-const WELL_AFTER_IF_KILLED: Duration = Duration::from_secs(1);
+const HEALTHY_AFTER_IF_KILLED: Duration = Duration::from_secs(1);
 /// The initial backoff before a node that exited early is restarted. It doubles with each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The maximum backoff. Retries continue, because a busy port or a missing disk may return.
@@ -112,9 +112,9 @@ impl Child {
         let how = match process.wait().await {
             Ok(status) => {
                 let killed = status.signal() == Some(Signal::KILL.as_raw());
-                let well_after = if killed { WELL_AFTER_IF_KILLED } else { WELL_AFTER };
-                let well = self.started.elapsed() >= well_after;
-                self.failures = if well { 0 } else { self.failures + 1 };
+                let healthy_after = if killed { HEALTHY_AFTER_IF_KILLED } else { HEALTHY_AFTER };
+                let was_healthy = self.started.elapsed() >= healthy_after;
+                self.failures = if was_healthy { 0 } else { self.failures + 1 };
                 status.to_string()
             }
             Err(error) => error.to_string(),

@@ -31,7 +31,7 @@ const FINISH_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct LogLines {
     sender: SyncSender<Vec<u8>>,
-    left_out: Arc<AtomicU64>,
+    dropped: Arc<AtomicU64>,
     written: oneshot::Receiver<()>,
     _writer: JoinHandle<()>,
 }
@@ -41,8 +41,8 @@ impl LogLines {
     pub(super) fn new() -> Result<Self, Failure> {
         let (sender, receiver) = sync_channel(WAITING_MAX);
         let (done, written) = oneshot::channel();
-        let left_out = Arc::new(AtomicU64::new(0));
-        let counter = left_out.clone();
+        let dropped = Arc::new(AtomicU64::new(0));
+        let counter = dropped.clone();
         let writer = std::thread::Builder::new()
             .name("log".to_owned())
             .spawn(move || {
@@ -51,12 +51,12 @@ impl LogLines {
                 let _ = done.send(());
             })
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-        Ok(Self { sender, left_out, written, _writer: writer })
+        Ok(Self { sender, dropped, written, _writer: writer })
     }
 
     /// Forwards `log` until it ends, and prefixes each line with the node's name.
     pub(super) fn follow(&self, node: String, log: impl AsyncRead + Unpin + Send + 'static) {
-        let (sender, left_out) = (self.sender.clone(), self.left_out.clone());
+        let (sender, dropped) = (self.sender.clone(), self.dropped.clone());
         tokio::spawn(async move {
             let mut log = BufReader::new(log);
             let mut line = prefix(&node);
@@ -74,11 +74,11 @@ impl LogLines {
                 line.extend_from_slice(&chunk[..take]);
                 log.consume(take);
                 if is_complete {
-                    send(&sender, &left_out, std::mem::replace(&mut line, prefix(&node)));
+                    send(&sender, &dropped, std::mem::replace(&mut line, prefix(&node)));
                 }
             }
             if line.len() > prefix(&node).len() {
-                send(&sender, &left_out, line);
+                send(&sender, &dropped, line);
             }
         });
     }
@@ -96,21 +96,21 @@ fn prefix(node: &str) -> Vec<u8> {
     format!("{node} | ").into_bytes()
 }
 
-fn send(sender: &SyncSender<Vec<u8>>, left_out: &AtomicU64, mut line: Vec<u8>) {
+fn send(sender: &SyncSender<Vec<u8>>, dropped: &AtomicU64, mut line: Vec<u8>) {
     if line.last() != Some(&b'\n') {
         line.push(b'\n');
     }
     if let Err(TrySendError::Full(_)) = sender.try_send(line) {
-        left_out.fetch_add(1, Ordering::Relaxed);
+        dropped.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn write(receiver: &Receiver<Vec<u8>>, left_out: &AtomicU64) {
+fn write(receiver: &Receiver<Vec<u8>>, dropped: &AtomicU64) {
     while let Ok(line) = receiver.recv() {
         let mut out = std::io::stderr().lock();
         // A closed standard error leaves nowhere to report the failure.
         let _ = out.write_all(&line);
-        let missed = left_out.swap(0, Ordering::Relaxed);
+        let missed = dropped.swap(0, Ordering::Relaxed);
         if missed > 0 {
             let _ =
                 writeln!(out, "({missed} log lines dropped because standard error was blocked)");

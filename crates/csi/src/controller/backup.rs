@@ -26,7 +26,8 @@ impl ControllerService {
         handle: BackupHandle<'_>,
     ) -> Result<Option<BackupStatus>, Status> {
         match self.client.backup(handle.target, &handle.path()).await {
-            // The API also accepts a volume's name, which could later mean another volume.
+            // Require a match by id. The API also accepts a volume's name, which could later mean
+            // another volume.
             Ok(backup) => Ok(Some(backup).filter(|it| it.volume_id == handle.volume_id)),
             Err(error) if is_no_backup(&error) => Ok(None),
             Err(error) => Err(of_api(&error)),
@@ -68,8 +69,9 @@ impl ControllerService {
         uploads.retain(|it| it.kind == TransferKind::Backup && it.target == target);
         let is_running = uploads.iter().any(|it| it.backup.as_deref() == Some(name));
         match uploads.into_iter().find_map(|it| it.error).filter(|_| is_running) {
-            // After a code that means "still in progress", such as Unavailable, the snapshotter
-            // would refuse to delete the snapshot, and the upload could not be cancelled.
+            // Return Internal. After a code that means "still in progress", such as Unavailable,
+            // the snapshotter would refuse to delete the snapshot, and the upload could not be
+            // cancelled.
             Some(cause) => Err(Status::internal(format!(
                 "the upload to backup target {target} is failing, and is retried: {cause}"
             ))),
@@ -156,7 +158,8 @@ impl ControllerService {
         name: &str,
         policy: &BackupPolicy,
     ) -> Result<(), Status> {
-        // After a final error, the provisioner would assume that no volume was created.
+        // Return a retryable code. After a final error, the provisioner would assume that no volume
+        // was created.
         let failed = |error: ClientError| {
             Status::unavailable(format!("cannot set up the backups of volume {name}: {error}"))
         };

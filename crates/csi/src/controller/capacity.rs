@@ -18,7 +18,7 @@ pub(super) fn available_bytes(
     disks: &[DiskStatus],
     asked: &Parameters,
 ) -> u64 {
-    let apart = asked.zones == Some(ZoneRule::Hard);
+    let by_zone = asked.zones == Some(ZoneRule::Hard);
     // The free space of each failure domain.
     let mut domains: BTreeMap<&str, u64> = BTreeMap::new();
     for disk in disks {
@@ -31,9 +31,10 @@ pub(super) fn available_bytes(
             && disk.fullness == DiskFullness::Room
             && asked.tags.iter().flatten().all(tagged);
         let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
-        *domains.entry(if apart { &node.zone } else { &node.name }).or_default() += free;
+        *domains.entry(if by_zone { &node.zone } else { &node.name }).or_default() += free;
     }
-    // A volume starts degraded if it has to, as `CreateVolume::allow_degraded` describes.
+    // Count fewer copies if there are too few failure domains, because the volume then starts
+    // degraded (see `CreateVolume::allow_degraded`).
     let wanted = asked.replicas.map_or(REPLICAS, usize::from);
     let least = asked
         .min_replicas

@@ -152,7 +152,7 @@ impl ControllerService {
             }
             Err(error) => return Err(error),
         };
-        // A volume from a backup starts with its source's setting.
+        // A restored volume inherits `local` from its source, so clear it unless the class sets it.
         let is_restored = volume.backups.restored_from.is_some();
         let local = asked.parameters.local == Some(true);
         if local || is_restored && volume.placement.local {
@@ -169,7 +169,8 @@ impl ControllerService {
             self.mark_luks(&volume).await?;
         }
         for schedule in &asked.parameters.snapshot_schedules {
-            // After a final error, the provisioner would assume that no volume was created.
+            // Return a retryable code. After a final error, the provisioner would assume that no
+            // volume was created.
             self.client.set_schedule(name, schedule).await.map_err(|error| {
                 Status::unavailable(format!("cannot schedule snapshots of volume {name}: {error}"))
             })?;
@@ -193,12 +194,13 @@ impl ControllerService {
         }
     }
 
-    /// Asks the node for the volume. A copy is at least as large as its source.
+    /// Creates, clones or restores the volume. A copy is at least as large as its source.
     async fn provision(&self, asked: &VolumeRequest) -> Result<VolumeStatus, Status> {
         let mut create = asked.create.clone();
         let backup = asked.source.as_ref().and_then(source::backup);
         if let Some(handle) = backup {
-            // The node would return an existing volume without comparing its size and settings.
+            // Check for an existing volume here, because a restore would return it without
+            // comparing its size and settings.
             if let Some(existing) = self.existing(asked).await? {
                 return Ok(existing);
             }
@@ -220,7 +222,8 @@ impl ControllerService {
         Ok(volume)
     }
 
-    /// During an upgrade, this machine's node may be too old to know `allow_degraded`.
+    /// Creates the volume, and retries without `allow_degraded` if the node is too old to know that
+    /// field, as it can be during an upgrade.
     async fn create_on_any_release(&self, create: &CreateVolume) -> Result<Changed, ClientError> {
         match self.client.create_volume(create).await {
             Err(ClientError::Refused(refused)) if refused.message.contains("allow_degraded") => {

@@ -140,9 +140,9 @@ impl Page {
     }
 
     /// Returns the volumes on this page, and the token of the next page.
-    fn cut(&self, volumes: Vec<VolumeStatus>) -> (Vec<VolumeStatus>, String) {
+    fn select(&self, volumes: Vec<VolumeStatus>) -> (Vec<VolumeStatus>, String) {
         let later = |volume: &VolumeStatus| {
-            // The export of a snapshot is listed as `VOLUME@NAME`, which no CSI call accepts.
+            // Skip snapshot exports, whose names (`VOLUME@NAME`) no CSI call accepts.
             volume.phase == VolumePhase::Active
                 && VolumeHandle::parse(&volume.name).is_some()
                 && self.after.as_ref().is_none_or(|after| volume.name > *after)
@@ -161,7 +161,7 @@ impl Page {
         volumes: Vec<VolumeStatus>,
         shares: &BTreeMap<String, ShareRecord>,
     ) -> proto::ListVolumesResponse {
-        let (volumes, next_token) = self.cut(volumes);
+        let (volumes, next_token) = self.select(volumes);
         let entry = |it: &VolumeStatus| list_volumes_response::Entry {
             volume: Some(volume(it)),
             status: Some(list_volumes_response::VolumeStatus {
@@ -175,7 +175,7 @@ impl Page {
         &self,
         volumes: Vec<VolumeStatus>,
     ) -> proto::ControllerListVolumeHealthResponse {
-        let (volumes, next_token) = self.cut(volumes);
+        let (volumes, next_token) = self.select(volumes);
         let entries = volumes.iter().map(health).collect();
         proto::ControllerListVolumeHealthResponse { entries, next_token }
     }

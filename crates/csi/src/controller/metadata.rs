@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 /// The most ranges in one message, which then stays far below gRPC's usual limit of 4 MiB.
 const RANGES_MAX: u32 = 4096;
-/// Adjacent slots are reported as one range.
+/// Ranges vary in length, because adjacent ones are merged.
 const STYLE: i32 = BlockMetadataType::VariableLength as i32;
 /// Marks a LUKS volume, because the calls of this service carry no volume context.
 const LUKS_LABEL: &str = "csi.holdfast.internal/luks";
@@ -38,12 +38,13 @@ impl ControllerService {
             {
                 Ok(())
             }
-            // After a final error, the provisioner would assume that no volume was created.
+            // Return a retryable code. After a final error, the provisioner would assume that no
+            // volume was created.
             labelled => labelled.map_err(|error| Status::unavailable(error.to_string())),
         }
     }
 
-    /// Finds a snapshot whose ranges are those that a pod would read.
+    /// Finds a snapshot, and refuses it if its volume uses LUKS.
     async fn find_trackable(&self, id: &str) -> Result<SnapshotStatus, Status> {
         let snapshot = self.find_snapshot(id).await?;
         // A deleted volume keeps its labels, and is known by its id while it has snapshots.
@@ -140,7 +141,8 @@ impl SnapshotMetadata for ControllerService {
         let request = request.into_inner();
         let base = self.find_snapshot(&request.base_snapshot_id).await?;
         let target = self.find_trackable(&request.target_snapshot_id).await?;
-        // LSNs can repeat after data loss and clocks can disagree, so both must show the order.
+        // LSNs can repeat after data loss and clocks can disagree, so the base counts as newer than
+        // the target only if both its LSN and its time are later.
         let is_reversed = base.lsn > target.lsn && base.created_ms > target.created_ms;
         if base.volume_id != target.volume_id || is_reversed {
             return Err(Status::invalid_argument(format!(

@@ -21,7 +21,7 @@ use crate::{
     ids::VolumeHandle,
     parameters::{Parameters, is_encrypted},
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
-    status::{is_gone, missing, of_api},
+    status::{is_no_volume, missing, of_api},
     topology,
     volume_locks::VolumeLocks,
 };
@@ -94,7 +94,7 @@ impl ControllerService {
             return Ok(volume.id.clone());
         }
         match self.client.volume(&volume.name).await {
-            Err(error) if is_gone(&error) => Ok(None),
+            Err(error) if is_no_volume(&error) => Ok(None),
             found => Ok(Some(found.map_err(|error| of_api(&error))?.id)),
         }
     }
@@ -125,11 +125,11 @@ impl ControllerService {
         let none = || Status::not_found(format!("there is no volume {volume_id}"));
         let handle = VolumeHandle::parse(volume_id).ok_or_else(none)?;
         let volume = match self.client.volume(&handle.name).await {
-            Err(error) if is_gone(&error) => return Err(none()),
+            Err(error) if is_no_volume(&error) => return Err(none()),
             volume => volume.map_err(|error| of_api(&error))?,
         };
-        let lives = volume.phase == VolumePhase::Active && handle.is(&volume.id);
-        if lives { Ok(volume) } else { Err(none()) }
+        let is_active = volume.phase == VolumePhase::Active && handle.is(&volume.id);
+        if is_active { Ok(volume) } else { Err(none()) }
     }
 
     /// Returns a client whose changes require this volume id, so that they cannot affect a later
@@ -144,7 +144,7 @@ impl ControllerService {
         let Some(volume) = VolumeHandle::parse(volume_id) else { return Ok(()) };
         let id = self.id_of(&volume).await?;
         match (self.only(volume.id).delete_volume(&volume.name).await, id) {
-            (Err(error), _) if !is_gone(&error) => Err(of_api(&error)),
+            (Err(error), _) if !is_no_volume(&error) => Err(of_api(&error)),
             (_, Some(id)) => {
                 self.delete_share(&id).await?;
                 self.remove_scheduled(&volume.name, &id).await
@@ -275,8 +275,9 @@ impl Controller for ControllerService {
         request: Request<proto::GetCapacityRequest>,
     ) -> Result<Response<proto::GetCapacityResponse>, Status> {
         let asked = request.into_inner();
-        // An error here would reach the user only as "not enough free storage". `CreateVolume`
-        // refuses invalid parameters, and its message becomes an event of the claim.
+        // Fall back to the defaults if the parameters are invalid. An error here would reach the
+        // user only as "not enough free storage". `CreateVolume` refuses invalid parameters, and
+        // its message becomes an event of the claim.
         let parameters = Parameters::of_new(&asked.parameters, &[].into()).unwrap_or_default();
         let usable = asked.volume_capabilities.iter().all(|it| {
             VolumeUsageMode::of(Some(it))
@@ -284,7 +285,8 @@ impl Controller for ControllerService {
                 .is_ok()
         });
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
-        // Every member can use every volume. A driver can register before its node has joined.
+        // All members report the same capacity. A node whose driver has registered before it joined
+        // the cluster reports none.
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
         let is_member = node.is_none_or(|name| status.nodes.iter().any(|it| it.name == *name));
         let available = capacity::available_bytes(&status.nodes, &status.disks, &parameters);

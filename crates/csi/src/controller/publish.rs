@@ -76,7 +76,7 @@ impl ControllerService {
         let is_for_replay = *read_only && usage.files.is_some() && journal::needs_replay(&volume);
         let read_only = *read_only && !is_for_replay;
         let may_join = usage.shared && (!is_for_replay || journal::is_replayed(&volume));
-        self.make_way(&volume, asked, read_only, may_join).await?;
+        self.evict_conflicting(&volume, asked, read_only, may_join).await?;
         // The status may be stale, so the metadata group checks these preconditions.
         let client = self.client.expecting(Expect {
             if_id: Some(volume.id),
@@ -99,7 +99,7 @@ impl ControllerService {
 
     /// Ends conflicting attachments if their nodes are gone. `read_only` is the mode of the new
     /// attachment, and `may_join` says whether other nodes may share it.
-    async fn make_way(
+    async fn evict_conflicting(
         &self,
         volume: &VolumeStatus,
         asked: &AttachRequest,

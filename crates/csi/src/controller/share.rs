@@ -13,7 +13,8 @@ use std::{
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-/// A server that has not released its volume by then is fenced. The attacher waits for 90 s.
+/// How long a server may take to release its volume before it is fenced. The attacher waits for 90
+/// s.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -67,7 +68,7 @@ impl ControllerService {
             volume_id: volume.id.clone(),
             fs: files.fs,
             make_options: make_options.to_vec(),
-            // The server writes its recovery records even if all clients only read.
+            // Drop `ro`: the server writes its recovery records even if all clients only read.
             mount_options: files.options.iter().filter(|it| *it != "ro").cloned().collect(),
         };
         let add = |record: &mut ShareRecord| {
@@ -98,7 +99,7 @@ impl ControllerService {
             sleep(POLL_INTERVAL).await;
         }
         match self.only(Some(share.volume_id.clone())).detach_volume(&share.volume).await {
-            Err(error) if !crate::status::is_gone(&error) => return Err(of_api(&error)),
+            Err(error) if !crate::status::is_no_volume(&error) => return Err(of_api(&error)),
             _ => {}
         }
         let stopped = shares.change(&share.volume_id, |record| record.stopping = false).await;

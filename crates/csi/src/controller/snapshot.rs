@@ -80,7 +80,8 @@ impl ControllerService {
                 ));
             };
             let backup = this.ensure_backup(&source_volume_id, &target, &create.name).await?;
-            // A promoted standby has another id than the stored volume that it writes to.
+            // Report the requested volume as the source. The backup names the stored volume, whose
+            // id differs for a promoted standby.
             Ok(proto::Snapshot { source_volume_id, ..describe::backup(&backup) })
         };
         self.snapshot_locks.take(&name, work).await
@@ -91,8 +92,9 @@ impl ControllerService {
         volume_id: &str,
         create: &CreateSnapshot,
     ) -> Result<SnapshotStatus, Status> {
-        // A CSI name is unique in the cluster, but a Holdfast name only within its volume. Looking
-        // first also lets a retry succeed after the volume has been deleted.
+        // Search all volumes for the name. A CSI name is unique in the cluster, but a Holdfast name
+        // only within its volume. Looking first also lets a retry succeed after the volume has been
+        // deleted.
         let filter = SnapshotFilter { name: Some(create.name.clone()), ..Default::default() };
         let namesakes = self.client.all_snapshots(filter).await.map_err(|error| of_api(&error))?;
         match (namesakes.iter().find(|it| is_of(it, volume_id)), namesakes.first()) {

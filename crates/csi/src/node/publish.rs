@@ -19,7 +19,7 @@ pub(super) struct PublishRequest {
     usage: VolumeUsageMode,
     read_only: bool,
     /// The request that stages the volume again if its device has failed.
-    again: proto::NodeStageVolumeRequest,
+    restage: proto::NodeStageVolumeRequest,
 }
 
 impl PublishRequest {
@@ -32,7 +32,7 @@ impl PublishRequest {
         let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let staged = path(&request.staging_target_path, "staging path")?;
         let read_only = request.readonly || usage.read_only;
-        let again = proto::NodeStageVolumeRequest {
+        let restage = proto::NodeStageVolumeRequest {
             volume_id: request.volume_id.clone(),
             publish_context: request.publish_context,
             staging_target_path: request.staging_target_path,
@@ -40,7 +40,7 @@ impl PublishRequest {
             secrets: request.secrets,
             volume_context: request.volume_context,
         };
-        Ok((request.volume_id, Self { staged, target, usage, read_only, again }))
+        Ok((request.volume_id, Self { staged, target, usage, read_only, restage }))
     }
 }
 
@@ -50,18 +50,19 @@ impl NodeService {
         volume: VolumeHandle,
         asked: PublishRequest,
     ) -> Result<(), Status> {
-        if asked.again.publish_context.contains_key(NFS_SERVER) {
-            return blocking(move || show_share(&volume, &asked)).await;
+        if asked.restage.publish_context.contains_key(NFS_SERVER) {
+            return blocking(move || bind_share(&volume, &asked)).await;
         }
-        // The kubelet does not stage a volume again for a pod that follows another at once.
+        // Replace a failed device here, because the kubelet does not stage a volume again for a pod
+        // that directly follows another.
         if device(&volume).is_some_and(|device| !device.works()) {
-            self.stage(&volume, stage::StageRequest::of(asked.again.clone())?.1).await?;
+            self.stage(&volume, stage::StageRequest::of(asked.restage.clone())?.1).await?;
         }
-        blocking(move || show(&volume, &asked)).await
+        blocking(move || bind_volume(&volume, &asked)).await
     }
 }
 
-fn show_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
+fn bind_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
     if !share::is_mounted(volume, &asked.staged) {
         let message =
             format!("volume {} is not mounted at {}", volume.name, asked.staged.display());
@@ -70,8 +71,8 @@ fn show_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Statu
     bind(&asked.staged, &asked.target, asked.read_only).map_err(|error| of_device(&error))
 }
 
-fn show(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
-    let is_encrypted = is_encrypted(&asked.again.volume_context)?;
+fn bind_volume(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
+    let is_encrypted = is_encrypted(&asked.restage.volume_context)?;
     let device = device(volume).filter(|device| device.plain.is_some() || !is_encrypted);
     let device = device.ok_or_else(|| {
         Status::failed_precondition(format!("volume {} is not staged on this machine", volume.name))
@@ -79,7 +80,7 @@ fn show(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
     let staged = &asked.staged;
     let others = published(&device, staged);
     if let Some(other) =
-        others.first().filter(|_| asked.usage.alone && !others.contains(&asked.target))
+        others.first().filter(|_| asked.usage.single_writer && !others.contains(&asked.target))
     {
         return Err(Status::failed_precondition(format!(
             "volume {} is restricted to one pod and is already published at {}",

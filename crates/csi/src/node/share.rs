@@ -16,7 +16,7 @@ use tonic::Status;
 
 /// The mount options that apply to a pod's mount. The server's file system gets all of them.
 const CLIENT_OPTIONS: [&str; 5] = ["ro", "sync", "nodev", "noexec", "nosuid"];
-/// The server looks for growth every 2 s.
+/// How long to wait for the server to grow the file system. It checks the size every 2 s.
 const GROWTH_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -27,7 +27,8 @@ pub(super) struct ShareMount {
 }
 
 impl ShareMount {
-    /// The publish context decides, because the kubelet passes only a volume's first access mode.
+    /// Returns `None` unless the publish context names an NFS server. The access mode cannot
+    /// identify a share, because the kubelet passes only a volume's first one.
     pub(super) fn of(request: &proto::NodeStageVolumeRequest) -> Result<Option<Self>, Status> {
         let Some(server) = request.publish_context.get(NFS_SERVER) else { return Ok(None) };
         let server = server.parse().map_err(|_| missing("valid NFS server address"))?;

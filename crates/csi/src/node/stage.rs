@@ -80,10 +80,10 @@ impl NodeService {
             ));
         }
         let status = self.client.status().await.map_err(|error| of_api(&error))?;
-        let there = status.volumes.iter().find(|it| it.name == volume.name && volume.is(&it.id));
-        let there = there
+        let found = status.volumes.iter().find(|it| it.name == volume.name && volume.is(&it.id));
+        let found = found
             .ok_or_else(|| Status::not_found(format!("there is no volume {}", volume.name)))?;
-        let attached = there
+        let attached = found
             .attached
             .as_ref()
             .filter(|at| at.users.get(&status.name) == Some(&asked.attachment));
@@ -93,11 +93,12 @@ impl NodeService {
                 status.name, volume.name, asked.attachment
             )));
         };
-        let order = DeviceSpec::of(self.client.target(), &status, there, asked.attachment);
+        let order = DeviceSpec::of(self.client.target(), &status, found, asked.attachment);
         let order = order.map_err(|error| of_device(&error))?.with(self.devices);
-        let replays = asked.is_for_replay && !journal::is_replayed(there);
+        let replays = asked.is_for_replay && !journal::is_replayed(found);
         let read_only = attached.read_only || asked.is_for_replay && !replays;
-        // A container that starts again must not find an empty directory where its volume was.
+        // Refuse to replace a failed or stale device while it is still published. A restarted
+        // container would otherwise find an empty directory where its volume was.
         if let Some(old) = device(volume)
             .filter(|it| !it.works() || it.record.order.source.attachment != asked.attachment)
         {
@@ -111,8 +112,9 @@ impl NodeService {
         })
         .await?;
         if replays {
-            journal::record_replay(&self.client, there).await.map_err(|error| {
-                // After a final error, the kubelet would assume that nothing is mounted.
+            journal::record_replay(&self.client, found).await.map_err(|error| {
+                // Return a retryable code. After a final error, the kubelet would assume that
+                // nothing is mounted.
                 Status::unavailable(format!("cannot record the journal replay: {error}"))
             })?;
         }
@@ -135,8 +137,8 @@ impl NodeService {
                 volume.name
             )));
         };
-        let there = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
-        let size_bytes = there.size_bytes;
+        let found = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
+        let size_bytes = found.size_bytes;
         if size_bytes.cast_signed() < least {
             return Err(Status::unavailable(format!(
                 "volume {} has not been expanded yet: its size is {size_bytes} bytes",

@@ -21,7 +21,8 @@ fn no_encryption(method: u64) -> io::Result<()> {
     if method == 0 { Ok(()) } else { refuse("it is encrypted; decrypt it with `qemu-img convert`") }
 }
 
-/// Data clusters may be shared, so their overlaps are left to the reference counts.
+/// Checks a qcow2 image. Data clusters may be shared, so their overlaps are left to
+/// `qemu-img check`, which compares the reference counts.
 pub(super) fn qcow2(file: &mut Layout<'_>) -> io::Result<()> {
     let header = file.table(0, 104)?;
     let (version, cluster_bits, disk) = (header.big(4, 4), header.big(20, 4), header.big(24, 8));
@@ -58,7 +59,8 @@ pub(super) fn qcow2(file: &mut Layout<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// The entry counts whole sectors, so only decoding tells whether a partial last sector is enough.
+/// Checks that the file contains a compressed cluster. Its length is rounded up to whole sectors,
+/// so a cluster that reaches past the end of the file is accepted if it still decodes.
 fn compressed_cluster(
     file: &mut Layout<'_>,
     entry: u64,

@@ -13,7 +13,7 @@ pub(super) fn vhd(file: &mut Layout<'_>) -> io::Result<()> {
     ensure(footer.has(0, b"conectix"), "it is truncated before the end of its footer")?;
     ensure(has_checksum(&footer, 64), "the checksum of its footer is wrong")?;
     no_backing_file(footer.big(60, 4) == DIFFERENCING)?;
-    // QEMU prefers a copy of the footer in the first sector.
+    // QEMU prefers a copy of the footer in the first sector, so refuse one that disagrees.
     let first = file.read(0, SECTOR)?;
     if footer.big(60, 4) == FIXED {
         ensure(!first.has(0, b"conectix"), "it is a fixed image with a header")?;
@@ -36,8 +36,9 @@ fn has_checksum(data: &[u8], offset: usize) -> bool {
     data.big(offset, 4) == u64::from(!sum)
 }
 
-/// QEMU verifies the checksums, refuses a parent, and compares each block with the file's length,
-/// which it rounds up to a sector.
+/// Checks only the regions, and that the file ends on a sector boundary. QEMU verifies the
+/// checksums, refuses a parent, and compares each block with the file's length, which it rounds up
+/// to a sector.
 pub(super) fn vhdx(file: &mut Layout<'_>) -> io::Result<()> {
     let regions = file.read(VHDX_REGION_TABLE, 16)?.little(8, 4);
     for region in file.read(VHDX_REGION_TABLE + 16, regions * 32)?.chunks(32) {

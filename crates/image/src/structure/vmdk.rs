@@ -50,7 +50,7 @@ pub(super) fn vmdk(file: &mut Layout<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Converts a field that counts sectors.
+/// Reads a header field that counts sectors, and converts it to bytes.
 fn bytes(header: &[u8], offset: usize) -> u64 {
     header.little(offset, 8).saturating_mul(SECTOR)
 }
@@ -63,7 +63,7 @@ fn self_contained_header(file: &mut Layout<'_>) -> io::Result<Vec<u8>> {
         let descriptor = String::from_utf8_lossy(&descriptor).to_lowercase().replace(' ', "");
         no_backing_file(descriptor.contains("parentfilenamehint"))?;
         let is_type = |name| descriptor.contains(&format!("createtype=\"{name}\""));
-        // Without a capacity, QEMU opens the extents that the descriptor names.
+        // Require a capacity, because QEMU otherwise opens the extents that the descriptor names.
         if bytes(&header, 12) != 0 && (is_type("monolithicsparse") || is_type("streamoptimized")) {
             return Ok(header);
         }

@@ -34,7 +34,8 @@ pub(super) enum Step {
 
 /// The next write towards a budget for `evictable`. `stamps` has the round of each guard.
 pub(super) fn next(budget: &Budget, stamps: &[u64], evictable: &BTreeSet<String>) -> Option<Step> {
-    // A stamp is ahead if this view of the budget is stale, or if the budget was recreated.
+    // A stamp is ahead if this view of the budget is stale, or if the budget was recreated. The
+    // next round must then exceed that stamp.
     let newest = stamps.iter().copied().fold(budget.round, u64::max);
     if budget.evictable != *evictable || newest > budget.round {
         let round = newest.saturating_add(1);

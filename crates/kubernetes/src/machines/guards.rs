@@ -68,13 +68,15 @@ impl Guards {
         let away: BTreeSet<String> =
             names.filter(|name| !guarded.contains(name.as_str())).collect();
 
-        // Controllers of earlier releases opened this budget.
+        // Reset this budget to allow no eviction, because controllers of earlier releases raised
+        // it.
         let allowed = closed.spec.as_ref().and_then(|spec| spec.max_unavailable.as_ref());
         if allowed != Some(&IntOrString::Int(0)) {
             let patch = Patch::Merge(json!({"spec": {"maxUnavailable": 0}}));
             budgets.patch(name, &PatchParams::default(), &patch).await?;
         }
-        // A guard that became ready under the open budget would allow a second eviction.
+        // Only ready guards are evictable. One that became ready under the open budget would allow
+        // a second eviction.
         let is_evictable = |pod: &&Pod| {
             has_condition(pod, "Ready")
                 && node_of(pod).is_some_and(|node| drain::obstacle(storage, &away, node).is_none())

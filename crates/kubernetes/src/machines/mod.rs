@@ -160,8 +160,8 @@ impl Controller<'_> {
         outcome
     }
 
-    /// Without a current status, this closes the budget, but only once. The other controller's node
-    /// may be working, and that controller then opens it again.
+    /// Fetches the cluster's status. If that fails, it blocks all drains, but only once per outage:
+    /// the other controller's node may be working, and that controller then allows them again.
     async fn observe(&mut self) -> Result<Storage, Error> {
         let storage = self.config.storage().await;
         self.has_closed &= storage.is_err();
@@ -226,7 +226,7 @@ impl Controller<'_> {
         Ok(silence.map(|silence| Absence::Deleted { is_overdue: silence >= after }))
     }
 
-    /// Reports what blocks the drain of a cordoned node.
+    /// Classifies a cordoned node, and records an event if something blocks its drain.
     async fn cordoned(
         &mut self,
         node: &NodeStatus,

@@ -32,7 +32,7 @@ pub(super) fn changes(node: &NodeStatus, situation: Situation) -> Vec<Change> {
     let wanted = match situation {
         Situation::Needed | Situation::Departed => NodeDuty::Draining,
         Situation::Drained => NodeDuty::Cordoned,
-        // A local replica would otherwise return to a pod that is still on the machine.
+        // Stay cordoned, or a local replica would return to a pod that is still on the machine.
         Situation::Cordoned if is_ours => NodeDuty::Cordoned,
         Situation::Cordoned | Situation::InService => NodeDuty::Full,
     };

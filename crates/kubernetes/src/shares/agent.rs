@@ -70,7 +70,8 @@ pub async fn serve_shares(
                 if deadline.is_some_and(|deadline| deadline < Instant::now()) {
                     worker.stop = None;
                 } else if worker.confirmed.elapsed() > REDIRECT_DELAY {
-                    // The cache is also empty while the API server is away, which must stop nothing.
+                    // Confirm with the API server before stopping, because the cache is also empty
+                    // while that server is unreachable.
                     match is_assigned(&api, name, pod).await {
                         Ok(false) => worker.stop = None,
                         _ => worker.confirmed = Instant::now(),
@@ -94,7 +95,7 @@ async fn is_assigned(api: &Api<EndpointSlice>, name: &str, pod: &str) -> Result<
 }
 
 fn access(assignment: &Assignment) -> Access {
-    // Network address translation on the way may change a client's port.
+    // Admit any source port, because NAT may change a client's port.
     Access { networks: assignment.clients.iter().map(|&ip| ip.into()).collect(), any_port: true }
 }
 

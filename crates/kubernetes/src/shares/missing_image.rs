@@ -47,7 +47,7 @@ async fn report(kube: &kube::Client, events: &mut Events) -> Result<(), Error> {
     Ok(())
 }
 
-/// One ready pod can serve all shares, so the image is missing only if there is none.
+/// Returns the image that cannot be pulled, unless a pod is ready. One pod can serve all shares.
 fn missing_image(pods: &[Pod]) -> Option<&str> {
     if pods.iter().any(|pod| has_condition(pod, "Ready")) {
         return None;

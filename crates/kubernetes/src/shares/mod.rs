@@ -36,8 +36,9 @@ const SELECTOR: &str = "app.kubernetes.io/name=holdfast,app.kubernetes.io/compon
 /// The ConfigMap with a list of addresses for each node. It also owns the Services, so that they are
 /// deleted with the release.
 const ADDRESSES: &str = "holdfast-share-clients";
-/// The CSI controller asks for a record whenever it attaches or detaches a volume. An API server that
-/// has lost its power must not hold up that failover.
+/// The connect and read timeout for the Kubernetes API. The CSI controller asks for a record
+/// whenever it attaches or detaches a volume. An API server that has lost its power must not hold
+/// up that failover.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
 const NFS_PORT: u16 = 2049;
 /// The ports on the pods, below the ephemeral range. A share keeps its port for life, so that a stale
@@ -184,7 +185,7 @@ impl Shares {
         let interfaces = if_addrs::get_if_addrs();
         let interfaces = interfaces
             .map_err(|error| Error::Other(format!("cannot list this node's addresses: {error}")))?;
-        // In its IPVS mode, kube-proxy gives each node the addresses of all Services.
+        // Skip `kube-ipvs0`, on which kube-proxy gives each node the addresses of all Services.
         let own = interfaces
             .iter()
             .filter(|it| !it.ip().is_loopback() && !it.is_link_local() && it.name != "kube-ipvs0");

@@ -54,7 +54,8 @@ struct Candidate {
     shares: usize,
 }
 
-/// Chooses the pod for a share that `current`, a pod and its node, serves now.
+/// Returns the index of the candidate that should serve a share. `current` names the pod that
+/// serves it now, and that pod's node.
 fn choose(candidates: &[Candidate], current: Option<(&str, &str)>) -> Option<usize> {
     let (pod, node) = current.unzip();
     let is_current = |it: &Candidate| Some(&*it.pod) == pod;
@@ -92,8 +93,9 @@ impl SharePlacement {
         }
     }
 
-    /// Every write is conditional on the slice as it was read before its Service and the pods, so the
-    /// other controller's older view cannot undo a newer decision.
+    /// Updates the EndpointSlice of each share. Every write is conditional on the slice as it was
+    /// read before its Service and the pods, so the other controller's older view cannot undo a
+    /// newer decision.
     async fn place(
         &self,
         kube: &kube::Client,

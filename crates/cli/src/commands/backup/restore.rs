@@ -68,9 +68,9 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
 
 async fn wait_for(args: &RestoreArgs, client: &mut Client, names: &[&str]) -> Result<(), Failure> {
     let is_ours = |it: &Transfer| it.kind == TransferKind::Restore && names.contains(&&*it.volume);
-    let outlook = "the restore continues in the background, and is retried after errors; see \
+    let advice = "the restore continues in the background, and is retried after errors; see \
                    `holdfast backup status`, or cancel it with `holdfast volume delete`";
-    wait::until_done(&args.api, client, "restore", is_ours, outlook).await
+    wait::until_done(&args.api, client, "restore", is_ours, advice).await
 }
 
 async fn restore_all(

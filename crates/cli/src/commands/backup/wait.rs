@@ -19,17 +19,17 @@ const STALLED_MAX: Duration = Duration::from_secs(3);
 /// How long the cluster may be unreachable, which covers the restart of the contacted node.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(60);
 
-/// Waits until no transfer matches `is_ours`. Replaces `client` if its node stops answering and `api`
-/// finds another. An error ends with `outlook`, which says what happens to the transfers.
+/// Waits until no transfer matches `is_ours`. Replaces `client` if its node stops answering and
+/// `api` finds another. An error ends with `advice`, which says what happens to the transfers.
 pub(super) async fn until_done(
     api: &ApiArgs,
     client: &mut Client,
     label: &'static str,
     is_ours: impl Fn(&Transfer) -> bool,
-    outlook: &str,
+    advice: &str,
 ) -> Result<(), Failure> {
     let waited = Interrupts::new()?.run(poll(api, client, label, is_ours)).await;
-    waited.map_err(|failure| format!("{failure}\nholdfast: {outlook}").into())
+    waited.map_err(|failure| format!("{failure}\nholdfast: {advice}").into())
 }
 
 async fn poll(

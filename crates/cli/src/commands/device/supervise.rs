@@ -1,6 +1,6 @@
 //! `holdfast device attach --supervise`: runs a device as a service, from boot to shutdown.
 
-use super::{AttachFailure, free, have};
+use super::{AttachFailure, release_attachment, try_attach};
 use crate::{args::DeviceAttachArgs, failure::Failure, print::remark, stop::StopSignals};
 use holdfast_device::{DeviceKind, LinkState, attach, detach, find};
 use rustix::process::{WaitOptions, wait};
@@ -46,9 +46,9 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
     }
     if is_machine_stopping() {
         // The volume stays attached to this machine for its next start.
-        leave(name).await?;
+        detach_or_force(name).await?;
     } else if let Some(gone) = detach(name, false)? {
-        free(&gone.device, &args.api.token).await?;
+        release_attachment(&gone.device, &args.api.token).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -57,15 +57,15 @@ pub(super) async fn run(args: &DeviceAttachArgs) -> Result<ExitCode, Failure> {
 async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
     let (mut reported, mut used_since) = (String::new(), None);
     loop {
-        match have(args).await {
+        match try_attach(args).await {
             Ok(_) => return Ok(()),
-            Err(AttachFailure::Never(failure)) => return Err(failure),
-            Err(AttachFailure::Used(why))
+            Err(AttachFailure::Fatal(failure)) => return Err(failure),
+            Err(AttachFailure::InUse(why))
                 if used_since.get_or_insert_with(Instant::now).elapsed() > USED_MAX =>
             {
                 return Err(why);
             }
-            Err(AttachFailure::NotYet(why) | AttachFailure::Used(why)) => {
+            Err(AttachFailure::Retry(why) | AttachFailure::InUse(why)) => {
                 report_state(&mut reported, format!("waiting: {why}"))
             }
         }
@@ -75,7 +75,7 @@ async fn wait_for(args: &DeviceAttachArgs) -> Result<(), Failure> {
 
 /// Monitors the device, and returns when it has failed or has been detached.
 async fn watch(name: &str) -> Result<ExitCode, Failure> {
-    let (mut reported, mut lived) = (String::new(), true);
+    let (mut reported, mut was_alive) = (String::new(), true);
     while let Some(device) = find(name) {
         // This reaps killed helpers, which are children of this process.
         while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
@@ -90,7 +90,7 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
             }
             // `device detach` removes the record just after the helper exits, so this waits one
             // more interval.
-            (_, false, _) if lived => {}
+            (_, false, _) if was_alive => {}
             (_, false, DeviceKind::Nbd | DeviceKind::Nvme | DeviceKind::Ublk) => {
                 if let Err(why) = attach(&record.order) {
                     report_state(&mut reported, format!("waiting: {why}"));
@@ -101,14 +101,14 @@ async fn watch(name: &str) -> Result<ExitCode, Failure> {
                 return Ok(ExitCode::from(EXIT_RESTART));
             }
         }
-        lived = device.helper_lives;
+        was_alive = device.helper_lives;
         sleep(RETRY_INTERVAL).await;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Detaches the device cleanly, or by force after a timeout.
-async fn leave(name: &str) -> Result<(), Failure> {
+async fn detach_or_force(name: &str) -> Result<(), Failure> {
     let (left, leaving) = oneshot::channel();
     let volume = name.to_owned();
     // A blocked unmount cannot be cancelled, so it runs on its own thread.

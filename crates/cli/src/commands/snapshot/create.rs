@@ -37,7 +37,8 @@ impl Created {
 pub(super) async fn run(args: &SnapshotCreateArgs) -> Result<(), Failure> {
     let client = args.call.client().await?;
     for volume in &args.volumes {
-        // The API would return the old snapshot, which a user could mistake for the current data.
+        // Refuse a name that exists. The API would return the old snapshot, which a user could
+        // mistake for the current data.
         let known = client.volume_snapshots(volume.as_str()).await?;
         if let Some(old) = known.iter().find(|it| it.name == args.name) {
             let name = old.full_name();
@@ -79,7 +80,8 @@ pub(super) async fn run(args: &SnapshotCreateArgs) -> Result<(), Failure> {
     }
 }
 
-/// Nothing is printed during the freeze, because the output may go to a frozen file system.
+/// Freezes `dirs`, takes the snapshot and thaws them. Nothing is printed during the freeze, because
+/// the output may go to a frozen file system.
 async fn create_frozen(
     client: &Client,
     args: &SnapshotCreateArgs,
@@ -88,7 +90,7 @@ async fn create_frozen(
 ) -> Result<Created, Failure> {
     let frozen = dirs.iter().map(|dir| Frozen::new(dir, args.freeze_timeout));
     let frozen = frozen.collect::<Result<Vec<_>, _>>()?;
-    // A signal during the freeze prevents the request.
+    // Stop before the request if a signal arrived while freezing.
     interrupts.run(async { Ok(()) }).await?;
     let created = interrupts.run(async { Ok(request(client, args).await) }).await;
     let thawed = frozen.into_iter().rev().try_for_each(Frozen::thaw);
