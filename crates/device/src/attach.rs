@@ -2,7 +2,7 @@
 
 use crate::{
     DeviceKind, DeviceSpec, Error, LinkState, ListedDevice,
-    detach::{LOOK_EVERY, clear, tell},
+    detach::{HELPER_POLL_INTERVAL, clear, tell},
     helper::Launch,
     luks,
     registry::{self, Lock, file},
@@ -23,9 +23,9 @@ const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Set by systemd when the log goes to the journal.
 const JOURNAL: &str = "JOURNAL_STREAM";
 /// The longest wait for a device to reach the size of its expanded volume.
-const GROW_MAX: Duration = Duration::from_secs(15);
+const GROW_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval between scans for devices that need a new helper.
-const TAKE_UP_AGAIN: Duration = Duration::from_secs(2);
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A volume's device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,8 +70,8 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
                 return Ok(Attached { device: known, is_new: false });
             }
         }
-        let goes_on = known.record.kind.outlives_helper() && !known.helper_lives && !is_over;
-        if goes_on && of.source.is_same(&order.source) {
+        let is_recoverable = known.record.kind.outlives_helper() && !known.helper_lives && !is_over;
+        if is_recoverable && of.source.is_same(&order.source) {
             kind = Some(known.record.kind);
         } else {
             clear(&known, true)?;
@@ -108,7 +108,7 @@ pub fn take_up() -> ! {
                 }
             }
         }
-        sleep(TAKE_UP_AGAIN);
+        sleep(RECOVERY_INTERVAL);
     }
 }
 
@@ -130,7 +130,7 @@ fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
         return Ok(());
     }
     tell(device, Signal::HUP);
-    let until = Instant::now() + GROW_MAX;
+    let until = Instant::now() + GROW_TIMEOUT;
     while is_smaller() {
         if Instant::now() > until {
             let hint = match device.record.kind {
@@ -141,7 +141,7 @@ fn grow(device: &ListedDevice, size_bytes: u64) -> Result<(), Error> {
                 "the volume was expanded, but its device did not take the new size in time{hint}"
             )));
         }
-        sleep(LOOK_EVERY);
+        sleep(HELPER_POLL_INTERVAL);
     }
     Ok(())
 }
@@ -169,11 +169,11 @@ pub(crate) fn spawn(launch: &Launch) -> Result<(), Error> {
         let order = serde_json::to_vec(launch).map_err(std::io::Error::other).map_err(cannot())?;
         stdin.write_all(&order).map_err(cannot())?;
     }
-    let mut said = String::new();
+    let mut status_line = String::new();
     if let Some(stdout) = helper.stdout.take() {
-        BufReader::new(stdout).read_line(&mut said).map_err(cannot())?;
+        BufReader::new(stdout).read_line(&mut status_line).map_err(cannot())?;
     }
-    match said.trim() {
+    match status_line.trim() {
         "ready" => {
             // This reaps the helper, so that a long-running parent accumulates no zombies.
             std::thread::spawn(move || helper.wait());
@@ -181,7 +181,8 @@ pub(crate) fn spawn(launch: &Launch) -> Result<(), Error> {
         }
         why => {
             let ended = helper.wait().map_err(cannot())?;
-            // A device whose recovery has failed still exists, and keeps its files.
+            // Remove the registry files only if there is no device. After a failed recovery, the
+            // device still exists and needs them.
             if registry::find(volume).is_none() {
                 registry::forget(volume);
             }

@@ -20,7 +20,7 @@ use std::{
 pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> {
     let cannot =
         || Error::system(format!("bind-mount {} at {}", source.display(), target.display()));
-    remove(&beside(target))?;
+    remove(&staging_path(target))?;
     if is_same(source, target).map_err(cannot())? {
         return Ok(());
     }
@@ -28,23 +28,23 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
         return Err(Error::Taken { dir: target.to_owned(), other: there.what });
     }
     if !read_only {
-        return show(source, target).map_err(cannot());
+        return create_and_bind(source, target).map_err(cannot());
     }
     // A mount propagates to other namespaces with its initial flags, and a later remount does not.
     // The mount is therefore made read-only at a temporary path first.
-    let first = beside(target);
-    let shown =
-        show(source, &first).and_then(|()| protect(&first)).and_then(|()| show(&first, target));
+    let first = staging_path(target);
+    let mounted =
+        create_and_bind(source, &first).and_then(|()| remount_read_only(&first)).and_then(|()| create_and_bind(&first, target));
     remove(&first)?;
-    shown.map_err(cannot())
+    mounted.map_err(cannot())
 }
 
 /// Returns the temporary path at which a mount is made read-only before it appears at `target`.
-fn beside(target: &Path) -> PathBuf {
+fn staging_path(target: &Path) -> PathBuf {
     target.with_added_extension("read-only")
 }
 
-fn show(source: &Path, target: &Path) -> io::Result<()> {
+fn create_and_bind(source: &Path, target: &Path) -> io::Result<()> {
     if source.is_dir() {
         fs::create_dir_all(target)?;
     } else {
@@ -56,7 +56,7 @@ fn show(source: &Path, target: &Path) -> io::Result<()> {
 
 /// Remounts `target` read-only. Flags such as `nosuid` are repeated, because a remount clears those
 /// that it omits (mount(2)).
-fn protect(target: &Path) -> io::Result<()> {
+fn remount_read_only(target: &Path) -> io::Result<()> {
     let kept = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     let kept = kept & MountFlags::from_bits_retain(statvfs(target)?.f_flag.bits() as u32);
     Ok(mount_remount(target, kept | MountFlags::BIND | MountFlags::RDONLY, "")?)
@@ -67,7 +67,7 @@ fn protect(target: &Path) -> io::Result<()> {
 /// # Errors
 /// The mount is in use.
 pub fn unbind(target: &Path) -> Result<(), Error> {
-    remove(&beside(target)).and_then(|()| remove(target))
+    remove(&staging_path(target)).and_then(|()| remove(target))
 }
 
 fn remove(target: &Path) -> Result<(), Error> {

@@ -42,10 +42,10 @@ pub(crate) enum TlsError {
 /// each call, so they can be replaced while the device is in use.
 pub(crate) async fn start_tls(stream: &mut Stream, dir: &Path) -> Result<(), TlsError> {
     let config = config(dir)?;
-    let mut heard = [0; ClientHandshake::BEFORE_TLS_BYTES];
+    let mut reply = [0; ClientHandshake::BEFORE_TLS_BYTES];
     stream.write_all(&ClientHandshake::ask_for_tls()).await?;
-    stream.read_exact(&mut heard).await?;
-    if !ClientHandshake::grants_tls(&heard) {
+    stream.read_exact(&mut reply).await?;
+    if !ClientHandshake::grants_tls(&reply) {
         return Err(TlsError::NotOffered);
     }
     let name = ServerName::try_from(NODE_NAME).map_err(io::Error::other)?;

@@ -28,9 +28,9 @@ use std::{
 };
 
 /// The longest wait for a helper to exit. It takes longer only while its device is open.
-const END_MAX: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval while a command waits for a helper.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub(crate) const HELPER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of detaching a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,14 +84,16 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
             }
         },
     };
-    // Without a helper, the device's requests would block, and so would the unmount.
+    // Remove a device that has no helper before unmounting it. Otherwise its requests would block,
+    // and so would the unmount.
     let ends_first = force && record.kind.outlives_helper() && !device.helper_lives;
     if ends_first {
         end_without_helper(device);
     } else if force {
         tell(device, Signal::INT);
     }
-    // A frozen file system would keep the device after its unmount, with no path left to thaw it by.
+    // Thaw first. A frozen file system would keep the device busy after the unmount, and would have
+    // no mount point through which to thaw it.
     crate::freeze::thaw_abandoned();
     let _no_trim = (!force).then(|| crate::trim::suspend(&record.order.source.volume));
     for dir in &device.mounted {
@@ -109,7 +111,8 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
     {
         return Err(in_use("another mount, a volume group or swap is using it"));
     }
-    // The kernel cannot defer the removal of a ublk or NVMe device until it is closed.
+    // The kernel cannot defer the removal of a ublk or NVMe device until it is closed, so refuse to
+    // detach one that is open.
     if !force
         && matches!(record.kind, DeviceKind::Ublk | DeviceKind::Nvme)
         && is_open(&record.device)
@@ -117,7 +120,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
         return Err(in_use("a process has it open"));
     }
     tell(device, Signal::TERM);
-    let until = Instant::now() + END_MAX;
+    let until = Instant::now() + EXIT_TIMEOUT;
     let volume = &record.order.source.volume;
     while registry::lives(volume) {
         if Instant::now() > until {
@@ -126,12 +129,12 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
                     "a process has it open; it will be removed when that process closes it",
                 ));
             }
-            if Instant::now() > until + END_MAX {
+            if Instant::now() > until + EXIT_TIMEOUT {
                 return Err(in_use("its helper process does not exit"));
             }
             tell(device, Signal::KILL);
         }
-        sleep(LOOK_EVERY);
+        sleep(HELPER_POLL_INTERVAL);
     }
     if !device.helper_lives && !ends_first {
         end_without_helper(device);
@@ -144,7 +147,7 @@ pub(crate) fn clear(device: &ListedDevice, force: bool) -> Result<(), Error> {
 fn is_open(device: &Path) -> bool {
     let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
     let mut descriptors = entries("/proc".into()).flat_map(|it| entries(it.path().join("fd")));
-    // An NVMe device has two nodes of the same name.
+    // Compare only file names, because an NVMe device has a second node (see `nvme::copy_node`).
     let is_device =
         |path: PathBuf| path.starts_with("/dev") && path.file_name() == device.file_name();
     descriptors.any(|it| fs::read_link(it.path()).is_ok_and(is_device))
@@ -192,7 +195,7 @@ fn connect_directly(device: &ListedDevice) -> Result<bool, ConnectFailure> {
             taken.map(|()| true).map_err(|error| ConnectFailure::AttachmentEnded(error.to_string()))
         })
     };
-    // The caller's thread may have a runtime already.
+    // Use a new thread, because the caller's may already be inside a tokio runtime.
     thread::scope(|scope| scope.spawn(connect).join())
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

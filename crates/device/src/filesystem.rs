@@ -20,7 +20,8 @@ use std::{
     process::Command,
 };
 
-/// File systems leave a small remainder of their device unused, which is no reason to grow them.
+/// A mount grows a file system only if its device is at least this much larger, because file
+/// systems may leave a small remainder unused.
 const GROWTH_BYTES_MIN: u64 = 4 << 20;
 
 /// A type of file system that Holdfast can create.
@@ -121,7 +122,7 @@ pub async fn mount(device: &ListedDevice, mount: &Mount) -> Result<Option<Fs>, E
     let mut options: Vec<&str> = mount.options.iter().map(String::as_str).collect();
     if mount.read_only {
         // The journal cannot be replayed on a read-only device.
-        options.push(without_log(kind));
+        options.push(no_replay_options(kind));
     }
     if kind == "xfs" {
         options.push("nouuid");
@@ -163,7 +164,7 @@ fn separate_btrfs(path: &Path, read_only: bool) -> io::Result<()> {
 }
 
 /// Returns the options that mount a file system read-only without replaying its journal.
-fn without_log(kind: &str) -> &'static str {
+fn no_replay_options(kind: &str) -> &'static str {
     match kind {
         "ext3" | "ext4" => "ro,noload",
         "xfs" => "ro,norecovery",

@@ -25,11 +25,13 @@ use std::{
 use uuid::Uuid;
 
 const RECORDS: &str = "/run/holdfast/freeze";
-/// Writers wait this long after an abandoned freeze. Each check reads one empty directory.
+/// The interval between checks for abandoned freezes, which block writers until they are found. A
+/// check normally reads only an empty directory.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The arguments are the mount point, the timeout in seconds, and the record. systemd tracks
-/// processes in one of the three hierarchies, which a container may not be allowed to write.
+/// The guard's shell script. Its arguments are the mount point, the timeout in seconds, and the
+/// record. It moves itself to the root of each cgroup hierarchy that systemd may use, and ignores
+/// failures, because a container may lack the permission.
 const GUARD: &str = r#"
 trap '' HUP INT QUIT TERM PIPE TSTP
 for root in /sys/fs/cgroup /sys/fs/cgroup/unified /sys/fs/cgroup/systemd; do
@@ -111,7 +113,7 @@ impl Drop for Frozen {
     fn drop(&mut self) {
         // A caller that needs the result uses `thaw`.
         let _ = self.guard.wait();
-        // The children of a killed guard exit a moment later.
+        // If the guard was killed, wait until its children have exited and released the lock.
         let _ = self.record.lock().and_then(|()| self.record.unlock());
         thaw_abandoned();
     }
@@ -121,7 +123,8 @@ fn record_prefix(mount: &MountEntry) -> String {
     format!("{}:{}-", mount.numbers.0, mount.numbers.1)
 }
 
-/// The record gets its name only once it is locked, so it never looks abandoned.
+/// Creates and locks a freeze record. It gets its final name only once it is locked, so it never
+/// looks abandoned.
 fn create_record(dir: &Path) -> io::Result<(PathBuf, File)> {
     let mount = mountinfo::on(dir).ok_or_else(|| io::Error::other("it is not a mount point"))?;
     let id = Uuid::new_v4().to_string();

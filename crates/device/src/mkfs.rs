@@ -1,6 +1,7 @@
 //! Creates file systems that Linux 5.8, the oldest supported kernel, can mount.
 //!
-//! A volume moves between hosts, but each `mkfs` enables whatever was current when it was released.
+//! A volume may move to a host with an older kernel, so this module disables the newer features
+//! that a recent `mkfs` enables by default.
 
 use crate::{Error, Fs, program::run};
 use std::{path::Path, process::Command};
@@ -37,7 +38,8 @@ pub(crate) fn make(fs: Fs, options: &[String], device: &Path) -> Result<(), Erro
     run(Command::new(program).args(fixed).args(pinned).args(options).arg(device), &[0])
 }
 
-/// The text in which a program lists its features. Each `mkfs` rejects the names of features that are newer than it.
+/// Returns the text in which a `mkfs` program lists its features. Only listed features are
+/// disabled, because it rejects unknown names.
 fn help(program: &str, args: &[&str]) -> String {
     // A program that cannot be run is reported when it is asked to format.
     let output = Command::new(program).args(args).output();
@@ -45,7 +47,8 @@ fn help(program: &str, args: &[&str]) -> String {
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// `mkfs.xfs` rejects an option that is given twice, so the user's options and configuration file (`-c`) are left alone.
+/// Returns the options that disable newer XFS features. `mkfs.xfs` rejects duplicates, so this
+/// omits features that the user has set, and all of them if there is a configuration file (`-c`).
 fn xfs_pins(usage: &str, options: &[String]) -> Vec<String> {
     let is_chosen = |feature: &str| {
         let names =

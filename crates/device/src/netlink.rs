@@ -88,14 +88,14 @@ impl Nbd {
         let mut nbd = Self { family: controller::FAMILY, group: 0, socket: generic()? };
         let mut ask = Message::new(nbd.family, controller::GET_FAMILY);
         ask.put(controller::FAMILY_NAME, b"nbd\0");
-        let said = nbd.ask(ask)?;
-        let family = find(&said, controller::FAMILY_ID).and_then(|id| id.try_into().ok());
-        let group = find(&said, controller::GROUPS)
+        let reply = nbd.ask(ask)?;
+        let family = find(&reply, controller::FAMILY_ID).and_then(|id| id.try_into().ok());
+        let group = find(&reply, controller::GROUPS)
             .and_then(|groups| attributes(groups).next())
             .and_then(|(_, group)| find(group, controller::GROUP_ID)?.try_into().ok());
-        let odd = || io::Error::other("the kernel's NBD netlink interface has an unknown format");
-        nbd.family = u16::from_ne_bytes(family.ok_or_else(odd)?);
-        nbd.group = u32::from_ne_bytes(group.ok_or_else(odd)?);
+        let unknown_format = || io::Error::other("the kernel's NBD netlink interface has an unknown format");
+        nbd.family = u16::from_ne_bytes(family.ok_or_else(unknown_format)?);
+        nbd.group = u32::from_ne_bytes(group.ok_or_else(unknown_format)?);
         Ok(nbd)
     }
 
@@ -103,19 +103,19 @@ impl Nbd {
     pub(crate) fn connect(
         &self,
         socket: BorrowedFd<'_>,
-        shape: NbdDeviceConfig,
+        config: NbdDeviceConfig,
     ) -> io::Result<u32> {
         let mut ask = Message::new(self.family, command::CONNECT);
-        ask.put(attribute::SIZE_BYTES, &shape.size_bytes.to_ne_bytes());
-        ask.put(attribute::BLOCK_SIZE_BYTES, &u64::from(shape.block_bytes).to_ne_bytes());
+        ask.put(attribute::SIZE_BYTES, &config.size_bytes.to_ne_bytes());
+        ask.put(attribute::BLOCK_SIZE_BYTES, &u64::from(config.block_bytes).to_ne_bytes());
         // Zero disables the request timeout. Every 30 s, the kernel still resends the requests
         // whose connection was replaced.
         ask.put(attribute::TIMEOUT, &0_u64.to_ne_bytes());
-        ask.put(attribute::SERVER_FLAGS, &u64::from(shape.flags).to_ne_bytes());
-        ask.put(attribute::DEAD_CONN_TIMEOUT, &shape.wait_s.to_ne_bytes());
+        ask.put(attribute::SERVER_FLAGS, &u64::from(config.flags).to_ne_bytes());
+        ask.put(attribute::DEAD_CONN_TIMEOUT, &config.wait_s.to_ne_bytes());
         ask.put_socket(socket);
-        let said = self.ask(ask)?;
-        let index = find(&said, attribute::INDEX).and_then(|index| index.try_into().ok());
+        let reply = self.ask(ask)?;
+        let index = find(&reply, attribute::INDEX).and_then(|index| index.try_into().ok());
         index
             .map(u32::from_ne_bytes)
             .ok_or_else(|| io::Error::other("the kernel's reply contains no device index"))
@@ -162,15 +162,15 @@ impl Nbd {
     /// the time that `send` returns.
     fn ask(&self, ask: Message) -> io::Result<Vec<u8>> {
         send(&self.socket, &ask.finish(), SendFlags::empty())?;
-        let mut said = Vec::new();
+        let mut reply = Vec::new();
         let mut buffer = [0; ANSWER_BYTES_MAX];
         loop {
             let (bytes, _) = recv(&self.socket, &mut buffer[..], RecvFlags::empty())?;
             for message in messages(&buffer[..bytes]) {
                 match message {
-                    NetlinkReply::End(0) => return Ok(said),
+                    NetlinkReply::End(0) => return Ok(reply),
                     NetlinkReply::End(error) => return Err(io::Error::from_raw_os_error(-error)),
-                    NetlinkReply::Payload { attributes, .. } => said = attributes.to_vec(),
+                    NetlinkReply::Payload { attributes, .. } => reply = attributes.to_vec(),
                 }
             }
         }
@@ -194,7 +194,7 @@ impl DeadLinks {
             let mut readable = self.0.readable().await?;
             match recv(self.0.get_ref(), &mut buffer[..], RecvFlags::empty()) {
                 Ok((bytes, _)) => {
-                    let about = |heard| match heard {
+                    let about = |event| match event {
                         NetlinkReply::Payload { command: command::LINK_DEAD, attributes } => {
                             find(attributes, attribute::INDEX) == Some(&index.to_ne_bytes())
                         }

@@ -29,8 +29,8 @@ fn nqn(spec: &DeviceSpec) -> String {
     Subsystem::name(&source.volume, &spec.volume_id, source.attachment, spec.reader.is_some())
 }
 
-/// Without native multipath, Linux fails a request after a few retries, and a disk cannot follow
-/// its node to another address.
+/// Returns whether the kernel has NVMe over Fabrics and native multipath. Without multipath, Linux
+/// fails a request after a few retries, and a disk cannot follow its node to another address.
 pub(crate) fn is_supported() -> bool {
     Path::new("/dev/nvme-fabrics").exists()
         && attribute("/sys/module/nvme_core/parameters/multipath") == "Y"
@@ -81,7 +81,7 @@ impl Controller {
 
     fn delete(&self) -> io::Result<()> {
         let file = self.0.join("delete_controller");
-        // The file disappears when a deletion begins.
+        // Ignore the error if the file is gone, which means that a deletion has already begun.
         fs::write(&file, "1").or_else(|error| if file.exists() { Err(error) } else { Ok(()) })
     }
 }
@@ -95,7 +95,7 @@ pub(crate) fn connect(spec: &DeviceSpec) -> io::Result<Option<Controller>> {
         // The disk would disappear with its last path, so old controllers are deleted only once the
         // new one has the disk.
         Some(current) if current.disk().is_some() => {
-            // A deletion can wait for the disk's I/O.
+            // Delete on other threads, because a deletion can block on the disk's I/O.
             all.into_iter().for_each(|it| drop(std::thread::spawn(move || it.delete())));
             Ok(Some(current))
         }
@@ -105,7 +105,8 @@ pub(crate) fn connect(spec: &DeviceSpec) -> io::Result<Option<Controller>> {
             let (address, credentials) = (address(&host), host.connect_options());
             let mut options = format!("{address}{OPTIONS},{credentials},nqn={}", nqn(spec));
             options.extend(spec.wait_s.map(|seconds| format!(",fast_io_fail_tmo={seconds}")));
-            // Linux refuses the id of the lost controller, which a restarted node may offer once.
+            // Retry once after `EINVAL`. A restarted node may assign the id of the lost controller,
+            // which Linux rejects as a duplicate.
             let create = || fs::write("/dev/nvme-fabrics", &options);
             match create() {
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => create(),

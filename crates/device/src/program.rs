@@ -6,13 +6,13 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Runs a program, and fails unless its exit code is in `good`.
-pub(crate) fn run(command: &mut Command, good: &[i32]) -> Result<(), Error> {
-    feed(command, &[], good)
+/// Runs a program, and fails unless its exit code is in `success_codes`.
+pub(crate) fn run(command: &mut Command, success_codes: &[i32]) -> Result<(), Error> {
+    feed(command, &[], success_codes)
 }
 
 /// Like `run`, with `input` on standard input. The input must fit into a pipe's buffer.
-pub(crate) fn feed(command: &mut Command, input: &[u8], good: &[i32]) -> Result<(), Error> {
+pub(crate) fn feed(command: &mut Command, input: &[u8], success_codes: &[i32]) -> Result<(), Error> {
     let program = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let output = command.spawn().and_then(|mut child| {
@@ -26,11 +26,11 @@ pub(crate) fn feed(command: &mut Command, input: &[u8], good: &[i32]) -> Result<
         io::ErrorKind::NotFound => Error::Program(format!("{program} is not installed")),
         _ => Error::Program(format!("cannot run {program}: {error}")),
     })?;
-    if output.status.code().is_some_and(|code| good.contains(&code)) {
+    if output.status.code().is_some_and(|code| success_codes.contains(&code)) {
         return Ok(());
     }
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    let said: Vec<&str> = said.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    Err(Error::Program(format!("{program} failed ({}): {}", output.status, said.join("; "))))
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text);
+    let text: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    Err(Error::Program(format!("{program} failed ({}): {}", output.status, text.join("; "))))
 }

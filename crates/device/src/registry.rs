@@ -33,7 +33,8 @@ use std::{
 
 /// The registry's directory. Like the devices, it does not survive a reboot.
 const DIR: &str = "/run/holdfast/device";
-/// A socket's path has at most 107 bytes, which a long `VOLUME@SNAPSHOT` would exceed.
+/// Longer socket names are truncated and given a checksum, because a socket's path is limited to
+/// 107 bytes. A `VOLUME@SNAPSHOT` name can exceed that.
 const SOCKET_NAME_BYTES_MAX: usize = 80;
 /// The directory of the symbolic links to devices.
 pub(crate) const NAMES: &str = "/dev/holdfast";

@@ -13,7 +13,8 @@ use tokio::{
     time::timeout,
 };
 
-/// The longest path in a socket address (unix(7)). A node may have bound a shorter, relative one.
+/// The longest path in a socket address (unix(7)). A node that binds a relative path can have a
+/// longer absolute one, which is then reached through `/proc/self/fd`.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// Longest wait for a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
@@ -83,8 +84,8 @@ impl Source {
     pub fn of_address(address: &str, host: &str, volume: &str, attachment: u64) -> Option<Self> {
         let (named, port) = address.rsplit_once(':')?;
         let ip = named.trim_matches(['[', ']']).parse::<IpAddr>();
-        let here = ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_loopback());
-        let address = if here { format!("{host}:{port}") } else { address.to_owned() };
+        let is_local = ip.is_ok_and(|ip| ip.is_unspecified() || ip.is_loopback());
+        let address = if is_local { format!("{host}:{port}") } else { address.to_owned() };
         Some(Self { address, volume: volume.to_owned(), attachment, certificates: None })
     }
 
@@ -123,17 +124,17 @@ impl Source {
                 None => Stream::dial(&self.address).await,
             }
         };
-        let away =
+        let unavailable =
             |error: String| ConnectFailure::Unavailable(format!("{}: {error}", self.address));
         let mut stream = match timeout(CONNECT_MAX, connecting).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(ConnectFailure::Unavailable(error.to_string())),
-            Err(_) => return Err(away("the connection attempt timed out after 5 s".to_owned())),
+            Err(_) => return Err(unavailable("the connection attempt timed out after 5 s".to_owned())),
         };
         match timeout(GREETING_MAX, self.greet(&mut stream, mode)).await {
             Ok(Ok(agreed)) => Ok((stream, agreed?)),
-            Ok(Err(error)) => Err(away(error.to_string())),
-            Err(_) => Err(away("the server did not reply within 15 s".to_owned())),
+            Ok(Err(error)) => Err(unavailable(error.to_string())),
+            Err(_) => Err(unavailable("the server did not reply within 15 s".to_owned())),
         }
     }
 
@@ -142,16 +143,16 @@ impl Source {
         stream: &mut Stream,
         mode: Mode,
     ) -> Result<Result<AgreedExport, ConnectFailure>, HandshakeError> {
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         let mut greeting = match &self.certificates {
-            None => ClientHandshake::new(&self.export(), mode, &mut said),
+            None => ClientHandshake::new(&self.export(), mode, &mut output),
             Some(dir) => {
                 start_tls(stream, dir).await?;
-                ClientHandshake::within_tls(&self.export(), mode, &mut said)
+                ClientHandshake::within_tls(&self.export(), mode, &mut output)
             }
         };
-        stream.write_all(&said).await?;
-        let mut heard = [0; 1024];
+        stream.write_all(&output).await?;
+        let mut input = [0; 1024];
         loop {
             match greeting.step()? {
                 Some(Ok(agreed)) if agreed.leftover.is_empty() => return Ok(Ok(agreed)),
@@ -166,9 +167,9 @@ impl Source {
                 }
                 None => {}
             }
-            match stream.read(&mut heard).await? {
+            match stream.read(&mut input).await? {
                 0 => return Err(HandshakeError::Closed),
-                bytes => greeting.received(&heard[..bytes]),
+                bytes => greeting.received(&input[..bytes]),
             }
         }
     }
@@ -209,14 +210,14 @@ mod tests {
             assert_eq!(listener(bad), None, "{bad}");
         }
         let there = |text| Source::of_address(text, "n1", "db", 7).map(|source| source.address);
-        for (said, reached) in [
+        for (advertised, reached) in [
             ("10.0.0.1:10809", "10.0.0.1:10809"),
             ("n7.lan:10809", "n7.lan:10809"),
             ("0.0.0.0:10809", "n1:10809"),
             ("127.0.0.1:10809", "n1:10809"),
             ("[::]:10809", "n1:10809"),
         ] {
-            assert_eq!(there(said), is(reached));
+            assert_eq!(there(advertised), is(reached));
         }
         assert_eq!(there(""), None);
     }
@@ -229,13 +230,13 @@ mod tests {
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             // "Fixed newstyle negotiation": greeting, then a reply to NBD_OPT_GO.
-            let mut said = b"NBDMAGICIHAVEOPT\0\x03".to_vec();
-            said.extend(0x0003_e889_0455_65a9_u64.to_be_bytes());
-            said.extend(7_u32.to_be_bytes());
-            said.extend(kind.to_be_bytes());
-            said.extend((reason.len() as u32).to_be_bytes());
-            said.extend(reason.as_bytes());
-            stream.write_all(&said).await.unwrap();
+            let mut output = b"NBDMAGICIHAVEOPT\0\x03".to_vec();
+            output.extend(0x0003_e889_0455_65a9_u64.to_be_bytes());
+            output.extend(7_u32.to_be_bytes());
+            output.extend(kind.to_be_bytes());
+            output.extend((reason.len() as u32).to_be_bytes());
+            output.extend(reason.as_bytes());
+            stream.write_all(&output).await.unwrap();
             let mut asked = [0; 64];
             let bytes = stream.read(&mut asked).await.unwrap();
             assert!(asked[..bytes].windows(4).any(|part| part == b"db@7"));

@@ -7,7 +7,7 @@
 
 use crate::{
     Error, LinkState, ListedDevice,
-    detach::LOOK_EVERY,
+    detach::HELPER_POLL_INTERVAL,
     program::run,
     registry::{self, Lock},
 };
@@ -50,15 +50,16 @@ pub fn trim_every(interval: Duration, is_ours: impl Fn(&ListedDevice, &Path) -> 
     }
 }
 
-/// Whether the volume's turn lies after `checked_s` and not after `now_s`. A change of the date only
-/// adds or skips a trim.
+/// Whether a trim of the volume is scheduled after `checked_s` and not after `now_s`. A change of
+/// the date only adds or skips a trim.
 fn is_due(volume_id: &str, interval: Duration, checked_s: u64, now_s: u64) -> bool {
     let phase_s = u64::from(crc32c::crc32c(volume_id.as_bytes()));
     let period = |time_s: u64| (time_s + phase_s) / interval.as_secs().max(1);
     period(now_s) > period(checked_s)
 }
 
-/// Ends early if the file system is unmounted or its volume is unavailable.
+/// Trims a volume's file system in steps. Ends early if the file system is unmounted or its volume
+/// is unavailable.
 fn trim(volume: &str, is_ours: impl Fn(&ListedDevice, &Path) -> bool) -> Result<(), Error> {
     let mut offset_bytes = 0;
     loop {
@@ -87,7 +88,7 @@ fn trim(volume: &str, is_ours: impl Fn(&ListedDevice, &Path) -> bool) -> Result<
             return Ok(());
         }
         offset_bytes += STEP_BYTES;
-        // The application has the volume to itself for half of the time.
+        // Pause for about as long as the step took, to leave half of the time to the application.
         sleep(began.elapsed().clamp(PAUSE_MIN, STEP_WAIT_MAX));
     }
 }
@@ -99,7 +100,7 @@ pub(crate) fn suspend(volume: &str) -> Option<Lock> {
     let until = Instant::now() + STEP_WAIT_MAX;
     loop {
         match Lock::trim(volume) {
-            Ok(None) if Instant::now() < until => sleep(LOOK_EVERY),
+            Ok(None) if Instant::now() < until => sleep(HELPER_POLL_INTERVAL),
             taken => return taken.ok().flatten(),
         }
     }

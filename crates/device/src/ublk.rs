@@ -54,9 +54,9 @@ impl Server {
                 let mut data = Payload::alloc(&self.pool, offset, len as usize);
                 let mut rest = &*self.queue.buffer(tag);
                 for part in data.parts_mut() {
-                    let (bytes, behind) = rest.split_at(part.len());
+                    let (bytes, tail) = rest.split_at(part.len());
                     part.copy_from_slice(bytes);
-                    rest = behind;
+                    rest = tail;
                 }
                 Op::Write { offset, data }
             }

@@ -1,4 +1,5 @@
-//! Decides whether a thread busy-polls after a turn instead of sleeping (ADR 0036).
+//! Decides whether a thread busy-polls after a turn (one iteration of its event loop) instead of
+//! sleeping (ADR 0036).
 //!
 //! Sleeping and waking takes about as long as a turn, and one request incurs that several times. A
 //! busy thread therefore polls briefly. It does not poll when idle. It also backs off when the CPU
@@ -11,22 +12,22 @@ const BUSY_TURNS: u32 = 8;
 /// The maximum gap between turns that counts as closely spaced.
 const BUSY_GAP: Duration = Duration::from_micros(500);
 /// A yield that takes longer than this has lost a time slice to another thread.
-const CROWDED: Duration = Duration::from_micros(600);
+const CONTENDED_YIELD: Duration = Duration::from_micros(600);
 /// Each lost time slice adds this multiple of its length to the backoff, which bounds the fraction
 /// of time lost.
 const SUSPEND_FACTOR: u32 = 100;
 /// The maximum backoff for one lost time slice, since the whole process may have been stopped.
 const SUSPEND_MAX: Duration = Duration::from_millis(500);
-/// The backoff that may accumulate before polling stops. Every machine runs other work
-/// occasionally.
-const FORGIVEN: Duration = Duration::from_secs(2);
+/// The backoff that may accumulate before polling stops, so that occasional preemption does not
+/// disable it.
+const BACKOFF_ALLOWANCE: Duration = Duration::from_secs(2);
 
 /// The busy-poll policy of one thread, such as a shard.
 #[derive(Debug)]
 pub struct BusyPoll {
     length: Duration,
-    turned: Instant,
-    looked: Instant,
+    last_turn: Instant,
+    last_poll: Instant,
     rapid_turns: u32,
     /// The time at which the accumulated backoff ends.
     suspended_until: Instant,
@@ -36,27 +37,27 @@ impl BusyPoll {
     /// Creates a policy that polls for `length` at a time. Zero disables polling.
     #[must_use]
     pub fn new(length: Duration, now: Instant) -> Self {
-        Self { length, turned: now, looked: now, rapid_turns: 0, suspended_until: now }
+        Self { length, last_turn: now, last_poll: now, rapid_turns: 0, suspended_until: now }
     }
 
     /// Records the end of a turn. Returns whether to start polling.
     pub fn should_start(&mut self, now: Instant) -> bool {
-        let is_brisk = now - self.turned < BUSY_GAP;
-        self.rapid_turns = if is_brisk { BUSY_TURNS.min(self.rapid_turns + 1) } else { 0 };
-        (self.turned, self.looked) = (now, now);
+        let is_rapid = now - self.last_turn < BUSY_GAP;
+        self.rapid_turns = if is_rapid { BUSY_TURNS.min(self.rapid_turns + 1) } else { 0 };
+        (self.last_turn, self.last_poll) = (now, now);
         !self.length.is_zero()
             && self.rapid_turns == BUSY_TURNS
-            && self.suspended_until <= now + FORGIVEN
+            && self.suspended_until <= now + BACKOFF_ALLOWANCE
     }
 
     /// Records the return from a yield. Returns whether to keep polling.
     pub fn should_continue(&mut self, now: Instant) -> bool {
-        let away = now - std::mem::replace(&mut self.looked, now);
-        if away > CROWDED {
+        let yield_time = now - std::mem::replace(&mut self.last_poll, now);
+        if yield_time > CONTENDED_YIELD {
             self.suspended_until =
-                self.suspended_until.max(now) + SUSPEND_MAX.min(away * SUSPEND_FACTOR);
+                self.suspended_until.max(now) + SUSPEND_MAX.min(yield_time * SUSPEND_FACTOR);
         }
-        away <= CROWDED && now - self.turned < self.length
+        yield_time <= CONTENDED_YIELD && now - self.last_turn < self.length
     }
 }
 

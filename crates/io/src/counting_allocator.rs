@@ -47,7 +47,7 @@ fn count() {
     if left > 0 {
         let taken = TAKEN.get();
         // Capturing the backtrace allocates, which is neither printed nor counted.
-        eprintln!("memory is taken at\n{}", Backtrace::force_capture());
+        eprintln!("heap allocation at\n{}", Backtrace::force_capture());
         TAKEN.set(taken);
         TO_SHOW.set(left - 1);
     }

@@ -93,7 +93,7 @@ struct Flush {
 
 enum ForwardedOp {
     Plain(Token),
-    Read { token: Token, over: Vec<(usize, crate::Buf)> },
+    Read { token: Token, overlay: Vec<(usize, crate::Buf)> },
     Durable { token: Token, key: FileId, seq: Seq, range: Range<u64> },
     FlushWrite { key: FileId },
     FlushSync { key: FileId },
@@ -241,8 +241,8 @@ impl FaultDisk {
             }
             Op::Read { file, offset, buf } => {
                 let key = self.state_key(file);
-                let over = self.file_state(key).withheld.over(offset..offset + buf.len() as u64);
-                self.pass(Op::Read { file, offset, buf }, ForwardedOp::Read { token, over });
+                let overlay = self.file_state(key).withheld.overlay(offset..offset + buf.len() as u64);
+                self.pass(Op::Read { file, offset, buf }, ForwardedOp::Read { token, overlay });
             }
             Op::Write { file, durable: true, .. } | Op::Sync { file } => {
                 let key = self.state_key(file);
@@ -311,7 +311,7 @@ impl FaultDisk {
         let file = flush.file;
         match flush.failed.take() {
             None => {
-                state.withheld.settle(0..u64::MAX, flush.seq);
+                state.withheld.drop_older(0..u64::MAX, flush.seq);
                 self.pass(Op::Sync { file }, ForwardedOp::FlushSync { key });
             }
             Some(error) => {
@@ -331,10 +331,10 @@ impl FaultDisk {
         };
         match passed {
             ForwardedOp::Plain(token) => self.hand_over(Completion { token, result, unwritten }),
-            ForwardedOp::Read { token, over } => {
+            ForwardedOp::Read { token, overlay } => {
                 let result = result.map(|result| match result {
                     OpResult::Read(mut buf) => {
-                        for (at, block) in over {
+                        for (at, block) in overlay {
                             buf[at..at + block.len()].copy_from_slice(&block);
                         }
                         OpResult::Read(buf)
@@ -347,7 +347,7 @@ impl FaultDisk {
                 let state = self.file_state(key);
                 state.durable -= 1;
                 if result.is_ok() {
-                    state.withheld.settle(range, seq);
+                    state.withheld.drop_older(range, seq);
                 }
                 self.hand_over(Completion { token, result, unwritten });
                 self.advance(key);
@@ -374,9 +374,9 @@ impl FaultDisk {
     }
 
     /// Delivers the completions that are due, and arms wake-ups for the rest.
-    fn hand_on(&mut self, done: &mut Vec<Completion>) {
+    fn deliver_due(&mut self, done: &mut Vec<Completion>) {
         let before = done.len();
-        self.held.hand_on(done);
+        self.held.deliver_due(done);
         self.outstanding -= done.len() - before;
         self.set_wake();
     }
@@ -454,7 +454,7 @@ impl Disk for FaultDisk {
     fn poll(&mut self, done: &mut Vec<Completion>) {
         self.inner.poll(&mut self.inner_done);
         self.take_inner();
-        self.hand_on(done);
+        self.deliver_due(done);
     }
 
     fn wait(&mut self, done: &mut Vec<Completion>) {

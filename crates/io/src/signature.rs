@@ -72,15 +72,15 @@ impl fmt::Display for DetectedSignature {
 pub fn find(ends: &HeadAndTail) -> Vec<DetectedSignature> {
     let tables = [partitions::TABLE, raid::TABLE, containers::TABLE, filesystems::TABLE];
     let mut found: Vec<DetectedSignature> =
-        tables.into_iter().flatten().filter_map(|m| m.look(ends)).collect();
+        tables.into_iter().flatten().filter_map(|m| m.detect(ends)).collect();
     found.sort_by_key(|found| found.offset);
     // Do not report a GPT's protective MBR separately.
     let has_gpt = found.iter().any(|found| found.name == "gpt");
     let mut names = Vec::new();
     found.retain(|found| {
-        let said = names.contains(&found.name) || has_gpt && found.name == "PMBR";
+        let is_redundant = names.contains(&found.name) || has_gpt && found.name == "PMBR";
         names.push(found.name);
-        !said
+        !is_redundant
     });
     found
 }
@@ -135,7 +135,7 @@ impl Magic {
         }
     }
 
-    fn look(&self, ends: &HeadAndTail) -> Option<DetectedSignature> {
+    fn detect(&self, ends: &HeadAndTail) -> Option<DetectedSignature> {
         let offset = self.offset(ends.size())?;
         let there = ends.get(offset, self.bytes.len()) == Some(self.bytes);
         let Self { name, usage, .. } = *self;

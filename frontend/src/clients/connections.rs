@@ -76,7 +76,7 @@ struct ConnectionEntry {
     waker: RefCell<Option<Waker>>,
     /// The reason for closing the session, if the registry closed it.
     closed: Cell<Option<CloseReason>>,
-    borrows: StallWatcher,
+    stall_watcher: StallWatcher,
     /// The client's host had exceeded `SILENCE_MAX` at the previous check.
     silent: Cell<bool>,
     /// The connection is quiesced: it has no requests in flight and submits none.
@@ -193,7 +193,7 @@ impl Connections {
         for entry in self.shared.entries.borrow().iter() {
             let silent = entry.peer.silence().is_some_and(|silence| silence > SILENCE_MAX);
             let vanished = entry.silent.replace(silent) && silent;
-            let end = match (vanished, entry.borrows.is_stalled(now)) {
+            let end = match (vanished, entry.stall_watcher.is_stalled(now)) {
                 (true, _) => CloseReason::Vanished,
                 (_, true) => CloseReason::Stalled,
                 _ => continue,
@@ -221,7 +221,7 @@ impl Connections {
             session,
             waker: RefCell::new(None),
             closed: Cell::new(None),
-            borrows: memory_budget.watcher(),
+            stall_watcher: memory_budget.watcher(),
             silent: Cell::new(false),
             is_quiesced: Cell::new(false),
         });

@@ -15,7 +15,7 @@ pub(crate) const RECEIVE_BYTES: usize = 256 << 10;
 /// next payload is also read directly into its write buffers.
 const LARGE_BYTES: usize = 64 << 10;
 /// The bytes to read beyond a large payload: enough for headers, but not for data.
-const BEHIND_LARGE_BYTES: usize = 512;
+const LARGE_READ_AHEAD_BYTES: usize = 512;
 /// The maximum number of payload buffers per read. They total 4 MiB, more than a socket holds.
 const PARTS_MAX: usize = 16;
 
@@ -161,10 +161,10 @@ impl ReceiveBuffer {
         buffers.extend(filling.rest().take(PARTS_MAX).map(IoSliceMut::new));
         self.direct = buffers.iter().map(|part| part.len()).sum();
         if self.direct == missing {
-            let behind = if missing < LARGE_BYTES { RECEIVE_BYTES } else { BEHIND_LARGE_BYTES };
+            let read_ahead = if missing < LARGE_BYTES { RECEIVE_BYTES } else { LARGE_READ_AHEAD_BYTES };
             let free = &mut self.buffer[self.end..];
-            let behind = behind.min(free.len());
-            buffers.push(IoSliceMut::new(&mut free[..behind]));
+            let read_ahead = read_ahead.min(free.len());
+            buffers.push(IoSliceMut::new(&mut free[..read_ahead]));
         }
         buffers
     }
@@ -186,7 +186,7 @@ impl ReceiveBuffer {
     fn compact(&mut self) {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-        } else if self.end == self.buffer.len() || self.end - self.start < BEHIND_LARGE_BYTES {
+        } else if self.end == self.buffer.len() || self.end - self.start < LARGE_READ_AHEAD_BYTES {
             self.buffer.copy_within(self.start..self.end, 0);
             self.end -= self.start;
             self.start = 0;

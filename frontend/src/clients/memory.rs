@@ -65,8 +65,8 @@ impl NodeMemory {
     #[must_use]
     pub fn pool(self) -> MemoryPool {
         let queue = RefCell::new(VecDeque::with_capacity(64));
-        let (lent, passes, keeps) = (Cell::new(0), Cell::new(0), Cell::new(true));
-        MemoryPool { pool: Rc::new(PoolState { node: self, lent, queue, passes, keeps }) }
+        let (lent, passes, reserves) = (Cell::new(0), Cell::new(0), Cell::new(true));
+        MemoryPool { pool: Rc::new(PoolState { node: self, lent, queue, passes, reserves }) }
     }
 
     fn pool_bytes(&self) -> usize {
@@ -91,7 +91,7 @@ struct PoolState {
     /// The number of passes over the queue so far.
     passes: Cell<u64>,
     /// Whether freed memory is currently reserved for the first waiter.
-    keeps: Cell<bool>,
+    reserves: Cell<bool>,
 }
 
 /// The memory that all connections of one device have borrowed.
@@ -100,7 +100,7 @@ pub(crate) struct DeviceUsage {
     borrowed: Cell<usize>,
     /// The last queue pass in which one of these connections could not be served. The device's
     /// other connections wait behind it in that pass.
-    waits: Cell<u64>,
+    blocked_in_pass: Cell<u64>,
 }
 
 /// The source of a request's memory: the private allowance or the shared pool.
@@ -145,7 +145,7 @@ impl MemoryPool {
 
     /// Toggles whether freed memory is reserved for the first waiter. Call it once a second.
     pub fn turn(&self) {
-        self.pool.keeps.set(!self.pool.keeps.get());
+        self.pool.reserves.set(!self.pool.reserves.get());
         self.pool.serve_queue();
     }
 
@@ -222,14 +222,14 @@ impl PoolState {
             if bytes == 0 {
                 return false;
             }
-            if is_reserved || account.usage.waits.get() == pass {
+            if is_reserved || account.usage.blocked_in_pass.get() == pass {
                 return true;
             }
             if !self.fits(account, bytes) {
-                account.usage.waits.set(pass);
+                account.usage.blocked_in_pass.set(pass);
                 // Reserve nothing for a device that has loans: it waits for its own requests to
                 // end.
-                is_reserved = self.keeps.get() && account.usage.borrowed.get() == 0;
+                is_reserved = self.reserves.get() && account.usage.borrowed.get() == 0;
                 return true;
             }
             self.lend(account, bytes);
@@ -334,8 +334,8 @@ impl MemoryBudget {
     }
 
     /// Records whether the server is waiting for the client to read or send.
-    pub(crate) fn set_clients_turn(&self, is_so: bool) {
-        self.0.is_clients_turn.set(is_so);
+    pub(crate) fn set_clients_turn(&self, is_waiting: bool) {
+        self.0.is_clients_turn.set(is_waiting);
     }
 
     /// Returns a handle for periodic stall checks.

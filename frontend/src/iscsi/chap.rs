@@ -117,7 +117,7 @@ impl Chap {
                 let (Some(name), Some(response)) = (find("CHAP_N"), find("CHAP_R")) else {
                     return Err(ChapRefused("it did not answer the challenge"));
                 };
-                self.judge(algorithm, name, response)?;
+                self.verify_response(algorithm, name, response)?;
                 if let (Some(id), Some(challenge)) = (find("CHAP_I"), find("CHAP_C")) {
                     self.answer(algorithm, id, challenge, reply_text)?;
                 }
@@ -129,7 +129,7 @@ impl Chap {
         Ok(None)
     }
 
-    fn judge(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), ChapRefused> {
+    fn verify_response(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), ChapRefused> {
         let known = self.credentials.initiator(name);
         // The dummy secret makes an unknown name take as long to reject as a wrong secret.
         let secret = known.map_or(&b"unknown name"[..], ChapSecret::bytes);

@@ -37,9 +37,9 @@ impl IscsiSession {
 
     /// Allocates a command's memory and write buffers. Returns false if the command must wait.
     fn prepare(&mut self, tag: Tag, header: &PduHeader) -> bool {
-        // An immediate command does not queue for memory behind another command.
-        let must = header.is_immediate() && self.short.is_some();
-        if !self.tasks.allocate_memory(tag, must) {
+        // If another command is already waiting for memory, an immediate command overcommits.
+        let overcommit = header.is_immediate() && self.memory_waiter.is_some();
+        if !self.tasks.allocate_memory(tag, overcommit) {
             return false;
         }
         let Some(task) = self.tasks.get(tag) else { return false };
@@ -88,11 +88,11 @@ impl IscsiSession {
 
     /// Continues a command whose immediate data, if any, is in `data`. The command waits if no
     /// memory is available.
-    pub(super) fn bring(&mut self, tag: Tag, data: Vec<u8>, now: Instant) {
+    pub(super) fn resume_with_data(&mut self, tag: Tag, data: Vec<u8>, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
         let header = task.header;
         if task.source.is_none() && !self.prepare(tag, &header) {
-            self.short = Some(MemoryWaiter { tag, data });
+            self.memory_waiter = Some(MemoryWaiter { tag, data });
             return;
         }
         if let Some(task) = self.tasks.get(tag)
@@ -109,9 +109,9 @@ impl IscsiSession {
 
     /// Retries the command that waits for memory, and returns whether it proceeded.
     pub(super) fn retry_memory_wait(&mut self, now: Instant) -> bool {
-        let Some(MemoryWaiter { tag, data }) = self.short.take() else { return false };
-        self.bring(tag, data, now);
-        self.short.is_none()
+        let Some(MemoryWaiter { tag, data }) = self.memory_waiter.take() else { return false };
+        self.resume_with_data(tag, data, now);
+        self.memory_waiter.is_none()
     }
 
     /// Returns the destination for the data of a Data-Out PDU.
@@ -154,10 +154,10 @@ impl IscsiSession {
         let Some(task) = self.tasks.get(tag) else { return };
         let Some(transfer) = &mut task.data_out else { return self.run(tag, None, now) };
         let command = task.header;
-        let names = &mut self.names;
+        let tag_counter = &mut self.tag_counter;
         let name = || {
-            *names = names.wrapping_add(1) % 0xffff;
-            *names << 16 | u32::from(tag.0)
+            *tag_counter = tag_counter.wrapping_add(1) % 0xffff;
+            *tag_counter << 16 | u32::from(tag.0)
         };
         let asked = transfer.ask(&self.parameters, name);
         match transfer.end() {

@@ -16,7 +16,7 @@ const MANAGING_MAX: usize = 32;
 /// Time that an initiator has to log out when the server stops.
 pub const LOGOUT_WAIT: Duration = Duration::from_secs(3);
 /// The reconnect delay that the target announces when it drops a session.
-const COME_BACK_AFTER: Duration = Duration::from_secs(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// Reasons for a rejection (§11.17.1).
 pub(super) const DATA_DIGEST: u8 = 0x02;
@@ -66,7 +66,7 @@ impl IscsiSession {
                 return Ok(());
             }
             let tag = self.begin(header);
-            self.bring(tag, data.to_vec(), now);
+            self.resume_with_data(tag, data.to_vec(), now);
             return Ok(());
         }
         if !header.is_immediate() && header.opcode() != request::SNACK {
@@ -228,14 +228,14 @@ impl IscsiSession {
     /// Asks the initiator to log out within [`LOGOUT_WAIT`] because the server is stopping. Further
     /// calls do nothing.
     pub fn request_logout(&mut self) {
-        if !std::mem::replace(&mut self.asked_to_leave, true) {
+        if !std::mem::replace(&mut self.logout_requested, true) {
             self.send_async_event(event::LOG_OUT, [0, 0, LOGOUT_WAIT.as_secs() as u16]);
         }
     }
 
     /// Notifies the initiator that the session is dropped, and when it may reconnect.
     pub fn send_session_dropped(&mut self) {
-        self.send_async_event(event::SESSION_DROPPED, [0, COME_BACK_AFTER.as_secs() as u16, 0]);
+        self.send_async_event(event::SESSION_DROPPED, [0, RECONNECT_DELAY.as_secs() as u16, 0]);
     }
 
     fn send_async_event(&mut self, event: u8, parameters: [u16; 3]) {

@@ -45,7 +45,7 @@ pub(super) struct DataOutState {
     /// The number of bytes that the command needs.
     wanted: u32,
     /// The number of bytes received, including discarded ones.
-    come: u32,
+    received_bytes: u32,
     /// The outstanding bursts, in order.
     bursts: SmallVec<[Burst; 2]>,
     /// The end offset of the data that was solicited or may arrive unsolicited.
@@ -65,21 +65,21 @@ impl DataOutState {
         expected: u32,
         parameters: &Parameters,
     ) -> Self {
-        let goes_on = !command.has(flag::FINAL) && !parameters.initial_r2t;
-        let unasked = parameters.first_burst.min(expected);
+        let has_more = !command.has(flag::FINAL) && !parameters.initial_r2t;
+        let unsolicited_max = parameters.first_burst.min(expected);
         let mut transfer = Self {
             wanted,
-            come: 0,
+            received_bytes: 0,
             bursts: SmallVec::new(),
             asked: command.data_bytes() as u32,
             requests: 0,
             fault: None,
         };
-        if transfer.asked > 0 && (!parameters.immediate_data || transfer.asked > unasked) {
+        if transfer.asked > 0 && (!parameters.immediate_data || transfer.asked > unsolicited_max) {
             transfer.fault = Some(DataOutFault::Unexpected);
         }
-        if goes_on {
-            transfer.asked = unasked.max(transfer.asked);
+        if has_more {
+            transfer.asked = unsolicited_max.max(transfer.asked);
             transfer.bursts.push(Burst { tag: NO_TAG, end: transfer.asked, next: SerialNumber(0) });
         }
         transfer
@@ -87,7 +87,7 @@ impl DataOutState {
 
     /// Records the immediate data that arrived with the command.
     pub(super) fn immediate(&mut self, bytes: usize) {
-        self.come += bytes as u32;
+        self.received_bytes += bytes as u32;
     }
 
     /// Validates the header of a Data-Out PDU, and returns how many of its bytes to append to the
@@ -100,23 +100,23 @@ impl DataOutState {
             return 0;
         };
         let number = SerialNumber(pdu.u32(at::DATA_SN));
-        let in_order = number == burst.next && pdu.u32(at::BUFFER_OFFSET) == self.come;
+        let in_order = number == burst.next && pdu.u32(at::BUFFER_OFFSET) == self.received_bytes;
         burst.next = number.plus(1);
         if !in_order {
             self.fail(DataOutFault::Damaged);
-        } else if bytes > burst.end.saturating_sub(self.come) {
+        } else if bytes > burst.end.saturating_sub(self.received_bytes) {
             self.fail(DataOutFault::Unexpected);
         }
         if self.fault.is_some() {
             return 0;
         }
         // The initiator may send more data than the command needs.
-        self.wanted.saturating_sub(self.come).min(bytes) as usize
+        self.wanted.saturating_sub(self.received_bytes).min(bytes) as usize
     }
 
     /// Records that a Data-Out PDU has been received completely.
     pub(super) fn received(&mut self, pdu: &PduHeader) {
-        self.come = self.come.saturating_add(pdu.data_bytes() as u32);
+        self.received_bytes = self.received_bytes.saturating_add(pdu.data_bytes() as u32);
         if !pdu.has(flag::FINAL) {
             return;
         }
@@ -128,8 +128,8 @@ impl DataOutState {
         }
         if burst.tag == NO_TAG {
             // The unsolicited burst may have ended early, so solicit from where it ended.
-            self.asked = self.come;
-        } else if self.come != burst.end {
+            self.asked = self.received_bytes;
+        } else if self.received_bytes != burst.end {
             self.fail(DataOutFault::Damaged);
         }
     }
@@ -146,9 +146,9 @@ impl DataOutState {
         tag: impl FnOnce() -> u32,
     ) -> Option<ReadyToTransfer> {
         let open = self.bursts.len() as u32;
-        let comes_unasked = self.bursts.iter().any(|burst| burst.tag == NO_TAG);
+        let awaits_unsolicited = self.bursts.iter().any(|burst| burst.tag == NO_TAG);
         if self.fault.is_some()
-            || comes_unasked
+            || awaits_unsolicited
             || open >= parameters.max_outstanding_r2t
             || self.asked >= self.wanted
         {
@@ -175,7 +175,7 @@ impl DataOutState {
         match self.fault {
             _ if self.is_open() => None,
             Some(fault) => Some(Err(fault)),
-            None => (self.come >= self.wanted).then_some(Ok(())),
+            None => (self.received_bytes >= self.wanted).then_some(Ok(())),
         }
     }
 
@@ -280,9 +280,9 @@ mod tests {
         let unexpected = Some(Err(DataOutFault::Unexpected));
         let immediate = DataOutState::new(&command(flag::FINAL, 512), 512, 512, &parameters);
         assert_eq!(immediate.end(), unexpected);
-        let mut unasked = DataOutState::new(&command(0, 0), 512, 512, &parameters);
-        assert_eq!(take(&mut unasked, &data(NO_TAG, 0, 0, 512, true)), 0);
-        assert_eq!(unasked.end(), unexpected);
+        let mut unsolicited = DataOutState::new(&command(0, 0), 512, 512, &parameters);
+        assert_eq!(take(&mut unsolicited, &data(NO_TAG, 0, 0, 512, true)), 0);
+        assert_eq!(unsolicited.end(), unexpected);
         let mut more = DataOutState::new(&command(flag::FINAL, 0), 512, 512, &parameters);
         more.ask(&parameters, || 1).unwrap();
         assert_eq!(take(&mut more, &data(1, 0, 0, 513, true)), 0);

@@ -280,7 +280,7 @@ impl Login {
     ) -> Result<LoginStage, LoginRefusal> {
         self.requests += 1;
         if header.opcode() != request::LOGIN || self.requests > REQUESTS_MAX {
-            let reason = "a request that has no place in a login, or one too many";
+            let reason = "it sent a non-login request during login, or too many login requests";
             return Err(LoginRefusal::new(LoginFailure::OutOfPlace, reason));
         }
         let Some(stage) =
@@ -327,7 +327,7 @@ impl Login {
             ));
         }
         if header.u16(at::TSIH) != 0 {
-            let reason = "it wants to add a connection to a session, which has one";
+            let reason = "it tried to join an existing session, but MaxConnections is 1";
             return Err(LoginRefusal::new(LoginFailure::NoSession, reason));
         }
         let credentials = targets.credentials();
@@ -361,11 +361,11 @@ impl Login {
                 let find = |key: &str| {
                     pairs.iter().find(|(name, _)| *name == key).map(|(_, value)| *value)
                 };
-                let shown = chap.advance(find, &mut self.response_text);
-                let shown = shown.map_err(|refused| {
+                let chap_name = chap.advance(find, &mut self.response_text);
+                let chap_name = chap_name.map_err(|refused| {
                     LoginRefusal::new(LoginFailure::Authentication, refused.0)
                 })?;
-                self.identity.user = shown.or(self.identity.user.take());
+                self.identity.user = chap_name.or(self.identity.user.take());
             }
             _ => {
                 if let Some((_, offered)) = pairs.iter().find(|(key, _)| *key == "AuthMethod") {

@@ -150,8 +150,8 @@ impl LoginNegotiation {
             let step = self.login.decided(targets);
             return self.follow(step, targets);
         }
-        let (header, data) = match unit(&self.input) {
-            Ok(Some(unit)) => unit,
+        let (header, data) = match first_pdu(&self.input) {
+            Ok(Some(pdu)) => pdu,
             Ok(None) => return Some(LoginProgress::NeedMore),
             Err(what) => return Some(LoginProgress::End(LoginEnd::Violation(what))),
         };
@@ -249,7 +249,7 @@ fn emit(output: &mut Vec<u8>, header: &PduHeader, data: &[u8]) {
 
 /// Returns the header and data range of the first PDU in `input`, or `None` if it is incomplete.
 /// The PDU has no digests.
-fn unit(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'static str> {
+fn first_pdu(input: &[u8]) -> Result<Option<(PduHeader, std::ops::Range<usize>)>, &'static str> {
     let Some(header) = PduHeader::parse(input) else { return Ok(None) };
     if header.data_bytes() > TEXT_BYTES_MAX {
         return Err("a login request is too long");

@@ -123,12 +123,12 @@ impl Parameters {
             }
             "MaxConnections" => numeric_response(within(value, 1, 65_535)?.min(1)),
             "InitialR2T" => {
-                self.initial_r2t = truth(value)?;
-                shown(self.initial_r2t)
+                self.initial_r2t = parse_bool(value)?;
+                bool_response(self.initial_r2t)
             }
             "ImmediateData" => {
-                self.immediate_data = truth(value)?;
-                shown(self.immediate_data)
+                self.immediate_data = parse_bool(value)?;
+                bool_response(self.immediate_data)
             }
             "MaxBurstLength" => {
                 self.max_burst = within(value, BYTES_LEAST, BYTES_MOST)?.min(BURST_BYTES_MAX);
@@ -144,8 +144,8 @@ impl Parameters {
                 numeric_response(self.max_outstanding_r2t)
             }
             "DataPDUInOrder" | "DataSequenceInOrder" => {
-                truth(value)?;
-                shown(true)
+                parse_bool(value)?;
+                bool_response(true)
             }
             "TaskReporting" => {
                 let known = value.split(',').any(|one| one == "RFC3720");
@@ -171,7 +171,7 @@ fn numeric_response(value: u32) -> KeyResponse {
     KeyResponse::Value(value.to_string())
 }
 
-fn shown(value: bool) -> KeyResponse {
+fn bool_response(value: bool) -> KeyResponse {
     KeyResponse::fixed(if value { "Yes" } else { "No" })
 }
 
@@ -179,7 +179,7 @@ fn within(value: &str, least: u32, most: u32) -> Result<u32, BadValue> {
     number(value).filter(|number| (least..=most).contains(number)).ok_or(BadValue)
 }
 
-fn truth(value: &str) -> Result<bool, BadValue> {
+fn parse_bool(value: &str) -> Result<bool, BadValue> {
     match value {
         "Yes" => Ok(true),
         "No" => Ok(false),

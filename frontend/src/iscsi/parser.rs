@@ -61,7 +61,7 @@ impl PduParser {
 
     /// Returns whether a PDU is partially received.
     #[must_use]
-    pub(super) fn is_within(&self) -> bool {
+    pub(super) fn is_mid_pdu(&self) -> bool {
         self.arriving.is_some()
     }
 

@@ -123,7 +123,7 @@ impl IscsiConnection {
             Directive::Same => {}
             Directive::Pause => self.session.pause(),
             Directive::With(device) => self.session.switch_device(device, Instant::now()),
-            Directive::Stop if !self.session.asked_to_leave => {
+            Directive::Stop if !self.session.logout_requested => {
                 self.session.request_logout();
                 self.logout_deadline = Some(Box::pin(sleep(LOGOUT_WAIT)));
             }

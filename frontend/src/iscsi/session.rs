@@ -90,7 +90,7 @@ pub struct IscsiSession {
     pub(super) text_exchange: TextExchange,
     /// The command that began when its header arrived, and is still receiving immediate data.
     pub(super) early: Option<Tag>,
-    pub(super) short: Option<MemoryWaiter>,
+    pub(super) memory_waiter: Option<MemoryWaiter>,
     /// No commands are submitted, because the device is about to be switched.
     pub(super) paused: bool,
     /// Commands that are ready to run once the pause ends.
@@ -98,16 +98,16 @@ pub struct IscsiSession {
     /// The outstanding task management requests.
     pub(super) managing: Vec<(FunctionId, PduHeader)>,
     /// The counter from which target transfer tags are derived.
-    pub(super) names: u32,
+    pub(super) tag_counter: u32,
     /// The number of task management requests so far.
     pub(super) functions: u32,
     pub(super) leaving: Option<SessionEnd>,
     /// A logout request that is answered once no command is running.
     pub(super) pending_logout: Option<PduHeader>,
     /// Bytes have arrived since the last liveness check.
-    heard: bool,
+    has_received: bool,
     pinged: bool,
-    pub(super) asked_to_leave: bool,
+    pub(super) logout_requested: bool,
 }
 
 impl IscsiSession {
@@ -144,17 +144,17 @@ impl IscsiSession {
             parameters,
             text_exchange: TextExchange::default(),
             early: None,
-            short: None,
+            memory_waiter: None,
             paused: false,
             ready: VecDeque::new(),
             managing: Vec::new(),
-            names: 0,
+            tag_counter: 0,
             functions: 0,
             leaving: None,
             pending_logout: None,
-            heard: false,
+            has_received: false,
             pinged: false,
-            asked_to_leave: false,
+            logout_requested: false,
             nexus,
             device,
             membership,
@@ -188,18 +188,18 @@ impl IscsiSession {
     /// Returns whether the driver must stop reading (backpressure).
     #[must_use]
     pub fn is_full(&self) -> bool {
-        if self.parser.is_within() {
+        if self.parser.is_mid_pdu() {
             return false;
         }
         // Keep reading while write data is due, because those writes may hold the memory or task
         // slots that another command waits for.
-        let waits = self.short.is_some() || self.tasks.is_full();
+        let waits = self.memory_waiter.is_some() || self.tasks.is_full();
         self.encoder.is_full() || (waits && !self.tasks.is_awaiting_data_out())
     }
 
     /// Returns whether a command is waiting for memory.
     pub(super) fn short_of_memory(&self) -> bool {
-        self.short.is_some()
+        self.memory_waiter.is_some()
     }
 
     /// Returns `Ready` once the waiting command's memory has been granted.
@@ -209,7 +209,7 @@ impl IscsiSession {
 
     /// Records, for stall detection, whether the session is about to wait for the initiator.
     pub(super) fn prepare_to_sleep(&self) {
-        let sends = self.parser.is_within() || self.tasks.is_awaiting_data_out();
+        let sends = self.parser.is_mid_pdu() || self.tasks.is_awaiting_data_out();
         self.tasks.memory_budget().set_clients_turn(sends || self.has_output());
     }
 
@@ -252,7 +252,7 @@ impl IscsiSession {
 
     /// Records that `bytes` bytes were read into the buffers that `read_buffers` last returned.
     pub fn received(&mut self, bytes: usize) {
-        self.heard |= bytes > 0;
+        self.has_received |= bytes > 0;
         self.tasks.memory_budget().moved(bytes);
         self.inbox.received(bytes, self.parser.filling());
     }
@@ -294,8 +294,9 @@ impl IscsiSession {
     /// # Errors
     /// The initiator did not answer the previous ping.
     pub fn check_liveness(&mut self) -> Result<(), SessionEnd> {
-        // Silence proves nothing while the session is not reading.
-        if std::mem::take(&mut self.heard) || self.is_full() || self.leaving.is_some() {
+        // Skip the ping if bytes have arrived, or if the session is not reading and therefore could
+        // not see a reply.
+        if std::mem::take(&mut self.has_received) || self.is_full() || self.leaving.is_some() {
             self.pinged = false;
             return Ok(());
         }
@@ -365,8 +366,8 @@ impl IscsiSession {
         let (command, fault) = self.tasks.end(tag);
         self.parser.forget(tag);
         self.ready.retain(|(ready, _)| *ready != tag);
-        if self.short.as_ref().is_some_and(|short| short.tag == tag) {
-            self.short = None;
+        if self.memory_waiter.as_ref().is_some_and(|waiter| waiter.tag == tag) {
+            self.memory_waiter = None;
             self.tasks.memory_budget().cancel_wait();
         }
         if !command.is_immediate() {
@@ -392,7 +393,7 @@ impl IscsiSession {
     pub fn take_requests(&mut self, now: Instant) -> Result<bool, SessionEnd> {
         let mut any = false;
         while self.leaving.is_none() {
-            if self.parser.is_within() {
+            if self.parser.is_mid_pdu() {
                 let Some(unit) = self.parser.advance(&mut self.inbox) else { break };
                 self.finish(unit, now)?;
                 any = true;
@@ -426,7 +427,7 @@ impl IscsiSession {
     }
 
     fn next_held(&mut self) -> Option<Option<HeldRequest>> {
-        if self.short.is_some() || self.tasks.is_full() {
+        if self.memory_waiter.is_some() || self.tasks.is_full() {
             return None;
         }
         self.window.release()
@@ -435,7 +436,7 @@ impl IscsiSession {
     /// Returns whether a request other than Data-Out can execute now, because it is immediate or
     /// next in `CmdSN` order.
     fn is_next_in_order(&self, header: &PduHeader) -> bool {
-        if self.short.is_some() || self.tasks.is_full() {
+        if self.memory_waiter.is_some() || self.tasks.is_full() {
             return false;
         }
         header.is_immediate() || self.window.is_next(header.cmd_sn()) && self.admits(header)
@@ -483,7 +484,7 @@ impl IscsiSession {
         if let Some(tag) = self.early.take() {
             // The task may have been aborted while its data arrived.
             if self.tasks.get(tag).is_some() {
-                self.bring(tag, data, now);
+                self.resume_with_data(tag, data, now);
             }
             return Ok(());
         }

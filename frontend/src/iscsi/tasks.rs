@@ -57,7 +57,7 @@ pub(super) struct IscsiTasks {
     running: usize,
     held_bytes: usize,
     /// The number of tasks that are waiting for data from the initiator.
-    owed: usize,
+    awaiting_data: usize,
 }
 
 impl IscsiTasks {
@@ -69,7 +69,7 @@ impl IscsiTasks {
             memory_budget,
             running: 0,
             held_bytes: 0,
-            owed: 0,
+            awaiting_data: 0,
         }
     }
 
@@ -91,7 +91,7 @@ impl IscsiTasks {
     /// Returns whether any task is waiting for write data.
     #[must_use]
     pub(super) fn is_awaiting_data_out(&self) -> bool {
-        self.owed > 0
+        self.awaiting_data > 0
     }
 
     /// Returns the tag that the next [`Self::insert`] will use.
@@ -150,11 +150,11 @@ impl IscsiTasks {
     }
 
     /// Allocates the task's memory, and returns false if the task must wait. Only one task may wait
-    /// at a time. With `must`, the allocation overcommits instead of waiting.
-    pub(super) fn allocate_memory(&mut self, tag: Tag, must: bool) -> bool {
+    /// at a time. With `overcommit`, the allocation overcommits instead of waiting.
+    pub(super) fn allocate_memory(&mut self, tag: Tag, overcommit: bool) -> bool {
         let Some(task) = self.get(tag) else { return false };
         let bytes = task.begun.holds_bytes;
-        let source = if must {
+        let source = if overcommit {
             self.memory_budget.take_overcommitted(bytes)
         } else if self.held_bytes > 0 && self.held_bytes + bytes > HELD_BYTES_MAX {
             return false;
@@ -182,7 +182,7 @@ impl IscsiTasks {
         let Some(task) = self.get(tag) else { return };
         let before = std::mem::replace(&mut task.data_out, transfer).is_some();
         let now = task.data_out.is_some();
-        self.owed = self.owed + usize::from(now) - usize::from(before);
+        self.awaiting_data = self.awaiting_data + usize::from(now) - usize::from(before);
     }
 
     /// Marks the task as ended and drops its write buffers. Returns its header and transfer fault.

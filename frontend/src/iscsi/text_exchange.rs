@@ -46,8 +46,8 @@ impl TextExchange {
             }
         }
         let reply_text = self.rest.take(most);
-        let goes_on = !self.rest.is_empty() || header.has(flag::CONTINUE);
-        let (flags, tag) = match (goes_on, self.rest.is_empty()) {
+        let has_more = !self.rest.is_empty() || header.has(flag::CONTINUE);
+        let (flags, tag) = match (has_more, self.rest.is_empty()) {
             (false, _) => (flag::FINAL, NO_TAG),
             (true, false) => (flag::CONTINUE, MORE_TAG),
             (true, true) => (0, MORE_TAG),

@@ -100,8 +100,8 @@ impl ClientHandshake {
 
     /// Returns whether the server acknowledged `NBD_OPT_STARTTLS`.
     #[must_use]
-    pub fn grants_tls(heard: &[u8; Self::BEFORE_TLS_BYTES]) -> bool {
-        let reply = &heard[GREETING_BYTES..];
+    pub fn grants_tls(plaintext: &[u8; Self::BEFORE_TLS_BYTES]) -> bool {
+        let reply = &plaintext[GREETING_BYTES..];
         (u64_at(reply, 0), u32_at(reply, 8), u32_at(reply, 12), u32_at(reply, 16))
             == (OPTION_REPLY_MAGIC, option::STARTTLS, option_reply::ACK, 0)
     }

@@ -133,7 +133,7 @@ impl Encoder {
         scratch: &'a mut Vec<u8>,
     ) -> &'a [u8] {
         let most = if one { 1 } else { EXTENTS_MAX };
-        let mut runs = joined(extents, asked).flat_map(|run| self.cut(run)).take(most).peekable();
+        let mut runs = joined(extents, asked).flat_map(|run| self.split_extent(run)).take(most).peekable();
         assert!(runs.peek().is_some(), "a block status reply has at least one extent");
         scratch.clear();
         let mut count = 0;
@@ -167,7 +167,7 @@ impl Encoder {
     }
 
     /// Splits an extent into pieces that fit the format's length field.
-    fn cut(&self, run: Extent) -> impl Iterator<Item = Extent> {
+    fn split_extent(&self, run: Extent) -> impl Iterator<Item = Extent> {
         let most = match self.mode {
             Mode::Extended => u64::MAX,
             Mode::Simple | Mode::Structured => EXTENT_BYTES_MAX_32,

@@ -40,7 +40,8 @@ impl Tls {
             (_, option::STARTTLS) if !data.is_empty() => {
                 (reply::ERR_INVALID, "the option takes no data")
             }
-            // An on-path attacker could have injected plaintext that would pass for TLS data.
+            // Reject pipelined plaintext, which an on-path attacker could have injected to pass for
+            // TLS data.
             (_, option::STARTTLS) if has_more => {
                 return Some(HandshakeStep::End(HandshakeEnd::Violation(
                     "plaintext data after NBD_OPT_STARTTLS",

@@ -107,12 +107,13 @@ pub struct Transmission {
     /// No further request header is parsed.
     suspending: bool,
     /// The number of requests that were submitted to the device and have not completed.
-    asked: usize,
+    outstanding: usize,
     /// The client is a node, whose connection carries the identities of all its own clients.
     by_node: bool,
     /// The client has sent its identity, which binds the connection to the current device.
     identified: bool,
-    /// The client resends requests only after it has lost the connection.
+    /// The client is Linux's NBD driver, which resends requests only after a lost connection. If
+    /// the volume stops, the connection is therefore closed without an error reply.
     is_kernel: bool,
 }
 
@@ -144,7 +145,7 @@ impl Transmission {
             full: false,
             paused: false,
             suspending: false,
-            asked: 0,
+            outstanding: 0,
             by_node: negotiated.by_node,
             identified: false,
             is_kernel: false,
@@ -432,7 +433,7 @@ impl Transmission {
             Op::Read { .. } | Op::Flush | Op::Identify(_) | Op::Status { .. } => {}
         }
         let context = RequestContext { arrived: now, io_timeout: None };
-        self.asked += 1;
+        self.outstanding += 1;
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
     }
 }

@@ -143,7 +143,8 @@ impl Status {
     pub(super) const NOT_CHANGEABLE: Self = Self::permanent(0x10e);
     pub(super) const CONNECT_FORMAT: Self = Self::permanent(0x180);
     pub(super) const CONNECT_BUSY: Self = Self(0x181);
-    /// A volume may return to this node, and Linux stops reconnecting after a permanent status.
+    /// This status is retryable, because a volume may return to this node, and Linux stops
+    /// reconnecting after a permanent status.
     pub(super) const CONNECT_PARAMETER: Self = Self(0x182);
     pub(super) const CONNECT_HOST: Self = Self::permanent(0x184);
     pub(super) const AUTHENTICATION_REQUIRED: Self = Self::permanent(0x191);
@@ -162,7 +163,8 @@ impl From<BlockError> for Status {
             BlockError::NoSpace => Self::CAPACITY_EXCEEDED,
             BlockError::Unsupported => Self::INVALID_FIELD,
             BlockError::Stopped | BlockError::Superseded => Self::PATH_ERROR,
-            // Hosts retry a path error without limit, which would defeat the I/O timeout.
+            // A timeout is not reported as a path error. Hosts retry those without limit, which
+            // would defeat the I/O timeout.
             BlockError::TimedOut
             | BlockError::Io
             | BlockError::Miscompare { .. }

@@ -337,7 +337,8 @@ impl Controller {
     }
 
     fn observe(&mut self) {
-        // The next device may learn of a growth later than the previous one did.
+        // Never shrink the size. After a device switch, the new device may not know yet that the
+        // volume has grown.
         self.geometry.size_bytes = self.geometry.size_bytes.max(self.device.geometry().size_bytes);
         self.admin.observe(self.geometry.size_bytes, (self.is_optimized)());
     }
@@ -355,7 +356,8 @@ impl Controller {
 
     /// Records that the first `bytes` bytes of the gathered output were sent.
     pub fn sent(&mut self, queue: u16, bytes: usize) {
-        // Keep Alive commands must not hide a host that has stalled while holding memory.
+        // Admin traffic does not count as progress, so that Keep Alive commands cannot hide a host
+        // that has stalled while holding memory.
         self.budget.moved(if queue == 0 { 0 } else { bytes });
         open(&mut self.queues, queue).sent(bytes, &self.budget);
     }

@@ -270,7 +270,8 @@ impl<'a> Handshake<'a> {
         let host = Host { nqn: nqn_at(data, 512)?, id: data.array_at(0) };
         let access = self.subsystems.access(&host.nqn)?;
         let (role, controller_id) = self.role(&nqn, &host, &access, id, data.u16_at(16))?;
-        // `nvme discover` never passes a secret for the well-known discovery NQN.
+        // Discovery skips authentication, because `nvme discover` never passes a secret for the
+        // well-known discovery NQN.
         let secret = access.secret.clone().filter(|_| nqn != DISCOVERY_NQN);
         let authentication = secret.map(|secret| {
             let controller = (nqn, access.controller_secret.clone());

@@ -38,7 +38,8 @@ impl LocalHost {
         Some(Self { address, id, secret: Secret::parse(words.next()?).ok()? })
     }
 
-    /// Records the node's address. Existing credentials stay, because registrations belong to the host.
+    /// Records the node's address. Existing credentials are kept, because persistent reservations
+    /// are registered under the host id.
     ///
     /// # Errors
     /// The file cannot be written.

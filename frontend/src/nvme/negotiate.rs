@@ -57,7 +57,7 @@ pub async fn refuse_as_ended(stream: Stream, queue: &ConnectedQueue) {
 }
 
 async fn refuse(mut stream: Stream, queue: &ConnectedQueue, status: Status) {
-    // A host that misses the response connects again.
+    // Errors are ignored, because a host that misses the response connects again.
     let _ = timeout(HANDSHAKE_MAX, stream.write_all(&queue.refusal(status))).await;
 }
 

@@ -204,11 +204,11 @@ impl RelayCore {
     }
 
     /// Fails the requests whose I/O timeout has expired. The timeout runs from the later of the
-    /// request's arrival and `away`, when the engine became unreachable.
-    pub(super) fn expire(&mut self, now: Instant, away: Instant) {
+    /// request's arrival and `lost_at`, when the engine became unreachable.
+    pub(super) fn expire(&mut self, now: Instant, lost_at: Instant) {
         for slot in 0..self.requests.len() {
             let Some(flight) = &self.requests[slot] else { continue };
-            let since = flight.arrived.max(away);
+            let since = flight.arrived.max(lost_at);
             if flight.io_timeout.is_some_and(|io_timeout| now.duration_since(since) >= io_timeout) {
                 self.answer(slot, Err(BlockError::TimedOut));
                 self.queue.retain(|waits| *waits != slot);
@@ -350,8 +350,8 @@ impl RelayCore {
                 return Err(BrokenReply("the server answered a request that was not sent"));
             }
             match chunk.kind {
-                // An engine of version 0.2 does not support the command. This node still fences the
-                // client's older connections.
+                // An engine of version 0.2 does not support the command, so treat it as successful.
+                // This node still fences the client's older connections.
                 ChunkKind::Failed(BlockError::Invalid)
                     if matches!(self.flight(slot).job, RelayedOp::Identify(_)) => {}
                 ChunkKind::Failed(error) => {

@@ -54,7 +54,7 @@ pub struct Relay {
     moved: Cell<bool>,
     moves: Notify,
     /// The time at which the last connection that the engine had admitted was lost.
-    away: Cell<Instant>,
+    lost_at: Cell<Instant>,
 }
 
 impl Relay {
@@ -69,7 +69,7 @@ impl Relay {
             task: RefCell::default(),
             moved: Cell::new(false),
             moves: Notify::new(),
-            away: Cell::new(Instant::now()),
+            lost_at: Cell::new(Instant::now()),
         })
     }
 
@@ -153,7 +153,7 @@ impl Relay {
             tracing::debug!(why, "not connected to the volume's engine");
             if admitted {
                 backoff.reset();
-                self.away.set(Instant::now());
+                self.lost_at.set(Instant::now());
             } else if !self.moved.get() {
                 self.wait_with_timeouts(sleep(backoff.next_delay())).await;
             }
@@ -176,7 +176,7 @@ impl Relay {
             if self.core.borrow().is_admitted() {
                 return pending().await;
             }
-            self.core.borrow_mut().expire(now, self.away.get());
+            self.core.borrow_mut().expire(now, self.lost_at.get());
         }
     }
 

@@ -235,7 +235,7 @@ fn same(cdb: &[u8]) -> Result<Cdb, Sense> {
 fn control(cdb: &[u8]) -> Result<Cdb, Sense> {
     Ok(match cdb[0] {
         op::TEST_UNIT_READY => Cdb::TestUnitReady,
-        // The control mode page says that sense data is in fixed format.
+        // Reject a request for descriptor format (`DESC`). Only fixed format is supported.
         op::REQUEST_SENSE if cdb[1] & 0x01 != 0 => return Err(Sense::cdb(1)),
         op::REQUEST_SENSE => Cdb::RequestSense { alloc: u32::from(cdb[4]) },
         op::INQUIRY => {

@@ -45,7 +45,7 @@ pub(super) fn execute(
             }
             nothing()
         }
-        // RESERVE (6) would not be enforced on other nodes, unlike a persistent reservation.
+        // Reject RESERVE (6) if other nodes serve the volume, because they would not enforce it.
         Cdb::Reserve if unit.has_other_paths() => Err(Sense::INVALID_OPCODE),
         Cdb::Reserve | Cdb::Release => {
             unit.reserve(state, cdb == Cdb::Reserve);

@@ -62,14 +62,14 @@ pub(super) fn page(page: u8, identity: &UnitIdentity, geometry: &Geometry) -> Op
     Some(data)
 }
 
-/// Tasks may be simple, ordered, or head of queue (SPC-4, 7.8.7).
+/// The Extended INQUIRY Data page: tasks may be simple, ordered, or head of queue (SPC-4, 7.8.7).
 fn extended() -> Vec<u8> {
     let mut body = vec![0; LONG_PAGE_BYTES];
     body[1] = 0x07;
     body
 }
 
-/// The medium does not rotate (SBC-3, 6.6.2).
+/// The Block Device Characteristics page: the medium does not rotate (SBC-3, 6.6.2).
 fn characteristics() -> Vec<u8> {
     let mut body = vec![0; LONG_PAGE_BYTES];
     body[1] = 0x01;

@@ -66,23 +66,23 @@ impl MappedCache {
     /// Combines the device's extents with the cached prefix, and updates the cache.
     pub(super) fn answer(
         &mut self,
-        look: &StatusQuery,
+        query: &StatusQuery,
         mut extents: Vec<Extent>,
         discards: Option<u64>,
     ) -> Vec<Extent> {
         self.follow(discards);
-        let known = look.asked.start - look.from;
+        let known = query.asked.start - query.from;
         match extents.first_mut() {
             Some(first) if first.allocated => first.len += known,
             _ if known > 0 => extents.insert(0, Extent { len: known, allocated: true }),
             _ => return extents,
         }
-        if discards.is_some() && discards == look.discards {
+        if discards.is_some() && discards == query.discards {
             let run =
-                MappedRun { end: look.from + extents[0].len, ends_at_hole: extents.len() > 1 };
-            let end = self.learn(look.from, run);
+                MappedRun { end: query.from + extents[0].len, ends_at_hole: extents.len() > 1 };
+            let end = self.learn(query.from, run);
             if let [only] = &mut extents[..] {
-                only.len = end - look.from;
+                only.len = end - query.from;
             }
         }
         extents
@@ -147,19 +147,19 @@ mod tests {
         /// Returns the reported mapping state of each block, starting at `block`.
         fn ask(&mut self, block: usize, meanwhile: impl FnOnce(&mut Self)) -> Vec<bool> {
             let size = self.blocks.len() as u64 * BLOCK;
-            let look = self.mapped.plan_query(
+            let query = self.mapped.plan_query(
                 block as u64 * BLOCK,
                 16 * BLOCK,
                 size - BLOCK..size,
                 self.discards,
             );
             let seen = &self.blocks
-                [(look.asked.start / BLOCK) as usize..(look.asked.end / BLOCK) as usize];
+                [(query.asked.start / BLOCK) as usize..(query.asked.end / BLOCK) as usize];
             assert!((1..=GROWTH_BYTES_MAX / BLOCK).contains(&(seen.len() as u64)));
             let extent = |run: &[bool]| Extent { len: run.len() as u64 * BLOCK, allocated: run[0] };
             let extents = seen.chunk_by(PartialEq::eq).map(extent).collect();
             meanwhile(self);
-            let answer = self.mapped.answer(&look, extents, self.discards);
+            let answer = self.mapped.answer(&query, extents, self.discards);
             answer.iter().flat_map(|it| vec![it.allocated; (it.len / BLOCK) as usize]).collect()
         }
     }

@@ -17,7 +17,7 @@ const ALL_SUBPAGES: u8 = 0xff;
 /// Bytes of a short block descriptor.
 const DESCRIPTOR_BYTES: usize = 8;
 
-/// Errors are corrected, not reported.
+/// The Read-Write Error Recovery page, with only automatic write reallocation (`AWRE`) set.
 const RECOVERY: [u8; 12] = [0x01, 0x0a, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 /// The write cache is reported as off, because writes are durable before they complete.
 const CACHING: [u8; 20] = [0x08, 0x12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

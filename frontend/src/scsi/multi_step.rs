@@ -109,9 +109,9 @@ impl Verify {
     }
 
     /// Compares the blocks that were just read, and requests the next ones.
-    fn compare(&mut self, there: &Segments) -> WorkStep {
+    fn compare(&mut self, stored: &Segments) -> WorkStep {
         let sent: usize = self.with.iter().map(|piece| piece.len()).sum();
-        for piece in there {
+        for piece in stored {
             let mut found = &piece[..];
             while !found.is_empty() && sent > 0 {
                 let index = if self.repeats { self.compared % sent as u64 } else { self.compared };
@@ -169,14 +169,14 @@ impl OrWrite {
         WorkStep::Ask(Op::Read { offset: self.at, len })
     }
 
-    fn set(&self, there: Segments) -> WorkStep {
-        let len = there.iter().map(|piece| piece.len()).sum();
+    fn set(&self, stored: Segments) -> WorkStep {
+        let len = stored.iter().map(|piece| piece.len()).sum();
         let mut data = Payload::alloc(&self.pool, self.at, len);
-        let old = there.iter().flat_map(|piece| piece.iter());
+        let old = stored.iter().flat_map(|piece| piece.iter());
         let set = self.bits.iter().flat_map(|piece| piece.iter());
         let new = data.parts_mut().flat_map(|part| part.iter_mut());
         new.zip(old.zip(set)).for_each(|(new, (old, set))| *new = old | set);
-        WorkStep::Ask(Op::CompareAndWrite { offset: self.at, compare: there, data })
+        WorkStep::Ask(Op::CompareAndWrite { offset: self.at, compare: stored, data })
     }
 }
 
@@ -304,7 +304,7 @@ impl MultiStepCommand {
             (Self::Same(same), _) => same.write(),
             (Self::Unmap(ranges), _) => unmap_next(ranges),
             (Self::OrWrite(or), Reply::Data(data)) => or.set(data),
-            (Self::Status(look), Reply::Status(extents)) => WorkStep::Status(look.clone(), extents),
+            (Self::Status(query), Reply::Status(extents)) => WorkStep::Status(query.clone(), extents),
             (Self::OrWrite(_) | Self::Status(_) | Self::Verify(_), _) => WorkStep::Done,
         }
     }

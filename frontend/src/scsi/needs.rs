@@ -222,7 +222,7 @@ pub(super) fn demand(
         }
         _ => {}
     }
-    let works = match cdb {
+    let scratch_bytes = match cdb {
         Cdb::Verify(..) | Cdb::WriteSame(..) => CHUNK_BYTES as usize,
         // A copy of the data, and one chunk that is read back.
         Cdb::WriteAndVerify(..) => demand.wants as usize + CHUNK_BYTES as usize,
@@ -230,7 +230,7 @@ pub(super) fn demand(
         Cdb::CompareAndWrite(_) => demand.wants as usize,
         _ => 0,
     };
-    demand.holds += demand.wants as usize + works;
+    demand.holds += demand.wants as usize + scratch_bytes;
     Ok(demand)
 }
 

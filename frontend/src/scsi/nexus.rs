@@ -11,7 +11,7 @@ use super::{
     needs::{CommandNeeds, RejectedCommand, demand},
     nexus_state::{Decision, NexusState, PendingFunction},
     reserve::{self, DecisionError},
-    response::{cut, explain},
+    response::{truncate_segments, explain},
     scan::StatusLookahead,
     tasks::{Aborted, CommandRefusal, Task, TaskStage, Tasks},
 };
@@ -183,12 +183,12 @@ impl Nexus {
             return Err(refuse(Sense::INVALID_MESSAGE));
         }
         let decoded = cdb::decode(command.cdb);
-        let asks_who = matches!(
+        let is_always_allowed = matches!(
             decoded,
             Ok(Cdb::Inquiry { .. } | Cdb::ReportLuns { .. } | Cdb::RequestSense { .. })
         );
         let geometry = self.geometry();
-        if !asks_who {
+        if !is_always_allowed {
             if !command.lun.is_zero() {
                 return Err(refuse(Sense::WRONG_LUN));
             }
@@ -201,7 +201,7 @@ impl Nexus {
         }
         let cdb = decoded.map_err(refuse)?;
         if self.unit.is_reserved_against(&self.state)
-            && !asks_who
+            && !is_always_allowed
             && !matches!(cdb, Cdb::Release | Cdb::PreventRemoval(false))
         {
             return Err((CommandRefusal::Conflict, 0));
@@ -326,10 +326,10 @@ impl Nexus {
 
     /// Aborts tasks as requested by the task management functions of other nexuses.
     fn apply_remote_aborts(&mut self) {
-        if self.state.clearings.borrow().is_empty() {
+        if self.state.remote_aborts.borrow().is_empty() {
             return;
         }
-        for clearing in self.state.clearings.take() {
+        for clearing in self.state.remote_aborts.take() {
             self.abort_all(&clearing, true);
         }
     }
@@ -367,10 +367,10 @@ impl Nexus {
 
     /// Ready when there may be an event, or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.state.wakes(cx);
+        self.state.register_waker(cx);
         let is_over = |(_, clearing): &(_, Weak<PendingFunction>)| clearing.strong_count() == 0;
         let waits = self.events.is_empty()
-            && self.state.clearings.borrow().is_empty()
+            && self.state.remote_aborts.borrow().is_empty()
             && self.state.decisions.borrow().is_empty()
             && !self.managing.iter().any(is_over);
         if waits { self.session.poll_ready(cx) } else { Poll::Ready(()) }
@@ -438,7 +438,7 @@ impl Nexus {
     /// Completes a task with GOOD status.
     fn good(&mut self, tag: Tag, mut data: Segments) {
         let Some(task) = self.tasks.remove(tag) else { return };
-        cut(&mut data, task.expected.in_bytes() as usize);
+        truncate_segments(&mut data, task.expected.in_bytes() as usize);
         let residual = Residual::of(task.expected, task.full);
         self.answer(tag, CommandResponse { status: Status::Good, sense: None, data, residual });
     }
@@ -473,7 +473,7 @@ impl Nexus {
 impl Drop for Nexus {
     fn drop(&mut self) {
         self.session.close();
-        self.state.clearings.take();
+        self.state.remote_aborts.take();
         self.unit.leave(&self.state);
     }
 }

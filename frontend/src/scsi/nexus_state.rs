@@ -53,7 +53,7 @@ pub(super) struct NexusState {
     pub(super) changes: Cell<u32>,
     pub(super) decisions: RefCell<Vec<Decision>>,
     /// The task management functions of other nexuses that abort this nexus's tasks.
-    pub(super) clearings: RefCell<Vec<Rc<PendingFunction>>>,
+    pub(super) remote_aborts: RefCell<Vec<Rc<PendingFunction>>>,
     /// The device session. `asked` counts its requests in flight.
     pub(super) session: RefCell<Rc<Session>>,
     pub(super) asked: Cell<usize>,
@@ -77,7 +77,7 @@ impl NexusState {
             rights: Cell::new(table.rights(&claimant)),
             changes: Cell::new(0),
             decisions: RefCell::default(),
-            clearings: RefCell::default(),
+            remote_aborts: RefCell::default(),
             session: RefCell::new(session),
             asked: Cell::new(0),
             waker: RefCell::default(),
@@ -99,7 +99,7 @@ impl NexusState {
 
     /// Asks the nexus to abort all its tasks.
     pub(super) fn clear(&self, clearing: Rc<PendingFunction>) {
-        self.clearings.borrow_mut().push(clearing);
+        self.remote_aborts.borrow_mut().push(clearing);
         self.wake();
     }
 
@@ -115,7 +115,7 @@ impl NexusState {
 
     /// Applies a change of the volume's reservations. If the nexus loses access or its registration
     /// while it has requests in flight, its session is closed so that they cannot take effect.
-    pub(super) fn judge(&self, old: &Reservations, new: &Reservations) {
+    pub(super) fn apply_reservations(&self, old: &Reservations, new: &Reservations) {
         self.rights.set(new.rights(&self.claimant));
         let is_registered = |table: &Reservations| table.registrant(&self.claimant).is_some();
         let preempted = is_registered(old) && !is_registered(new);
@@ -148,7 +148,7 @@ impl NexusState {
     }
 
     /// Registers the waker of the task that drives the nexus.
-    pub(super) fn wakes(&self, cx: &Context<'_>) {
+    pub(super) fn register_waker(&self, cx: &Context<'_>) {
         match &mut *self.waker.borrow_mut() {
             Some(held) => held.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),

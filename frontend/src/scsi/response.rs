@@ -103,7 +103,7 @@ pub enum NexusEvent {
 }
 
 /// Truncates `data` to at most `len` bytes.
-pub(super) fn cut(data: &mut Segments, mut len: usize) {
+pub(super) fn truncate_segments(data: &mut Segments, mut len: usize) {
     data.retain(|piece| {
         let keep = piece.len().min(len);
         if keep < piece.len() && keep > 0 {

@@ -27,10 +27,10 @@ pub(super) struct StatusLookahead {
 impl StatusLookahead {
     /// Returns the lookahead, in bytes, for a query that starts at `lba`.
     pub(super) fn ahead(&mut self, lba: u64) -> u64 {
-        let goes_on = self.ends.contains(&lba) && lba > 0;
+        let continues_scan = self.ends.contains(&lba) && lba > 0;
         let first = self.read_bytes.map_or(FIRST_BYTES, |read| read * GROWTH);
         let first = first.clamp(BYTES_LEAST, FIRST_BYTES);
-        self.bytes = if goes_on { (self.bytes * GROWTH).min(BYTES_MAX) } else { first };
+        self.bytes = if continues_scan { (self.bytes * GROWTH).min(BYTES_MAX) } else { first };
         self.bytes
     }
 

@@ -122,7 +122,7 @@ impl Unit {
     pub fn set_reservations(&self, table: Arc<Reservations>) {
         let old = self.reservations.replace(table.clone());
         if *old != *table {
-            self.nexuses.borrow().iter().for_each(|state| state.judge(&old, &table));
+            self.nexuses.borrow().iter().for_each(|state| state.apply_reservations(&old, &table));
         }
     }
 
@@ -164,7 +164,7 @@ impl Unit {
             return Err(Sense::cdb(4));
         }
         let is_prevented = self.nexuses.borrow().iter().any(|state| state.prevents_removal.get());
-        // Ejecting here would not affect the other nodes that serve the volume.
+        // Also refuse to eject if other nodes serve the volume, because it would not affect them.
         if is_prevented || !loads && self.has_other_paths() {
             return Err(Sense::REMOVAL_PREVENTED);
         }

@@ -11,7 +11,7 @@ pub(crate) use mount::{DetachedMount, tree};
 
 use crate::error::errno;
 use holdfast_block::{
-    BlockDevice, Completion, Context as Travels, Op, Payload, Reply, Request, Segments, Session,
+    BlockDevice, Completion, Context as RequestContext, Op, Payload, Reply, Request, Segments, Session,
 };
 use holdfast_io::{BufMut, BufPool, watch};
 use holdfast_types::{IdMap, RECORD_BYTES_MAX};
@@ -30,7 +30,7 @@ use std::{
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// The most requests that are read before the server yields, so that the device can process them.
-const TAKEN_MAX: usize = 64;
+const BATCH_REQUESTS_MAX: usize = 64;
 /// Writes up to this size are copied out of the large receive buffer, so that it can be reused.
 const COPIED_MAX: usize = 64 << 10;
 
@@ -43,7 +43,7 @@ pub(crate) struct Server {
     /// The receive buffers, which together hold the largest payload.
     message_buffers: RefCell<Vec<BufMut>>,
     /// The requests in flight, by their unique id.
-    asked: RefCell<IdMap<u64, ReplyKind>>,
+    pending: RefCell<IdMap<u64, ReplyKind>>,
 }
 
 /// The kind of reply that a request expects.
@@ -68,7 +68,7 @@ impl Server {
             device,
             message_buffers: RefCell::new(buffers.collect()),
             pool,
-            asked: RefCell::default(),
+            pending: RefCell::default(),
         })
     }
 
@@ -87,7 +87,7 @@ impl Server {
     /// in the kernel's queue for whichever process serves the channel next.
     pub(crate) async fn drain(&self) {
         poll_fn(|cx| {
-            while !self.asked.borrow().is_empty() {
+            while !self.pending.borrow().is_empty() {
                 ready!(self.session.poll_ready(cx));
                 while let Some(done) = self.session.try_next() {
                     self.complete(done);
@@ -107,7 +107,7 @@ impl Server {
         while let Some(done) = self.session.try_next() {
             self.complete(done);
         }
-        for _ in 0..TAKEN_MAX {
+        for _ in 0..BATCH_REQUESTS_MAX {
             let mut readable = match self.channel.poll_read_ready(cx) {
                 Poll::Ready(readable) => readable?,
                 // A request may have completed in the meantime. A failed device completes it
@@ -151,7 +151,7 @@ impl Server {
             return Err(io::Error::other("the kernel sent a truncated FUSE request"));
         };
         let size = self.device.geometry().size_bytes;
-        let (op, asked) = match ask {
+        let (op, pending) = match ask {
             FuseOp::Read { offset, len } => {
                 // A read is truncated at the end of the file.
                 let len = u64::from(len).min(size.saturating_sub(offset)) as u32;
@@ -178,22 +178,23 @@ impl Server {
                 }
                 return Ok(true);
             }
-            FuseOp::Lookup => return self.say(unique, &message::entry(size)),
+            FuseOp::Lookup => return self.answer_and_continue(unique, &message::entry(size)),
             FuseOp::Attributes { node } => {
-                return self.say(unique, &message::attributes(node, size));
+                return self.answer_and_continue(unique, &message::attributes(node, size));
             }
-            FuseOp::Statfs => return self.say(unique, &message::statfs(size)),
-            FuseOp::Open => return self.say(unique, &message::opened()),
-            FuseOp::Nothing => return self.say(unique, &[]),
+            FuseOp::Statfs => return self.answer_and_continue(unique, &message::statfs(size)),
+            FuseOp::Open => return self.answer_and_continue(unique, &message::opened()),
+            FuseOp::Nothing => return self.answer_and_continue(unique, &[]),
             FuseOp::Forget => return Ok(true),
-            // Every completed write is durable. After this reply, the kernel completes each flush itself.
+            // Fsync is unnecessary, because every completed write is durable. After `ENOSYS`, the
+            // kernel completes each fsync itself.
             FuseOp::Fsync | FuseOp::Fallocate { .. } | FuseOp::Other => {
                 self.refuse(unique, Errno::NOSYS);
                 return Ok(true);
             }
         };
-        self.asked.borrow_mut().insert(unique, asked);
-        let context = Travels { arrived: Instant::now(), io_timeout: None };
+        self.pending.borrow_mut().insert(unique, pending);
+        let context = RequestContext { arrived: Instant::now(), io_timeout: None };
         self.device.submit(&self.session, Request { tag: unique, context, op });
         Ok(true)
     }
@@ -212,16 +213,16 @@ impl Server {
     }
 
     fn complete(&self, done: Completion) {
-        let Some(asked) = self.asked.borrow_mut().remove(&done.tag) else { return };
-        match (done.result, asked) {
-            (Ok(Reply::Data(data)), ReplyKind::Data) => self.hand_over(done.tag, &data),
+        let Some(pending) = self.pending.borrow_mut().remove(&done.tag) else { return };
+        match (done.result, pending) {
+            (Ok(Reply::Data(data)), ReplyKind::Data) => self.answer_with_data(done.tag, &data),
             (Ok(_), ReplyKind::Written(bytes)) => self.answer(done.tag, &message::written(bytes)),
             (Ok(_), _) => self.answer(done.tag, &[]),
             (Err(error), _) => self.refuse(done.tag, errno(error)),
         }
     }
 
-    fn hand_over(&self, unique: u64, data: &Segments) {
+    fn answer_with_data(&self, unique: u64, data: &Segments) {
         let head = header(unique, 0, data.iter().map(|piece| piece.len()).sum());
         let mut parts: SmallVec<[IoSlice<'_>; 6]> = SmallVec::new();
         parts.push(IoSlice::new(&head));
@@ -229,7 +230,7 @@ impl Server {
         self.write(&parts);
     }
 
-    fn say(&self, unique: u64, body: &[u8]) -> io::Result<bool> {
+    fn answer_and_continue(&self, unique: u64, body: &[u8]) -> io::Result<bool> {
         self.answer(unique, body);
         Ok(true)
     }

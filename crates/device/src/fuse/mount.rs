@@ -64,7 +64,7 @@ impl DetachedMount {
 
     /// Makes the kernel refresh the file's size. Like every access to the file, this blocks until
     /// the FUSE server replies.
-    pub(crate) fn look(&self) -> io::Result<()> {
+    pub(crate) fn refresh_size(&self) -> io::Result<()> {
         statat(&self.root, &self.file, AtFlags::empty())?;
         Ok(())
     }
@@ -72,7 +72,7 @@ impl DetachedMount {
     /// Opens the file.
     pub(crate) fn open(&self) -> io::Result<File> {
         let flags = OFlags::RDWR | OFlags::DIRECT | OFlags::CLOEXEC;
-        self.look()?;
+        self.refresh_size()?;
         Ok(File::from(openat(&self.root, &self.file, flags, Mode::empty())?))
     }
 }

@@ -1,7 +1,7 @@
 //! A loop device over a file that this process serves.
 
 use super::{
-    FORCED, Helper, HelperSignal, aside,
+    FORCED, Helper, HelperSignal, run_blocking,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
@@ -97,11 +97,11 @@ impl FuseDevice {
     ) -> Result<PathBuf, HelperError> {
         let (tree, geometry) = (self.tree.borrow().clone(), self.uplink.geometry());
         let (block_bytes, read_only) = (geometry.logical_block_bytes, geometry.read_only);
-        let laid = aside(move || {
+        let created = run_blocking(move || {
             let file = tree.ok_or(io::ErrorKind::NotFound)?.open()?;
             loop_device::lay(&file, &name, block_bytes, read_only)
         });
-        let device = laid.await.map_err(cannot("create a loop device"))?;
+        let device = created.await.map_err(cannot("create a loop device"))?;
         helper.ready(device.clone())?;
         Ok(device)
     }
@@ -113,7 +113,7 @@ impl FuseDevice {
             tokio::select! {
                 told = helper.told() => match told {
                     HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
-                    HelperSignal::Look => uplink.look(),
+                    HelperSignal::RefreshSize => uplink.refresh_size(),
                     HelperSignal::End => if self.tree.take().is_some() {
                         // The call waits for writes that this thread forwards, so it needs another
                         // thread.
@@ -130,7 +130,7 @@ impl FuseDevice {
 
 /// Resizes the loop device to the current size of its backing file.
 fn grow(tree: &DetachedMount, device: &Path) {
-    if let Err(error) = tree.look().and_then(|()| loop_device::grow(device)) {
+    if let Err(error) = tree.refresh_size().and_then(|()| loop_device::grow(device)) {
         tracing::warn!(%error, "the volume was expanded, but its device could not be resized");
     }
 }

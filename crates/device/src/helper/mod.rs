@@ -52,7 +52,8 @@ use tokio::{
 const START_MAX: Duration = Duration::from_secs(30);
 /// The interval between connection attempts.
 const RETRY: Duration = Duration::from_millis(200);
-/// The attempts to take the helper's lock. A process that tests the lock holds it for an instant.
+/// The number of attempts to take the helper's lock. Retries are needed because a process that
+/// tests the lock holds it briefly.
 const LOCK_TRIES: u32 = 20;
 /// The reason why a device fails after `SIGINT`.
 const FORCED: &str = "the device was detached by force";
@@ -146,7 +147,7 @@ struct Helper {
 struct Signals {
     end: Signal,
     give_up: Signal,
-    look: Signal,
+    refresh_size: Signal,
 }
 
 /// The meaning of a signal: `SIGTERM`, `SIGINT` and `SIGHUP`, in this order.
@@ -154,7 +155,7 @@ struct Signals {
 enum HelperSignal {
     End,
     GiveUp,
-    Look,
+    RefreshSize,
 }
 
 impl Helper {
@@ -165,7 +166,7 @@ impl Helper {
         let signals = Signals {
             end: signal(SignalKind::terminate())?,
             give_up: signal(SignalKind::interrupt())?,
-            look: signal(SignalKind::hangup())?,
+            refresh_size: signal(SignalKind::hangup())?,
         };
         let kind = match (&inherited, order.kind) {
             (Some(record), _) => record.kind,
@@ -202,7 +203,7 @@ impl Helper {
             for (signal, told) in [
                 (&mut signals.give_up, HelperSignal::GiveUp),
                 (&mut signals.end, HelperSignal::End),
-                (&mut signals.look, HelperSignal::Look),
+                (&mut signals.refresh_size, HelperSignal::RefreshSize),
             ] {
                 if signal.poll_recv(cx).is_ready() {
                     return std::task::Poll::Ready(told);
@@ -278,7 +279,7 @@ impl Helper {
             return true;
         };
         tracing::warn!(%error, "the new helper process did not take the device; resuming");
-        // The successor may have written its own process id before it failed.
+        // Restore the record, in which the successor may already have put its own process id.
         if let Some(Err(error)) = self.record.borrow().as_ref().map(DeviceRecord::publish) {
             tracing::warn!(%error, "cannot write the device's status file");
         }
@@ -324,12 +325,12 @@ impl Helper {
         let connected =
             self.record.borrow().as_ref().is_some_and(|it| it.link == LinkState::Connected);
         if !self.has_just_taken_over.replace(false) && connected {
-            self.waits("the connection ended".to_owned());
+            self.report_waiting("the connection ended".to_owned());
         }
     }
 
     /// Records that the volume is unavailable for a reason that may be temporary.
-    fn waits(&self, why: String) {
+    fn report_waiting(&self, why: String) {
         self.link(LinkState::Waiting { since: now(), why });
     }
 }
@@ -341,7 +342,7 @@ fn report_ready() {
 }
 
 /// Runs `work` on another thread, because it may wait for I/O that this thread serves.
-async fn aside<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, doing) = oneshot::channel();
@@ -355,7 +356,7 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
     if let Some(dir) = name.parent() {
         fs::create_dir_all(dir)?;
     }
-    // No volume name begins with a dot.
+    // The temporary name cannot collide, because no volume name begins with a dot.
     let new = name.with_file_name(format!(".{volume}"));
     let _ = fs::remove_file(&new);
     std::os::unix::fs::symlink(device, &new)?;

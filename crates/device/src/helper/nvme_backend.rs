@@ -4,7 +4,7 @@
 //! device when its attachment ends. It learns the volume's state over the node's NBD socket.
 
 use super::{
-    FORCED, Helper, HelperSignal, RETRY, START_MAX, aside,
+    FORCED, Helper, HelperSignal, RETRY, START_MAX, run_blocking,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
     load_module,
@@ -39,7 +39,7 @@ async fn in_kernel<T: Send + 'static>(
     call: fn(&DeviceSpec) -> io::Result<T>,
 ) -> io::Result<T> {
     let spec = helper.order.clone();
-    aside(move || call(&spec)).await
+    run_blocking(move || call(&spec)).await
 }
 
 async fn create(helper: &Helper) -> io::Result<()> {
@@ -73,7 +73,8 @@ struct NvmeDevice<'a> {
     node: PathBuf,
     controller: Option<Controller>,
     failure: Option<String>,
-    /// Keeps the kernel from giving the numbers of a failed disk to another volume.
+    /// Holds a failed disk open, so that the kernel cannot reuse its device number for another
+    /// volume.
     pin: Option<OwnedFd>,
 }
 
@@ -89,7 +90,7 @@ impl<'a> NvmeDevice<'a> {
         } else if !Controller::all(&helper.order).is_empty() {
             return Err(io::Error::other("the volume is already connected; run `nvme disconnect`"));
         } else if let Err(error) = create(helper).await {
-            // A controller without a record would leak.
+            // Delete any controller that was created, because it has no record and would leak.
             let _ = in_kernel(helper, nvme::disconnect).await;
             return Err(error);
         }
@@ -106,7 +107,7 @@ impl<'a> NvmeDevice<'a> {
                     HelperSignal::GiveUp => self.fail(FORCED.to_owned()).await?,
                     HelperSignal::End => break,
                     // The node tells the kernel when the volume grows.
-                    HelperSignal::Look => {}
+                    HelperSignal::RefreshSize => {}
                 },
                 successor = helper.ownership.successor() => {
                     let failure = self.failure.clone();
@@ -118,7 +119,7 @@ impl<'a> NvmeDevice<'a> {
                 }
                 probed = self.next_outage(), if self.failure.is_none() => match probed {
                     Ok(()) => self.reconnect().await,
-                    Err(ConnectFailure::Unavailable(why)) => self.waits(why),
+                    Err(ConnectFailure::Unavailable(why)) => self.report_waiting(why),
                     Err(ConnectFailure::AttachmentEnded(why)) => self.fail(why).await?,
                 },
             }
@@ -147,20 +148,20 @@ impl<'a> NvmeDevice<'a> {
                 self.controller = Some(controller);
                 self.helper.link(LinkState::Connected);
             }
-            Ok(None) => self.waits("the kernel is reconnecting over NVMe".to_owned()),
-            Err(error) => self.waits(format!("cannot connect over NVMe: {error}")),
+            Ok(None) => self.report_waiting("the kernel is reconnecting over NVMe".to_owned()),
+            Err(error) => self.report_waiting(format!("cannot connect over NVMe: {error}")),
         }
     }
 
-    fn waits(&mut self, why: String) {
+    fn report_waiting(&mut self, why: String) {
         self.controller = None;
-        self.helper.waits(why);
+        self.helper.report_waiting(why);
     }
 
     async fn fail(&mut self, why: String) -> io::Result<()> {
         if self.failure.is_none() {
             let node = self.node.clone();
-            let opened = timeout(OPEN_MAX, aside(move || File::open(node))).await;
+            let opened = timeout(OPEN_MAX, run_blocking(move || File::open(node))).await;
             self.pin = opened.ok().and_then(Result::ok).map(OwnedFd::from);
             self.failure = Some(why.clone());
             self.helper.link(LinkState::Over { why });

@@ -4,7 +4,7 @@
 //! fences what it had in flight.
 
 use super::{
-    FORCED, Helper, HelperSignal, aside,
+    FORCED, Helper, HelperSignal, run_blocking,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
     load_module,
@@ -58,9 +58,9 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
     let device = device.map_err(failed)?;
     let uplink = Uplink::new(helper, geometry, Some(first));
     let started = async {
-        let started = aside(move || {
+        let started = run_blocking(move || {
             device.start()?;
-            // The node schedules the requests.
+            // Disable the kernel's I/O scheduler, because the node schedules the requests.
             sysfs::tune(&device.path(), "scheduler", "none");
             sysfs::tune(&device.path(), "io_timeout", REQUEST_TIMEOUT_MS);
             Ok(())
@@ -69,7 +69,7 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
         if named.is_err() {
             // A device without a record would leak, so it is removed. The original error is the one
             // to report.
-            let _ = aside(move || device.remove()).await;
+            let _ = run_blocking(move || device.remove()).await;
         }
         named
     };
@@ -149,7 +149,7 @@ async fn handle_signals(helper: &Helper, device: Device, uplink: &Uplink) -> Inf
         tokio::select! {
             told = helper.told() => match told {
                 HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
-                HelperSignal::Look => uplink.look(),
+                HelperSignal::RefreshSize => uplink.refresh_size(),
                 HelperSignal::End => drop(thread::spawn(move || remove(device))),
             },
             () = uplink.grown() => {
@@ -165,7 +165,8 @@ async fn handle_signals(helper: &Helper, device: Device, uplink: &Uplink) -> Inf
 }
 
 fn remove(device: Device) {
-    // The removal would discard the device's dirty pages. A failed device cannot write them.
+    // Flush first, because the removal discards dirty pages. Errors are ignored, so that a failed
+    // device can still be removed.
     let _ = File::open(device.path()).and_then(|file| file.sync_all());
     if let Err(error) = device.remove() {
         tracing::warn!(%error, "cannot remove {}", device.path().display());

@@ -27,7 +27,7 @@ const BUFFERS_BYTES: usize = 64 << 20;
 /// The longest busy poll for a reply. A read from a fast disk takes less.
 const POLL_MAX: Duration = Duration::from_micros(100);
 /// If no pending request completes for this long, the helper asks the node for the reason.
-pub(super) const STANDSTILL: Duration = Duration::from_secs(2);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The device's connection to its volume. Requests wait while no node serves the volume, and fail
 /// once the attachment has ended. Serving starts with [`Self::run`].
@@ -39,7 +39,7 @@ pub(super) struct Uplink {
     first: Cell<Option<Stream>>,
     io_timeout: Option<Duration>,
     /// The submitter's session and tag for each request in flight.
-    asked: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
+    in_flight: RefCell<IdMap<u64, (Rc<Session>, u64)>>,
     requests: Cell<u64>,
     answers: Cell<u64>,
     /// A read was submitted since [`Self::busy_poll`] last looked.
@@ -61,7 +61,7 @@ impl Uplink {
             relay,
             first: Cell::new(first),
             io_timeout: helper.io_timeout(),
-            asked: RefCell::default(),
+            in_flight: RefCell::default(),
             requests: Cell::new(0),
             answers: Cell::new(0),
             has_new_read: Cell::new(false),
@@ -71,8 +71,8 @@ impl Uplink {
         })
     }
 
-    /// Continues for a device that exists already, which has failed if `failure` is given. The
-    /// first connection reports any growth that the previous helper did not apply.
+    /// Creates an uplink for an existing device, which has failed if `failure` is given. The first
+    /// connection reports any growth that the previous helper did not apply.
     pub(super) fn resume(
         helper: &Helper,
         device: &Path,
@@ -101,7 +101,7 @@ impl Uplink {
     }
 
     /// Reconnects, to learn whether the volume has grown.
-    pub(super) fn look(&self) {
+    pub(super) fn refresh_size(&self) {
         self.relay.engine_moved();
     }
 
@@ -115,7 +115,7 @@ impl Uplink {
         tokio::select! {
             biased;
             () = self.relay.run(|| self.connect(helper)) => {}
-            never = self.hand_back() => match never {},
+            never = self.forward_completions() => match never {},
             never = self.watch(helper) => match never {},
             () = self.ends.notified() => {}
             never = self.busy_poll() => match never {},
@@ -124,7 +124,7 @@ impl Uplink {
         // been reported as failed.
         self.session.close();
         helper.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
-        for (session, tag) in self.asked.take().into_values() {
+        for (session, tag) in self.in_flight.take().into_values() {
             session.complete(Completion { tag, result: Err(BlockError::Io) });
         }
         pending().await
@@ -150,7 +150,7 @@ impl Uplink {
         match helper.source().connect(Mode::Extended).await {
             Ok(connected) => Ok(connected),
             Err(ConnectFailure::Unavailable(why)) => {
-                helper.waits(why.clone());
+                helper.report_waiting(why.clone());
                 Err(ConnectFailure::Unavailable(why))
             }
             Err(ConnectFailure::AttachmentEnded(why)) => {
@@ -161,13 +161,13 @@ impl Uplink {
     }
 
     /// Passes the relay's completions to the sessions that submitted the requests.
-    async fn hand_back(&self) -> Infallible {
+    async fn forward_completions(&self) -> Infallible {
         poll_fn(|cx| {
             while self.session.poll_ready(cx).is_ready()
                 && let Some(done) = self.session.try_next()
             {
                 self.answers.set(self.answers.get() + 1);
-                if let Some((session, tag)) = self.asked.borrow_mut().remove(&done.tag) {
+                if let Some((session, tag)) = self.in_flight.borrow_mut().remove(&done.tag) {
                     session.complete(Completion { tag, result: done.result });
                 }
             }
@@ -188,7 +188,7 @@ impl Uplink {
             while polls {
                 // Yielding lets the runtime poll the sockets.
                 tokio::task::yield_now().await;
-                if self.has_new_read.get() || self.asked.borrow().is_empty() {
+                if self.has_new_read.get() || self.in_flight.borrow().is_empty() {
                     break;
                 }
                 // The node may need this core.
@@ -202,10 +202,10 @@ impl Uplink {
     /// and silent, like one with slow disks. Only a new connection is told the reason.
     async fn watch(&self, helper: &Helper) -> Infallible {
         loop {
-            let (waited, answers) = (!self.asked.borrow().is_empty(), self.answers.get());
-            let stands = || waited && self.answers.get() == answers && self.relay.is_connected();
-            sleep(STANDSTILL).await;
-            let is_refused = stands() && self.try_connect(helper).await.is_err() && stands();
+            let (waited, answers) = (!self.in_flight.borrow().is_empty(), self.answers.get());
+            let is_stalled = || waited && self.answers.get() == answers && self.relay.is_connected();
+            sleep(STALL_TIMEOUT).await;
+            let is_refused = is_stalled() && self.try_connect(helper).await.is_err() && is_stalled();
             if is_refused && self.io_timeout.is_some() {
                 // The I/O timeout runs only while there is no connection, so this drops it.
                 self.relay.engine_moved();
@@ -230,7 +230,7 @@ impl BlockDevice for Uplink {
             return session.complete(Completion { tag: request.tag, result: Err(BlockError::Io) });
         }
         let tag = self.requests.replace(self.requests.get() + 1);
-        self.asked.borrow_mut().insert(tag, (session.clone(), request.tag));
+        self.in_flight.borrow_mut().insert(tag, (session.clone(), request.tag));
         if matches!(request.op, Op::Read { .. }) {
             self.has_new_read.set(true);
         }
@@ -261,7 +261,7 @@ pub(super) fn geometry_of(device: &Path) -> io::Result<Geometry> {
         logical_block_bytes: block_bytes,
         preferred_block_bytes: block_bytes,
         max_request_bytes: PAYLOAD_BYTES_MAX,
-        // Both the kernel and the node enforce this.
+        // The relay need not reject writes, because the kernel and the node both do.
         read_only: false,
     })
 }

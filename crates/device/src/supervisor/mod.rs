@@ -196,8 +196,8 @@ impl Shared {
     fn serve(self: Arc<Self>, listener: &UnixListener) {
         for stream in listener.incoming() {
             let this = self.clone();
-            // Each client holds a volume's lock, so there are no more threads than volumes. Exiting
-            // after an error would end every device.
+            // Each client holds a volume's lock, so there are no more threads than volumes. Errors
+            // are only logged, because exiting would end every device.
             let answering = stream.and_then(|stream| {
                 thread::Builder::new().spawn(move || match this.answer(&stream) {
                     // A new supervisor connects only to see whether this one is running.
@@ -235,7 +235,8 @@ impl Shared {
         let owner = record.supervisor.unwrap_or(LEGACY);
         if owner != self.id {
             let forwarded = ask_at(&socket_of(owner), request);
-            // Outside containers, a helper outlives its supervisor or never had one.
+            // If forwarding failed, signal the helper directly, provided that its process id is
+            // valid here. Outside containers, a helper can run without a supervisor.
             let command = fs::read(format!("/proc/{}/cmdline", record.helper)).unwrap_or_default();
             if forwarded.is_ok() || !command.ends_with(format!("\0serve\0{volume}\0").as_bytes()) {
                 return forwarded;

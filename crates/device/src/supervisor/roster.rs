@@ -25,7 +25,7 @@ use std::{
 
 /// The id that stands for a legacy supervisor.
 pub(super) const LEGACY: u64 = 0;
-/// No volume name begins with a dot.
+/// The registry name of the socket that clients use. The dot keeps it distinct from volume names.
 const PUBLIC: &str = ".keeper";
 const PREFIX: &str = ".supervisor-";
 
@@ -60,7 +60,7 @@ pub(super) fn join() -> Result<(u64, Lock, UnixListener), Error> {
     let join = || {
         let id = registry::uptime_ns()?;
         let listener = registry::listen(&name(id))?;
-        // Another process may be testing the lock at this instant.
+        // Retry, because a process that tests the lock holds it briefly.
         let lock = loop {
             if let Some(lock) = Lock::helper(&name(id))? {
                 break lock;

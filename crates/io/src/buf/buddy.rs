@@ -1,11 +1,10 @@
 //! A buddy allocator for the pages of an arena. It handles only page numbers, so it needs no unsafe
 //! code.
 //!
-//! A run of pages is cut from the smallest free block that holds it, and what
-//! is left of that block behind the run stays free. Freeing decomposes the run
-//! into aligned power-of-two blocks and merges each with its free buddies.
-//! Free blocks of an order form a doubly linked list through the page table:
-//! every step is O(orders), nothing allocates after construction.
+//! A run of pages is cut from the smallest free block that holds it, and what is left of that block
+//! after the run stays free. Freeing decomposes the run into aligned power-of-two blocks and merges
+//! each with its free buddies. Free blocks of an order form a doubly linked list through the page
+//! table: every step is O(orders), nothing allocates after construction.
 
 /// A free block has at most 2^6 pages, 256 KiB: the payload of one record.
 pub(super) const ORDER_MAX: usize = 6;

@@ -119,7 +119,7 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        assert_eq!(self.buddy.get_mut().used(), 0, "every buffer holds its arena");
+        assert_eq!(self.buddy.get_mut().used(), 0, "the arena was dropped while in use");
     }
 }
 

@@ -31,13 +31,13 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 /// node from replacing its small files, and therefore from restarting.
 const KEEP_FREE_BYTES: u64 = 4 << 20;
 /// The reserve on a copy-on-write file system: a divisor of its size, and bounds in bytes.
-const KEEP_FREE_COPIES: (u64, RangeInclusive<u64>) = (16, 64 << 20..=4 << 30);
+const KEEP_FREE_COW: (u64, RangeInclusive<u64>) = (16, 64 << 20..=4 << 30);
 
 /// Only the daemon's user may access the files.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// The free space assumed for a file system that does not report its size.
-const UNTOLD_BYTES: u64 = 1 << 60;
+const ASSUMED_FREE_BYTES: u64 = 1 << 60;
 
 pub(super) struct Directory {
     pub(super) path: PathBuf,
@@ -54,7 +54,7 @@ pub(super) fn explain(error: impl Into<io::Error>, context: impl fmt::Display) -
 }
 
 /// Retries `attempt` while another process's I/O still holds the file's lock.
-pub(super) fn when_free<T>(
+pub(super) fn retry_while_busy<T>(
     busy: Errno,
     wait: Duration,
     mut attempt: impl FnMut() -> Result<T, Errno>,
@@ -90,12 +90,12 @@ impl Directory {
     }
 
     /// Returns the free space minus the reserve, which is larger for copy-on-write files
-    /// (`copies`).
-    pub(super) fn available(&self, copies: bool) -> io::Result<u64> {
-        let (free, size) = self.free_of_size()?;
-        let keep = match copies {
+    /// (`is_cow`).
+    pub(super) fn available(&self, is_cow: bool) -> io::Result<u64> {
+        let (free, size) = self.free_and_total()?;
+        let keep = match is_cow {
             true => {
-                let (part, bounds) = KEEP_FREE_COPIES;
+                let (part, bounds) = KEEP_FREE_COW;
                 (size / part).clamp(*bounds.start(), *bounds.end())
             }
             false => KEEP_FREE_BYTES,
@@ -105,15 +105,15 @@ impl Directory {
 
     /// Returns the space available to copy-on-write overwrites. If unknown, it counts as unlimited.
     pub(super) fn free_space(&self) -> u64 {
-        let free = self.free_of_size().map_or(UNTOLD_BYTES, |(free, _)| free);
+        let free = self.free_and_total().map_or(ASSUMED_FREE_BYTES, |(free, _)| free);
         free.saturating_sub(KEEP_FREE_BYTES)
     }
 
     /// Returns the file system's free and total bytes.
-    fn free_of_size(&self) -> io::Result<(u64, u64)> {
+    fn free_and_total(&self) -> io::Result<(u64, u64)> {
         let stat = fs::fstatvfs(&self.fd)?;
         if stat.f_blocks == 0 {
-            return Ok((UNTOLD_BYTES, UNTOLD_BYTES));
+            return Ok((ASSUMED_FREE_BYTES, ASSUMED_FREE_BYTES));
         }
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Ok((bytes(stat.f_bavail), bytes(stat.f_blocks)))
@@ -147,7 +147,7 @@ impl Directory {
         let fd = fd.map_err(cannot)?;
         if mode != OpenMode::ReadOnly {
             let lock = || fs::flock(&fd, FlockOperation::NonBlockingLockExclusive);
-            when_free(Errno::WOULDBLOCK, FILE_BUSY_WAIT, lock).map_err(|error| match error {
+            retry_while_busy(Errno::WOULDBLOCK, FILE_BUSY_WAIT, lock).map_err(|error| match error {
                 Errno::WOULDBLOCK => io::Error::new(
                     io::ErrorKind::ResourceBusy,
                     format!(
@@ -159,7 +159,7 @@ impl Directory {
                 error => explain(error, format_args!("cannot lock {}", path.display())),
             })?;
         }
-        if mode == OpenMode::CreateNew && self.file_system.copies {
+        if mode == OpenMode::CreateNew && self.file_system.is_cow {
             // NOCOW must be set while the file is empty. If that fails, free space is monitored.
             let flags = fs::ioctl_getflags(&fd).unwrap_or(IFlags::empty());
             let _ = fs::ioctl_setflags(&fd, flags | IFlags::NOCOW);

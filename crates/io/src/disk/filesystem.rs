@@ -32,7 +32,7 @@ pub(super) struct FileSystem {
     pub(super) name: &'static str,
     pub(super) durability: Durability,
     /// The file system is copy-on-write, so overwrites need free space.
-    pub(super) copies: bool,
+    pub(super) is_cow: bool,
     /// A sync flushes the device's write cache.
     flushes: bool,
 }
@@ -40,8 +40,8 @@ pub(super) struct FileSystem {
 /// The known file systems by magic number, from `linux/magic.h` or their out-of-tree sources.
 const KNOWN: [(u32, FileSystem); 18] = {
     use Durability::{Never, Sync, Write};
-    const fn of(name: &'static str, durability: Durability, copies: bool) -> FileSystem {
-        FileSystem { name, durability, copies, flushes: true }
+    const fn of(name: &'static str, durability: Durability, is_cow: bool) -> FileSystem {
+        FileSystem { name, durability, is_cow, flushes: true }
     }
     [
         (0xef53, of("ext4", Write, false)),
@@ -71,7 +71,7 @@ impl FileSystem {
     const UNKNOWN: Self = Self::new("an unknown file system", Durability::Sync);
 
     const fn new(name: &'static str, durability: Durability) -> Self {
-        Self { name, durability, copies: false, flushes: true }
+        Self { name, durability, is_cow: false, flushes: true }
     }
 
     /// Identifies the file system of an open directory.

@@ -76,7 +76,7 @@ impl DiskRoot {
     /// See [`Disk::holes`](super::Disk::holes). A device has no holes. None are reported for a
     /// copy-on-write file either, because all its writes need space, which is monitored separately.
     pub(super) fn holes(&self, mut file: FileId) -> Option<Vec<Range<u64>>> {
-        if self.device_of(file).is_some() || self.file(file).copies {
+        if self.device_of(file).is_some() || self.file(file).is_cow {
             return Some(Vec::new());
         }
         let mut holes = Vec::new();

@@ -9,7 +9,7 @@ pub(super) fn attribute(stat: &Stat, name: &str) -> Option<String> {
     // A multi-device or deviceless file system has an anonymous number, so the lookup fails.
     let device = if is_device { stat.st_rdev } else { stat.st_dev };
     let device = format!("/sys/dev/block/{}:{}", major(device), minor(device));
-    // A partition has no queue of its own.
+    // A partition has no queue of its own, so fall back to that of its parent disk.
     let value = ["queue", "../queue"]
         .into_iter()
         .find_map(|queue| read_to_string(format!("{device}/{queue}/{name}")).ok())?;

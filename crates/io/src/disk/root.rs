@@ -8,7 +8,7 @@
 
 use super::{
     FileId, FileIdentity, OpenMode,
-    directory::{Directory, explain, when_free, writes_in_place},
+    directory::{Directory, explain, retry_while_busy, writes_in_place},
     filesystem::{Durability, FileSystem},
     parts::NextPart,
 };
@@ -61,15 +61,15 @@ pub(super) struct OpenFile {
     pub(super) read_only: bool,
     on_log_disk: bool,
     /// The file is copy-on-write, so overwrites need free space.
-    pub(super) copies: bool,
+    pub(super) is_cow: bool,
     pub(super) next: Option<NextPart>,
 }
 
 impl OpenFile {
     fn new(fd: OwnedFd, name: &str, path: PathBuf, read_only: bool) -> io::Result<Self> {
         let (name, identity) = (name.to_owned(), FileIdentity::of(&fs::fstat(&fd)?));
-        let (on_log_disk, copies) = (false, false);
-        Ok(Self { fd, name, path, identity, read_only, on_log_disk, copies, next: None })
+        let (on_log_disk, is_cow) = (false, false);
+        Ok(Self { fd, name, path, identity, read_only, on_log_disk, is_cow, next: None })
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -93,7 +93,7 @@ impl DiskRoot {
             }
             FileType::BlockDevice => {
                 let flags = OFlags::EXCL | OFlags::DIRECT | OFlags::CLOEXEC;
-                let writable = when_free(Errno::BUSY, DEVICE_BUSY_WAIT, || {
+                let writable = retry_while_busy(Errno::BUSY, DEVICE_BUSY_WAIT, || {
                     fs::open(path, flags | OFlags::RDWR, Mode::empty())
                 });
                 match writable {
@@ -184,7 +184,7 @@ impl DiskRoot {
     /// Returns the allocatable bytes in the log directory or the main one, or 0 for a device.
     pub(super) fn available(&self, of_log: bool) -> io::Result<u64> {
         let directory = self.directory(of_log);
-        directory.map_or(Ok(0), |directory| directory.available(self.copies(of_log)))
+        directory.map_or(Ok(0), |directory| directory.available(self.is_cow(of_log)))
     }
 
     /// Returns the allocatable bytes in the directory that holds `file`.
@@ -193,8 +193,8 @@ impl DiskRoot {
     }
 
     /// Returns whether any open file in the log directory, or the main one, is copy-on-write.
-    fn copies(&self, on_log_disk: bool) -> bool {
-        self.files.iter().any(|file| file.copies && file.on_log_disk == on_log_disk)
+    fn is_cow(&self, on_log_disk: bool) -> bool {
+        self.files.iter().any(|file| file.is_cow && file.on_log_disk == on_log_disk)
     }
 
     /// Lists the entries of the root's directories.
@@ -253,9 +253,9 @@ impl DiskRoot {
             }
         };
         let fd = directory.open_file(name, mode)?;
-        let copies = directory.file_system.copies && !read_only && !writes_in_place(&fd);
+        let is_cow = directory.file_system.is_cow && !read_only && !writes_in_place(&fd);
         let file = OpenFile::new(fd, name, directory.path.join(name), read_only)?;
-        Ok(self.add(OpenFile { copies, on_log_disk, ..file }))
+        Ok(self.add(OpenFile { is_cow, on_log_disk, ..file }))
     }
 
     fn add(&mut self, file: OpenFile) -> FileId {
@@ -265,7 +265,7 @@ impl DiskRoot {
 
     /// See [`Disk::free_space`](super::Disk::free_space).
     pub(super) fn free_space(&self) -> Option<u64> {
-        let copying = [false, true].into_iter().filter(|of_log| self.copies(*of_log));
+        let copying = [false, true].into_iter().filter(|of_log| self.is_cow(*of_log));
         copying.filter_map(|of_log| self.directory(of_log)).map(Directory::free_space).min()
     }
 
@@ -278,8 +278,8 @@ impl DiskRoot {
     pub(super) fn describe(&self) -> String {
         let mut all = self.directory(false).map(Directory::describe).unwrap_or_default();
         let log = self.log_disk.as_ref().map(|log| (log.path.display(), log.describe()));
-        if let Some((path, said)) = log.filter(|(_, said)| !said.is_empty()) {
-            all += &format!("; on {path}{said}");
+        if let Some((path, details)) = log.filter(|(_, details)| !details.is_empty()) {
+            all += &format!("; on {path}{details}");
         }
         all
     }

@@ -61,7 +61,7 @@ impl DelayedCompletions {
     }
 
     /// Delivers the completions that are due.
-    pub(super) fn hand_on(&mut self, done: &mut Vec<Completion>) {
+    pub(super) fn deliver_due(&mut self, done: &mut Vec<Completion>) {
         let now = Instant::now();
         for mut one in mem::take(&mut self.all) {
             if !one.is_due(now) {

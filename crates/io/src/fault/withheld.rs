@@ -28,7 +28,7 @@ impl WithheldWrites {
     }
 
     /// Returns the withheld blocks to overlay on a read of `range`, with offsets relative to it.
-    pub(super) fn over(&self, range: Range<u64>) -> Vec<(usize, Buf)> {
+    pub(super) fn overlay(&self, range: Range<u64>) -> Vec<(usize, Buf)> {
         let start = range.start;
         self.blocks
             .range(range)
@@ -55,7 +55,7 @@ impl WithheldWrites {
 
     /// Drops the blocks in `range` that are older than `before`, because the inner disk now has the
     /// same or newer data.
-    pub(super) fn settle(&mut self, range: Range<u64>, before: Seq) {
+    pub(super) fn drop_older(&mut self, range: Range<u64>, before: Seq) {
         let settled: Vec<u64> = self
             .blocks
             .range(range)

@@ -33,7 +33,7 @@ pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     // SAFETY: the struct holds only integers and was zeroed, so it is valid however much was
     // written.
     let info = unsafe { info.assume_init() };
-    let is_asked = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
-    let silent_ms = if is_asked { info.tcpi_last_ack_recv } else { 0 };
+    let awaits_ack = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
+    let silent_ms = if awaits_ack { info.tcpi_last_ack_recv } else { 0 };
     Some(Duration::from_millis(silent_ms.into()))
 }

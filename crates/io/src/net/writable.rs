@@ -1,8 +1,8 @@
-//! Waits for room in a socket's send buffer.
+//! Waits for free space in a socket's send buffer.
 //!
-//! A Unix socket reports room each time its peer reads, so a permanent registration would wake the
-//! writer needlessly once for every message. The registration therefore begins when the socket is
-//! full, and ends when it has not been full for a while.
+//! A Unix socket reports that it is writable each time its peer reads, so a permanent registration
+//! would wake the writer needlessly once for every message. The registration therefore begins when
+//! the socket is full, and ends when it has not been full for a while.
 
 use crate::watch::watch;
 use std::{

@@ -206,8 +206,8 @@ const fn sysv(kib: u64) -> Magic {
         .when(|ends, at| ends.le32(at) == 0xfd18_7e20 || ends.be32(at) == 0xfd18_7e20)
 }
 
-/// Minix versions 1 and 2 have their magic at one offset, and version 3 at another. Fields of ext
-/// and erofs can resemble it.
+/// Minix versions 1 and 2 have their magic at one offset, and version 3 at another. Devices with an
+/// ext or erofs magic are excluded, because their fields can resemble it.
 fn is_minix(ends: &HeadAndTail, at: u64) -> bool {
     let old = [ends.le16(at + 16), ends.be16(at + 16)];
     let new = [ends.le16(at + 24), ends.be16(at + 24)];

@@ -104,7 +104,7 @@ const SAMPLES: &[(&str, &[Piece])] = &[
     ("swsuspend", &[(4086, b"S1SUSPEND")]),
 ];
 
-fn look(device: &[u8]) -> Vec<&'static str> {
+fn detect(device: &[u8]) -> Vec<&'static str> {
     let read = |at: u64, len: usize| {
         let mut bytes = vec![0; len];
         let there = &device[at as usize..device.len().min(at as usize + len)];
@@ -134,7 +134,7 @@ fn each_kind_of_data_is_found_by_name() {
     // Like that of many partitions, the second size is not a multiple of 4096.
     for size in [SIZE, SIZE + 3 * 512] {
         let mut device = vec![0; size];
-        assert_eq!(look(&device), [""; 0], "nothing on an empty device");
+        assert_eq!(detect(&device), [""; 0], "nothing on an empty device");
         for (name, pieces) in SAMPLES {
             let from_end = pieces.iter().any(|(at, _)| *at < 0 && at % 4096 == 0);
             let aligned = ["linux_raid_member", "zfs_member", "gpt"].contains(name);
@@ -142,7 +142,7 @@ fn each_kind_of_data_is_found_by_name() {
                 continue;
             }
             put(&mut device, pieces);
-            assert_eq!(look(&device), [*name], "{pieces:x?}");
+            assert_eq!(detect(&device), [*name], "{pieces:x?}");
             clear(&mut device, pieces);
         }
     }
@@ -156,28 +156,28 @@ fn aligned_tail_signatures_are_found_on_unaligned_devices() {
         ("zfs_member", SIZE - (512 << 10) + (128 << 10), &[0x0c, 0xb1, 0xba]),
     ] {
         device[at..at + bytes.len()].copy_from_slice(bytes);
-        assert_eq!(look(&device), [name]);
+        assert_eq!(detect(&device), [name]);
         device[at..at + bytes.len()].fill(0);
     }
     let at = SIZE - 8192;
     device[at..at + 5].copy_from_slice(&[0xfc, 0x4e, 0x2b, 0xa9, 1]);
-    assert_eq!(look(&device), [""; 0], "a RAID superblock without its own offset is ignored");
+    assert_eq!(detect(&device), [""; 0], "a RAID superblock without its own offset is ignored");
     device[at + 144..at + 152].copy_from_slice(&(at as u64 / 512).to_le_bytes());
-    assert_eq!(look(&device), ["linux_raid_member"]);
+    assert_eq!(detect(&device), ["linux_raid_member"]);
 }
 
 #[test]
 fn multiple_signatures_are_each_reported_once() {
     let mut device = vec![0; SIZE];
     put(&mut device, &[(65600, b"_BHRfS_M"), (-512, b"EFI PART"), (512, b"EFI PART")]);
-    assert_eq!(look(&device), ["gpt", "btrfs"]);
+    assert_eq!(detect(&device), ["gpt", "btrfs"]);
 }
 
 #[test]
 fn devices_of_any_size_can_be_probed() {
     for size in [0, 1, 511, 512, 4096, 5000, 65536, 1 << 20, (5 << 20) + 512, 7 << 20] {
-        assert_eq!(look(&vec![0; size]), [""; 0], "{size}");
-        look(&vec![0xff; size]);
+        assert_eq!(detect(&vec![0; size]), [""; 0], "{size}");
+        detect(&vec![0xff; size]);
     }
 }
 

@@ -157,7 +157,8 @@ impl Device {
     /// # Errors
     /// The device does not exist.
     pub fn remove(self) -> io::Result<()> {
-        // The command completes only when the device's last user has closed it.
+        // The command completes only at the device's last close, so stop waiting as soon as the
+        // device has left sysfs.
         let mut ring = prepare(DEL_DEV, self.id, 0, &mut [])?;
         ring.uring.submit()?;
         while Path::new(&format!("/sys/class/ublk-char/ublkc{}", self.id)).exists() {
@@ -212,7 +213,7 @@ fn call(op: u32, id: u32, data: u64, mut buffer: Vec<u8>) -> io::Result<Vec<u8>>
     loop {
         match ring.uring.submit_and_wait(1) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                // The command may still be running.
+                // Leak the buffer, because the kernel may still be using it.
                 buffer.leak();
                 return Err(error);
             }

@@ -110,7 +110,8 @@ fn a_vectored_write_may_exceed_one_system_call(choice: BackendChoice) {
     let (_dir, mut bench, file) = Bench::with_file(choice);
     let two = bench.pattern(1, 2);
     let (odd, even) = (two.slice(0..BLOCK), two.slice(BLOCK..2 * BLOCK));
-    // Submit in reverse order, so that adjacent operations cannot be merged.
+    // Alternate the two blocks, so that the list exceeds `IOV_MAX` even after adjacent buffers are
+    // merged.
     let bufs: Vec<Buf> = (0..3000).map(|i| [&even, &odd][i % 2].clone()).collect();
     bench.disk.run(Op::Write { file, offset: 0, bufs, durable: false }).unwrap();
     for at in [0, 1023, 1024, 2047, 2048, 2999] {

@@ -71,8 +71,8 @@ fn a_device_is_one_address_space_on_every_backend() {
         assert!(bench.read(data, 65536, pattern.len())[..] == pattern[..]);
         // A write beyond the end fails.
         let bufs = vec![pattern.slice(0..BLOCK)];
-        let behind = Op::Write { file: data, offset: DEVICE_BYTES, bufs, durable: false };
-        let error = bench.disk.run(behind).unwrap_err();
+        let past_end = Op::Write { file: data, offset: DEVICE_BYTES, bufs, durable: false };
+        let error = bench.disk.run(past_end).unwrap_err();
         assert_eq!((error.file.as_str(), error.kind), ("data", DiskErrorKind::NoSpace));
         bench.disk.run(Op::Allocate { file: data, offset: 0, len: DEVICE_BYTES }).unwrap();
         let beyond = Op::Allocate { file: data, offset: BLOCK as u64, len: DEVICE_BYTES };
@@ -83,11 +83,11 @@ fn a_device_is_one_address_space_on_every_backend() {
         assert!(used(&device.backing) < before, "{choice}: the discard freed no space");
         assert!(bench.read(data, 65536, 65536).iter().all(|&b| b == 0));
         assert!(bench.read(data, 131_072, 65536)[..] == pattern[65536..]);
-        let looking = bench.disk.open("data", OpenMode::ReadOnly).unwrap();
+        let read_only = bench.disk.open("data", OpenMode::ReadOnly).unwrap();
         let bufs = vec![pattern.slice(0..BLOCK)];
-        let refused = Op::Write { file: looking, offset: 131_072, bufs, durable: false };
+        let refused = Op::Write { file: read_only, offset: 131_072, bufs, durable: false };
         assert_eq!(bench.disk.run(refused).unwrap_err().kind, DiskErrorKind::Io);
-        assert!(bench.read(looking, 131_072, 65536)[..] == pattern[65536..]);
+        assert!(bench.read(read_only, 131_072, 65536)[..] == pattern[65536..]);
         // The next backend opens the device exclusively at once.
     }
 }

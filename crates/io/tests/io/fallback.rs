@@ -11,7 +11,7 @@ use std::process::Command;
 use tempfile::tempdir;
 
 /// Writes, durably and not, and reads back.
-fn use_it(bench: &mut Bench) {
+fn write_and_verify(bench: &mut Bench) {
     let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
     let data = bench.pattern(5, 8);
     for durable in [false, true] {
@@ -44,7 +44,7 @@ fn with_little_locked_memory() {
     let name = bench.disk.describe();
     assert!(name.starts_with("io_uring, unregistered buffers (locking 1048576 bytes"), "{name}");
     assert!(name.contains("RLIMIT_MEMLOCK"), "{name}");
-    use_it(&mut bench);
+    write_and_verify(&mut bench);
     let pool = BufPool::new(1 << 20);
     let error = open_disk(dir.path(), BackendChoice::Uring, &[pool]).err().unwrap();
     assert!(error.to_string().contains("CAP_IPC_LOCK"), "{error}");
@@ -89,7 +89,7 @@ fn the_thread_backend_is_used_if_io_uring_is_refused() {
             let name = bench.disk.describe();
             assert!(name.starts_with("thread pool (io_uring is refused: "), "{name}");
             assert!(name.contains(said), "{name}");
-            use_it(&mut bench);
+            write_and_verify(&mut bench);
             let pool = BufPool::new(1 << 20);
             let error = open_disk(dir.path(), BackendChoice::Uring, &[pool]).err().unwrap();
             assert!(error.to_string().contains("io_uring was requested"), "{error}");
@@ -110,7 +110,7 @@ fn buffered_io_is_used_without_o_direct() {
     let _mounted = Mounted(dir.path().to_owned());
     for choice in crate::common::BACKENDS {
         let mut bench = Bench::open(dir.path(), choice);
-        use_it(&mut bench);
+        write_and_verify(&mut bench);
         let described = bench.disk.describe();
         assert!(described.contains("(no O_DIRECT on this file system)"), "{described}");
         assert!(described.ends_with("nothing durable (ramfs)"), "{described}");

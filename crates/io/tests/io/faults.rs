@@ -25,7 +25,7 @@ const BLOCKS: usize = 48;
 #[derive(Clone, Debug)]
 struct Block {
     live: u32,
-    after_cut: Vec<u32>,
+    after_crash: Vec<u32>,
 }
 
 fn verify(bench: &mut Bench, file: FileId, mut check: impl FnMut(usize, u32)) {
@@ -46,11 +46,11 @@ fn power_loss_discards_only_unflushed_writes(choice: BackendChoice) {
     let zeroes = plain.pool.alloc_zeroed(BLOCKS * BLOCK).freeze();
     plain.write(file, 0, &zeroes, true);
     drop(plain);
-    let mut model = vec![Block { live: 0, after_cut: vec![0] }; BLOCKS];
+    let mut model = vec![Block { live: 0, after_crash: vec![0] }; BLOCKS];
     let (mut rng, mut value) = (Rng(7), 0);
-    for cut in 0..30 {
+    for crash in 0..30 {
         let faults =
-            if cut % 2 == 0 { "withhold".into() } else { format!("withhold,delay=4,seed={cut}") };
+            if crash % 2 == 0 { "withhold".into() } else { format!("withhold,delay=4,seed={crash}") };
         let mut bench = faulty(dir.path(), choice, &faults);
         let file = bench.disk.open("data", OpenMode::Existing).unwrap();
         let batches = 1 + rng.below(12);
@@ -71,9 +71,9 @@ fn power_loss_discards_only_unflushed_writes(choice: BackendChoice) {
                 for (i, block) in model[at..at + len].iter_mut().enumerate() {
                     block.live = value + i as u32;
                     if durable && !last {
-                        block.after_cut = vec![block.live];
+                        block.after_crash = vec![block.live];
                     } else if durable {
-                        block.after_cut.push(block.live);
+                        block.after_crash.push(block.live);
                     }
                 }
                 value += len as u32;
@@ -85,11 +85,11 @@ fn power_loss_discards_only_unflushed_writes(choice: BackendChoice) {
             }
             if synced {
                 for (block, before) in model.iter_mut().zip(&before) {
-                    let durable = block.after_cut != before.after_cut;
+                    let durable = block.after_crash != before.after_crash;
                     if last {
-                        block.after_cut.extend([before.live, block.live]);
+                        block.after_crash.extend([before.live, block.live]);
                     } else if !durable {
-                        block.after_cut = vec![before.live, block.live];
+                        block.after_crash = vec![before.live, block.live];
                     }
                 }
             }
@@ -103,8 +103,8 @@ fn power_loss_discards_only_unflushed_writes(choice: BackendChoice) {
         let mut plain = Bench::open(dir.path(), choice);
         let file = plain.disk.open("data", OpenMode::Existing).unwrap();
         verify(&mut plain, file, |i, live| {
-            assert!(model[i].after_cut.contains(&live), "block {i}: {live}, not {:?}", model[i]);
-            model[i] = Block { live, after_cut: vec![live] };
+            assert!(model[i].after_crash.contains(&live), "block {i}: {live}, not {:?}", model[i]);
+            model[i] = Block { live, after_crash: vec![live] };
         });
     }
 }

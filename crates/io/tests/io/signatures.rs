@@ -75,7 +75,7 @@ fn known(path: &Path) -> Vec<String> {
 #[test]
 fn signatures_written_by_real_tools_are_found() {
     let dir = tempfile::tempdir().unwrap();
-    let mut looked_at = 0;
+    let mut checked = 0;
     for (words, name, mib) in TOOLS {
         let path = dir.path().join("image");
         // Like that of many partitions, the size is not a multiple of 4096.
@@ -96,7 +96,7 @@ fn signatures_written_by_real_tools_are_found() {
         for known in known(&path) {
             assert!(found.contains(&&*known), "{command:?}: {known} is known, here {found:?}");
         }
-        looked_at += 1;
+        checked += 1;
     }
-    assert!(looked_at >= 5, "{looked_at}");
+    assert!(checked >= 5, "{checked}");
 }

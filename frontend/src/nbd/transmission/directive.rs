@@ -25,7 +25,7 @@ impl Transmission {
     /// Stops submitting requests. The caller repeats the call until the last request has completed.
     fn pause(&mut self) {
         self.paused = true;
-        if self.asked == 0 && !self.membership.is_quiesced() {
+        if self.outstanding == 0 && !self.membership.is_quiesced() {
             // Detach from the device's session, so that the device can close it without ending the
             // connection.
             let session = Rc::new(Session::new(SessionId(0)));
@@ -43,11 +43,12 @@ impl Transmission {
             return;
         }
         self.pause();
-        if self.asked > 0 {
+        if self.outstanding > 0 {
             return;
         }
         if self.identified {
-            // The next device does not know whether the client has a newer connection elsewhere.
+            // Make the client reconnect and identify itself again, because the next device does not
+            // know whether it has a newer connection elsewhere.
             return self.leave(ConnectionEnd::Unidentified);
         }
         self.session = device.open();

@@ -17,7 +17,7 @@ impl Transmission {
         let Ok(tag) = Tag::try_from(completion.tag) else {
             unreachable!("the device completed the unknown tag {}", completion.tag);
         };
-        self.asked -= 1;
+        self.outstanding -= 1;
         let InFlightEntry { echo, command } = self.in_flight.get(tag);
         match (completion.result, command) {
             (Ok(Reply::Data(data)), Command::Read { len, unfragmented }) => {
@@ -76,9 +76,9 @@ impl Transmission {
         while let Some(first) = rest.first() {
             let hole = self.is_hole(first);
             let count = rest.iter().take_while(|piece| self.is_hole(piece) == hole).count();
-            let (run, behind) = rest.split_at(count);
+            let (run, tail) = rest.split_at(count);
             let len: usize = run.iter().map(|piece| piece.len()).sum();
-            let last = behind.is_empty();
+            let last = tail.is_empty();
             if hole {
                 self.outbox.push(&self.encoder.hole_chunk(echo, at, len as u32, last));
             } else {
@@ -86,7 +86,7 @@ impl Transmission {
                 run.iter().for_each(|piece| self.outbox.push_shared(piece.clone()));
             }
             at += len as u64;
-            rest = behind;
+            rest = tail;
         }
         self.outbox.push_mark(tag);
     }

@@ -2,7 +2,8 @@
 //! copy of the reservations forbids. That copy may be stale, so each command first refreshes it.
 //!
 //! A change then waits until the host confirms that it still uses this controller, and is proposed
-//! for the refreshed table only. It therefore cannot follow its own retry on another path (ADR 0076).
+//! for the refreshed table only. A delayed command therefore cannot take effect after the host's
+//! retry on another path (ADR 0076).
 
 use super::{Controller, TaskId, open, task::Action};
 use crate::{

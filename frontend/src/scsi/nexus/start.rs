@@ -8,7 +8,7 @@ use crate::scsi::{
     control,
     multi_step::{BlockSpan, MultiStepCommand, WorkStep},
     report, reserve,
-    response::cut,
+    response::truncate_segments,
     tasks::CommandRefusal,
 };
 use holdfast_block::{Op, Payload, Segments};
@@ -19,7 +19,8 @@ impl Nexus {
     pub(super) fn start(&mut self, tag: Tag, data: Option<Payload>, now: Instant) {
         let Some(task) = self.tasks.get(tag) else { return };
         let cdb = match task.cdb {
-            // A reservation may have revoked access while the data was in transit.
+            // Check access again, because a reservation may have revoked access while the data was
+            // in transit.
             Ok(cdb) if !self.state.may(cdb.right()) => {
                 task.cdb = Err(CommandRefusal::UnconfirmedConflict(cdb.right()));
                 return self.decide(tag, None);
@@ -31,7 +32,8 @@ impl Nexus {
                     Err(sense) => self.refuse(tag, sense.into()),
                 };
             }
-            // Changes made through other nodes may not have reached this one yet.
+            // Refresh the reservations first, because changes made through other nodes may not have
+            // reached this one yet.
             Ok(Cdb::ReserveIn { .. }) | Err(CommandRefusal::UnconfirmedConflict(_)) => {
                 return self.decide(tag, None);
             }
@@ -58,7 +60,7 @@ impl Nexus {
             (Cdb::SynchronizeCache(_), _) => return self.ask(tag, Op::Flush, now),
             (Cdb::CompareAndWrite(blocks), Some(data)) => {
                 let offset = span(blocks).offset();
-                let (compare, data) = halves(data, offset, pool);
+                let (compare, data) = split_compare_and_write(data, offset, pool);
                 return self.ask(tag, Op::CompareAndWrite { offset, compare, data }, now);
             }
             (Cdb::Verify(blocks, check), data) => {
@@ -75,13 +77,13 @@ impl Nexus {
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
                 let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
-                let look = self.mapped.plan_query(
+                let query = self.mapped.plan_query(
                     lba * block_bytes,
                     self.scan.ahead(lba),
                     last,
                     self.device.discards(),
                 );
-                (MultiStepCommand::Status(look), Blocks { lba, count: 0 })
+                (MultiStepCommand::Status(query), Blocks { lba, count: 0 })
             }
             (Cdb::Unmap { .. }, data) => {
                 let blocks = geometry.size_bytes / block_bytes;
@@ -117,8 +119,8 @@ impl Nexus {
             WorkStep::Done => self.good(tag, Segments::new()),
             WorkStep::Fail(sense) => self.refuse(tag, sense.into()),
             WorkStep::Broken(error) => self.broken(tag, error),
-            WorkStep::Status(look, extents) => {
-                let extents = self.mapped.answer(&look, extents, self.device.discards());
+            WorkStep::Status(query, extents) => {
+                let extents = self.mapped.answer(&query, extents, self.device.discards());
                 let Some(Ok(Cdb::LbaStatus { lba, alloc })) =
                     self.tasks.get(tag).map(|task| task.cdb)
                 else {
@@ -138,12 +140,12 @@ fn flat(data: Option<Payload>) -> Vec<u8> {
 }
 
 /// Splits the data of a COMPARE AND WRITE into the expected data and the data to write at `offset`.
-fn halves(data: Payload, offset: u64, pool: &BufPool) -> (Segments, Payload) {
+fn split_compare_and_write(data: Payload, offset: u64, pool: &BufPool) -> (Segments, Payload) {
     let half = data.len / 2;
     let mut compare = data.into_segments();
     let mut new = Payload::alloc(pool, offset, half);
     let bytes = compare.iter().flat_map(|piece| piece.iter()).skip(half);
     new.parts_mut().flat_map(|part| part.iter_mut()).zip(bytes).for_each(|(to, from)| *to = *from);
-    cut(&mut compare, half);
+    truncate_segments(&mut compare, half);
     (compare, new)
 }

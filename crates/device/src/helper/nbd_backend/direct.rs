@@ -6,11 +6,11 @@
 
 use super::{
     super::{
-        FORCED, Helper, HelperSignal, RETRY, aside,
+        FORCED, Helper, HelperSignal, RETRY, run_blocking,
         handover::HandoverState,
-        uplink::{STANDSTILL, geometry_of},
+        uplink::{STALL_TIMEOUT, geometry_of},
     },
-    Exit, GONE_EVERY, SOCKET_BYTES, end, grow, hand_in, maker_of, pair, path_of,
+    Exit, REMOVAL_POLL_INTERVAL, SOCKET_BYTES, end, grow, offer_socket, creator_pid_of, pair, path_of,
 };
 use crate::{
     DeviceSpec, LinkState,
@@ -73,7 +73,8 @@ pub(super) async fn connect(
     helper: &Helper,
 ) -> Result<Option<(OwnedFd, AgreedExport)>, ConnectFailure> {
     let (mut stream, agreed) = helper.source().connect(Mode::Simple).await?;
-    // A node does not fence read-only connections, so a later helper could not replace this one.
+    // Relay a read-only export. A node does not fence read-only connections, so a later helper
+    // could not replace a direct one.
     if agreed.flags & transmission_flag::READ_ONLY != 0 {
         return Ok(None);
     }
@@ -94,7 +95,8 @@ pub(super) async fn connect(
     Ok(socket.map(|socket| (socket, agreed)))
 }
 
-/// Returns `false` if the node lacks the command. Such a node fails requests when its engine stops.
+/// Sends `IDENTIFY_KERNEL`, which fences the previous connection. Returns `false` if the node lacks
+/// the command. Such a node fails requests when its engine stops, so the helper must relay them.
 async fn identify(stream: &mut Stream, identity: ClientIdentity) -> io::Result<bool> {
     let request = [
         &proto::REQUEST_MAGIC.to_be_bytes()[..],
@@ -124,7 +126,7 @@ pub(super) async fn supervise(
     connection: Option<OwnedFd>,
 ) -> io::Result<Outcome> {
     let connection = RefCell::new(connection);
-    let device = DirectDevice { helper, links, index, maker: maker_of(index), connection };
+    let device = DirectDevice { helper, links, index, creator_pid: creator_pid_of(index), connection };
     let outcome = tokio::select! {
         biased;
         outcome = device.handle_signals() => outcome,
@@ -132,7 +134,7 @@ pub(super) async fn supervise(
         outcome = device.hand_over() => outcome?,
     };
     if matches!(outcome, Outcome::Relay(_)) {
-        device.cut();
+        device.disconnect();
     }
     Ok(outcome)
 }
@@ -142,7 +144,7 @@ struct DirectDevice<'a> {
     links: &'a DeadLinks,
     index: u32,
     /// The device's `pid` attribute, which distinguishes it from a later one with the same index.
-    maker: Option<String>,
+    creator_pid: Option<String>,
     connection: RefCell<Option<OwnedFd>>,
 }
 
@@ -155,7 +157,8 @@ impl DirectDevice<'_> {
                 return Ok(outcome);
             }
             self.helper.link(LinkState::Connected);
-            // The change waits for the requests in flight, so it needs a connection.
+            // Set the timeout only while connected, because the kernel first waits for the requests
+            // in flight.
             let path = path_of(self.index);
             if sysfs::read(&path, "queue/io_timeout").is_ok_and(|it| it != RESEND_AFTER_MS) {
                 thread::spawn(move || sysfs::tune(&path, "io_timeout", RESEND_AFTER_MS));
@@ -164,8 +167,8 @@ impl DirectDevice<'_> {
                 dead = self.links.next(self.index) => dead?,
                 outcome = self.watch() => return Ok(outcome),
             }
-            self.cut();
-            self.helper.waits("the connection ended".to_owned());
+            self.disconnect();
+            self.helper.report_waiting("the connection ended".to_owned());
         }
     }
 
@@ -182,7 +185,7 @@ impl DirectDevice<'_> {
                 Err(ConnectFailure::AttachmentEnded(why)) => {
                     return Ok(Some(Outcome::Relay(Some(why))));
                 }
-                Err(ConnectFailure::Unavailable(why)) => self.helper.waits(why),
+                Err(ConnectFailure::Unavailable(why)) => self.helper.report_waiting(why),
             }
             sleep(RETRY).await;
         };
@@ -191,31 +194,31 @@ impl DirectDevice<'_> {
         self.links.clear();
         let (index, kernels) = (self.index, socket.try_clone()?);
         self.connection.replace(Some(socket));
-        aside(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
+        run_blocking(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
         if agreed.size_bytes > geometry_of(&path_of(index))?.size_bytes {
             grow(index, agreed.size_bytes);
         }
         Ok(None)
     }
 
-    /// Reports why requests make no progress. A node without a quorum keeps its connections and
-    /// tells only new clients.
+    /// Reports why requests make no progress. A node without a quorum keeps its connections open
+    /// and gives the reason only in a handshake, so this probes it with a new connection.
     async fn watch(&self) -> Outcome {
         loop {
             let before = self.completed_if_busy();
-            sleep(STANDSTILL).await;
+            sleep(STALL_TIMEOUT).await;
             if self.is_gone() {
                 return Outcome::Exit(Exit::DeviceRemoved);
             }
-            let stands = || before.is_some() && self.completed_if_busy() == before;
-            if !stands() {
+            let is_stalled = || before.is_some() && self.completed_if_busy() == before;
+            if !is_stalled() {
                 self.helper.link(LinkState::Connected);
                 continue;
             }
             self.repeat_dead_link().await;
             match self.helper.source().connect(Mode::Simple).await {
                 Err(ConnectFailure::AttachmentEnded(why)) => return Outcome::Relay(Some(why)),
-                Err(ConnectFailure::Unavailable(why)) if stands() => self.helper.waits(why),
+                Err(ConnectFailure::Unavailable(why)) if is_stalled() => self.helper.report_waiting(why),
                 _ => self.helper.link(LinkState::Connected),
             }
         }
@@ -232,7 +235,7 @@ impl DirectDevice<'_> {
     /// Makes the kernel report the link dead again if it is, by offering a closed connection.
     async fn repeat_dead_link(&self) {
         if !self.is_gone()
-            && let Err(error) = hand_in(self.index).await
+            && let Err(error) = offer_socket(self.index).await
         {
             tracing::warn!(%error, "cannot check the connection of /dev/nbd{}", self.index);
         }
@@ -265,14 +268,15 @@ impl DirectDevice<'_> {
             tokio::select! {
                 told = self.helper.told() => match told {
                     HelperSignal::GiveUp => return Outcome::Relay(Some(FORCED.to_owned())),
-                    // The node checks requests against the size at the start of the connection.
-                    HelperSignal::Look => self.cut(),
+                    // Force a reconnect, because the node checks requests against the size that the
+                    // volume had during the handshake.
+                    HelperSignal::RefreshSize => self.disconnect(),
                     HelperSignal::End => {
                         end(self.index, false);
                         is_ending = true;
                     }
                 },
-                () = sleep(GONE_EVERY), if is_ending => if self.is_gone() {
+                () = sleep(REMOVAL_POLL_INTERVAL), if is_ending => if self.is_gone() {
                     return Outcome::Exit(Exit::DeviceRemoved);
                 },
             }
@@ -280,7 +284,7 @@ impl DirectDevice<'_> {
     }
 
     /// Ends the kernel's connection, which closing this process's descriptor would not do.
-    fn cut(&self) {
+    fn disconnect(&self) {
         if let Some(connection) = self.connection.take() {
             // This fails only if the connection has ended already.
             let _ = shutdown(connection, Shutdown::Both);
@@ -288,7 +292,7 @@ impl DirectDevice<'_> {
     }
 
     fn is_gone(&self) -> bool {
-        self.maker.is_none() || maker_of(self.index) != self.maker
+        self.creator_pid.is_none() || creator_pid_of(self.index) != self.creator_pid
     }
 }
 

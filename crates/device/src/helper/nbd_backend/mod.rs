@@ -1,13 +1,13 @@
 //! The kernel's own NBD client.
 //!
 //! Where that is safe, it is connected to the node ([`direct`]). Otherwise it is connected to this
-//! process, which relays its requests. That connection outlasts those to the node, so the kernel has
-//! nothing to report or to resend when a node goes.
+//! process, which relays its requests. That connection outlasts those to the node, so the kernel
+//! has nothing to report or to resend when a node fails or restarts.
 
 mod direct;
 
 use super::{
-    FORCED, Helper, HelperSignal, aside,
+    FORCED, Helper, HelperSignal, run_blocking,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
     uplink::{Uplink, geometry},
@@ -46,7 +46,7 @@ const ANY_SIZE_BYTES: u64 = 1 << 62;
 const SOCKET_BYTES: usize = 2 << 20;
 /// The interval at which the helper checks that a disconnected device still exists. The kernel does
 /// not report its removal.
-const GONE_EVERY: Duration = Duration::from_millis(100);
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The path of a device's requests.
 enum Route {
@@ -59,7 +59,7 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Hel
     let nbd = Nbd::open().map_err(cannot_create)?;
     let links = nbd.dead_links().map_err(cannot_create)?;
     let is_inherited = offer.is_some();
-    let (index, route) = match (offer, left_over(helper)) {
+    let (index, route) = match (offer, orphaned_device(helper)) {
         (Some(offer), _) => take_over(helper, offer).map_err(cannot("take over the NBD device"))?,
         // A device is recovered even if no node answers or its attachment has ended, because only a
         // helper can fail its requests.
@@ -108,7 +108,7 @@ async fn create(helper: &Helper, nbd: &Nbd) -> Result<(u32, Route), HelperError>
 
 /// Connects an existing device to this process. It has failed if `failure` is given.
 async fn relayed(helper: &Helper, index: u32, failure: Option<String>) -> io::Result<Route> {
-    Ok(Route::Relayed(Uplink::resume(helper, &path_of(index), failure)?, hand_in(index).await?))
+    Ok(Route::Relayed(Uplink::resume(helper, &path_of(index), failure)?, offer_socket(index).await?))
 }
 
 async fn serve(
@@ -131,7 +131,7 @@ async fn serve(
             tokio::select! {
                 told = helper.told() => match told {
                     HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
-                    HelperSignal::Look => uplink.look(),
+                    HelperSignal::RefreshSize => uplink.refresh_size(),
                     HelperSignal::End => end(index, uplink.is_over()),
                 },
                 () = uplink.grown() => grow(index, uplink.geometry().size_bytes),
@@ -181,7 +181,7 @@ async fn answer(
     index: u32,
     mut kernel: KernelSocket,
 ) -> io::Result<Exit> {
-    let maker = maker_of(index);
+    let creator_pid = creator_pid_of(index);
     loop {
         let KernelSocket { socket, unparsed } = kernel;
         let negotiated = Negotiated {
@@ -210,8 +210,8 @@ async fn answer(
         // The kernel reports a dead link only after this end is closed.
         drop(socket);
         let gone = async {
-            while maker.is_some() && maker_of(index) == maker {
-                sleep(GONE_EVERY).await;
+            while creator_pid.is_some() && creator_pid_of(index) == creator_pid {
+                sleep(REMOVAL_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -220,7 +220,7 @@ async fn answer(
             dead = links.next(index) => dead?,
         }
         tracing::warn!(%end, "reconnecting the kernel's NBD device");
-        kernel = hand_in(index).await?;
+        kernel = offer_socket(index).await?;
     }
 }
 
@@ -236,9 +236,9 @@ fn pair() -> io::Result<(KernelSocket, UnixStream)> {
 }
 
 /// Offers the device a new connection. The kernel closes it unless the current one is dead.
-async fn hand_in(index: u32) -> io::Result<KernelSocket> {
+async fn offer_socket(index: u32) -> io::Result<KernelSocket> {
     let (ours, kernels) = pair()?;
-    aside(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
+    run_blocking(move || Nbd::open()?.reconnect(index, kernels.as_fd())).await?;
     Ok(ours)
 }
 
@@ -275,13 +275,14 @@ fn path_of(index: u32) -> PathBuf {
 }
 
 /// Returns the id of the process that created the device, or `None` if the device is gone.
-fn maker_of(index: u32) -> Option<String> {
+fn creator_pid_of(index: u32) -> Option<String> {
     sysfs::read(&path_of(index), "pid").ok()
 }
 
-/// The device that an earlier helper of this attachment left behind: its requests wait for a connection.
-fn left_over(helper: &Helper) -> Option<u32> {
+/// Returns the index of the device that an earlier helper of this attachment left behind. Its
+/// requests are waiting for a connection.
+fn orphaned_device(helper: &Helper) -> Option<u32> {
     let record = registry::record(&helper.source().volume)?;
     let index = index_of(&record.device)?;
-    (record.order.source.is_same(helper.source()) && maker_of(index).is_some()).then_some(index)
+    (record.order.source.is_same(helper.source()) && creator_pid_of(index).is_some()).then_some(index)
 }
