@@ -45,7 +45,8 @@ pub fn run() -> Result<()> {
         Cli::Report { outcomes, out } => {
             let mut report = Report::default();
             outcomes.iter().try_for_each(|path| report.merge(Report::load(path)?))?;
-            // The file that is replaced may be an input with details that the conversion omits.
+            // Keep a copy of the file that is replaced. It may be an input in the old format, with
+            // details that the conversion omits.
             let (replaced, kept) = (out.join("outcome.json"), out.join("outcome.original.json"));
             if replaced.exists() && !kept.exists() {
                 std::fs::copy(replaced, kept).map_err(Error::io("keep the original outcome"))?;
@@ -59,7 +60,7 @@ pub fn run() -> Result<()> {
 /// Runs a scenario, and saves what it recorded even if it fails.
 fn measure(scenario: &Scenario, options: &Options) -> Result<()> {
     let dir = WorkDir::take(&options.dir)?;
-    // A build must not overlap with the measurement.
+    // Build the daemon now, so that the build does not overlap with the measurement.
     holdfast_tests::daemon::binary()?;
     let (machine, mut table) = (machine::describe(dir.path()), Table::default());
     let result = (scenario.run)(options, dir.path(), &mut table);

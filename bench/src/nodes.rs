@@ -22,7 +22,8 @@ pub(crate) const LOG_MIB: u64 = 4096;
 pub(crate) const SMALL_LOG_MIB: u64 = 256;
 const BLOCK_BYTES: u32 = 4096;
 
-/// The nodes exit with this process, however it ends. Clients connect to node 0.
+/// A running cluster, whose nodes exit with this process however it ends. Clients connect to node
+/// 0.
 pub(crate) struct Nodes {
     pub(crate) cluster: Cluster,
     pub(crate) api: Client,
@@ -179,7 +180,8 @@ impl Nodes {
         })
     }
 
-    /// Writes `count` blocks behind the offset `start`, spread evenly and differently in each call.
+    /// Writes `count` blocks at or after the offset `start`, spread evenly and differently in each
+    /// call.
     pub(crate) fn scatter(&self, volume: &str, start: u64, count: u32) -> Result<()> {
         LocalSet::new().block_on(&self.runtime, async {
             let connection = Connection::open(&self.cluster.target(0).endpoints[0], volume).await?;

@@ -33,7 +33,8 @@ pub(crate) struct Database<'a> {
     pub(crate) volume: String,
     pub(crate) server: Postgres,
     _device: Device<'a>,
-    /// The mount point. The server's user may be unable to reach the benchmark's directory.
+    /// The mount point is a temporary directory, because the server's user may be unable to reach
+    /// the benchmark's directory.
     _mount: tempfile::TempDir,
 }
 
@@ -119,7 +120,7 @@ impl Postgres {
         Ok([syncs, writing_us, syncing_us, reads, writes, sectors / 2.0, flushes])
     }
 
-    /// Lets the next run start with full-page writes.
+    /// Forces a checkpoint, so that the next run starts with full-page writes.
     pub(crate) fn checkpoint(&self) -> Result<()> {
         tools::succeed(self.command("psql").args(["-X", "-c", "checkpoint"])).map(drop)
     }
@@ -153,7 +154,7 @@ impl<'a> Database<'a> {
         self.server.pgbench(CLIENTS, length, work)
     }
 
-    /// Lets the next run start with full-page writes, and without background work.
+    /// Forces a PostgreSQL checkpoint, and waits for the nodes' background work to finish.
     pub(crate) fn checkpoint(&self) -> Result<()> {
         self.server.checkpoint()?;
         self.nodes.settle()

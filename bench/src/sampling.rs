@@ -64,7 +64,8 @@ pub(crate) struct Sample {
     pub(crate) peak_mib: f64,
 }
 
-/// Returns the result of `work`, and what `processes` used meanwhile, which is NaN if there are none.
+/// Returns the result of `work`, and what `processes` used meanwhile, which is NaN if there are
+/// none.
 pub(crate) fn usage<T>(
     processes: &[Process],
     work: impl FnOnce() -> Result<T>,
@@ -81,7 +82,8 @@ pub(crate) fn usage<T>(
 /// Returns the result of `work`, and the part of all CPU time that a hypervisor withheld meanwhile.
 /// A virtual machine that exceeds its quota is paused, which sets the tail of any latency.
 pub(crate) fn stolen_percent<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    // The first line of proc_stat(5) divides all time into eight fields, of which `steal` is the last.
+    // The first line of proc_stat(5) divides all time into eight fields, of which `steal` is the
+    // last.
     let ticks = || -> Result<(f64, f64)> {
         let stat = fs::read_to_string("/proc/stat").map_err(Error::io("read /proc/stat"))?;
         let fields = stat.split_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok());
@@ -91,7 +93,8 @@ pub(crate) fn stolen_percent<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, 
     Ok((result, 100.0 * (after.0 - before.0) / (after.1 - before.1)))
 }
 
-/// Polls more slowly as time passes, so that it adds about 2% to a timing and takes little CPU.
+/// Waits until `done` returns true. It polls more slowly as time passes, so that it adds about 2%
+/// to a timing and takes little CPU.
 pub(crate) fn wait(what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
     while !done()? {

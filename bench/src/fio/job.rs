@@ -55,9 +55,9 @@ const STANDARD: [(&str, Job); 12] = [
 pub(crate) fn select(wanted: &[String], smoke: bool) -> Result<Vec<(&'static str, Job)>> {
     let names = STANDARD.map(|(name, _)| name);
     // An exact name selects only that job, even if it is a prefix of others.
-    let means =
+    let selects =
         |word: &str, name: &str| name == word || !names.contains(&word) && name.starts_with(word);
-    if let Some(word) = wanted.iter().find(|word| !names.iter().any(|name| means(word, name))) {
+    if let Some(word) = wanted.iter().find(|word| !names.iter().any(|name| selects(word, name))) {
         return Err(Error::Tool(format!("no job begins with {word:?}; choose from {names:?}")));
     }
     let is_wanted = |(name, job): &(&str, Job)| match wanted {
@@ -65,7 +65,7 @@ pub(crate) fn select(wanted: &[String], smoke: bool) -> Result<Vec<(&'static str
             !job.extra.is_empty() || job.connections > 1 || job.volumes > 1 || job.rw == "read"
         }
         [] => true,
-        _ => wanted.iter().any(|word| means(word, name)),
+        _ => wanted.iter().any(|word| selects(word, name)),
     };
     Ok(STANDARD.into_iter().filter(is_wanted).collect())
 }

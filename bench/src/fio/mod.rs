@@ -74,7 +74,8 @@ impl Length {
 
     fn is_reached_early(self, so_far: &Figures) -> bool {
         let Self::Written { bytes, seconds, seconds_max } = self else { return false };
-        // A status report comes slightly early, and fio mishandles a signal while it exits.
+        // Allow for a status report that comes slightly early. Do not interrupt fio near its time
+        // limit, because it mishandles a signal while it exits.
         let is_time = (seconds - 0.25..seconds_max - 1.5).contains(&so_far.seconds());
         is_time && so_far.written_bytes() >= bytes as f64
     }
@@ -178,7 +179,7 @@ impl Fio {
     }
 
     pub(crate) fn signal(&mut self, signal: Signal) -> Result<()> {
-        // The pid of a reaped process may have been reused.
+        // Do not signal a reaped process, whose pid may have been reused.
         if self.has_ended()? {
             return Ok(());
         }

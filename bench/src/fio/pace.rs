@@ -98,7 +98,7 @@ fn pace(moments: &[u64], counts: &[(u64, u64)], operations: u64, seconds: usize)
     let (mut later, mut waiting) = (moments, 0);
     for (until_ms, count) in counts.iter().copied().chain([(u64::MAX, rest)]) {
         waiting += count;
-        let (now, behind) = later.split_at(later.partition_point(|&ms| ms <= until_ms));
+        let (now, after) = later.split_at(later.partition_point(|&ms| ms <= until_ms));
         // Spread the count evenly over the milliseconds that had completions, so that a stall gets
         // none.
         for ms in now {
@@ -107,7 +107,7 @@ fn pace(moments: &[u64], counts: &[(u64, u64)], operations: u64, seconds: usize)
             }
         }
         if !now.is_empty() {
-            (later, waiting) = (behind, 0);
+            (later, waiting) = (after, 0);
         }
     }
     let iops_by_second: Vec<u64> = by_second.iter().map(|count| count.round() as u64).collect();

@@ -30,7 +30,7 @@ pub(super) trait Node {
 
     /// Whether to read from this socket now, or to apply backpressure. `backlog` is the number of
     /// bytes queued for the slowest follower.
-    fn takes(&self, link: &Link, backlog: usize) -> bool;
+    fn may_read(&self, link: &Link, backlog: usize) -> bool;
 
     /// Handles new bytes in the link's inbox. An error closes the link.
     fn received(&mut self, link: &mut Link) -> io::Result<()>;
@@ -111,7 +111,7 @@ impl Driver<'_> {
     /// Runs one turn. Returns false if the node should exit.
     fn turn(&mut self, node: &mut dyn Node, options: LoopOptions) -> io::Result<bool> {
         let backlog = self.links.backlog();
-        let more = self.links.all.iter().any(|link| link.readable && node.takes(link, backlog));
+        let more = self.links.all.iter().any(|link| link.readable && node.may_read(link, backlog));
         self.wait(if more { Duration::ZERO } else { options.spin }, !more)?;
         for event in self.events.drain(..) {
             let (data, flags) = (event.data, event.flags);
@@ -135,7 +135,7 @@ impl Driver<'_> {
         let mut gone = None;
         let backlog = self.links.backlog();
         for link in &mut self.links.all {
-            if !link.readable || !node.takes(link, backlog) {
+            if !link.readable || !node.may_read(link, backlog) {
                 continue;
             }
             let outcome =

@@ -24,7 +24,7 @@ impl Follower {
 }
 
 impl Node for Follower {
-    fn takes(&self, _: &Link, _: usize) -> bool {
+    fn may_read(&self, _: &Link, _: usize) -> bool {
         !self.log.is_full()
     }
 

@@ -11,7 +11,7 @@ const RECEIVE_BYTES: usize = 256 << 10;
 /// is also read without a copy.
 const LARGE_BYTES: usize = 64 << 10;
 /// The read-ahead after a large payload, which is sized for headers only.
-const BEHIND_LARGE_BYTES: usize = 512;
+const SMALL_READ_AHEAD_BYTES: usize = 512;
 /// The maximum size of a payload buffer, which is the arena's largest contiguous allocation.
 pub(super) const PIECE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of payload buffers in one read. Their 4 MiB exceed a socket's buffer.
@@ -114,7 +114,7 @@ impl Inbox {
         }
         self.direct = 0;
         let mut buffers = ReceiveBuffers::new();
-        let mut behind = RECEIVE_BYTES;
+        let mut read_ahead = RECEIVE_BYTES;
         if let Some(filling) = &mut self.filling {
             let missing = filling.len - filling.filled;
             buffers.extend(filling.rest().take(PIECES_MAX).map(IoSliceMut::new));
@@ -123,12 +123,12 @@ impl Inbox {
                 return buffers;
             }
             if missing >= LARGE_BYTES {
-                behind = BEHIND_LARGE_BYTES;
+                read_ahead = SMALL_READ_AHEAD_BYTES;
             }
         }
         let free = &mut self.buffer[self.end..];
-        let behind = behind.min(free.len());
-        buffers.push(IoSliceMut::new(&mut free[..behind]));
+        let read_ahead = read_ahead.min(free.len());
+        buffers.push(IoSliceMut::new(&mut free[..read_ahead]));
         buffers
     }
 

@@ -77,7 +77,7 @@ impl Log {
 
     /// Queues a batch for the next frame.
     pub(super) fn append(&mut self, payload: Payload) -> Serial {
-        payload.iter().for_each(|piece| self.variant.look_at(piece));
+        payload.iter().for_each(|piece| self.variant.checksum(piece));
         self.waiting_bytes += payload.iter().map(|piece| piece.len()).sum::<usize>();
         self.waiting.push_back(payload);
         self.appended += 1;

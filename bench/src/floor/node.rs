@@ -63,7 +63,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let mut links = Links::default();
     let Some(socket) = args.socket else {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        say(&listener.local_addr()?.to_string())?;
+        print_line(&listener.local_addr()?.to_string())?;
         let (stream, _) = listener.accept()?;
         let primary = join(&mut links, stream, PeerKind::Primary, &pool)?;
         return drive(&mut Follower::new(log, primary), links, disk.as_mut(), options);
@@ -80,7 +80,7 @@ pub fn run_node(args: NodeArgs) -> io::Result<()> {
     let listener = UnixListener::bind(socket)?;
     let served = FloorExports { count: args.exports, bytes: args.bytes };
     let mut primary = Primary::new(pool, listener, served, log, data, followers);
-    say(READY)?;
+    print_line(READY)?;
     drive(&mut primary, links, disk.as_mut(), options)
 }
 
@@ -95,7 +95,7 @@ fn join(
     Ok(links.add(stream.into(), kind, Inbox::new(pool.clone(), &[])))
 }
 
-fn say(line: &str) -> io::Result<()> {
+fn print_line(line: &str) -> io::Result<()> {
     let mut stdout = io::stdout();
     writeln!(stdout, "{line}")?;
     stdout.flush()

@@ -191,7 +191,7 @@ impl Primary {
             return Ok(());
         };
         let Some(read) = &mut self.reads[index] else { return Ok(()) };
-        self.log.variant.look_at(&buf);
+        self.log.variant.checksum(&buf);
         read.pieces[piece as usize] = Some(buf.freeze());
         read.missing -= 1;
         if read.missing > 0 {
@@ -285,7 +285,7 @@ impl Node for Primary {
         Ok(())
     }
 
-    fn takes(&self, link: &Link, backlog: usize) -> bool {
+    fn may_read(&self, link: &Link, backlog: usize) -> bool {
         let crowded = self.log.is_full() || backlog > BACKLOG_BYTES_MAX;
         !(crowded && matches!(link.kind, PeerKind::Client(_)))
     }

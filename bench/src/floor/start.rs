@@ -26,7 +26,7 @@ pub struct Variant {
 
 impl Variant {
     /// Computes and discards the payload's checksums, if this variant enables them.
-    pub(super) fn look_at(self, payload: &[u8]) {
+    pub(super) fn checksum(self, payload: &[u8]) {
         if self.checksums {
             for block in payload.chunks_exact(BLOCK_BYTES) {
                 std::hint::black_box(block_crc(block));

@@ -40,7 +40,7 @@ pub(crate) struct PublishArgs {
 pub(crate) fn run(args: &PublishArgs) -> Result<()> {
     let root = args.root.clone().unwrap_or_else(|| ROOT.into());
     let mut report = Report::load(&root.join(pages::OUTCOME))?;
-    // This finds a missing block before any time is spent.
+    // Render the pages first, so that a missing marker fails before the long measurements.
     pages::update(&root, &report)?;
     if args.render_only {
         return Ok(());
@@ -56,7 +56,8 @@ pub(crate) fn run(args: &PublishArgs) -> Result<()> {
             false => Err(Error::Tool("too little time is left; see --minutes".to_owned())),
         };
         let saved = measured.and_then(|mut measured| {
-            // The binary stays the same even if the checkout changes during the run.
+            // Label all tables with one commit, because the binary stays the same even if the
+            // checkout changes during the run.
             measured.machine.commit = commit.get_or_insert(measured.machine.commit).clone();
             report.measurements.retain(|old| old.name != table.name);
             report.measurements.push(measured);

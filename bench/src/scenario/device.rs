@@ -18,7 +18,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const SIDES: [&str; 2] = ["Baseline", "Device"];
-/// An idle replica starts to apply its log after this long, which must not slow the local disk's run.
+/// An idle replica starts to apply its log after this long. The benchmark waits for that, so that
+/// the apply pass does not slow the local disk's run.
 const IDLE: Duration = Duration::from_secs(2);
 
 fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {

@@ -19,7 +19,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const SIDES: [&str; 2] = ["Baseline", "Rebuild"];
-/// The default replacement delay of ten minutes would only add waiting.
+/// Node flags that shorten the replacement delay from ten minutes, and disable automatic
+/// rebalancing.
 const SETTINGS: [&str; 4] = ["--replace-after", "10s", "--rebalance", "asked"];
 /// A pause that lets deleted data's space return to the file system.
 const RECLAIM: Duration = Duration::from_secs(3);
@@ -84,7 +85,8 @@ fn rebuild(nodes: &Nodes) -> Result<f64> {
     Ok(timed(|| wait_healthy(nodes, 3))?.1)
 }
 
-/// Also waits until disk usage is stable, because reclaiming space slows all other I/O.
+/// Reduces the volume to two replicas. It then waits until disk usage is stable, because reclaiming
+/// space slows all other I/O.
 fn drop_replica(nodes: &Nodes, dir: &Path) -> Result<()> {
     nodes.cluster.cli(0, &["volume", "replicas", VOLUME, "2"])?;
     wait_healthy(nodes, 2)?;

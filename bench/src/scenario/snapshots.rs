@@ -77,7 +77,7 @@ fn create(nodes: &Nodes, options: &Options, round: u32, table: &mut Table) -> Re
 }
 
 fn delete(nodes: &Nodes, options: &Options, round: u32, table: &mut Table) -> Result<()> {
-    /// A saturated queue would hide what a deletion adds to the latency.
+    /// The load is light, because a saturated queue would hide the latency that a deletion adds.
     const LOAD: Job = Job::small("randrw", 4);
     /// The blocks that are written between two snapshots.
     const CHANGES: u32 = 64;

@@ -48,7 +48,8 @@ pub(crate) fn volume_name(number: u32) -> String {
 }
 
 impl Subject {
-    /// Starts a server with `count` volumes that together have `bytes`. Holdfast's nodes get `args`.
+    /// Starts a server with `count` volumes that together have `bytes`. Holdfast's nodes get
+    /// `args`.
     pub(crate) fn start(
         kind: Kind,
         dir: &Path,

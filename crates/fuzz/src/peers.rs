@@ -30,15 +30,15 @@ impl TlsPeer {
     fn new() -> Self {
         uncounted(|| {
             let (key_store, made_s) =
-                (sure(KeyStore::recreate(&TrustStore::default(), NODE)), now_s());
-            Self { shown: Arc::new(sure(key_store.certify(&[], made_s))), key_store, made_s }
+                (must(KeyStore::recreate(&TrustStore::default(), NODE)), now_s());
+            Self { shown: Arc::new(must(key_store.certify(&[], made_s))), key_store, made_s }
         })
     }
 }
 
 /// Unwraps a result that must be `Ok` for every fuzz input.
 #[track_caller]
-pub(crate) fn sure<T>(result: Result<T, impl Debug>) -> T {
+pub(crate) fn must<T>(result: Result<T, impl Debug>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => panic!("{error:?}"),
@@ -47,7 +47,7 @@ pub(crate) fn sure<T>(result: Result<T, impl Debug>) -> T {
 
 pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     thread_local! {
-        static RUNTIME: Runtime = uncounted(|| sure(Builder::new_current_thread().enable_all().build()));
+        static RUNTIME: Runtime = uncounted(|| must(Builder::new_current_thread().enable_all().build()));
     }
     RUNTIME.with(|runtime| runtime.block_on(work))
 }
@@ -56,13 +56,13 @@ pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
 pub(crate) fn connection() -> (Stream, Stream) {
     // Unlike Rust's `main`, libFuzzer's does not ignore SIGPIPE. The handler stays installed after
     // the listener is dropped.
-    drop(sure(signal(SignalKind::pipe())));
-    let (near, far) = sure(UnixStream::pair());
-    (sure(Stream::unix(near)), sure(Stream::unix(far)))
+    drop(must(signal(SignalKind::pipe())));
+    let (near, far) = must(UnixStream::pair());
+    (must(Stream::unix(near)), must(Stream::unix(far)))
 }
 
 /// Sends as much of `bytes` as the other side accepts, and then shuts down the write side.
-pub(crate) async fn say(stream: &mut Stream, bytes: &[u8]) {
+pub(crate) async fn send_and_close(stream: &mut Stream, bytes: &[u8]) {
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
 }

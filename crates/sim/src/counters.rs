@@ -29,7 +29,7 @@ counts! {
     simulated_ms,
     /// Turns after which requests waited for a limit, or background work for its pacer.
     throttled_turns,
-    /// Shares that limited a volume's depth.
+    /// Disk share updates that limited a volume's queue depth.
     shares_limited,
     /// Power cuts.
     cuts,
@@ -71,7 +71,7 @@ counts! {
     io_errors,
     /// Disks made slow.
     slow_disks,
-    /// Disks filled up by others.
+    /// Disks that other users of the file system filled.
     full_disks,
     /// Full disks that regained free space.
     space_returned,
@@ -147,9 +147,9 @@ counts! {
     reads_in_hand_over,
     /// Reads sent to another node.
     remote_reads,
-    /// Volumes that grants listed as fenced.
+    /// Volumes that lease grants listed as fenced.
     fences_listed,
-    /// Shards that took no turns for a while, beside one that did.
+    /// Times that one shard stalled while the other shard of its node kept running.
     shard_stalls,
     /// Streams from an engine to a replica on another shard of its node.
     streams_between_shards,
@@ -193,7 +193,7 @@ counts! {
     relays_admitted,
     /// Writes that an NVMe host retried because it had lost their controller.
     writes_failed_over,
-    /// Writes that an NVMe controller returned because it had lost its claim.
+    /// Writes that an NVMe controller failed with a path error because it had lost its claim.
     path_errors,
     /// Replacement replicas that were added.
     replicas_added,
@@ -282,7 +282,7 @@ counts! {
     reachability_checks,
     /// Requests to the object store that failed or were repeated.
     store_failures,
-    /// Objects that were stored after their sender had ended.
+    /// Objects that were stored after the process that sent them had exited.
     posthumous_writes,
     /// Engines that stopped cleanly and were started elsewhere.
     clean_moves,
@@ -294,7 +294,7 @@ counts! {
     backups_verified,
     /// Backups that were cancelled during their upload.
     backups_cancelled,
-    /// Times that were restored and compared with the volume's history.
+    /// Points in time that were restored and compared with the volume's history.
     times_verified,
     /// Packs that a collector deleted.
     packs_collected,

@@ -9,7 +9,7 @@ pub const SEEDS: u64 = 1000;
 /// Runs with fewer seeds than this are not checked for coverage.
 pub const SEEDS_MIN: u64 = 20;
 /// A minimum that scales to less than this is skipped, because a run could miss it by chance.
-const JUDGED_MIN: u64 = 5;
+const CHECKED_MIN: u64 = 5;
 
 /// Returns the minimum of each counter, by name, for [`SEEDS`] seeds of `scenario`.
 #[must_use]
@@ -251,7 +251,7 @@ pub fn missing(scenario: Scenario, counts: &Counts, seeds: u64) -> Option<Vec<St
     }
     let each = of(scenario).iter();
     let scaled = each.map(|(name, minimum)| (*name, minimum * seeds / SEEDS));
-    let judged = scaled.filter(|(_, minimum)| *minimum >= JUDGED_MIN);
+    let judged = scaled.filter(|(_, minimum)| *minimum >= CHECKED_MIN);
     let found = |name: &str| counts.each().find(|count| count.0 == name).map_or(0, |count| count.1);
     let missing = judged.filter(|(name, minimum)| found(name) < *minimum);
     Some(

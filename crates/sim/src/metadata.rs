@@ -60,7 +60,7 @@ impl SimMetadata {
         self.away
     }
 
-    /// The group loses or regains its quorum.
+    /// Makes the group lose its quorum (`true`) or regain it (`false`).
     pub fn set_away(&mut self, away: bool) {
         self.away = away;
     }

@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-/// A handle on one simulation's trace; clones share it.
+/// A handle on one simulation's trace. Cloned handles append to the same trace.
 #[derive(Clone, Default)]
 pub struct Trace {
     state: Rc<State>,

@@ -1,4 +1,4 @@
-//! The timed steps that the rows are made of.
+//! The timed steps of the backup benchmarks.
 
 use crate::nodes::Nodes;
 use crate::sampling::wait;

@@ -26,7 +26,7 @@ fn options() -> DiskStoreOptions {
 /// The buffer pool's size, for log frames and map pages in flight.
 const POOL_BYTES: usize = 64 << 20;
 /// The number of records in one append, which is a small fraction of any log.
-const TOGETHER: usize = 32;
+const BATCH_RECORDS: usize = 32;
 const STREAM: StreamSession = StreamSession(1);
 
 /// Writes zeroes to the replica of `volume` on the disk at `root`, in its last engine's epoch, and
@@ -39,7 +39,7 @@ pub(super) fn fill(root: &Path, volume: VolumeId, areas: &[(u64, u64)]) -> Resul
         areas.iter().flat_map(|(first, bytes)| (*first..first + bytes).step_by(RECORD_BYTES_MAX));
     let mut starts = all.map(|first| first / record).peekable();
     while starts.peek().is_some() {
-        let some: Vec<u64> = starts.by_ref().take(TOGETHER).collect();
+        let some: Vec<u64> = starts.by_ref().take(BATCH_RECORDS).collect();
         filler.write(&some)?;
     }
     filler.finish()

@@ -90,7 +90,7 @@ fn first_read(nodes: &Nodes, name: &str, record: Record<'_>) -> Result<()> {
             |volume| count(&volume, |it| it["state"] != "streaming" || it["lag"] != 0) == 0;
         wait("replicas in sync", || Ok(nodes.show(name).is_ok_and(in_sync))).map(|()| ms)
     };
-    // All earlier leases must have expired.
+    // Let earlier leases expire, so that the timing does not include waiting for them.
     std::thread::sleep(LEASE);
     let attach = ["volume", "attach", name, "--node", cluster.name(0)];
     record("Attach, ms", ms_after(&|| cluster.cli(0, &attach).map(drop))?);

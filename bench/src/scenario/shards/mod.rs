@@ -38,9 +38,9 @@ const LOADS: [(&str, Load); 5] = [
 ];
 /// The first layout is the base of all ratios.
 const LAYOUTS: [(&str, Layout); 3] = [
-    ("1 shard", Layout { shards: 1, apart: false }),
-    ("2 shards", Layout { shards: 2, apart: false }),
-    ("engines apart", Layout { shards: 2, apart: true }),
+    ("1 shard", Layout { shards: 1, cross_shard: false }),
+    ("2 shards", Layout { shards: 2, cross_shard: false }),
+    ("engines apart", Layout { shards: 2, cross_shard: true }),
 ];
 
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-/// Each sample has a new node, so that no other sample's log is applied meanwhile.
+/// Measures one load on a new node, so that no other sample's log is applied meanwhile.
 async fn measure(dir: &Path, layout: Layout, load: Load, length: Duration) -> Result<Sample> {
     let disks = tempfile::tempdir_in(dir)?;
     let shards = node::start(disks.path(), layout).await?;

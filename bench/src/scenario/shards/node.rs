@@ -19,7 +19,7 @@ const ARENA_BYTES: usize = 128 << 20;
 pub(super) struct Layout {
     pub(super) shards: usize,
     /// Each engine runs on the shard of the other volume's disk, as it may after a replica's move.
-    pub(super) apart: bool,
+    pub(super) cross_shard: bool,
 }
 
 pub(super) async fn start(dir: &Path, layout: Layout) -> Result<ShardHandle> {
@@ -36,7 +36,7 @@ pub(super) async fn start(dir: &Path, layout: Layout) -> Result<ShardHandle> {
         let (history, blocks) = (HistoryId::from_u128(1), load::BLOCKS);
         let new = NewVolume { volume, replica, history, blocks, encrypted: false };
         shards.create_replica(disk, new).await?;
-        shards.assign(volume, Some(disks[at ^ usize::from(layout.apart)].disk)).await;
+        shards.assign(volume, Some(disks[at ^ usize::from(layout.cross_shard)].disk)).await;
         let members = vec![MemberSpec { replica, node: NODE, disk, voter: true, leaving: false }];
         let attach = AttachVolume {
             volume,
@@ -58,7 +58,7 @@ fn parts(paths: Vec<PathBuf>) -> Result<ShardParts> {
     let pool = BufPool::new(ARENA_BYTES);
     let disks = paths.iter().map(|path| open(path, &pool)).collect::<Result<_>>()?;
     let (proposals, _) = tokio::sync::mpsc::channel(1);
-    // Busy polling would count as the CPU time of requests.
+    // Disable busy polling, which would count as the CPU time of requests.
     let (lease_ms, shrink_after_ms, poll_us) = (1000, 5000, 0);
     Ok(ShardParts { pool, disks, node: NODE, lease_ms, shrink_after_ms, poll_us, proposals })
 }

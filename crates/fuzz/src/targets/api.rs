@@ -82,7 +82,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     };
     let daemon = Arc::new(Daemon::default());
     let answers = RUNTIME.with(|runtime| runtime.block_on(exchange(daemon.clone(), &stream)));
-    let statuses = judge(&answers, labels);
+    let statuses = check_responses(&answers, labels);
     if let Some(requests) = requests {
         // The server closes the connection after a request whose body it did not read.
         assert!((1..=requests).contains(&statuses), "{statuses} answers to {requests} requests");
@@ -189,7 +189,7 @@ async fn exchange(daemon: Arc<Daemon>, stream: &[u8]) -> Vec<u8> {
 
 /// Validates and counts the responses. They are delimited by their status lines, because a response
 /// to HEAD has a content length but no body.
-fn judge(answers: &[u8], labels: &mut Labels) -> usize {
+fn check_responses(answers: &[u8], labels: &mut Labels) -> usize {
     const FIRST: &[u8] = b"HTTP/1.";
     const STATUS_AT: usize = "HTTP/1.1 ".len();
     let starts: Vec<usize> = answers

@@ -1,7 +1,7 @@
 //! The objects of a backup target: their parsers, and the readers of authentic but malformed ones.
 //!
-//! Checked: listing, restoring, verifying and collecting end without a panic and within the bound on
-//! memory, and a restore yields ascending data that lies within its volume.
+//! Checked: listing, restoring, verifying and collecting end without a panic and within the bound
+//! on memory, and a restore yields ascending data that lies within its volume.
 
 use crate::{Input, Labels, Target};
 use futures_util::StreamExt as _;
@@ -17,7 +17,8 @@ pub(super) const TARGET: Target = Target {
     seeds,
 };
 
-/// A small input can describe a tree of 64 TiB, whose reading takes long without being wrong.
+/// The limit on object reads. A small input can describe a valid tree of 64 TiB, which would take
+/// too long to read.
 const REQUESTS_MAX: u64 = 300;
 const PIECES_MAX: usize = 8;
 

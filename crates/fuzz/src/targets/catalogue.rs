@@ -244,7 +244,7 @@ fn check_transition(
             old.epoch.get() + later,
             "only a grant, a recovery or a disk move raises the epoch, and by one"
         );
-        assert!(!are_apart(old) || are_apart(new), "two replicas now share a node");
+        assert!(!on_distinct_nodes(old) || on_distinct_nodes(new), "two replicas now share a node");
         assert!(new.size_bytes >= old.size_bytes, "a volume shrank");
         let number = |catalogue: &Catalogue| catalogue.attachment_no(new.id);
         assert!(number(after) >= number(before), "the attachment number decreased");
@@ -256,7 +256,7 @@ fn check_transition(
 }
 
 /// Whether each replica is on a node of its own.
-fn are_apart(volume: &Volume) -> bool {
+fn on_distinct_nodes(volume: &Volume) -> bool {
     let mut nodes: Vec<NodeId> = volume.set.all().map(|copy| copy.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -296,10 +296,10 @@ fn see(command: &Command, result: &Result<CommandOutcome, Rejected>, labels: &mu
 
 /// Covers a cluster's life cycle, snapshots, stored commands and messages.
 fn seeds() -> Vec<Vec<u8>> {
-    let mut life = vec![mode::COMMANDS];
+    let mut script = vec![mode::COMMANDS];
     let mut step = |bytes: &[u8]| {
-        life.push(if life.len() % 5 == 0 { 2 } else { 0 });
-        life.extend_from_slice(bytes);
+        script.push(if script.len() % 5 == 0 { 2 } else { 0 });
+        script.extend_from_slice(bytes);
     };
     step(&[0, 0, 0]);
     for node in 0..5 {
@@ -365,7 +365,7 @@ fn seeds() -> Vec<Vec<u8>> {
     }
     step(&[2, 0, 1, 1]);
     step(&[1, 0, 1, 1]);
-    let mut seeds = vec![life, vec![mode::COMMANDS, 0, 0, 0, 0, 1, 255, 0, 0, 0, 1, 241, 255, 4]];
+    let mut seeds = vec![script, vec![mode::COMMANDS, 0, 0, 0, 0, 1, 255, 0, 0, 0, 1, 241, 255, 4]];
 
     let mut machine = FuzzStateMachine::default();
     let known = KnownIds::few();

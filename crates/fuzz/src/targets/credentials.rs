@@ -5,7 +5,7 @@
 //! - tokens and key sources survive a round trip through their text form;
 //! - a token is redacted whatever text surrounds it.
 
-use crate::peers::{MEMBER, NODE, STRANGER, block_on, sure};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, must};
 use crate::{Input, Labels, Target};
 use holdfast_keys::{KeyError, KeySource, Keyring, wrapped_by};
 use holdfast_trust::{Fingerprint, SKEW_MAX_S, Token, check_issuer, redact};
@@ -64,7 +64,7 @@ fn chain(input: &[u8], labels: &mut Labels) {
 }
 
 fn any_token() -> String {
-    sure(Token::generate(Fingerprint([1; 32]))).reveal()
+    must(Token::generate(Fingerprint([1; 32]))).reveal()
 }
 
 fn token(input: &[u8], labels: &mut Labels) {
@@ -81,7 +81,7 @@ fn token(input: &[u8], labels: &mut Labels) {
 }
 
 fn keyring(keys: String) -> Keyring {
-    Keyring::with_environment(vec![sure("env:KEYS".parse())], move |_| Some(keys.clone()))
+    Keyring::with_environment(vec![must("env:KEYS".parse())], move |_| Some(keys.clone()))
 }
 
 fn wrapped(input: &[u8], labels: &mut Labels) {
@@ -104,7 +104,7 @@ fn wrapping_keys(input: &[u8], labels: &mut Labels) {
     let Ok(wrapped) = block_on(keys.wrap(VOLUME, &[9; 32])) else {
         return labels.see(format_args!("wrapping keys: refused"));
     };
-    assert_eq!(*sure(block_on(keys.unwrap(VOLUME, &wrapped))), [9; 32]);
+    assert_eq!(*must(block_on(keys.unwrap(VOLUME, &wrapped))), [9; 32]);
     labels.see(format_args!("wrapping keys: taken"));
 }
 

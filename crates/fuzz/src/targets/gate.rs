@@ -4,7 +4,7 @@
 //! The gate must admit only the trusted key, and only with its own node id. It must identify an
 //! applicant by the key that the applicant presented.
 
-use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, say, sure};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, send_and_close, must};
 use crate::{Input, Labels, Target};
 use holdfast_io::net::tls;
 use holdfast_link::gate::admission::{self, AdmissionReply, AdmissionRequest, Applicant};
@@ -53,16 +53,16 @@ fn run(input: &[u8], labels: &mut Labels) {
         PeerIdentity::Stranger => Some(STRANGER.shown.clone()),
         PeerIdentity::Member => Some(MEMBER.shown.clone()),
     };
-    let key = shown.as_ref().map(|shown| sure(key_of(&shown.cert)));
+    let key = shown.as_ref().map(|shown| must(key_of(&shown.cert)));
     let gate = PeerGate::new(MEMBER.key_store.clone(), Vec::new(), false);
     let (arrival, ()) = block_on(async {
         let (mut near, mut far) = connection();
         let call = async {
             if who != PeerIdentity::Plain {
                 let config = tls::client_config(Arc::new(KeyPossessionVerifier), shown);
-                sure(far.connect_tls(config, sure(SERVER_NAME.try_into())).await);
+                must(far.connect_tls(config, must(SERVER_NAME.try_into())).await);
             }
-            say(&mut far, client_bytes).await;
+            send_and_close(&mut far, client_bytes).await;
         };
         tokio::join!(async move { gate.admit(&mut near, "host:1").await }, call)
     });
@@ -93,7 +93,7 @@ fn reply(mut client_bytes: &[u8], labels: &mut Labels) {
             let mut key_store = STRANGER.key_store.clone();
             key_store.follow(NODE, &trust_store);
             key_store.take_keys(keys);
-            sure(key_store.certify(&[], STRANGER.made_s));
+            must(key_store.certify(&[], STRANGER.made_s));
             labels.see(format_args!("reply: keys"));
         }
         Ok(_) => labels.see(format_args!("reply: words")),
@@ -103,7 +103,7 @@ fn reply(mut client_bytes: &[u8], labels: &mut Labels) {
 
 fn framed(message: &impl serde::Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
-    sure(block_on(admission::send(&mut bytes, message)));
+    must(block_on(admission::send(&mut bytes, message)));
     bytes
 }
 
@@ -116,13 +116,13 @@ fn hello(from: NodeId) -> Vec<u8> {
         purpose: HelloPurpose::Meta,
     };
     let mut bytes = Vec::new();
-    sure(block_on(greeting::send(&mut bytes, &Frame::Hello(hello))));
+    must(block_on(greeting::send(&mut bytes, &Frame::Hello(hello))));
     bytes
 }
 
 fn seeds() -> Vec<Vec<u8>> {
     let other = NodeId::from_u128(2);
-    let token = sure(Token::generate(Fingerprint([1; 32])));
+    let token = must(Token::generate(Fingerprint([1; 32])));
     let applicant = Applicant {
         token,
         cluster: None,

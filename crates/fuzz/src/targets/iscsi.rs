@@ -111,12 +111,12 @@ fn log_in(
     labels: &mut Labels,
 ) -> Option<Box<NegotiatedSession>> {
     let mut negotiation = LoginNegotiation::new([7; 17]);
-    let mut told = 0;
+    let mut sent_bytes = 0;
     let mut pieces = client_bytes.chunks(piece);
     loop {
         let progress = negotiation.step(targets);
-        told += negotiation.output().len();
-        assert!(told.is_multiple_of(4), "a PDU is not padded to four bytes");
+        sent_bytes += negotiation.output().len();
+        assert!(sent_bytes.is_multiple_of(4), "a PDU is not padded to four bytes");
         negotiation.sent();
         let end = match progress {
             None => continue,
@@ -202,9 +202,9 @@ fn drive(
             let (pieces, total) = session.gather();
             let mut sent = behavior.piece.min(total);
             for piece in &pieces {
-                let heard = &piece[..sent.min(piece.len())];
-                checker.receive(heard);
-                sent -= heard.len();
+                let chunk = &piece[..sent.min(piece.len())];
+                checker.receive(chunk);
+                sent -= chunk.len();
             }
             drop(pieces);
             session.sent(behavior.piece.min(total));

@@ -36,8 +36,8 @@ pub(super) const TARGET: Target = Target {
 
 const SECRET: &str = "DHHC-1:01:YWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWFhYWF3F7HK:";
 
-// The input is a mode followed by steps. Each step is a kind, a queue, a length and that many bytes.
-// Steps other than `RAW` get valid digests, which mutation alone would not find.
+// The input is a mode followed by steps. Each step is a kind, a queue, a length and that many
+// bytes. Steps other than `RAW` get valid digests, which mutation alone would not find.
 const RAW: u8 = 0;
 const CAPSULE: u8 = 1;
 const DATA: u8 = 2;

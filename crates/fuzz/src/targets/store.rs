@@ -69,7 +69,7 @@ fn run(input: &[u8], labels: &mut Labels) {
     if forge {
         reseal(base, &mut image);
     }
-    look(&image, labels);
+    check_inspection(&image, labels);
     open(base, image, forge, labels);
 }
 
@@ -126,14 +126,15 @@ fn reseal(base: &BaseImage, image: &mut Image) {
     rechain(image, base.files, &base.ring);
 }
 
-/// Recomputes the log's checksums from the superblock's start, and returns the blocks of its frames.
+/// Recomputes the log's checksums from the superblock's start, and returns the blocks of its
+/// frames.
 fn rechain(image: &mut Image, files: store::Files, ring: &holdfast_wal::Ring) -> Vec<u64> {
     let start = &image.block(files.superblock, 0)[store::WAL_START_AT..];
     log::rechain(image, ring, Input::new(start).u64(), Input::new(&start[24..]).u32())
 }
 
 /// Runs the offline inspection, and asserts that it leaves the disk unchanged.
-fn look(image: &Image, labels: &mut Labels) {
+fn check_inspection(image: &Image, labels: &mut Labels) {
     let mut disk = TestDisk::over(image.clone());
     match inspect::inspect(&mut disk, true) {
         Ok(found) => {

@@ -7,7 +7,7 @@
 //! - a wrapped key exists exactly as long as its volume is active;
 //! - a Raft snapshot preserves all of this state.
 
-use crate::peers::sure;
+use crate::peers::must;
 use crate::{Input, Labels, Target};
 use holdfast_meta::fuzzing::{FuzzStateMachine, ProposalResult};
 use holdfast_meta::{
@@ -73,12 +73,12 @@ fn run(input: &[u8], labels: &mut Labels) {
             "a rejected command changed the catalogue"
         );
         labels.see(format_args!("{kind:?}: {}", if is_done { "done" } else { "refused" }));
-        judge(&before, machine.catalogue());
+        check_transition(&before, machine.catalogue());
     }
     let reached = machine.catalogue().trust_store().generation().min(2) as usize;
     labels.see(format_args!("{}", ["plain", "secured", "rotated"][reached]));
     assert!(
-        sure(FuzzStateMachine::load(&machine.raft_snapshot())).catalogue() == machine.catalogue()
+        must(FuzzStateMachine::load(&machine.raft_snapshot())).catalogue() == machine.catalogue()
     );
 }
 
@@ -154,7 +154,7 @@ fn grant(bits: u8, volume: VolumeId) -> Grant {
 fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
     VolumeSummary {
         id,
-        name: sure(format!("v{name}").parse()),
+        name: must(format!("v{name}").parse()),
         size_bytes: 1 << 20,
         logical_block_bytes: 512,
         history: HistoryId::from_u128(1),
@@ -171,7 +171,7 @@ fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
     }
 }
 
-fn judge(before: &Catalogue, after: &Catalogue) {
+fn check_transition(before: &Catalogue, after: &Catalogue) {
     let (old, trust_store) = (before.trust_store(), after.trust_store());
     assert!(
         trust_store == old || trust_store.version() > old.version(),
@@ -207,15 +207,15 @@ fn judge(before: &Catalogue, after: &Catalogue) {
 
 /// Returns a secure cluster's life cycle, and two prefixes of it.
 fn seeds() -> Vec<Vec<u8>> {
-    let mut life =
+    let mut steps =
         vec![(Kind::PutNode, [0, 0, 1]), (Kind::PutNode, [1, 0, 2]), (Kind::PutDisk, [0, 0, 1])];
     for from in 0..2 {
-        life.push((Kind::Renew, [0, 100 + from, from]));
+        steps.push((Kind::Renew, [0, 100 + from, from]));
         for step in 0..STEPS.len() as u8 {
-            life.extend([0, 1].map(|node| (Kind::Advance, [node, 10 * from + node, step])));
+            steps.extend([0, 1].map(|node| (Kind::Advance, [node, 10 * from + node, step])));
         }
     }
-    life.extend([
+    steps.extend([
         (Kind::Enrol, [2, 50, 3]),
         (Kind::Grant, [0, 3, 1]),
         (Kind::Revoke, [0, 0, 1]),
@@ -225,9 +225,9 @@ fn seeds() -> Vec<Vec<u8>> {
         (Kind::RemoveNode, [2, 1, 0]),
         (Kind::Strike, [2, 0, 0]),
     ]);
-    let life: Vec<_> = life
+    let steps: Vec<_> = steps
         .into_iter()
         .map(|(kind, [id, first, second])| [kind as u8, id, first, second])
         .collect();
-    [3, 12, life.len()].map(|commands| life[..commands].concat()).into()
+    [3, 12, steps.len()].map(|commands| steps[..commands].concat()).into()
 }

@@ -77,17 +77,17 @@ fn run(input: &[u8], labels: &mut Labels) {
         rig.step(&mut input, labels);
     }
     rig.crash(&mut input);
-    let mut harmless = true;
+    let mut undamaged = true;
     let mut forged = false;
     for _ in 0..DAMAGE_MAX {
         if input.is_empty() {
             break;
         }
         forged |= rig.damage(&mut input, labels);
-        harmless = false;
+        undamaged = false;
     }
-    let missing = (!harmless).then(|| input.u8());
-    rig.judge(harmless, forged, missing, labels);
+    let missing = (!undamaged).then(|| input.u8());
+    rig.check_recovery(undamaged, forged, missing, labels);
 }
 
 /// Returns an empty log, which is formatted once for all runs.
@@ -305,7 +305,7 @@ impl ModelledWal {
     fn damage(&mut self, input: &mut Input<'_>, labels: &mut Labels) -> bool {
         let kind = input.u8() % damage::COUNT;
         let blocks = RING.config.ring_bytes() / BLOCK as u64;
-        // Near the start, where the frames are.
+        // Count blocks from the recovery start, so that small numbers hit frames.
         let near = self.start.position.get() % RING.config.ring_bytes() / BLOCK as u64;
         let block = (near + u64::from(input.u16() % 1024)) % blocks;
         let at = RING.base / BLOCK as u64 + block;
@@ -336,11 +336,11 @@ impl ModelledWal {
         forged
     }
 
-    fn judge(&mut self, harmless: bool, forged: bool, missing: Option<u8>, labels: &mut Labels) {
+    fn check_recovery(&mut self, undamaged: bool, forged: bool, missing: Option<u8>, labels: &mut Labels) {
         let before = self.disk.image.clone();
         let shown = dump(&mut self.disk, &self.pool, RING, self.start);
         assert!(self.disk.image == before, "the dump modified the disk");
-        if harmless {
+        if undamaged {
             return self.restart(labels);
         }
         let (wal, seen, end) = match recover(&mut self.disk, &self.pool, self.start, missing) {

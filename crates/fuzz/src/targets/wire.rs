@@ -58,8 +58,8 @@ fn run(input: &[u8], labels: &mut Labels) {
     let chunk = 1 + usize::from(input.u8()) * 37;
     let stream = if mode == RAW { input.rest().to_vec() } else { frames(&mut input, labels) };
     let whole = decode(&stream, usize::MAX, kinds, labels);
-    let cut = decode(&stream, chunk, kinds, &mut Labels::none());
-    assert_eq!(whole, cut, "the decoded frames depend on how the input was split");
+    let split = decode(&stream, chunk, kinds, &mut Labels::none());
+    assert_eq!(whole, split, "the decoded frames depend on how the input was split");
 }
 
 /// Builds frames with valid checksums, and applies the corruption that the input selects.
@@ -107,7 +107,7 @@ fn plain_and_stream_agree(
     bytes.extend_from_slice(body);
     let mut decoder = Decoder::new(BufPool::new(0), kinds);
     feed(&mut decoder, &mut &bytes[..], usize::MAX);
-    // A body that is longer than the decoder's buffer comes in several pieces.
+    // Skip a frame that exceeds the decoder's buffer, since one `feed` delivers only part of it.
     if bytes.len() > holdfast_wire::RECEIVE_BYTES {
         return;
     }

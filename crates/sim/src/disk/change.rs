@@ -17,7 +17,7 @@ pub(super) struct Change {
     pub(super) pages: Vec<PageChange>,
     /// A sync that should have covered this change failed, so no later sync makes the change
     /// durable.
-    pub(super) doomed: bool,
+    pub(super) sync_failed: bool,
     /// A read saw part of the change while it was in flight, so killing the process cannot undo it.
     pub(super) seen: bool,
 }
@@ -39,7 +39,7 @@ pub(super) enum PageChange {
 
 impl Change {
     pub(super) fn new(first: u64, pages: Vec<PageChange>) -> Self {
-        Self { completed_at: u64::MAX, first, pages, doomed: false, seen: false }
+        Self { completed_at: u64::MAX, first, pages, sync_failed: false, seen: false }
     }
 
     /// The page after the last.

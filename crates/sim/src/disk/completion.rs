@@ -53,7 +53,7 @@ impl SimDisk {
         if self.rng.per_million(rate) {
             return self.end_with_fault(op);
         }
-        if let Some(missing) = self.beyond_the_end(&op) {
+        if let Some(missing) = self.check_capacity(&op) {
             return missing;
         }
         let result = match &mut op.kind {
@@ -67,7 +67,7 @@ impl SimDisk {
                     unreachable!("matched above")
                 };
                 if !self.divert_write(op.file, &change, durable) {
-                    self.carry_out(op.file, change, durable);
+                    self.apply_change(op.file, change, durable);
                 }
                 OpResult::Written(bufs)
             }
@@ -78,7 +78,7 @@ impl SimDisk {
             }
             Kind::Allocate(change) | Kind::Discard(change) => {
                 let change = change.clone();
-                self.carry_out(op.file, change, false);
+                self.apply_change(op.file, change, false);
                 OpResult::Done
             }
         };
@@ -97,11 +97,11 @@ impl SimDisk {
                         *page = PageChange::Nothing;
                     }
                 }
-                self.carry_out(op.file, change, false);
+                self.apply_change(op.file, change, false);
             }
             Kind::Sync { .. } => {
                 for change in &mut self.files[op.file].volatile {
-                    change.doomed = true;
+                    change.sync_failed = true;
                 }
             }
             Kind::Allocate(_) => {
@@ -117,7 +117,7 @@ impl SimDisk {
         failed(&self.files, op, "injected EIO")
     }
 
-    fn beyond_the_end(&mut self, op: &InFlight) -> Option<Completion> {
+    fn check_capacity(&mut self, op: &InFlight) -> Option<Completion> {
         let change = op.kind.change()?;
         let name = &self.files[op.file].name;
         if self.options.device {
@@ -146,7 +146,7 @@ impl SimDisk {
     }
 
     /// Applies a change to the live image, and also to the durable image if the change is durable.
-    pub(super) fn carry_out(&mut self, file: usize, mut change: Change, durable: bool) {
+    pub(super) fn apply_change(&mut self, file: usize, mut change: Change, durable: bool) {
         let file = &mut self.files[file];
         change.apply_all(&mut file.live);
         change.completed_at = self.completions;

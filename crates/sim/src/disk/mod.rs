@@ -78,8 +78,8 @@ pub struct SimDisk {
     faults_until_ns: Option<u64>,
     /// The space that other users of the file system occupy.
     taken_bytes: u64,
-    aim: Option<ArmedStrayWrite>,
-    wandered: Vec<StrayWrite>,
+    armed: Option<ArmedStrayWrite>,
+    diverted: Vec<StrayWrite>,
     files: Vec<SimFile>,
     handles: Vec<Handle>,
     in_flight: Vec<InFlight>,
@@ -104,7 +104,7 @@ pub struct BitFlip {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Power {
     On,
-    /// The power fails once this many more operations have completed.
+    /// The power fails when the disk's total number of completions reaches this value.
     OffAfter(u64),
     Off,
 }
@@ -189,8 +189,8 @@ impl SimDisk {
             faults: Faults::NONE,
             faults_until_ns: None,
             taken_bytes: 0,
-            aim: None,
-            wandered: Vec::new(),
+            armed: None,
+            diverted: Vec::new(),
             files,
             handles: Vec::new(),
             in_flight: Vec::new(),
@@ -211,7 +211,7 @@ impl SimDisk {
             (disk.faults, disk.faults_until_ns) = (self.faults, self.faults_until_ns);
         }
         disk.taken_bytes = self.taken_bytes;
-        (disk.aim, disk.wandered) = (self.aim, self.wandered.clone());
+        (disk.armed, disk.diverted) = (self.armed, self.diverted.clone());
         disk
     }
 
@@ -376,7 +376,8 @@ impl SimDisk {
                 Kind::Allocate(Change::new(first, pages))
             }
             Op::Discard { .. } => {
-                // Discarded pages may read as anything.
+                // Discarded pages may read as anything, so each is randomly punched, kept or
+                // garbled.
                 let pages = (0..count)
                     .map(|_| match self.rng.within(0..4) {
                         0..2 => PageChange::Punch,
@@ -445,7 +446,7 @@ impl SimFile {
     fn sync(&mut self, covers: u64) {
         let volatile = std::mem::take(&mut self.volatile);
         for change in volatile {
-            match change.completed_at <= covers && !change.doomed {
+            match change.completed_at <= covers && !change.sync_failed {
                 true => self.make_durable(&change),
                 false => self.volatile.push(change),
             }

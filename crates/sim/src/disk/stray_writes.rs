@@ -3,8 +3,8 @@
 //!
 //! No protocol can detect a lost write that no later write refers to. For example, a log whose last
 //! frame was lost looks as if that frame had never been written. The disk therefore records its
-//! stray writes, and the scenario calls [`SimDisk::undo_stray_writes`] on the undetectable ones before they
-//! matter.
+//! stray writes, and the scenario calls [`SimDisk::undo_stray_writes`] on the undetectable ones
+//! before they matter.
 
 use super::{
     SimDisk,
@@ -33,7 +33,7 @@ pub(super) struct ArmedStrayWrite {
     skip: u64,
 }
 
-/// Pages of a file before and after.
+/// The contents of consecutive pages before and after a write.
 #[derive(Clone, Debug)]
 struct PageDiff {
     first: u64,
@@ -47,7 +47,7 @@ pub struct StrayWrite {
     file: usize,
     way: StrayWriteKind,
     /// The intended pages, with their old content and the content that they should have.
-    meant: PageDiff,
+    intended: PageDiff,
     /// The pages that a misdirected write overwrote.
     hit: Option<PageDiff>,
 }
@@ -62,7 +62,7 @@ impl StrayWrite {
     /// Returns the pages that the write was addressed to.
     #[must_use]
     pub fn pages(&self) -> std::ops::Range<u64> {
-        self.meant.first..self.meant.first + self.meant.after.len() as u64
+        self.intended.first..self.intended.first + self.intended.after.len() as u64
     }
 }
 
@@ -71,60 +71,60 @@ impl SimDisk {
     /// `false` if the file does not exist.
     pub fn arm_stray_write(&mut self, name: &str, way: StrayWriteKind, skip: u64) -> bool {
         let Some(file) = self.named(name) else { return false };
-        self.aim = Some(ArmedStrayWrite { file, way, skip });
+        self.armed = Some(ArmedStrayWrite { file, way, skip });
         true
     }
 
     /// Disarms a pending stray write.
     pub fn disarm_stray_write(&mut self) {
-        self.aim = None;
+        self.armed = None;
     }
 
     /// Returns the uncorrected stray writes of the file `name`.
     pub fn stray_writes(&self, name: &str) -> impl Iterator<Item = &StrayWrite> {
         let file = self.named(name);
-        self.wandered.iter().filter(move |wandered| Some(wandered.file) == file)
+        self.diverted.iter().filter(move |diverted| Some(diverted.file) == file)
     }
 
     /// Returns whether a stray write has happened or is armed.
     #[must_use]
     pub fn has_stray_writes(&self) -> bool {
-        self.aim.is_some() || !self.wandered.is_empty()
+        self.armed.is_some() || !self.diverted.is_empty()
     }
 
     /// Returns whether any page still lacks the data of a stray write.
     #[must_use]
     pub fn lacks_stray_data(&self) -> bool {
-        self.wandered.iter().any(|StrayWrite { file, meant, .. }| {
-            let (live, pages) = (&self.files[*file].live, meant.before.iter().zip(&meant.after));
-            let mut pages = (meant.first..).zip(pages);
+        self.diverted.iter().any(|StrayWrite { file, intended, .. }| {
+            let (live, pages) = (&self.files[*file].live, intended.before.iter().zip(&intended.after));
+            let mut pages = (intended.first..).zip(pages);
             pages.any(|(number, (before, after))| before != after && live.page(number) == *before)
         })
     }
 
     /// Forgets past stray writes, which makes their effects permanent.
     pub fn forget_stray_writes(&mut self) {
-        self.wandered.clear();
+        self.diverted.clear();
     }
 
     /// Applies the stray writes of the file `name` at their intended addresses, and restores the
     /// pages that they overwrote. Pages that have been written since are left alone.
     pub fn undo_stray_writes(&mut self, name: &str) {
         let Some(file) = self.named(name) else { return };
-        let (these, others) = std::mem::take(&mut self.wandered)
+        let (these, others) = std::mem::take(&mut self.diverted)
             .into_iter()
-            .partition::<Vec<_>, _>(|wandered| wandered.file == file);
-        self.wandered = others;
-        for wandered in these {
-            self.trace.note(&[8, file as u64, wandered.meant.first], || {
-                format!("disk: a write of {name} page {} is applied late", wandered.meant.first)
+            .partition::<Vec<_>, _>(|diverted| diverted.file == file);
+        self.diverted = others;
+        for diverted in these {
+            self.trace.note(&[8, file as u64, diverted.intended.first], || {
+                format!("disk: a write of {name} page {} is applied late", diverted.intended.first)
             });
             let Some(file) = self.files.get_mut(file) else { continue };
             for image in [&mut file.live, &mut file.durable] {
-                if let Some(hit) = &wandered.hit {
+                if let Some(hit) = &diverted.hit {
                     replace(image, hit.first, &hit.after, &hit.before);
                 }
-                let PageDiff { first, before, after } = &wandered.meant;
+                let PageDiff { first, before, after } = &diverted.intended;
                 replace(image, *first, before, after);
             }
         }
@@ -132,26 +132,26 @@ impl SimDisk {
 
     /// Loses or misdirects a completing write if it is the armed one, and returns whether it did.
     pub(super) fn divert_write(&mut self, file: usize, change: &Change, durable: bool) -> bool {
-        let Some(aim) = self.aim.as_mut().filter(|aim| aim.file == file) else { return false };
-        if let Some(skip) = aim.skip.checked_sub(1) {
-            aim.skip = skip;
+        let Some(armed) = self.armed.as_mut().filter(|armed| armed.file == file) else { return false };
+        if let Some(skip) = armed.skip.checked_sub(1) {
+            armed.skip = skip;
             return false;
         }
-        let way = aim.way;
+        let way = armed.way;
         let to = match way {
             StrayWriteKind::Lost => None,
-            StrayWriteKind::Misdirected => match self.elsewhere(file, change) {
+            StrayWriteKind::Misdirected => match self.pick_victim(file, change) {
                 Some(to) => Some(to),
-                // No data was found to overwrite.
+                // No data was found to overwrite. Complete this write normally and stay armed.
                 None => return false,
             },
         };
-        self.aim = None;
+        self.armed = None;
         let live = &self.files[file].live;
         let after: Vec<PageData> = change.pages.iter().map(content_of).collect();
         let before_at =
             |first: u64| (first..first + after.len() as u64).map(|page| live.page(page));
-        let meant = PageDiff {
+        let intended = PageDiff {
             first: change.first,
             before: before_at(change.first).collect(),
             after: after.clone(),
@@ -170,15 +170,15 @@ impl SimDisk {
                 None => format!("disk: a write of {name} pages {pages:?} is LOST"),
             }
         });
-        self.wandered.push(StrayWrite { file, way, meant, hit });
+        self.diverted.push(StrayWrite { file, way, intended, hit });
         if let Some(to) = to {
-            self.carry_out(file, Change::new(to, change.pages.clone()), durable);
+            self.apply_change(file, Change::new(to, change.pages.clone()), durable);
         }
         true
     }
 
     /// Picks the first page at which a misdirected change lands.
-    fn elsewhere(&mut self, file: usize, change: &Change) -> Option<u64> {
+    fn pick_victim(&mut self, file: usize, change: &Change) -> Option<u64> {
         let live = &self.files[file].live;
         let len = change.pages.len() as u64;
         let pages = live.bytes() / super::PAGE_BYTES as u64;

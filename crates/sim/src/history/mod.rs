@@ -65,7 +65,7 @@ struct Write {
     /// The write took effect before this time, or never will.
     decided: Option<LogicalTime>,
     /// A write that must come after this write, if this write takes effect.
-    behind: Option<WriteId>,
+    precedes: Option<WriteId>,
     /// The write stores zeroes, so its value is not unique.
     zeroes: bool,
     /// Data was declared lost after the write was issued, so a later reply guarantees nothing.
@@ -137,7 +137,7 @@ pub struct NotLinearizable {
 }
 
 impl History {
-    /// A write of `id` at `at` begins; it is not answered yet.
+    /// Records the start of the write `id` to the location `at`.
     ///
     /// # Panics
     /// If the location already has a write with this id.
@@ -167,12 +167,12 @@ impl History {
     }
 
     fn begins(&mut self, at: Location, id: WriteId, step: BlockOp, zeroes: bool) {
-        let write = Write { step, decided: None, behind: None, zeroes, given_up: false };
+        let write = Write { step, decided: None, precedes: None, zeroes, given_up: false };
         let before = self.locations.entry(at).or_default().writes.insert(id, write);
         assert!(before.is_none(), "write {} of {at} twice", id.0);
     }
 
-    /// The write was acknowledged.
+    /// Records a write's acknowledgement, unless data was declared lost since it began.
     pub fn write_ended(&mut self, at: impl Into<Location>, id: WriteId, ended: LogicalTime) {
         let write = self.locations.get_mut(&at.into()).and_then(|entry| entry.writes.get_mut(&id));
         if let Some(write) = write.filter(|write| !write.given_up) {
@@ -183,32 +183,32 @@ impl History {
     /// Decides the unanswered writes that `gone` selects, and returns their number. Their engine
     /// can no longer commit, so they have taken effect before `by` or never will.
     pub fn decide(&mut self, by: LogicalTime, gone: impl Fn(WriteId) -> bool) -> u64 {
-        self.settle(by, None, gone)
+        self.decide_writes(by, None, gone)
     }
 
     /// Decides the unanswered writes that `gone` selects, and returns their number. Their sender
-    /// was gone when the write `behind` was issued, which ended at `by`. They have therefore taken
-    /// effect before that write, or never will.
-    pub fn decide_behind(
+    /// was gone when the write `precedes` was issued, which ended at `by`. They have therefore
+    /// taken effect before that write, or never will.
+    pub fn decide_before(
         &mut self,
         by: LogicalTime,
-        behind: WriteId,
+        precedes: WriteId,
         gone: impl Fn(WriteId) -> bool,
     ) -> u64 {
-        self.settle(by, Some(behind), gone)
+        self.decide_writes(by, Some(precedes), gone)
     }
 
-    fn settle(
+    fn decide_writes(
         &mut self,
         by: LogicalTime,
-        behind: Option<WriteId>,
+        precedes: Option<WriteId>,
         gone: impl Fn(WriteId) -> bool,
     ) -> u64 {
         let mut decided = 0;
         for (id, write) in self.locations.values_mut().flat_map(|block| &mut block.writes) {
             if write.step.ended.is_none() && write.decided.is_none() && gone(*id) {
                 write.decided = Some(by);
-                write.behind = behind;
+                write.precedes = precedes;
                 decided += 1;
             }
         }
@@ -222,7 +222,7 @@ impl History {
             entry.reads.clear();
             for write in entry.writes.values_mut() {
                 if write.end() < by {
-                    (write.step.ended, write.decided, write.behind) = (None, Some(by), None);
+                    (write.step.ended, write.decided, write.precedes) = (None, Some(by), None);
                 }
                 write.given_up = true;
             }
@@ -243,7 +243,7 @@ impl History {
         for (location, id) in content {
             let zeroes = id == WriteId::ZEROES;
             if !zeroes || self.locations.contains_key(&location) {
-                let write = Write { step, decided: None, behind: None, zeroes, given_up: true };
+                let write = Write { step, decided: None, precedes: None, zeroes, given_up: true };
                 let writes = &mut self.locations.entry(location).or_default().writes;
                 writes.insert(if zeroes { zeroing } else { id }, write);
             }
@@ -287,7 +287,7 @@ impl BlockHistory {
     fn check(&self) -> Result<(), Anomaly> {
         // An implicit write of zeroes precedes all operations.
         let step = BlockOp { client: 0, begun: 0, ended: Some(0) };
-        let blank = Write { step, decided: None, behind: None, zeroes: true, given_up: false };
+        let blank = Write { step, decided: None, precedes: None, zeroes: true, given_up: false };
         let mut clusters: BTreeMap<WriteId, Cluster> = BTreeMap::new();
         clusters.insert(WriteId::ZEROES, Cluster::new(WriteId::ZEROES, blank));
         for (id, write) in &self.writes {
@@ -305,7 +305,7 @@ impl BlockHistory {
         // A write that was neither acknowledged nor read may never have taken effect.
         clusters.retain(|_, cluster| cluster.took_effect());
         for cluster in clusters.values() {
-            if let Some(next) = cluster.behind().and_then(|id| clusters.get(&id)) {
+            if let Some(next) = cluster.precedes().and_then(|id| clusters.get(&id)) {
                 cluster.check_before(next)?;
             }
         }

@@ -120,7 +120,7 @@ fn a_late_write_cannot_follow_the_write_that_decided_it() {
         let mut steps = vec![('w', 1, 1, None), ('w', 2, 3, Some(10))];
         steps.extend(reads);
         let mut history = history(&steps);
-        assert_eq!(history.decide_behind(10, WriteId(2), |id| id == WriteId(1)), 1);
+        assert_eq!(history.decide_before(10, WriteId(2), |id| id == WriteId(1)), 1);
         history.check().is_ok()
     };
     assert!(seen(&[('r', 2, 20, Some(21))]));

@@ -29,18 +29,18 @@ pub(super) fn assign(
         }
     }
     // This is the time by which a discard's zeroes had certainly been overwritten.
-    let gone = |cluster: &Cluster| {
-        let behind = values.iter().filter(|value| value.span().0 > cluster.span().1);
-        behind.map(|value| value.first_end()).min().unwrap_or(LogicalTime::MAX)
+    let overwritten_at = |cluster: &Cluster| {
+        let later = values.iter().filter(|value| value.span().0 > cluster.span().1);
+        later.map(|value| value.first_end()).min().unwrap_or(LogicalTime::MAX)
     };
     let zeroes: Vec<(WriteId, LogicalTime, LogicalTime)> = clusters
         .iter()
         .filter(|(_, cluster)| cluster.is_zeroes())
-        .map(|(id, cluster)| (*id, cluster.span().0, gone(cluster)))
+        .map(|(id, cluster)| (*id, cluster.span().0, overwritten_at(cluster)))
         .collect();
     for read in reads {
-        let may = |(_, begun, gone): &&(WriteId, LogicalTime, LogicalTime)| {
-            *begun < read.end() && *gone >= read.begun
+        let may = |(_, begun, overwritten_at): &&(WriteId, LogicalTime, LogicalTime)| {
+            *begun < read.end() && *overwritten_at >= read.begun
         };
         let mut found = zeroes.iter().filter(may);
         match (found.next(), found.next()) {

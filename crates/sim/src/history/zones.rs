@@ -52,8 +52,8 @@ impl Cluster {
     }
 
     /// Returns the write that this one must precede, if any.
-    pub(super) fn behind(&self) -> Option<WriteId> {
-        self.write.behind
+    pub(super) fn precedes(&self) -> Option<WriteId> {
+        self.write.precedes
     }
 
     /// Returns the write's start time, and the latest time at which it can have taken effect.
@@ -100,7 +100,7 @@ impl Cluster {
 
     pub(super) fn describe(&self) -> String {
         format!(
-            "write {} ({}; over first for {}, still seen by {})",
+            "write {} ({}; earliest end: {}, latest start: {})",
             self.id.0, self.write, self.first_end.1, self.last_begin
         )
     }
@@ -110,7 +110,7 @@ impl Cluster {
 /// Either would require the block to hold two values at once.
 ///
 /// # Errors
-/// Two clusters of which one excludes the other.
+/// The zones of two clusters conflict.
 pub(super) fn check(clusters: Vec<Cluster>) -> Result<(), Anomaly> {
     let (mut forward, mut backward): (Vec<_>, Vec<_>) =
         clusters.into_iter().partition(Cluster::is_forward);

@@ -23,7 +23,7 @@ pub fn check_unapplied(bytes: u64, limit: u64) -> Result<(), Violation> {
 
 /// Checks that a disk is marked as failed only after a real fault, not for lack of space or because
 /// of reordering.
-pub fn check_given_up(
+pub fn check_disk_failure(
     node: usize,
     failed: bool,
     error: &dyn std::fmt::Display,
@@ -33,7 +33,7 @@ pub fn check_given_up(
 
 /// Returns the violation for a replica's reply that the engine cannot accept.
 #[must_use]
-pub fn misunderstood(node: usize, why: &str) -> Violation {
+pub fn invalid_reply(node: usize, why: &str) -> Violation {
     let what = format!("the engine on node {node} rejects a member's reply: {why}");
     Violation { invariant: I10Bounded, what }
 }

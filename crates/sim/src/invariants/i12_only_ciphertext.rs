@@ -5,7 +5,7 @@ use crate::model::{BLOCK_SECTORS, SECTOR_BYTES, WriteId};
 use holdfast_io::Buf;
 
 /// Checks that data for a disk or a replica contains no sector of a client's plaintext.
-pub fn check_hidden<'a>(
+pub fn check_encrypted<'a>(
     medium: &str,
     data: impl IntoIterator<Item = &'a Buf>,
 ) -> Result<(), Violation> {

@@ -6,8 +6,8 @@ use super::{Invariant::I13LastCopyIsKept, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_types::{ReplicaId, VolumeId};
 
-/// An intact replica whose log ends at `end` is about to be deleted. `others` are the ends of the
-/// logs of the volume's other intact replicas.
+/// Checks that deleting the intact replica whose log ends at `end` loses no committed record.
+/// `others` are the ends of the logs of the volume's other intact replicas.
 pub fn check_deleted(
     (volume, replica): (VolumeId, ReplicaId),
     reference_log: &ReferenceLog,

@@ -1,5 +1,4 @@
-//! I3: a committed record is in every later engine's recovered log, whatever
-//! lost power.
+//! I3: a committed record is in every later engine's recovered log, whichever nodes lost power.
 
 use super::{Invariant::I3CommitIsForever, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, VolumeModel};

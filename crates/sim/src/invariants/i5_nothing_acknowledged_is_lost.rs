@@ -5,7 +5,7 @@ use crate::model::{Existence, Model, VolumeModel};
 use holdfast_replica::VolumeReport;
 use holdfast_types::Lsn;
 
-/// A disk that nothing damaged must open.
+/// Returns the violation for an undamaged disk that fails to open.
 pub fn check_opens(error: &dyn std::fmt::Display) -> Violation {
     Violation {
         invariant: I5NothingAcknowledgedIsLost,
@@ -52,7 +52,7 @@ pub fn check_volumes(model: &Model, found: &[VolumeReport]) -> Result<(), Violat
     Ok(())
 }
 
-/// A log that nothing damaged must not be called suspect.
+/// Checks that recovery reports a log as suspect only if damage was injected.
 pub fn check_trusted(damaged: bool, suspect: bool, end: &str) -> Result<(), Violation> {
     ensure(I5NothingAcknowledgedIsLost, damaged || !suspect, || {
         format!("an undamaged log is suspect: {end}")

@@ -14,8 +14,8 @@ use crate::{
 };
 use holdfast_types::{BlockNo, Lsn, VolumeId};
 
-/// One block of a read at `at`, answered while the replica may have applied up
-/// to `applied`.
+/// Checks one block of a read at LSN `at`, answered while the replica may have applied up to
+/// `applied`.
 pub fn check_block(
     volume: &VolumeModel,
     block: BlockNo,

@@ -20,7 +20,7 @@ pub fn check_digest(
 }
 
 /// Checks that an encrypted block which an engine reports as forged really was forged.
-pub fn check_accused(block: BlockNo, is_forged: bool) -> Result<(), Violation> {
+pub fn check_forgery_report(block: BlockNo, is_forged: bool) -> Result<(), Violation> {
     ensure(I9NoSilentCorruption, is_forged, || {
         format!("a copy of block {block} is intact, but was reported as forged")
     })
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn a_disk_may_be_marked_as_failed_only_after_a_fault() {
-        assert_eq!(i10_bounded::check_given_up(1, true, &"EIO"), Ok(()));
-        assert!(i10_bounded::check_given_up(1, false, &"no space").is_err());
+        assert_eq!(i10_bounded::check_disk_failure(1, true, &"EIO"), Ok(()));
+        assert!(i10_bounded::check_disk_failure(1, false, &"no space").is_err());
     }
 }

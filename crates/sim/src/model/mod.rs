@@ -16,7 +16,7 @@ pub use volume::{Existence, LogEntry, SentOp, VolumeModel};
 use holdfast_types::VolumeId;
 use std::collections::BTreeMap;
 
-/// Everything that outlives a crash of the node.
+/// The expected state of a node's volumes. The simulator keeps it across crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     /// The volumes that were created or are being created, by id.

@@ -65,7 +65,7 @@ pub struct RecordId {
 struct EpochRecords {
     first: Lsn,
     /// The epoch of the record that precedes this epoch's first record.
-    behind: Epoch,
+    prev: Epoch,
     records: Vec<RecordEffect>,
 }
 
@@ -145,12 +145,12 @@ impl ReferenceLog {
         Self::starting_with(Image::default().resized(blocks))
     }
 
-    /// A clone, whose log starts at its origin's LSN.
+    /// Returns the log of a clone, which starts at its origin's LSN.
     #[must_use]
     pub fn of_clone(origin: &ModelSnapshot, blocks: u64) -> Self {
         let mut log = Self::starting_with(Image::clone(&origin.image).resized(blocks));
         let records = vec![RecordEffect::EpochStart; origin.lsn.get() as usize];
-        let inherited = EpochRecords { first: Lsn::new(1), behind: Epoch::ZERO, records };
+        let inherited = EpochRecords { first: Lsn::new(1), prev: Epoch::ZERO, records };
         log.epochs.insert(CLONE_EPOCH, inherited);
         log.committed = RecordId { lsn: origin.lsn, epoch: CLONE_EPOCH };
         log
@@ -172,33 +172,33 @@ impl ReferenceLog {
     /// # Errors
     /// A record's content or predecessor conflicts with what was sent before.
     pub fn sent(&mut self, append: &Append) -> Result<(), Anomaly> {
-        let mut behind = RecordId { lsn: append.prev_lsn, epoch: append.prev_epoch };
+        let mut prev = RecordId { lsn: append.prev_lsn, epoch: append.prev_epoch };
         for record in &append.records {
-            self.take(record, behind)?;
-            behind = RecordId { lsn: record.lsn, epoch: record.epoch };
+            self.take(record, prev)?;
+            prev = RecordId { lsn: record.lsn, epoch: record.epoch };
         }
         Ok(())
     }
 
-    fn take(&mut self, record: &Record, behind: RecordId) -> Result<(), Anomaly> {
+    fn take(&mut self, record: &Record, prev: RecordId) -> Result<(), Anomaly> {
         let (lsn, epoch) = (record.lsn, record.epoch);
-        if lsn != behind.lsn.next() || epoch < behind.epoch {
-            return Err(Anomaly(format!("record {lsn} of epoch {epoch} cannot follow {behind:?}")));
+        if lsn != prev.lsn.next() || epoch < prev.epoch {
+            return Err(Anomaly(format!("record {lsn} of epoch {epoch} cannot follow {prev:?}")));
         }
-        let made = RecordEffect::of(record);
+        let effect = RecordEffect::of(record);
         let epoch_records = self.epochs.entry(epoch).or_insert_with(|| EpochRecords {
             first: lsn,
-            behind: behind.epoch,
+            prev: prev.epoch,
             records: Vec::new(),
         });
-        if (lsn == epoch_records.first && epoch_records.behind != behind.epoch)
-            || (lsn > epoch_records.first && behind.epoch != epoch)
+        if (lsn == epoch_records.first && epoch_records.prev != prev.epoch)
+            || (lsn > epoch_records.first && prev.epoch != epoch)
         {
-            return Err(Anomaly(format!("record {lsn} of epoch {epoch} now follows {behind:?}")));
+            return Err(Anomaly(format!("record {lsn} of epoch {epoch} now follows {prev:?}")));
         }
         let next = epoch_records.first.get() + epoch_records.records.len() as u64;
         if lsn.get() == next {
-            epoch_records.records.push(made);
+            epoch_records.records.push(effect);
             if let RecordOp::Write { data, crcs, .. } = &record.op
                 && crcs.auth().is_empty()
             {
@@ -209,9 +209,9 @@ impl ReferenceLog {
             return Ok(());
         }
         match epoch_records.get(lsn) {
-            Some(before) if *before == made => Ok(()),
+            Some(before) if *before == effect => Ok(()),
             before => {
-                Err(Anomaly(format!("record {lsn} of epoch {epoch} is {made:?}, was {before:?}")))
+                Err(Anomaly(format!("record {lsn} of epoch {epoch} is {effect:?}, was {before:?}")))
             }
         }
     }
@@ -261,7 +261,7 @@ impl ReferenceLog {
             if lsn >= epoch_records.first {
                 return Some(epoch);
             }
-            epoch = epoch_records.behind;
+            epoch = epoch_records.prev;
         }
     }
 
@@ -278,7 +278,7 @@ impl ReferenceLog {
         let mut epoch = end.epoch;
         while let Some(epoch_records) = self.epochs.get(&epoch) {
             spans.push(EpochSpan { epoch, first: epoch_records.first });
-            epoch = epoch_records.behind;
+            epoch = epoch_records.prev;
         }
         spans.reverse();
         spans
@@ -361,7 +361,7 @@ impl ReferenceLog {
 
     /// Declares data lost, keeping only the committed records that the log ending at `end`
     /// contains.
-    pub fn give_up_beyond(&mut self, end: RecordId) {
+    pub fn lose_beyond(&mut self, end: RecordId) {
         let stays = self.committed_in(end);
         self.committed = RecordId::default();
         self.state = CommittedState { head: self.first.clone(), ..CommittedState::default() };

@@ -4,7 +4,8 @@ use super::MutantCase;
 use crate::{invariants::Invariant::*, runs::Scenario::*};
 use holdfast_types::mutant::Mutant::{self, *};
 
-/// The mutants that a second defence hides from the scenarios, and the files of their unit tests.
+/// The mutants that no scenario detects because a redundant check masks them, and the files of
+/// their unit tests.
 pub const UNIT_TESTED: &[(Mutant, &str)] = &[
     (FrameChainIgnored, "crates/wal/src/recovery/tests.rs"),
     (RecyclesOneTooMany, "crates/wal/src/recycle.rs"),

@@ -21,8 +21,8 @@ impl<M> Direction<M> {
         if !self.open || ended {
             return;
         }
-        let behind = self.queue.back().map_or(0, |(last_ns, _)| *last_ns);
-        self.queue.push_back((at_ns.max(behind), arrival));
+        let tail_ns = self.queue.back().map_or(0, |(last_ns, _)| *last_ns);
+        self.queue.push_back((at_ns.max(tail_ns), arrival));
     }
 
     pub(super) fn due_ns(&self) -> Option<u64> {

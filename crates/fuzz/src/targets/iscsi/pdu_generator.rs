@@ -51,10 +51,10 @@ pub(super) fn login(input: &mut Input<'_>, client_bytes: &mut Vec<u8>) {
     let header = PduHeader::new(request::LOGIN | 0x40, stages)
         .with_u32(at::CMD_SN, FIRST)
         .with_data_bytes(text.bytes().len());
-    unit(header, text.bytes(), (false, false), client_bytes);
+    push_pdu(header, text.bytes(), (false, false), client_bytes);
 }
 
-fn unit(header: PduHeader, data: &[u8], digests: (bool, bool), client_bytes: &mut Vec<u8>) {
+fn push_pdu(header: PduHeader, data: &[u8], digests: (bool, bool), client_bytes: &mut Vec<u8>) {
     client_bytes.extend_from_slice(header.bytes());
     if digests.0 {
         client_bytes.extend(digest(crc32c::crc32c(header.bytes())));
@@ -72,7 +72,7 @@ pub(super) enum PduGenerator<'a> {
     /// Sends these bytes once, unchanged.
     Raw(&'a [u8]),
     /// Sends the PDUs that the input describes.
-    Fluent { input: Input<'a>, next: SerialNumber, task: u32, digests: (bool, bool) },
+    Generated { input: Input<'a>, next: SerialNumber, task: u32, digests: (bool, bool) },
 }
 
 impl<'a> PduGenerator<'a> {
@@ -82,7 +82,7 @@ impl<'a> PduGenerator<'a> {
 
     pub(super) fn new(input: Input<'a>, negotiated: &NegotiatedSession) -> Self {
         let digests = (negotiated.parameters.header_digest, negotiated.parameters.data_digest);
-        Self::Fluent { input, next: negotiated.cmd_sn, task: 0, digests }
+        Self::Generated { input, next: negotiated.cmd_sn, task: 0, digests }
     }
 
     /// Appends the next PDU. Returns false when the input is exhausted.
@@ -102,7 +102,7 @@ impl<'a> PduGenerator<'a> {
                 client_bytes.extend_from_slice(std::mem::take(bytes));
                 return !client_bytes.is_empty();
             }
-            Self::Fluent { input, next, task, digests } => (input, next, task, *digests),
+            Self::Generated { input, next, task, digests } => (input, next, task, *digests),
         };
         if input.is_empty() {
             return false;
@@ -118,10 +118,10 @@ impl<'a> PduGenerator<'a> {
                 .with_u32(at::DATA_SN, u32::from(flags & 0x0f == 2))
                 .with_u32(at::BUFFER_OFFSET, wanted.offset)
                 .with_data_bytes(len as usize);
-            unit(header, &vec![flags; len as usize], digests, client_bytes);
+            push_pdu(header, &vec![flags; len as usize], digests, client_bytes);
             return true;
         }
-        let at_once = if flags & 0x40 != 0 { 0x40 } else { 0 };
+        let immediate = if flags & 0x40 != 0 { 0x40 } else { 0 };
         *task += 1;
         let header = match kind {
             0..=199 => {
@@ -130,15 +130,15 @@ impl<'a> PduGenerator<'a> {
                 for (index, value) in input.bytes(4).iter().enumerate() {
                     cdb[[1, 5, 8, 13][index]] = *value;
                 }
-                PduHeader::new(request::COMMAND | at_once, flags | flag::FINAL).with(at::CDB, cdb)
+                PduHeader::new(request::COMMAND | immediate, flags | flag::FINAL).with(at::CDB, cdb)
             }
-            200..=214 => PduHeader::new(request::NOP_OUT | at_once, flag::FINAL),
+            200..=214 => PduHeader::new(request::NOP_OUT | immediate, flag::FINAL),
             215..=229 => {
-                PduHeader::new(request::TASK_MANAGEMENT | at_once, flag::FINAL | flags & 0x0f)
+                PduHeader::new(request::TASK_MANAGEMENT | immediate, flag::FINAL | flags & 0x0f)
             }
-            230..=239 => PduHeader::new(request::TEXT | at_once, flag::FINAL),
-            240..=244 => PduHeader::new(request::LOGOUT | at_once, flag::FINAL),
-            _ => PduHeader::new(flags & 0x3f | at_once, flags),
+            230..=239 => PduHeader::new(request::TEXT | immediate, flag::FINAL),
+            240..=244 => PduHeader::new(request::LOGOUT | immediate, flag::FINAL),
+            _ => PduHeader::new(flags & 0x3f | immediate, flags),
         };
         let len = DATA_BYTES[usize::from(input.u8() % 8)];
         let second = match header.opcode() {
@@ -158,11 +158,11 @@ impl<'a> PduGenerator<'a> {
             .with_u32(at::SECOND_TAG, second)
             .with_u32(at::CMD_SN, next.0)
             .with_data_bytes(data.len());
-        if at_once == 0 && checker.last.since(*next).is_some() {
+        if immediate == 0 && checker.last.since(*next).is_some() {
             *next = next.plus(1);
         }
         checker.open.insert(*task);
-        unit(header, &data, digests, client_bytes);
+        push_pdu(header, &data, digests, client_bytes);
         true
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct RequestedTransfer {
 }
 
 pub(super) struct ResponseChecker {
-    heard: Vec<u8>,
+    input: Vec<u8>,
     digests: (bool, bool),
     /// The remaining bytes of the final login response, which has no digests and is skipped.
     plain: usize,
@@ -37,7 +37,7 @@ impl ResponseChecker {
     pub(super) fn new(negotiated: &NegotiatedSession) -> Self {
         let parameters = &negotiated.parameters;
         Self {
-            heard: Vec::new(),
+            input: Vec::new(),
             digests: (parameters.header_digest, parameters.data_digest),
             plain: negotiated.welcome.len(),
             receives: parameters.initiator_receives as usize,
@@ -52,23 +52,23 @@ impl ResponseChecker {
     pub(super) fn receive(&mut self, bytes: &[u8]) {
         let plain = self.plain.min(bytes.len());
         self.plain -= plain;
-        self.heard.extend_from_slice(&bytes[plain..]);
+        self.input.extend_from_slice(&bytes[plain..]);
         while let Some(used) = self.unit() {
-            self.heard.drain(..used);
+            self.input.drain(..used);
         }
     }
 
     /// Checks the first buffered PDU and returns its length, or `None` if it is incomplete.
     fn unit(&mut self) -> Option<usize> {
-        let header = PduHeader::parse(&self.heard)?;
+        let header = PduHeader::parse(&self.input)?;
         let (bytes, pad) = (header.data_bytes(), padding(header.data_bytes()));
         let head = BHS_BYTES + if self.digests.0 { DIGEST_BYTES } else { 0 };
         let tail = if self.digests.1 && bytes > 0 { DIGEST_BYTES } else { 0 };
         let end = head + bytes + pad + tail;
-        let data = self.heard.get(head..end)?;
+        let data = self.input.get(head..end)?;
         if self.digests.0 {
             let sum = crc32c::crc32c(header.bytes());
-            assert_eq!(self.heard[BHS_BYTES..head], digest(sum), "wrong header digest");
+            assert_eq!(self.input[BHS_BYTES..head], digest(sum), "wrong header digest");
         }
         if tail > 0 {
             let sum = crc32c::crc32c(&data[..bytes + pad]);
@@ -78,16 +78,16 @@ impl ResponseChecker {
             bytes <= self.receives.max(512),
             "a data segment of {bytes} bytes exceeds the limit"
         );
-        self.look(&header);
+        self.check_header(&header);
         Some(end)
     }
 
-    fn look(&mut self, header: &PduHeader) {
+    fn check_header(&mut self, header: &PduHeader) {
         let kind = header.opcode();
         let task = header.task_tag();
         let ends = kind != response::READY_TO_TRANSFER
             && (kind != response::DATA_IN || header.has(flag::STATUS));
-        let unasked = matches!(kind, response::ASYNC | response::REJECT)
+        let unsolicited = matches!(kind, response::ASYNC | response::REJECT)
             || (kind == response::NOP_IN && task == NO_TAG);
         if ends && !(kind == response::NOP_IN && task == NO_TAG) {
             let number = SerialNumber(header.u32(at::STAT_SN));
@@ -97,13 +97,13 @@ impl ResponseChecker {
         let last = SerialNumber(header.u32(at::MAX_CMD_SN));
         assert!(last.since(self.last).is_some() || self.seen.is_empty(), "MaxCmdSN decreased");
         self.last = last;
-        if !unasked {
+        if !unsolicited {
             assert!(
                 self.open.contains(&task),
                 "a response to task {task:#x}, which is not outstanding"
             );
         }
-        if ends && !unasked {
+        if ends && !unsolicited {
             self.open.remove(&task);
             self.wanted.retain(|wanted| wanted.task != task);
         }

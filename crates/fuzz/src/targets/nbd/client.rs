@@ -212,14 +212,14 @@ impl ClientScript {
             // The connection may have ended before this request was answered.
             let answer = answer.as_ref()?;
             let name = command_name(header.command);
-            let right = asked.is_right(negotiated);
+            let valid = asked.is_valid(negotiated);
             if let ReplySummary::Error(error) = answer {
-                let failed = right && behavior.fails_every > 0 && *error == EIO;
-                assert!(!right || failed, "{header:?} fails with {error}");
+                let failed = valid && behavior.fails_every > 0 && *error == EIO;
+                assert!(!valid || failed, "{header:?} fails with {error}");
                 labels.see(format_args!("{name}: error {}", error_name(*error)));
                 continue;
             }
-            assert!(right, "{header:?} succeeds");
+            assert!(valid, "{header:?} succeeds");
             labels.see(format_args!("{name} in {:?} mode", negotiated.mode));
             if header.len == 0 {
                 continue;
@@ -274,7 +274,7 @@ impl SentRequest {
     }
 
     /// Whether the request is valid according to the specification.
-    fn is_right(&self, negotiated: &Negotiated) -> bool {
+    fn is_valid(&self, negotiated: &Negotiated) -> bool {
         let Header { flags, command, offset, len, .. } = self.header;
         let (mode, read_only) = (negotiated.mode, negotiated.geometry.read_only);
         debug_assert_eq!(negotiated.geometry, geometry(read_only));
@@ -282,7 +282,7 @@ impl SentRequest {
         let end = offset.checked_add(len);
         let inside = on_sectors && end.is_some_and(|end| end <= SIZE_BYTES as u64);
         let short = len <= u64::from(REQUEST_BYTES_MAX);
-        let (own, right) = match command {
+        let (own, valid) = match command {
             command::READ => {
                 (if mode == Mode::Simple { 0 } else { command_flag::DF }, inside && short)
             }
@@ -303,7 +303,7 @@ impl SentRequest {
             }
             _ => (0, false),
         };
-        right && flags & !(own | command_flag::FUA) == 0
+        valid && flags & !(own | command_flag::FUA) == 0
     }
 }
 

@@ -76,12 +76,12 @@ fn declared_loss_drops_the_commits_that_the_survivor_lacks() {
     reference_log.commit(point(4, 2));
     assert_eq!(reference_log.blocks().len(), 204);
     // The surviving log has a record 3, but from another epoch.
-    reference_log.give_up_beyond(point(3, 1));
+    reference_log.lose_beyond(point(3, 1));
     assert_eq!(reference_log.committed(), point(2, 1));
     assert_eq!(reference_log.blocks().len(), 102);
     reference_log.sent(&append(5, (3, 1), &[(4, 5)])).unwrap();
     reference_log.commit(point(4, 5));
-    reference_log.give_up_beyond(point(4, 5));
+    reference_log.lose_beyond(point(4, 5));
     assert_eq!(reference_log.committed(), point(4, 5), "a complete log must keep every commit");
 }
 

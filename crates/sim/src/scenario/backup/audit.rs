@@ -53,7 +53,7 @@ impl<'a> Audit<'a> {
         Ok(Self { sim, view, repository, timeline })
     }
 
-    /// A list of the root in its stored form.
+    /// Returns the root's array field `list` as JSON.
     fn stored(&self, list: &str) -> Vec<Value> {
         json!(*self.timeline.root)[list].as_array().cloned().unwrap_or_default()
     }
@@ -103,7 +103,8 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
-    /// A time in `span`. Its ends and the times of writes are the likeliest to be wrong.
+    /// Picks a time in `span`. It prefers the span's ends and the times around writes, where bugs
+    /// are most likely.
     fn pick_time(&self, span: &RangeInclusive<u64>) -> u64 {
         let sim = self.sim;
         let near_write = |world: &mut World| {

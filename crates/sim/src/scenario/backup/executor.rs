@@ -83,7 +83,7 @@ impl Executor {
         lock(&self.ready).insert(id);
     }
 
-    /// No task of `process` is polled again.
+    /// Kills `process`, so that none of its tasks is polled again.
     pub(super) fn kill(&self, process: Process) {
         lock(&self.state).killed.insert(process);
     }

@@ -173,7 +173,8 @@ fn stall(sim: &Sim, process: Process) {
     sim.with(|world| world.stalled.insert(process, sim.now_ms() + sim.within(0..20_000)));
 }
 
-/// Collectors of both clusters run at any time, each with its own clock and cache.
+/// Starts a garbage collector with its own cache. It may overlap with other collectors, as those of
+/// two clusters do.
 fn start_collector(sim: &Sim) {
     let (process, collector) = (sim.new_process(ProcessKind::Collector), sim.clone());
     let collection =

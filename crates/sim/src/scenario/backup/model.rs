@@ -21,7 +21,8 @@ pub(super) const ZEROES: Tag = Tag::MAX;
 pub(super) struct Layout(pub(super) [u64; SLOTS]);
 
 impl Layout {
-    /// The last slots surround the end of the first `leaves` leaves. A branch has 1024 leaves.
+    /// Returns a layout whose last three slots straddle the end of the backup tree's first `leaves`
+    /// leaves. A branch has 1024 leaves.
     pub(super) fn new(leaves: u64) -> Self {
         let end = leaves * LEAF_SLOTS;
         Self([0, 1, 2, 63, 64, 1023, 1024, 2500, end - 1, end, end + 1])

@@ -196,7 +196,7 @@ async fn client(engine: Engine) {
     }
 }
 
-/// Runs shippers as a node does: one after the other, until the engine stops or a standby takes
+/// Runs the shipper, and restarts it whenever it returns, until the engine stops or a standby takes
 /// over.
 async fn protect(engine: Engine) {
     let Engine { ref sim, volume, epoch, process } = engine;

@@ -18,7 +18,7 @@ type Checked<T = ()> = Result<T, Violation>;
 /// How long each condition may take. It is shorter than the shipper's interval for reading the
 /// root.
 const WAIT_S: u64 = 150;
-/// Requests that were sent before the faults ended have arrived after this time.
+/// How long to wait for the arrival of requests that were sent before the faults ended.
 const IN_TRANSIT_MS: u64 = 40_000;
 
 pub(super) async fn run(sim: &Sim) -> Checked {

@@ -74,7 +74,7 @@ async fn run(engine: Engine, restore: Restore) {
                     opened.insert(hydrator).clone()
                 }
             };
-            // The copy waits for its turn among the node's downloads.
+            // Simulate the wait in the node's download queue.
             sim.pause(0..2_000).await;
             hydrator.run(&engine, &Progress::default()).await
         };
@@ -92,7 +92,8 @@ async fn run(engine: Engine, restore: Restore) {
                 sim.count(|it| &mut it.restores);
                 volume.state.difference(&ended.expected)
             }
-            // The grace period is short, so the collector can overtake a restore.
+            // The grace period is short, so the collector can delete objects that the restore
+            // needs. An error is a violation only if nothing was collected meanwhile.
             Err(error) => (collected(sim) == restore.collected).then(|| error.to_string()),
         };
         if let Some(wrong) = wrong {

@@ -121,7 +121,7 @@ impl Store for Client {
         Box::pin(self.request(what, move |sim| sim.with(|world| world.objects.get(&name, &range))))
     }
 
-    /// A listing can have two pages, which show different moments.
+    /// Sometimes fetches the listing in two pages, between which the bucket can change.
     fn list(&self, directory: String, after: String) -> StoreFuture<'_, Vec<(String, u64)>> {
         let page = move |after: String| {
             let (what, directory) = (format!("list {}", short(&directory)), directory.clone());
@@ -143,7 +143,7 @@ impl Store for Client {
         unreachable!("the scenario never lists repositories")
     }
 
-    /// A deletion can take two requests, of which only the first arrives.
+    /// Splits the deletion into up to two requests, so that a failure can leave it half done.
     fn delete(&self, mut names: Vec<String>) -> StoreFuture<'_, ()> {
         Box::pin(async move {
             let rest = names.split_off(self.sim.within(0..names.len() as u64) as usize);

@@ -31,7 +31,7 @@ pub(super) fn begin(sim: &Sim, at: usize, purpose: Purpose) -> bool {
     if !sim.with(|world| world.execute(sim, at, Op::Snapshot(id))) {
         return false;
     }
-    // Any node can start a job.
+    // Any node can start a job, so use the clock of an arbitrary node.
     let taken_ms = sim.wall_ms(id);
     sim.with(|world| {
         let volume = &mut world.volumes[at];
@@ -139,7 +139,7 @@ impl Source for Upload {
                 return failed("cannot list the changes");
             };
             let mut slots = job.state.changed_slots(&old);
-            // A list may name slots that have not changed.
+            // A real list may name unchanged slots, so add a random one.
             slots.extend(sim.pick(sim.params.layout.0));
             slots.retain(|slot| *slot >= from);
             slots.sort_unstable();

@@ -49,7 +49,7 @@ impl Volume {
     }
 }
 
-/// Each volume belongs to a cluster of its own.
+/// Returns the volume's identity as a repository owner. Each volume is in a separate cluster.
 pub(super) fn owner(volume: usize) -> Owner {
     let id = volume as u128 + 1;
     Owner { cluster: ClusterId::from_u128(id), volume: VolumeId::from_u128(id) }
@@ -155,7 +155,8 @@ impl Blocks for Engine {
 
     fn allocated(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<Range<u64>>>> {
         let blocks = range.start / BLOCK..range.end / BLOCK;
-        // A large volume has a thousand empty leaves, whose latency would only lengthen the run.
+        // Answer immediately for ranges that clients never write. A large volume has a thousand
+        // empty leaves, whose latency would only lengthen the run.
         if self.now(|volume| volume.state.blocks(blocks.clone()).next()) == Ok(None) {
             return Box::pin(async { Ok(Vec::new()) });
         }

@@ -35,7 +35,8 @@ pub(super) struct Params {
     pub(super) grace_ms: u64,
     /// The shipper's buffer.
     pub(super) buffer_bytes: u64,
-    /// The percentage of requests that fail. The next field is the percentage that take seconds.
+    /// The percentage of requests that fail. The next two fields are the percentages of store
+    /// requests and of volume requests that can take seconds.
     pub(super) failure_percent: u32,
     pub(super) slow_store_percent: u32,
     pub(super) slow_volume_percent: u32,
@@ -127,7 +128,7 @@ impl Sim {
         }
     }
 
-    /// Calls must not be nested.
+    /// Runs `change` with the world locked. A nested call would deadlock.
     pub(super) fn with<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
         change(&mut lock(&self.world))
     }

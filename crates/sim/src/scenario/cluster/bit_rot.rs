@@ -23,14 +23,14 @@ const APPLIED_NS: u64 = HOLD_MS * MS + 15 * SECOND;
 const STRETCHES: Range<u64> = 0..4;
 const STRETCH_BLOCKS: Range<u64> = 1..40;
 /// For how long one node does not answer the scrub.
-const DEAF_NS: Range<u64> = 0..6 * SECOND;
+const UNRESPONSIVE_NS: Range<u64> = 0..6 * SECOND;
 
 impl World {
     /// Corrupts blocks after the clients have left, and gives each volume one scrub to repair them.
     pub(super) fn rot_and_scrub(&mut self) -> Result<(), Violation> {
         self.scrub_once(Vec::new())?;
-        // Earlier damage may have used up the redundancy. On a raw device, the log lies among the
-        // data.
+        // Inject nothing if earlier damage may have used up the redundancy, or on a raw device,
+        // where a flip could hit the log.
         let volumes = 0..self.volumes.len();
         if self.params.disk.device
             || self.machines.iter().any(Machine::has_damage)
@@ -41,7 +41,7 @@ impl World {
         self.apply_all()?;
         self.rot();
         let node = self.scrubs.rng.within(0..self.machines.len() as u64) as usize;
-        self.scrubs.deaf = Some((node, self.now_ns() + self.scrubs.rng.within(DEAF_NS)));
+        self.scrubs.unresponsive = Some((node, self.now_ns() + self.scrubs.rng.within(UNRESPONSIVE_NS)));
         self.scrub_once(volumes.collect())?;
         self.apply_all()
     }

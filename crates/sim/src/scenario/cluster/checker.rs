@@ -227,7 +227,7 @@ impl World {
                 continue;
             }
             if let RecordOp::Write { data, .. } = &record.op {
-                i12_only_ciphertext::check_hidden("its way to replicas", [data])?;
+                i12_only_ciphertext::check_encrypted("its way to replicas", [data])?;
             }
             for block in secrets.sent(record)?.chunks(BLOCK_BYTES) {
                 reference_log.note_writes(block, at);
@@ -239,7 +239,8 @@ impl World {
 
     /// Decides the writes of earlier engines, which can no longer commit once this one serves.
     fn watch_serving(&mut self, index: usize, epoch: Epoch) {
-        // A relay resends unanswered writes to the next engine, unless its client is identified.
+        // A relay resends the unanswered writes of unidentified clients to the next engine, so
+        // their outcome stays open.
         if self.params.relays && !self.params.identified {
             return;
         }
@@ -382,7 +383,7 @@ impl World {
                 let Some(held) = self.volumes[index].held.get_mut(&(node, at)) else {
                     return Ok(());
                 };
-                // No engine relies on the log of a suspect replica.
+                // A suspect replica is exempt, because no engine relies on its log.
                 let kept = promise.suspect || promise.last_lsn >= held.floor();
                 ensure(I8PersistBeforePromise, kept, || {
                     let (last, floor) = (promise.last_lsn, held.floor());
@@ -403,8 +404,8 @@ impl World {
                     if filled && report.applied_lsn > held.durable.lsn {
                         held.durable = end_of(&report, report.applied_lsn);
                     }
-                    // The event does not name its volume, and other truncations may still be
-                    // pending.
+                    // The event does not name its volume, so treat a truncation as complete only if
+                    // the log has shrunk to the requested LSN.
                     let is_cut = held.truncate.is_some_and(|(_, to)| last.lsn <= to);
                     if !filled && is_cut && last.lsn <= held.durable.lsn {
                         held.durable = last;
@@ -416,7 +417,7 @@ impl World {
                 self.disk_failed(node);
                 let drive = &self.machines[node].drives[at];
                 let failed = drive.disk.counts().io_errors > drive.io_errors;
-                i10_bounded::check_given_up(node, failed || drive.has_damage(), error)?;
+                i10_bounded::check_disk_failure(node, failed || drive.has_damage(), error)?;
             }
             Event::VolumeChanged { result: Ok(()), .. }
                 if self.machines[node].drives[at].damaged =>
@@ -498,7 +499,8 @@ impl World {
     ) -> Result<(), Violation> {
         let damaged = self.drive(node, at).damaged;
         if damaged {
-            // The damage may have destroyed state that the replica had reported.
+            // The damage may have destroyed state that the replica had reported, so reset the
+            // expectations to what it has recovered.
             for report in disk_store.volumes() {
                 let Some(index) = self.volume_listing(&report, (node, at)) else { continue };
                 let before = self.volumes[index].held.insert(

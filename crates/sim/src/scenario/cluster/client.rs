@@ -38,20 +38,20 @@ const HOT_BLOCKS: std::ops::Range<u64> = 12..20;
 /// Whole slots, written at once now and then.
 const BULK_SLOTS: std::ops::Range<u64> = 2..6;
 /// Blocks from here on are written and discarded in larger pieces, and read less.
-pub(super) const LOOSE_BLOCKS_FROM: u64 = 112;
+pub(super) const COLD_BLOCKS_FROM: u64 = 112;
 /// The maximum length of a request in that area.
-const LOOSE_BLOCKS_MAX: u64 = 24;
+const COLD_BLOCKS_MAX: u64 = 24;
 /// The percentage of discards and block status requests that go to that area.
-const LOOSE_PERCENT: u32 = 60;
+const COLD_PERCENT: u32 = 60;
 /// The percentage of requests that cover whole blocks, on volumes with smaller logical blocks.
 const WHOLE_PERCENT: u32 = 40;
 
 /// The NBD reply modes that clients negotiate.
 const MODES: [Mode; 3] = [Mode::Simple, Mode::Structured, Mode::Extended];
 /// The percentage of sends that are split at a random offset.
-const CUT_PERCENT: u32 = 20;
+const SPLIT_PERCENT: u32 = 20;
 /// The percentage of departing clients that send a disconnect request.
-const FAREWELL_PERCENT: u32 = 30;
+const DISCONNECT_PERCENT: u32 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
@@ -102,7 +102,7 @@ pub(super) struct Client {
     lost: Vec<(NetConn, Vec<WriteId>)>,
     /// The tag of a request, and the unanswered writes that its success decides.
     decides: Option<(u64, Vec<WriteId>)>,
-    under: BTreeMap<u64, InFlightRequest>,
+    pending: BTreeMap<u64, InFlightRequest>,
     last_tag: u64,
     /// The number of the client's latest scheduled turn. Earlier ones are ignored.
     plan: u64,
@@ -111,7 +111,7 @@ pub(super) struct Client {
     max_wait_ns: u64,
     /// The percentage of requests that are reads.
     reads: u32,
-    way_since_ns: u64,
+    state_since_ns: u64,
     stopped: bool,
     /// The client abandons its connection at its next turn.
     abandons: bool,
@@ -146,13 +146,13 @@ impl World {
                 has_changed: false,
                 lost: Vec::new(),
                 decides: None,
-                under: BTreeMap::new(),
+                pending: BTreeMap::new(),
                 last_tag: 0,
                 plan: 0,
                 max_wait_ns: rng.within(MAX_WAIT_NS),
                 reads: rng.within(20..80) as u32,
                 rng,
-                way_since_ns: 0,
+                state_since_ns: 0,
                 stopped: false,
                 abandons: false,
             };
@@ -189,24 +189,24 @@ impl World {
                 client.way = ConnectionState::Asked(conn);
                 client.nbd = Some(nbd);
                 client.changed = false;
-                client.way_since_ns = now_ns;
+                client.state_since_ns = now_ns;
                 self.send_bytes(index, conn, output);
                 self.plan(index, 20 * MS..100 * MS);
             }
-            ConnectionState::Asked(conn) => match now_ns > client.way_since_ns + client.max_wait_ns
+            ConnectionState::Asked(conn) => match now_ns > client.state_since_ns + client.max_wait_ns
             {
                 true => self.client_leaves(index, conn),
                 false => self.plan(index, 20 * MS..100 * MS),
             },
             ConnectionState::Open(conn) => {
-                let oldest = client.under.values().map(|under| under.since_ns).min();
+                let oldest = client.pending.values().map(|pending| pending.since_ns).min();
                 let stays = self.stays(index);
                 let client = &self.clients[index];
                 let is_late = |since_ns| now_ns > since_ns + client.max_wait_ns;
                 if client.abandons || !stays && oldest.is_some_and(is_late) {
                     return self.client_leaves(index, conn);
                 }
-                if client.under.len() < DEPTH_MAX {
+                if client.pending.len() < DEPTH_MAX {
                     self.client_submits(index, conn);
                 }
                 let think_ns = self.params.think_ns;
@@ -232,14 +232,15 @@ impl World {
     fn client_leaves(&mut self, index: usize, conn: NetConn) {
         self.counters.clients_left += 1;
         let client = &mut self.clients[index];
-        if client.rng.percent(FAREWELL_PERCENT)
+        if client.rng.percent(DISCONNECT_PERCENT)
             && let Some(nbd) = client.nbd.as_ref().filter(|nbd| nbd.is_open())
         {
             let output = nbd.disconnect();
-            // Requests that precede a disconnect request are executed, however late.
-            let under = std::mem::take(&mut client.under);
+            // Requests that precede a disconnect request are executed, however late. Keep them out
+            // of `lost`, so that this client's next write does not decide their outcome.
+            let pending = std::mem::take(&mut client.pending);
             self.counters.unknown_outcomes +=
-                under.values().filter_map(InFlightRequest::write).count() as u64;
+                pending.values().filter_map(InFlightRequest::write).count() as u64;
             self.send_bytes(index, conn, output);
         }
         self.close(EndId { conn, dialled: true });
@@ -289,8 +290,8 @@ impl World {
         if elsewhere {
             client.node = node;
         }
-        let under = std::mem::take(&mut client.under);
-        let lost: Vec<WriteId> = under.values().filter_map(InFlightRequest::write).collect();
+        let pending = std::mem::take(&mut client.pending);
+        let lost: Vec<WriteId> = pending.values().filter_map(InFlightRequest::write).collect();
         self.counters.unknown_outcomes += lost.len() as u64;
         if let Some(conn) = client.conn().filter(|_| !lost.is_empty()) {
             client.lost.push((conn, lost));
@@ -302,7 +303,7 @@ impl World {
         self.plan(index, RETRY_NS);
     }
 
-    /// Draws a range below `LOOSE_BLOCKS_FROM`, where clients contend and read most.
+    /// Draws a range below `COLD_BLOCKS_FROM`, where clients contend and read most.
     fn draw_range(&mut self, index: usize) -> BlockRange {
         let rng = &mut self.clients[index].rng;
         let (hot, slot) = (HOT_BLOCKS, SLOT_BLOCKS as u64);
@@ -320,21 +321,21 @@ impl World {
         }
     }
 
-    /// Draws a range between `LOOSE_BLOCKS_FROM` and the end of the volume. If the volume has
+    /// Draws a range between `COLD_BLOCKS_FROM` and the end of the volume. If the volume has
     /// grown, half of the draws use only the added blocks.
-    fn draw_loose(&mut self, index: usize) -> BlockRange {
+    fn draw_cold(&mut self, index: usize) -> BlockRange {
         let drawn = self.params.blocks;
         let Client { rng, blocks, .. } = &mut self.clients[index];
         let grown = *blocks > drawn && rng.percent(50);
-        let start = rng.within(if grown { drawn } else { LOOSE_BLOCKS_FROM }..*blocks);
-        let count = rng.within(1..(*blocks - start).min(LOOSE_BLOCKS_MAX) + 1);
+        let start = rng.within(if grown { drawn } else { COLD_BLOCKS_FROM }..*blocks);
+        let count = rng.within(1..(*blocks - start).min(COLD_BLOCKS_MAX) + 1);
         BlockRange::new(BlockNo::new(start), count)
     }
 
     /// Draws a byte range from either area of the volume.
     fn draw_any(&mut self, index: usize) -> ByteRange {
-        let range = match self.clients[index].rng.percent(LOOSE_PERCENT) {
-            true => self.draw_loose(index),
+        let range = match self.clients[index].rng.percent(COLD_PERCENT) {
+            true => self.draw_cold(index),
             false => self.draw_range(index),
         };
         self.draw_part(index, range)
@@ -353,37 +354,37 @@ impl World {
         ByteRange { offset: span.offset + skipped, len }
     }
 
-    /// Draws the client's next request. A `stuck` client does not modify the volume.
-    fn draw_ask(&mut self, index: usize, stuck: bool) -> ClientOp {
+    /// Draws the client's next request. A `read_only` client does not modify the volume.
+    fn draw_ask(&mut self, index: usize, read_only: bool) -> ClientOp {
         let Client { rng, reads, .. } = &mut self.clients[index];
         let (kind, is_read) = (rng.within(0..100), rng.percent(*reads));
         let range = match kind {
-            6..11 | 15..20 => self.draw_loose(index),
+            6..11 | 15..20 => self.draw_cold(index),
             _ => self.draw_range(index),
         };
         let span = self.draw_part(index, range);
         match kind {
-            0..4 if !stuck => ClientOp::Discard(self.draw_any(index), self.next_write()),
-            4..6 if !stuck => {
+            0..4 if !read_only => ClientOp::Discard(self.draw_any(index), self.next_write()),
+            4..6 if !read_only => {
                 let keep = self.clients[index].rng.percent(50);
                 ClientOp::Zeroes(self.draw_any(index), self.next_write(), keep)
             }
-            6..11 if !stuck => ClientOp::Write(span, self.next_write()),
+            6..11 if !read_only => ClientOp::Write(span, self.next_write()),
             11 => ClientOp::Flush,
             12..15 => ClientOp::Status(self.draw_any(index)),
             15..20 => ClientOp::Read(span),
-            _ if stuck || is_read => ClientOp::Read(span),
+            _ if read_only || is_read => ClientOp::Read(span),
             _ => ClientOp::Write(span, self.next_write()),
         }
     }
 
     fn client_submits(&mut self, index: usize, conn: NetConn) {
-        let Client { volume, unit, under, .. } = &self.clients[index];
+        let Client { volume, unit, pending, .. } = &self.clients[index];
         let (volume, unit) = (*volume, *unit);
         // Unanswered writes must not stop the client from reading.
-        let writes = under.values().filter(|under| !matches!(under.ask, ClientOp::Read(_))).count();
-        let stuck = writes >= WRITES_MAX || !self.clients[index].writes;
-        let ask = self.draw_ask(index, stuck);
+        let writes = pending.values().filter(|pending| !matches!(pending.ask, ClientOp::Read(_))).count();
+        let read_only = writes >= WRITES_MAX || !self.clients[index].writes;
+        let ask = self.draw_ask(index, read_only);
         let (begun, since_ns) = (self.next_moment(), self.now_ns());
         let quiescent = !self.in_fault_phase;
         let (history, client) = (&mut self.volumes[volume].clients, index as u64);
@@ -398,8 +399,8 @@ impl World {
         let client = &mut self.clients[index];
         client.last_tag += 1;
         let tag = client.last_tag;
-        let under = InFlightRequest { ask, begun, since_ns, sent_in_quiescence: quiescent };
-        if let (false, Some(_)) = (client.changed, under.write()) {
+        let pending = InFlightRequest { ask, begun, since_ns, sent_in_quiescence: quiescent };
+        if let (false, Some(_)) = (client.changed, pending.write()) {
             client.changed = true;
             // This write decides those of connections that the node knows to be closed. With
             // relays, such writes may still reach the engine, unless the client is identified.
@@ -410,10 +411,10 @@ impl World {
             let late = client.lost.iter().filter(known).flat_map(|(_, ids)| ids.clone()).collect();
             client.decides = Some((tag, late));
         }
-        client.under.insert(tag, under);
+        client.pending.insert(tag, pending);
         let Some(nbd) = &mut client.nbd else { unreachable!("an open connection has NBD state") };
         let output = nbd.ask(tag, ask);
-        if under.write().is_some() {
+        if pending.write().is_some() {
             self.maybe_abandon(index, conn);
         }
         self.send_bytes(index, conn, output);
@@ -423,7 +424,7 @@ impl World {
     fn send_bytes(&mut self, index: usize, conn: NetConn, mut output: Vec<u8>) {
         let rng = &mut self.clients[index].rng;
         let mut pieces = Vec::new();
-        while output.len() > 1 && pieces.len() < 2 && rng.percent(CUT_PERCENT) {
+        while output.len() > 1 && pieces.len() < 2 && rng.percent(SPLIT_PERCENT) {
             let rest = output.split_off(rng.within(1..output.len() as u64) as usize);
             pieces.push(std::mem::replace(&mut output, rest));
         }
@@ -500,7 +501,7 @@ impl World {
         let mut quiet = true;
         for client in &mut self.clients {
             client.stopped = true;
-            quiet &= client.under.is_empty();
+            quiet &= client.pending.is_empty();
         }
         quiet
     }

@@ -149,7 +149,8 @@ impl World {
             min_replicas: self.params.min_replicas,
         };
         self.command(&create).then_some(())?;
-        // No node may create one of these replicas blank, and no engine may get the first epoch.
+        // Mark the replicas as ready, so that no node creates them empty. Then consume the first
+        // epoch, which belongs to the inherited records.
         for replica in clone.replicas.values().copied() {
             self.command(&Command::ReplicaReady { volume, replica });
         }

@@ -101,7 +101,7 @@ impl Codec {
         }
         match decode(decoder, &self.sent).map_err(|error| lost(&frame, &error))? {
             Some(frame) => Ok(Some(packet_of(frame))),
-            None => Err(lost(&frame, &"it never ends")),
+            None => Err(lost(&frame, &"the frame is incomplete")),
         }
     }
 }

@@ -147,13 +147,13 @@ impl World {
 
     /// Tells the model that a replica has begun a new history, which ends the old one at its last
     /// record.
-    pub(super) fn give_up_beyond(&mut self, held: &VolumeReport) {
+    pub(super) fn lose_beyond(&mut self, held: &VolumeReport) {
         let Some(index) = self.volume_of(held.volume) else { return };
         let moment = self.next_moment();
         let facts = &mut self.volumes[index];
         let live = |log: &ReferenceLog| log.live_snapshots().map(|(id, _)| id).collect();
         let before: BTreeSet<_> = live(&facts.reference_log);
-        facts.reference_log.give_up_beyond(end_of(held, held.last_lsn));
+        facts.reference_log.lose_beyond(end_of(held, held.last_lsn));
         let changed = before.symmetric_difference(&live(&facts.reference_log)).count();
         self.counters.snapshots_changed_by_loss += changed as u64;
         facts.clients.give_up(moment);
@@ -172,7 +172,7 @@ impl World {
             return;
         }
         let old = Rc::clone(&self.backups.catalogues[rng.within(0..kept) as usize]);
-        let known = |volume: &Volume| self.is_remembered(&old, volume);
+        let known = |volume: &Volume| self.has_current_labels(&old, volume);
         if !self.metadata.catalogue().volumes().all(known) {
             return;
         }
@@ -208,7 +208,7 @@ impl World {
     }
 
     /// Returns whether enough replicas of the old set have a durable label with the current set.
-    fn is_remembered(&self, old: &Catalogue, now: &Volume) -> bool {
+    fn has_current_labels(&self, old: &Catalogue, now: &Volume) -> bool {
         let Some(before) = old.volume(now.id) else { return false };
         let decided = |catalogue: &Catalogue, generation| {
             let incarnation =
@@ -239,14 +239,14 @@ impl World {
 
     /// Writes the labels of the volume's local replicas, or reports them to a restored catalogue.
     /// Returns whether the volume is unconfirmed.
-    pub(super) fn remember(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
+    pub(super) fn sync_labels(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
         for held in process.replicas(volume.id).collect::<Vec<_>>() {
-            self.remember_in(node, process, volume, held);
+            self.sync_label(node, process, volume, held);
         }
         process.view.unconfirmed_volume(volume.id).is_some()
     }
 
-    fn remember_in(
+    fn sync_label(
         &mut self,
         node: usize,
         process: &mut Process,

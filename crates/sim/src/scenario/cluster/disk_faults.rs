@@ -42,7 +42,7 @@ const ATTEMPTS_MAX: u32 = 40;
 /// Bits in a page.
 const PAGE_BITS: u64 = 8 * 4096;
 /// The number of writes that succeed before one is lost or misdirected.
-const RIGHT_BEFORE: Range<u64> = 0..24;
+const WRITES_BEFORE: Range<u64> = 0..24;
 
 impl World {
     /// Draws the index of one of a node's disks.
@@ -99,13 +99,13 @@ impl World {
         self.counters.disks_failed += 1;
         let machine = &mut self.machines[node];
         let in_ns = machine.rng.within(NOTICED_NS);
-        let event = SimEvent::Restart { node, life: machine.life, seed: machine.rng.bits() };
+        let event = SimEvent::Restart { node, process_no: machine.process_no, seed: machine.rng.bits() };
         self.sched.after(in_ns, event);
     }
 
     /// Restarts a node whose disk has failed.
-    pub(super) fn restart(&mut self, node: usize, life: u64, seed: u64) {
-        if self.machines[node].life == life && self.has_failed(node) {
+    pub(super) fn restart(&mut self, node: usize, process_no: u64, seed: u64) {
+        if self.machines[node].process_no == process_no && self.has_failed(node) {
             let rng = &mut SimRng::new(seed);
             self.take_down(node, ProcessEnd::Kill, RESTART_NS, rng);
         }
@@ -158,7 +158,7 @@ impl World {
             _ => "superblock",
         };
         let way = if rng.percent(50) { StrayWriteKind::Lost } else { StrayWriteKind::Misdirected };
-        if drive.disk.arm_stray_write(name, way, rng.within(RIGHT_BEFORE)) {
+        if drive.disk.arm_stray_write(name, way, rng.within(WRITES_BEFORE)) {
             // Pages outside the log are verified by checksums stored elsewhere, so their damage
             // will be detected. Stray writes in the log are classified when the process ends.
             drive.store_damaged |= name != "wal";
@@ -175,7 +175,7 @@ impl World {
                 continue;
             }
             let found = self.try_to_open(node, at, seed);
-            let unnoticed = found.as_ref().is_some_and(|disk_store| self.forgets(node, disk_store));
+            let unnoticed = found.as_ref().is_some_and(|disk_store| self.has_lost_state(node, disk_store));
             let drive = &mut self.machines[node].drives[at];
             drive.damaged |= found.is_none();
             if unnoticed {
@@ -201,7 +201,7 @@ impl World {
                 continue;
             }
             let found = self.try_to_open(node, at, self.now_ns());
-            let unnoticed = found.is_some_and(|disk_store| self.forgets(node, &disk_store));
+            let unnoticed = found.is_some_and(|disk_store| self.has_lost_state(node, &disk_store));
             let drive = &mut self.machines[node].drives[at];
             if unnoticed && let Some(flip) = drive.flip.take() {
                 self.counters.faults_undone += 1;
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Returns whether the disk store lacks a record, promise or replica that it has confirmed.
-    fn forgets(&self, node: usize, disk_store: &DiskStore) -> bool {
+    fn has_lost_state(&self, node: usize, disk_store: &DiskStore) -> bool {
         let site = self.site_of(self.machines[node].id, disk_store.disk_id());
         disk_store.volumes().iter().any(|report| {
             let volume = self.volumes.iter().find(|volume| volume.id == report.volume);

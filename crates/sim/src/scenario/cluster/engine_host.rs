@@ -112,7 +112,7 @@ impl World {
         process.pending.retain(|_, pending| pending.epoch() != Some((host.volume, host.epoch)));
         self.watch_end(node, host.volume, host.epoch);
         let restart_delay_ns = self.restart_delay_ns(node, reason);
-        process.rest_until_ns.insert(host.volume, self.now_ns() + restart_delay_ns);
+        process.retry_at_ns.insert(host.volume, self.now_ns() + restart_delay_ns);
         self.trace.note(&[44, node as u64, host.epoch.get()], || {
             format!("{node}: engine {} of {} is gone", host.epoch, host.volume)
         });

@@ -49,7 +49,7 @@ impl PeerProbe for SimPeer {
 
 /// A connection of a client.
 pub(super) struct Frontend {
-    far: Rc<SimPeer>,
+    peer: Rc<SimPeer>,
     unread: Vec<u8>,
     stage: Stage,
 }
@@ -81,7 +81,7 @@ impl Frontend {
     /// Returns the state of a newly accepted connection.
     pub(super) fn new() -> Self {
         Self {
-            far: Rc::new(SimPeer(Cell::new(Hangup::No))),
+            peer: Rc::new(SimPeer(Cell::new(Hangup::No))),
             unread: Vec::new(),
             stage: Stage::Handshake(Negotiation::new(OPTIONS_MAX)),
         }
@@ -94,9 +94,9 @@ impl Frontend {
         connections: &Connections,
         pool: BufPool,
     ) -> Self {
-        let far = Rc::new(SimPeer(Cell::new(Hangup::No)));
-        let transmission = Transmission::new(negotiated, device, connections, far.clone(), pool);
-        Self { far, unread: Vec::new(), stage: Stage::Serving(Box::new(transmission)) }
+        let peer = Rc::new(SimPeer(Cell::new(Hangup::No)));
+        let transmission = Transmission::new(negotiated, device, connections, peer.clone(), pool);
+        Self { peer, unread: Vec::new(), stage: Stage::Serving(Box::new(transmission)) }
     }
 
     pub(super) fn received(&mut self, bytes: &[u8]) {
@@ -106,7 +106,7 @@ impl Frontend {
     /// Records that the client has closed its end. The process notices at its next poll.
     pub(super) fn hang_up(&self, conn: NetConn) {
         // Half of the clients only shut down their sending side, and could still read.
-        self.far.0.set(if conn.0.is_multiple_of(2) { Hangup::Half } else { Hangup::Full });
+        self.peer.0.set(if conn.0.is_multiple_of(2) { Hangup::Half } else { Hangup::Full });
     }
 
     /// Returns whether received bytes or a hangup are waiting to be handled.
@@ -115,7 +115,7 @@ impl Frontend {
             Stage::Serving(transmission) => transmission.leaving().is_some(),
             Stage::Handshake(_) | Stage::Waiting(..) => false,
         };
-        !leaves && (!self.unread.is_empty() || self.far.hangup() != Hangup::No)
+        !leaves && (!self.unread.is_empty() || self.peer.hangup() != Hangup::No)
     }
 
     fn waits_for(&self) -> Option<(VolumeId, u64)> {
@@ -173,15 +173,15 @@ impl World {
         for conn in conns {
             let Some(mut frontend) = process.frontends.remove(&conn) else { continue };
             let left_out = self.turns.wrapping_add(conn.0).is_multiple_of(LEFT_OUT_EVERY);
-            let look = match left_out && frontend.waits() {
+            let outcome = match left_out && frontend.waits() {
                 true => {
                     process.needs_turn = true;
                     PollOutcome::Nothing
                 }
-                false => self.look(node, process, conn, &mut frontend),
+                false => self.poll_conn(node, process, conn, &mut frontend),
             };
-            any |= !matches!(look, PollOutcome::Nothing);
-            match look {
+            any |= !matches!(outcome, PollOutcome::Nothing);
+            match outcome {
                 PollOutcome::Nothing | PollOutcome::Moved => {
                     process.frontends.insert(conn, frontend);
                 }
@@ -191,14 +191,14 @@ impl World {
         any
     }
 
-    fn look(
+    fn poll_conn(
         &mut self,
         node: usize,
         process: &mut Process,
         conn: NetConn,
         frontend: &mut Frontend,
     ) -> PollOutcome {
-        if frontend.far.hangup() == Hangup::Full {
+        if frontend.peer.hangup() == Hangup::Full {
             self.trace.note(&[74, node as u64, conn.0], || {
                 format!("{node}: the client on {} is gone", conn.0)
             });
@@ -206,7 +206,7 @@ impl World {
         }
         match &mut frontend.stage {
             Stage::Handshake(negotiation) => {
-                if frontend.unread.is_empty() && frontend.far.hangup() != Hangup::No {
+                if frontend.unread.is_empty() && frontend.peer.hangup() != Hangup::No {
                     return PollOutcome::Over;
                 }
                 negotiation.received(&std::mem::take(&mut frontend.unread));
@@ -220,9 +220,9 @@ impl World {
                 let welcome = std::mem::take(welcome);
                 self.send(EndId { conn, dialled: false }, Packet::Bytes(welcome));
                 let connections = process.connections.entry(*volume).or_default();
-                let far: Rc<SimPeer> = Rc::clone(&frontend.far);
+                let peer: Rc<SimPeer> = Rc::clone(&frontend.peer);
                 let pool = self.pool.clone();
-                let transmission = Transmission::new(negotiated, device, connections, far, pool);
+                let transmission = Transmission::new(negotiated, device, connections, peer, pool);
                 self.trace.note(&[75, node as u64, conn.0], || {
                     format!("{node}: {volume} for the client on {}", conn.0)
                 });
@@ -232,13 +232,13 @@ impl World {
             Stage::Serving(transmission) => {
                 let now = self.time_at(node).instant;
                 let mut told = Vec::new();
-                let looked =
-                    transmit(transmission, &mut frontend.unread, &frontend.far, now, &mut told);
+                let result =
+                    transmit(transmission, &mut frontend.unread, &frontend.peer, now, &mut told);
                 let any = !told.is_empty();
                 for piece in told {
                     self.send(EndId { conn, dialled: false }, Packet::Bytes(piece));
                 }
-                match looked {
+                match result {
                     Ok(moved) if moved || any => PollOutcome::Moved,
                     Ok(_) => PollOutcome::Nothing,
                     Err(end) => {
@@ -322,7 +322,7 @@ impl World {
 fn transmit(
     transmission: &mut Transmission,
     unread: &mut Vec<u8>,
-    far: &SimPeer,
+    peer: &SimPeer,
     now: Instant,
     told: &mut Vec<Vec<u8>>,
 ) -> Result<bool, ConnectionEnd> {
@@ -363,7 +363,7 @@ fn transmit(
         moved = true;
         transmission.take_requests(now)?;
     }
-    if unread.is_empty() && far.hangup() != Hangup::No && transmission.leaving().is_none() {
+    if unread.is_empty() && peer.hangup() != Hangup::No && transmission.leaving().is_none() {
         transmission.hang_up();
         transmission.leave(ConnectionEnd::Closed);
         moved = true;

@@ -73,7 +73,7 @@ impl World {
         let wanted = hello.version == PROTOCOL_VERSION && hello.to == Some(me);
         let (id, from) = (ConnId(conn.0), hello.from);
         let taken = match hello.purpose {
-            _ if !wanted => Err("another node was meant".to_owned()),
+            _ if !wanted => Err("wrong node or protocol version".to_owned()),
             HelloPurpose::Pair => Ok(InboundConn::Pair(from)),
             HelloPurpose::Stream { volume, replica } => process
                 .core

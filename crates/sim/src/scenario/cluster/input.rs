@@ -75,7 +75,7 @@ impl World {
                 if let Err(why) =
                     process.core.deliver_member_message(attached_volume, member, message)
                 {
-                    return Err(i10_bounded::misunderstood(node, &why.to_string()));
+                    return Err(i10_bounded::invalid_reply(node, &why.to_string()));
                 }
             }
             (ConnectionPurpose::Pair(peer), Packet::Grant(grant)) => {
@@ -120,7 +120,7 @@ impl World {
             ConnectionPurpose::Pair(peer) => {
                 if let Some(pair) = process.pairs.get_mut(&peer) {
                     pair.open = true;
-                    pair.heard_ns = now_ns;
+                    pair.last_seen_ns = now_ns;
                     pair.renew_at_ns = now_ns;
                 }
                 self.renew_leases(node, process);
@@ -174,7 +174,7 @@ impl World {
         grant: &LeaseGrant,
     ) -> Result<(), Violation> {
         let Some(pair) = process.pairs.get_mut(&peer) else { return Ok(()) };
-        pair.heard_ns = self.sched.now_ns();
+        pair.last_seen_ns = self.sched.now_ns();
         let from = pair.id;
         let now_ms = self.time_at(node).boot_ms;
         let update =

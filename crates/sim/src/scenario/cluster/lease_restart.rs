@@ -26,7 +26,7 @@ impl World {
     ) {
         self.cut_off(vec![(old, new), (new, old)], for_ns + 2 * SECOND, rng);
         let in_ns = self.params.lease_ms * MS + rng.within(OVERDUE_NS);
-        let then = IsolationMode { volume, old, new, for_ns, hears: true, seed: rng.bits() };
+        let then = IsolationMode { volume, old, new, for_ns, first_phase: true, seed: rng.bits() };
         self.sched.after(in_ns, SimEvent::Forget(then));
     }
 

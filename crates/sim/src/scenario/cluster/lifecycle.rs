@@ -2,7 +2,7 @@
 
 use super::{
     DiskCapacity, SimEvent, VolumeFacts, World,
-    client::LOOSE_BLOCKS_FROM,
+    client::COLD_BLOCKS_FROM,
     disk_faults::OPEN_RETRY_NS,
     drive::Drive,
     machine::{Input, Machine, MachineState, Process},
@@ -32,8 +32,8 @@ use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaI
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
 /// The time within which peers notice a killed process, and a machine without power.
-const KILL_TOLD_NS: u64 = 2 * MS;
-const CUT_TOLD_NS: u64 = 3000 * MS;
+const KILL_DETECT_NS: u64 = 2 * MS;
+const CUT_DETECT_NS: u64 = 3000 * MS;
 
 /// The downtime of a node that lost power during startup.
 const DOWN_AGAIN_NS: std::ops::Range<u64> = 20 * MS..1000 * MS;
@@ -77,7 +77,7 @@ impl World {
                 drives,
                 clock: SimClock::draw(&mut rng, 0),
                 state: MachineState::Down,
-                life: 0,
+                process_no: 0,
                 process: None,
                 rng,
                 cut_trigger: None,
@@ -140,7 +140,7 @@ impl World {
             .note(&[62, u64::from(accepted)], || format!("operator: {command:?}: {accepted}"));
         if accepted {
             self.counters.questions += 1;
-            self.spread();
+            self.publish_catalogue();
         }
         accepted
     }
@@ -169,7 +169,7 @@ impl World {
         let id = VolumeId::from_u128(u128::from(rng.bits()) << 64 | 3);
         let history = HistoryId::from_u128(u128::from(rng.bits()) << 64 | 4);
         let blocks = self.params.blocks;
-        assert!(blocks > LOOSE_BLOCKS_FROM, "the volume is too small for the discard area");
+        assert!(blocks > COLD_BLOCKS_FROM, "the volume is too small for the discard area");
         let mut members = Vec::new();
         let mut replicas = BTreeMap::new();
         for node in 0..self.params.replicas {
@@ -217,7 +217,7 @@ impl World {
         let Some(opened) = self.open_disks(node)? else { return Ok(()) };
         let machine = &mut self.machines[node];
         machine.state = MachineState::Up;
-        machine.life += 1;
+        machine.process_no += 1;
         for (at, (disk_store, report)) in opened.iter().enumerate() {
             self.check_recovery(node, at, disk_store, report)?;
         }
@@ -272,7 +272,7 @@ impl World {
             match result {
                 Ok(mut found) => {
                     // The first node keeps the layout of release 0.5 until it has restarted.
-                    if node > 0 || self.machines[node].life > 0 {
+                    if node > 0 || self.machines[node].process_no > 0 {
                         found.0.allow_redirects();
                     }
                     opened.push(found);
@@ -282,7 +282,7 @@ impl World {
                     for drive in &mut machine.drives {
                         drive.disk = drive.disk.killed(now_ns);
                     }
-                    self.sched.after(OPEN_RETRY_NS, SimEvent::Start(node, machine.life));
+                    self.sched.after(OPEN_RETRY_NS, SimEvent::Start(node, machine.process_no));
                     return Ok(None);
                 }
                 // Injected damage keeps the disk from opening, so the node stays down.
@@ -313,7 +313,7 @@ impl World {
         if self.lacks_replica(node, disk_store) {
             i5_nothing_acknowledged_is_lost::check_replica(damaged, node)?;
             // The damage destroyed the replica's creation record. A replica id is never created
-            // twice.
+            // twice, so exempt this disk from the liveness checks.
             self.machines[node].drives[at].store_damaged = true;
         }
         self.check_reachability_after_crash((node, at))?;
@@ -357,7 +357,7 @@ impl World {
         }
         self.settle_stray_writes(node, seed);
         for end_at in self.net.ends_at(node) {
-            let within_ns = if end == ProcessEnd::Cut { CUT_TOLD_NS } else { KILL_TOLD_NS };
+            let within_ns = if end == ProcessEnd::Cut { CUT_DETECT_NS } else { KILL_DETECT_NS };
             self.net.break_from(now_ns, end_at, within_ns);
         }
     }
@@ -371,11 +371,11 @@ impl World {
             drive.disk = drive.disk.power_cut(rng.bits());
         }
         machine.clock = SimClock::draw(rng, now_ns);
-        let life = machine.life;
+        let process_no = machine.process_no;
         self.trace.note(&[67, node as u64], || format!("{node}: POWER CUT while it starts"));
         self.counters.cuts += 1;
         self.counters.cuts_in_recovery += 1;
-        self.sched.after(rng.within(DOWN_AGAIN_NS), SimEvent::Start(node, life));
+        self.sched.after(rng.within(DOWN_AGAIN_NS), SimEvent::Start(node, process_no));
     }
 
     /// Pauses a process, which takes no turns until it is resumed.
@@ -391,15 +391,15 @@ impl World {
         }
         self.counters.pauses += 1;
         self.counters.pauses_beyond_lease += u64::from(for_ns > self.params.lease_ms * MS);
-        let life = machine.life;
+        let process_no = machine.process_no;
         self.trace
             .note(&[65, node as u64, for_ns], || format!("{node}: PAUSED for {} ms", for_ns / MS));
-        self.sched.after(for_ns, SimEvent::Resume(node, life));
+        self.sched.after(for_ns, SimEvent::Resume(node, process_no));
     }
 
-    pub(super) fn resume(&mut self, node: usize, life: u64) {
+    pub(super) fn resume(&mut self, node: usize, process_no: u64) {
         let machine = &mut self.machines[node];
-        if machine.state == MachineState::Paused && machine.life == life {
+        if machine.state == MachineState::Paused && machine.process_no == process_no {
             machine.state = MachineState::Up;
             self.trace.note(&[66, node as u64], || format!("{node}: resumes"));
             self.turn_soon(node);

@@ -31,7 +31,7 @@ pub(super) struct Machine {
     pub(super) clock: SimClock,
     pub(super) state: MachineState,
     /// The number of processes that the machine has started.
-    pub(super) life: u64,
+    pub(super) process_no: u64,
     pub(super) process: Option<Box<Process>>,
     /// The random source for the scheduling and request delays of the machine's processes.
     pub(super) rng: SimRng,
@@ -104,7 +104,7 @@ pub(super) struct PeerLeaseState {
     pub(super) open: bool,
     pub(super) renew_at_ns: u64,
     pub(super) dial_at_ns: u64,
-    pub(super) heard_ns: u64,
+    pub(super) last_seen_ns: u64,
 }
 
 /// A running process: the production shard cores, and the state that their runtime would hold.
@@ -130,7 +130,7 @@ pub(super) struct Process {
     pub(super) creating: BTreeMap<Tag, (VolumeId, ReplicaId)>,
     /// The earliest time at which each volume may request an epoch. This is the backoff for engine
     /// restarts.
-    pub(super) rest_until_ns: BTreeMap<VolumeId, u64>,
+    pub(super) retry_at_ns: BTreeMap<VolumeId, u64>,
     pub(super) inbox: VecDeque<Input>,
     pub(super) done: Vec<Completion>,
     pub(super) tick_at_ns: u64,
@@ -167,7 +167,7 @@ impl Process {
             view,
             view_version,
             creating: BTreeMap::new(),
-            rest_until_ns: BTreeMap::new(),
+            retry_at_ns: BTreeMap::new(),
             inbox: VecDeque::new(),
             done: Vec::new(),
             tick_at_ns: now_ns,

@@ -110,7 +110,7 @@ enum SimEvent {
     /// A planned fault is injected.
     Fault(PlannedFault),
     /// A targeted power cut happens.
-    TargetedCut { node: usize, life: u64, seed: u64 },
+    TargetedCut { node: usize, process_no: u64, seed: u64 },
     /// The isolation of an old engine's node enters its next phase.
     Isolate(IsolationMode),
     /// The nodes that granted an old engine's lease restart.
@@ -130,14 +130,14 @@ enum SimEvent {
     /// The operator continues a snapshot operation.
     Snapshot(snapshots::FollowUp),
     /// A node whose disk has failed is restarted.
-    Restart { node: usize, life: u64, seed: u64 },
+    Restart { node: usize, process_no: u64, seed: u64 },
 }
 
 /// A request in transit to the metadata group.
 #[derive(Clone, Debug)]
 struct MetadataRequest {
     node: usize,
-    life: u64,
+    process_no: u64,
     id: MetadataRequestId,
     command: holdfast_meta::Command,
 }
@@ -153,7 +153,7 @@ struct VolumeFacts {
     /// The highest epoch under which something was committed.
     commit_epoch: holdfast_types::Epoch,
     clients: History,
-    /// Acknowledged writes: each must be committed.
+    /// The number of acknowledged writes.
     acked: u64,
     /// Highest size that an operator asked for, in blocks.
     blocks: u64,
@@ -193,7 +193,7 @@ impl VolumeFacts {
     }
 }
 
-/// Identifies a call to a shard: its node, the life of its process, and the shard's tag.
+/// Identifies a call to a shard: its node, the number of its process, and the shard's tag.
 type CallId = (usize, u64, holdfast_replica::Tag);
 
 /// A cluster and everything around it.
@@ -282,13 +282,13 @@ pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(),
 
 fn run(
     world: Result<World, Violation>,
-    life: fn(&mut World) -> Result<(), Violation>,
+    body: fn(&mut World) -> Result<(), Violation>,
 ) -> (Counts, Result<(), Violation>) {
     let mut world = match world {
         Ok(world) => world,
         Err(violation) => return (Counts::default(), Err(violation)),
     };
-    let result = life(&mut world).and_then(|()| world.check_replicas());
+    let result = body(&mut world).and_then(|()| world.check_replicas());
     (world.totals(), result)
 }
 

@@ -14,7 +14,7 @@ const HOLD_NS: Range<u64> = 100 * MS..5000 * MS;
 /// The delay of messages on a slow link.
 pub(super) const SLOW_NS: Range<u64> = 100 * MS..450 * MS;
 /// Both ends learn within this time that a connection broke.
-const RESET_TOLD_NS: u64 = 10 * MS;
+const RESET_DETECT_NS: u64 = 10 * MS;
 
 /// The directions that are cut or slow until an outage ends.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl World {
                 let between = self.net.nodes_of(conn);
                 let under = between == Some((from, to)) || between == Some((to, from));
                 if under && rng.percent(50) {
-                    self.net.reset(now_ns, conn, RESET_TOLD_NS);
+                    self.net.reset(now_ns, conn, RESET_DETECT_NS);
                 }
             }
         }
@@ -144,6 +144,6 @@ impl World {
         let now_ns = self.now_ns();
         self.counters.resets += 1;
         self.trace.note(&[84, conn.0], || format!("connection {} is lost", conn.0));
-        self.net.reset(now_ns, conn, RESET_TOLD_NS);
+        self.net.reset(now_ns, conn, RESET_DETECT_NS);
     }
 }

@@ -137,12 +137,12 @@ impl World {
         let machine = &mut self.machines[node];
         machine.cut_trigger = None;
         let in_ns = SimRng::of(seed, "aim").within(within_ns);
-        self.sched.after(in_ns, SimEvent::TargetedCut { node, life: machine.life, seed });
+        self.sched.after(in_ns, SimEvent::TargetedCut { node, process_no: machine.process_no, seed });
     }
 
     /// Executes a targeted power cut. Sometimes all other nodes lose power too.
-    pub(super) fn execute_targeted_cut(&mut self, node: usize, life: u64, seed: u64) {
-        if !self.in_fault_phase || self.machines[node].life != life {
+    pub(super) fn execute_targeted_cut(&mut self, node: usize, process_no: u64, seed: u64) {
+        if !self.in_fault_phase || self.machines[node].process_no != process_no {
             return;
         }
         let rng = &mut SimRng::new(seed);
@@ -158,7 +158,7 @@ impl World {
         self.trace.note(&[85], || "the metadata group is back".to_owned());
         self.counters.metadata_back += u64::from(self.metadata.is_away());
         self.metadata.set_away(false);
-        self.spread();
+        self.publish_catalogue();
     }
 
     fn grow(&mut self, rng: &mut SimRng) {
@@ -186,8 +186,8 @@ impl World {
         }
         self.end(node, end, rng);
         let in_ns = rng.within(down_ns);
-        let life = self.machines[node].life;
-        self.sched.after(in_ns, SimEvent::Start(node, life));
+        let process_no = self.machines[node].process_no;
+        self.sched.after(in_ns, SimEvent::Start(node, process_no));
     }
 
     pub(super) fn attach_to(&mut self, volume: usize, node: usize, rng: &mut SimRng) {
@@ -224,7 +224,7 @@ impl World {
                 }
                 let in_ns = rng.within(500 * MS..SECOND);
                 let isolation =
-                    IsolationMode { volume, old, new, for_ns, hears: true, seed: rng.bits() };
+                    IsolationMode { volume, old, new, for_ns, first_phase: true, seed: rng.bits() };
                 self.sched.after(in_ns, SimEvent::Isolate(isolation));
                 return;
             }
@@ -248,14 +248,14 @@ impl World {
         if !self.in_fault_phase {
             return;
         }
-        let IsolationMode { volume, old, new, for_ns, hears, seed } = isolation;
+        let IsolationMode { volume, old, new, for_ns, first_phase, seed } = isolation;
         let rng = &mut SimRng::new(seed);
         let others = (0..self.machines.len()).filter(|other| *other != old);
-        let way = |other| if hears { (old, other) } else { (other, old) };
+        let way = |other| if first_phase { (old, other) } else { (other, old) };
         let directions = others.map(way).collect();
         self.cut_off(directions, for_ns, rng);
-        if hears {
-            let next = IsolationMode { hears: false, seed: rng.bits(), ..isolation };
+        if first_phase {
+            let next = IsolationMode { first_phase: false, seed: rng.bits(), ..isolation };
             self.sched.after(super::network_faults::SLOW_NS.end + 20 * MS, SimEvent::Isolate(next));
         } else {
             self.attach_to(volume, new, rng);
@@ -332,6 +332,6 @@ pub(super) struct IsolationMode {
     pub(super) old: usize,
     pub(super) new: usize,
     pub(super) for_ns: u64,
-    pub(super) hears: bool,
+    pub(super) first_phase: bool,
     pub(super) seed: u64,
 }

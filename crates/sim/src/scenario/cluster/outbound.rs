@@ -8,7 +8,7 @@ use super::{
     packet::Packet,
     params::MS,
 };
-use crate::invariants::i12_only_ciphertext::check_hidden;
+use crate::invariants::i12_only_ciphertext::check_encrypted;
 use crate::net::{ConnId as NetConn, EndId};
 use holdfast_engine::{lease::RENEWALS_PER_LEASE, shard::ServerInput};
 use holdfast_replica::PullId;
@@ -35,7 +35,7 @@ impl World {
             format!("net: {way} on {}: {}", end.conn.0, packet.text())
         });
         if self.params.encrypted.is_some()
-            && let Err(violation) = check_hidden("the wire", packet.payload())
+            && let Err(violation) = check_encrypted("the wire", packet.payload())
         {
             self.pending_violation.get_or_insert(violation);
         }
@@ -115,7 +115,7 @@ impl World {
                     if let Some(pair) = process.pairs.get_mut(&peer) {
                         pair.conn = Some(conn);
                         pair.id = self.machines[peer].id;
-                        pair.heard_ns = now_ns;
+                        pair.last_seen_ns = now_ns;
                     }
                 }
                 Some(conn)
@@ -132,7 +132,7 @@ impl World {
                 }
                 _ => {}
             }
-            let silent = pair.conn.is_some() && now_ns > pair.heard_ns + silent_ns;
+            let silent = pair.conn.is_some() && now_ns > pair.last_seen_ns + silent_ns;
             if let (true, Some(conn)) = (silent, pair.conn) {
                 self.counters.peers_silent += 1;
                 self.close(EndId { conn, dialled: true });

@@ -27,7 +27,7 @@ const SLOW_PERCENT: u32 = 10;
 /// The retry interval for unanswered requests.
 const REQUEST_RETRY_NS: u64 = 300 * MS;
 /// The retry interval for catalogue updates that cannot reach a node.
-const LATE_NEWS_NS: u64 = 100 * MS;
+const VIEW_RETRY_NS: u64 = 100 * MS;
 
 /// A pending request to the metadata group.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ impl RequestPurpose {
 }
 
 impl World {
-    fn question_ns(&mut self, node: usize) -> u64 {
+    fn metadata_delay_ns(&mut self, node: usize) -> u64 {
         let rng = &mut self.machines[node].rng;
         match rng.percent(SLOW_PERCENT) {
             true => rng.within(SLOW_NS),
@@ -91,8 +91,8 @@ impl World {
 
     fn send_question(&mut self, node: usize, id: MetadataRequestId, command: &Command) {
         let question =
-            MetadataRequest { node, life: self.machines[node].life, id, command: command.clone() };
-        let in_ns = self.question_ns(node);
+            MetadataRequest { node, process_no: self.machines[node].process_no, id, command: command.clone() };
+        let in_ns = self.metadata_delay_ns(node);
         self.sched.after(in_ns, SimEvent::Ask(question));
     }
 
@@ -122,7 +122,7 @@ impl World {
 
     /// Handles a request that arrives at the metadata group.
     pub(super) fn question_arrives(&mut self, question: MetadataRequest) {
-        let MetadataRequest { node, life, id, command } = question;
+        let MetadataRequest { node, process_no, id, command } = question;
         if !self.reaches_metadata(node) || !self.is_of_this_group(node) {
             return;
         }
@@ -137,10 +137,10 @@ impl World {
             if matches!(command, Command::ReportReplicas { .. } | Command::DropReplica { .. }) {
                 self.follow_sets();
             }
-            self.spread();
+            self.publish_catalogue();
         }
-        let in_ns = self.question_ns(node);
-        self.sched.after(in_ns, SimEvent::Answer(node, life, id, answer));
+        let in_ns = self.metadata_delay_ns(node);
+        self.sched.after(in_ns, SimEvent::Answer(node, process_no, id, answer));
     }
 
     fn note_change(&mut self, command: &Command, answer: &CommandResult) {
@@ -160,9 +160,9 @@ impl World {
     }
 
     /// Schedules a catalogue update for every node.
-    pub(super) fn spread(&mut self) {
+    pub(super) fn publish_catalogue(&mut self) {
         for node in 0..self.machines.len() {
-            let in_ns = self.question_ns(node);
+            let in_ns = self.metadata_delay_ns(node);
             self.sched.after(in_ns, SimEvent::View(node));
         }
     }
@@ -174,7 +174,7 @@ impl World {
             return;
         }
         if !self.reaches_metadata(node) || self.metadata.is_away() || !self.is_of_this_group(node) {
-            return self.sched.after(LATE_NEWS_NS, SimEvent::View(node));
+            return self.sched.after(VIEW_RETRY_NS, SimEvent::View(node));
         }
         let view = Rc::clone(self.metadata.catalogue());
         let version = self.counters.questions;
@@ -184,11 +184,11 @@ impl World {
     pub(super) fn answer_arrives(
         &mut self,
         node: usize,
-        life: u64,
+        process_no: u64,
         id: MetadataRequestId,
         answer: CommandResult,
     ) {
-        if self.machines[node].life == life && self.reaches_metadata(node) {
+        if self.machines[node].process_no == process_no && self.reaches_metadata(node) {
             self.enqueue(node, Input::Answered(id, answer));
         }
     }
@@ -260,7 +260,7 @@ impl World {
             (0..MEMBERS_MAX).filter_map(|id| process.core.member(attached_volume, MemberId(id)));
         let voters = specs.filter(|spec| members.contains(&spec.replica));
         let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
-        let apart = i11_moves_keep_copies::check_apart(volume, members.len(), nodes.len());
+        let apart = i11_moves_keep_copies::check_distinct_nodes(volume, members.len(), nodes.len());
         self.pending_violation = self.pending_violation.take().or(apart.err());
         let is_swap =
             members.len() == host.voters.len() && host.voters.iter().any(|old| goes(*old));

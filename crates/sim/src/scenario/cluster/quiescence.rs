@@ -34,7 +34,7 @@ const AFTERWARDS_NS: u64 = 500 * MS;
 const TURNS_MAX: u64 = 20_000_000;
 
 impl World {
-    /// Runs the whole life of the cluster.
+    /// Runs the fault phase, waits for the cluster to recover, and checks the client histories.
     pub(super) fn run(&mut self) -> Result<(), Violation> {
         let fault_phase_ns = self.params.fault_phase_ns;
         self.run_until(fault_phase_ns, |_| false)?;
@@ -61,7 +61,7 @@ impl World {
             let mut volumes = 0..world.volumes.len();
             world.is_in_sync()
                 && world.is_at_rest()
-                && volumes.all(|index| world.lacks(index).is_none() && !world.is_misplaced(index))
+                && volumes.all(|index| world.health_problem(index).is_none() && !world.is_misplaced(index))
         };
         if !self.run_until(end_ns, settled)? {
             return Err(liveness::overdue(&self.what_is_missing()));
@@ -101,7 +101,7 @@ impl World {
                 }
             }
             if self.turns > TURNS_MAX {
-                return Err(i10_bounded::stalled("turns without end"));
+                return Err(i10_bounded::stalled("the turn limit was exceeded"));
             }
         }
         Ok(false)
@@ -123,19 +123,19 @@ impl World {
         self.trace.at(self.now_ns());
         match what {
             SimEvent::Turn(node, which) => self.turn(node, which)?,
-            SimEvent::Resume(node, life) => self.resume(node, life),
-            SimEvent::Start(node, life) => {
-                if self.machines[node].life == life {
+            SimEvent::Resume(node, process_no) => self.resume(node, process_no),
+            SimEvent::Start(node, process_no) => {
+                if self.machines[node].process_no == process_no {
                     self.start(node)?;
                 }
             }
             SimEvent::Ask(question) => self.question_arrives(question),
-            SimEvent::Answer(node, life, id, answer) => self.answer_arrives(node, life, id, answer),
+            SimEvent::Answer(node, process_no, id, answer) => self.answer_arrives(node, process_no, id, answer),
             SimEvent::View(node) => self.view_arrives(node),
             SimEvent::Client(index, plan) => self.client_acts(index, plan),
             SimEvent::Fault(planned) => self.inject(planned),
-            SimEvent::TargetedCut { node, life, seed } => {
-                self.execute_targeted_cut(node, life, seed)
+            SimEvent::TargetedCut { node, process_no, seed } => {
+                self.execute_targeted_cut(node, process_no, seed)
             }
             SimEvent::Isolate(isolation) => self.advance_isolation(isolation),
             SimEvent::Forget(isolation) => self.forget(isolation),
@@ -146,7 +146,7 @@ impl World {
             SimEvent::RepairPass => self.run_repair_controllers(),
             SimEvent::EndOutage(outage_id) => self.end_outage(outage_id),
             SimEvent::Return => self.metadata_returns(),
-            SimEvent::Restart { node, life, seed } => self.restart(node, life, seed),
+            SimEvent::Restart { node, process_no, seed } => self.restart(node, process_no, seed),
         }
         Ok(())
     }
@@ -169,8 +169,8 @@ impl World {
             match self.machines[node].state {
                 MachineState::Down => self.start(node)?,
                 MachineState::Paused => {
-                    let life = self.machines[node].life;
-                    self.resume(node, life);
+                    let process_no = self.machines[node].process_no;
+                    self.resume(node, process_no);
                 }
                 MachineState::Up => {}
             }
@@ -191,7 +191,7 @@ impl World {
                 self.command(&Command::Relay { volume, node, relays: true });
             }
         }
-        self.spread();
+        self.publish_catalogue();
         Ok(())
     }
 
@@ -238,7 +238,7 @@ impl World {
     /// Returns whether every volume is served on its node, every replica set is complete, and every
     /// client makes progress.
     fn is_healthy(&mut self) -> bool {
-        (0..self.volumes.len()).all(|index| self.lacks(index).is_none())
+        (0..self.volumes.len()).all(|index| self.health_problem(index).is_none())
             && self.clients_are_served()
     }
 
@@ -274,7 +274,7 @@ impl World {
     }
 
     /// Describes why a volume is not healthy, or returns `None` if it is.
-    fn lacks(&self, index: usize) -> Option<String> {
+    fn health_problem(&self, index: usize) -> Option<String> {
         let volume = &self.volumes[index];
         let truth = self.metadata.catalogue().volume(volume.id)?;
         if self.is_unrecoverable(index) {
@@ -332,7 +332,7 @@ impl World {
     fn what_is_missing(&self) -> String {
         let volumes = 0..self.volumes.len();
         let mut missing: Vec<String> =
-            volumes.filter_map(|index| self.lacks(index).or_else(|| self.lags(index))).collect();
+            volumes.filter_map(|index| self.health_problem(index).or_else(|| self.lags(index))).collect();
         let misplaced = (0..self.volumes.len()).filter(|index| self.is_misplaced(*index));
         missing.extend(
             misplaced
@@ -376,8 +376,7 @@ impl World {
         if self.machines[node].drives[at].store_damaged {
             return Ok(());
         }
-        // Stray writes in the log that are still undetected can no longer be repaired by the
-        // cluster.
+        // Undo the log's undetected stray writes, because the cluster can no longer repair them.
         disk.undo_stray_writes("wal");
         let mut crashed = disk.power_cut(node as u64);
         let options = self.params.disk_store.clone();

@@ -51,7 +51,8 @@ impl World {
         let secrets = self.volume_of(volume.id).and_then(|at| self.volumes[at].secrets.as_mut());
         let (encryption, salt) =
             secrets.map_or((Encryption::Plain, Salt([0; 12])), EncryptionModel::for_engine);
-        // The grant may arrive before the catalogue that it results from.
+        // The grant may arrive before the catalogue update that attaches the volume here. The
+        // engine then starts in maintenance mode.
         let known = process.view.volume(volume.id);
         let me = self.machines[node].id;
         let wanted = known.and_then(|known| DesiredAttachment::of(known, &process.view, me));
@@ -73,7 +74,7 @@ impl World {
                 self.trace.note(&[68, node as u64, volume.epoch.get()], || {
                     format!("{node}: engine {} cannot begin: {error}", volume.epoch)
                 });
-                process.rest_until_ns.insert(volume.id, self.now_ns() + REST_LONG_NS);
+                process.retry_at_ns.insert(volume.id, self.now_ns() + REST_LONG_NS);
                 return Ok(());
             }
         };
@@ -130,8 +131,8 @@ impl World {
         self.follow_routes(node, process);
         self.delete_retired(node, process, me);
         for volume in view.volumes() {
-            // The record of an unconfirmed volume may be outdated.
-            if self.remember(node, process, volume) {
+            // Skip an unconfirmed volume, because its catalogue record may be outdated.
+            if self.sync_labels(node, process, volume) {
                 continue;
             }
             for member in volume.set.all().filter(|member| member.node == me) {
@@ -150,7 +151,7 @@ impl World {
             let blocks = volume.size_bytes / BLOCK_BYTES as u64;
             let keeps =
                 wanted.is_some_and(|wanted| wanted.keeps_engine(host.access, &host.granted));
-            // A view that is older than the engine's grant says nothing about that engine.
+            // Do not detach an engine because of a catalogue view that predates its epoch.
             if !keeps && host.epoch <= volume.epoch {
                 if !std::mem::replace(&mut host.detaching, true) {
                     process.core.detach(attached_volume, self.time_at(node).instant + DRAIN);
@@ -163,7 +164,7 @@ impl World {
     }
 
     fn take_epoch(&mut self, node: usize, process: &mut Process, volume: &Volume, me: NodeId) {
-        let rest = process.rest_until_ns.get(&volume.id).copied().unwrap_or(0);
+        let rest = process.retry_at_ns.get(&volume.id).copied().unwrap_or(0);
         let asked = process.pending.values().any(|pending| pending.grants() == Some(volume.id));
         let created = volume.set.members.iter().all(|member| member.ready);
         if asked || !created || self.now_ns() < rest {
@@ -171,7 +172,7 @@ impl World {
         }
         let command = Command::GrantEpoch { volume: volume.id, node: me, expected: volume.epoch };
         // A stale view gets the request rejected, so allow time for an update before retrying.
-        process.rest_until_ns.insert(volume.id, self.now_ns() + REST_NS);
+        process.retry_at_ns.insert(volume.id, self.now_ns() + REST_NS);
         self.ask(node, process, command, None);
     }
 
@@ -209,7 +210,8 @@ impl World {
         match action {
             None => {}
             Some(ReplicaAction::Create(new)) => {
-                // The simulated catalogue holds no keys.
+                // The simulated catalogue holds no keys, so take the flag from the run's
+                // parameters.
                 let new = NewVolume { encrypted: self.params.encrypted.is_some(), ..new };
                 if let Ok(tag) =
                     process.core.call(member.disk, |core| core.create_replica(member.disk, &new))
@@ -231,7 +233,8 @@ impl World {
             Some(ReplicaAction::Discard) => {
                 drop(process.core.of_disk(member.disk).abandon_replica(member.disk, id, replica))
             }
-            // Scenarios without a repair controller would never replace the replica.
+            // Skip these proposals without a repair controller, since nothing would replace the
+            // replica.
             Some(ReplicaAction::Propose(
                 Command::DropReplica { .. } | Command::MaintenanceAttach { .. },
             )) if self.params.replace_after_ms.is_none() => {}
@@ -246,7 +249,7 @@ impl World {
                     now_ms,
                 );
                 if let (Ok(_), Some(held)) = (begun, &held) {
-                    self.give_up_beyond(held);
+                    self.lose_beyond(held);
                 }
             }
         }

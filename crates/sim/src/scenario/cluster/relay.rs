@@ -42,7 +42,7 @@ const SEND_BYTES_MAX: usize = 64 << 10;
 /// The relays and pending engine moves of a process.
 #[derive(Default)]
 pub(super) struct RelayState {
-    passing: BTreeMap<VolumeId, RelayedVolume>,
+    relayed: BTreeMap<VolumeId, RelayedVolume>,
     /// The device that each volume's clients currently use.
     offered: BTreeMap<VolumeId, Rc<dyn BlockDevice>>,
     /// Nodes that relay to an engine here, each with one connection.
@@ -86,14 +86,14 @@ impl Process {
         if let Some(request_queue) = self.request_queue(volume, advertised) {
             return Some(request_queue);
         }
-        let passing = self.routes.passing.get(&volume)?;
-        let relay: Rc<dyn BlockDevice> = passing.relay.clone();
+        let relayed = self.routes.relayed.get(&volume)?;
+        let relay: Rc<dyn BlockDevice> = relayed.relay.clone();
         (relay.geometry().size_bytes >= advertised.size_bytes).then_some(relay)
     }
 
     /// Returns the connection over which this node relays a volume.
     pub(super) fn relay_conn(&self, volume: VolumeId) -> Option<NetConn> {
-        self.routes.passing.get(&volume)?.conn
+        self.routes.relayed.get(&volume)?.conn
     }
 
     fn is_leaving(&self, volume: VolumeId) -> bool {
@@ -121,10 +121,10 @@ impl World {
                 continue;
             };
             let geometry = geometry(volume.size_bytes, volume.logical_block_bytes);
-            match process.routes.passing.get_mut(&volume.id) {
-                Some(passing) => {
-                    passing.relay.set_geometry(geometry);
-                    if std::mem::replace(&mut passing.engine, at.node) != at.node {
+            match process.routes.relayed.get_mut(&volume.id) {
+                Some(relayed) => {
+                    relayed.relay.set_geometry(geometry);
+                    if std::mem::replace(&mut relayed.engine, at.node) != at.node {
                         self.hang_up_relay(process, volume.id);
                     }
                 }
@@ -134,9 +134,9 @@ impl World {
                     let client = (node as u64 + 1) << 48 | self.turns;
                     let identity = ClientIdentity { client, generation: 0 };
                     let relay = Relay::new(self.pool.clone(), geometry, identity);
-                    let passing =
+                    let relayed =
                         RelayedVolume { relay, engine: at.node, conn: None, dial_at_ns: 0 };
-                    process.routes.passing.insert(volume.id, passing);
+                    process.routes.relayed.insert(volume.id, relayed);
                 }
                 None => {}
             }
@@ -151,7 +151,7 @@ impl World {
     /// Disconnects all clients and relays of a volume that was detached or attached elsewhere.
     fn disconnect_clients(&mut self, process: &mut Process, volume: VolumeId) {
         self.hang_up_relay(process, volume);
-        process.routes.passing.remove(&volume);
+        process.routes.relayed.remove(&volume);
         process.routes.leaving.remove(&volume);
         if process.routes.offered.remove(&volume).is_some()
             && let Some(clients) = process.connections.remove(&volume)
@@ -169,10 +169,10 @@ impl World {
 
     /// Closes a relay's connection, so that it reconnects.
     fn hang_up_relay(&mut self, process: &mut Process, volume: VolumeId) {
-        let Some(passing) = process.routes.passing.get_mut(&volume) else { return };
-        passing.dial_at_ns = 0;
-        if let Some(conn) = passing.conn.take() {
-            passing.relay.core().borrow_mut().disconnected();
+        let Some(relayed) = process.routes.relayed.get_mut(&volume) else { return };
+        relayed.dial_at_ns = 0;
+        if let Some(conn) = relayed.conn.take() {
+            relayed.relay.core().borrow_mut().disconnected();
             process.outbound.remove(&conn);
             self.close(EndId { conn, dialled: true });
         }
@@ -260,29 +260,29 @@ impl World {
 
     /// Switches clients to the current device, and sends the relays' output. Returns whether
     /// anything made progress.
-    pub(super) fn pass_on(&mut self, node: usize, process: &mut Process) -> bool {
+    pub(super) fn run_relays(&mut self, node: usize, process: &mut Process) -> bool {
         if !self.params.relays {
             return false;
         }
         self.advance_moves(node, process);
         let mut moved = self.offer(process);
         let me = self.machines[node].id;
-        let volumes: Vec<VolumeId> = process.routes.passing.keys().copied().collect();
+        let volumes: Vec<VolumeId> = process.routes.relayed.keys().copied().collect();
         for volume in volumes {
-            let Some(passing) = process.routes.passing.get(&volume) else { continue };
+            let Some(relayed) = process.routes.relayed.get(&volume) else { continue };
             // The relay is unused once its clients have switched to the local engine.
-            if passing.engine == me
-                && passing.relay.core().borrow().is_idle()
-                && Rc::strong_count(&passing.relay) == 1
+            if relayed.engine == me
+                && relayed.relay.core().borrow().is_idle()
+                && Rc::strong_count(&relayed.relay) == 1
             {
                 self.hang_up_relay(process, volume);
-                process.routes.passing.remove(&volume);
+                process.routes.relayed.remove(&volume);
                 continue;
             }
-            let Some(conn) = passing.conn.filter(|conn| process.outbound[conn].welcomed) else {
+            let Some(conn) = relayed.conn.filter(|conn| process.outbound[conn].welcomed) else {
                 continue;
             };
-            let relay = passing.relay.clone();
+            let relay = relayed.relay.clone();
             loop {
                 let mut core = relay.core().borrow_mut();
                 let (pieces, total) = core.gather();
@@ -323,32 +323,32 @@ impl World {
     pub(super) fn dial_engines(&mut self, node: usize, process: &mut Process) {
         let now_ns = self.now_ns();
         let waits =
-            |passing: &RelayedVolume| passing.conn.is_none() && now_ns >= passing.dial_at_ns;
-        let passing = process.routes.passing.iter().filter(|(_, passing)| waits(passing));
-        let wanted: Vec<_> = passing.map(|(volume, passing)| (*volume, passing.engine)).collect();
+            |relayed: &RelayedVolume| relayed.conn.is_none() && now_ns >= relayed.dial_at_ns;
+        let relayed = process.routes.relayed.iter().filter(|(_, relayed)| waits(relayed));
+        let wanted: Vec<_> = relayed.map(|(volume, relayed)| (*volume, relayed.engine)).collect();
         for (volume, engine) in wanted {
             let Some(peer) = self.node_of(engine) else { continue };
             let purpose = HelloPurpose::Volume { volume };
             let conn = self.dial(node, process, peer, purpose, ConnectionPurpose::Relay(volume));
-            if let Some(passing) = process.routes.passing.get_mut(&volume) {
-                passing.conn = Some(conn);
+            if let Some(relayed) = process.routes.relayed.get_mut(&volume) {
+                relayed.conn = Some(conn);
             }
         }
     }
 
     /// Tells a relay that the engine's node has accepted its connection.
     pub(super) fn relay_up(process: &mut Process, volume: VolumeId) {
-        if let Some(passing) = process.routes.passing.get(&volume) {
-            passing.relay.core().borrow_mut().connected();
+        if let Some(relayed) = process.routes.relayed.get(&volume) {
+            relayed.relay.core().borrow_mut().connected();
         }
     }
 
     /// Tells a relay that its connection was refused or lost, and schedules a retry.
     pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, volume: VolumeId) {
         let at_ns = self.now_ns() + self.machines[node].rng.within(REDIAL_NS);
-        if let Some(passing) = process.routes.passing.get_mut(&volume) {
-            passing.relay.core().borrow_mut().disconnected();
-            (passing.conn, passing.dial_at_ns) = (None, at_ns);
+        if let Some(relayed) = process.routes.relayed.get_mut(&volume) {
+            relayed.relay.core().borrow_mut().disconnected();
+            (relayed.conn, relayed.dial_at_ns) = (None, at_ns);
         }
     }
 
@@ -358,8 +358,8 @@ impl World {
         volume: VolumeId,
         bytes: &[u8],
     ) -> Result<(), String> {
-        let Some(passing) = process.routes.passing.get(&volume) else { return Ok(()) };
-        let mut core = passing.relay.core().borrow_mut();
+        let Some(relayed) = process.routes.relayed.get(&volume) else { return Ok(()) };
+        let mut core = relayed.relay.core().borrow_mut();
         let mut left = bytes;
         while !left.is_empty() {
             let read = left.read_vectored(&mut core.read_buffers()).unwrap_or_default();

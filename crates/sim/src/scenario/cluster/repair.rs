@@ -23,7 +23,7 @@ use std::{
 /// The interval between two passes.
 const PASS_INTERVAL_NS: std::ops::Range<u64> = 200 * MS..600 * MS;
 /// The number of recent observations that a controller may act on.
-const NEWS_MAX: usize = 4;
+const OBSERVATIONS_MAX: usize = 4;
 /// The percentage of passes in which a node drain starts or is cancelled.
 const DRAIN_PERCENT: u32 = 8;
 /// The probability of a disk drain. It is higher because few clusters have several disks per node.
@@ -34,7 +34,7 @@ const FREE_BYTES: u64 = 1 << 40;
 /// The observations of the repair controllers.
 #[derive(Default)]
 pub(super) struct RepairState {
-    news: VecDeque<(Rc<Catalogue>, ObservedState)>,
+    recent_states: VecDeque<(Rc<Catalogue>, ObservedState)>,
     /// The time since which each replica has been missing.
     missing_ns: BTreeMap<ReplicaId, u64>,
     /// The time since which each node has been unresponsive.
@@ -57,7 +57,7 @@ impl World {
 
     /// Discards the observations, which belong to a previous metadata group.
     pub(super) fn forget_observations(&mut self) {
-        self.repair.news.clear();
+        self.repair.recent_states.clear();
     }
 
     /// Runs one pass of both repair controllers.
@@ -66,8 +66,8 @@ impl World {
         let Some(replace_after_ms) = self.params.replace_after_ms else { return };
         let observed = self.observed_state();
         self.back_up();
-        self.repair.news.push_front((Rc::clone(self.metadata.catalogue()), observed));
-        self.repair.news.truncate(NEWS_MAX);
+        self.repair.recent_states.push_front((Rc::clone(self.metadata.catalogue()), observed));
+        self.repair.recent_states.truncate(OBSERVATIONS_MAX);
         if self.metadata.is_away() {
             return;
         }
@@ -85,8 +85,8 @@ impl World {
         };
         self.repair.quiet += 1;
         for _ in 0..2 {
-            let at = rng.within(0..self.repair.news.len() as u64) as usize;
-            let (catalogue, observed) = self.repair.news[at].clone();
+            let at = rng.within(0..self.repair.recent_states.len() as u64) as usize;
+            let (catalogue, observed) = self.repair.recent_states[at].clone();
             let id = || ReplicaId::from_u128(u128::from(rng.bits()) << 64 | 5);
             for command in plan(&catalogue, &observed, rules, id) {
                 self.repair.quiet = 0;
@@ -102,7 +102,7 @@ impl World {
         let has_damage = self.machines.iter().any(|machine| machine.has_damage());
         self.params.replace_after_ms.is_none()
             || has_damage
-            || self.repair.quiet > 2 * NEWS_MAX as u32
+            || self.repair.quiet > 2 * OBSERVATIONS_MAX as u32
     }
 
     /// Occasionally starts or cancels a node drain.

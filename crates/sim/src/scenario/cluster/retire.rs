@@ -1,4 +1,4 @@
-//! Nodes delete the replicas that their volumes no longer list. The shipping
+//! Nodes delete the replicas that their volumes no longer list. The production
 //! [`Catalogue::may_delete`] decides, and I13 checks each decision against the model.
 
 use super::{

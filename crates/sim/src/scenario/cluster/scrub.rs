@@ -45,13 +45,13 @@ pub(super) struct Scrubs {
     /// The volumes that get one more scrub. With `None`, all volumes are scrubbed continuously.
     pub(super) wanted: Option<Vec<usize>>,
     /// A node whose control plane is unresponsive, and the time at which it recovers.
-    pub(super) deaf: Option<(usize, u64)>,
+    pub(super) unresponsive: Option<(usize, u64)>,
 }
 
 /// A scrub, which ends with its process.
 struct ScrubRun {
     node: usize,
-    life: u64,
+    process_no: u64,
     scrub: Scrub,
     walking: Option<ActiveWalk>,
     repairs: Vec<BlockRepair>,
@@ -80,7 +80,7 @@ impl Scrubs {
             enabled: false,
             runs: BTreeMap::new(),
             wanted: None,
-            deaf: None,
+            unresponsive: None,
         }
     }
 
@@ -102,7 +102,7 @@ impl World {
     /// Advances a volume's scrub, and returns the delay until its next step.
     fn scrub_step(&mut self, index: usize) -> Result<u64, Violation> {
         let run = self.scrubs.runs.remove(&index);
-        let run = run.filter(|run| self.machines[run.node].life == run.life);
+        let run = run.filter(|run| self.machines[run.node].process_no == run.process_no);
         let home = self.volumes[index].home;
         let node = run.as_ref().map_or(home, |run| run.node);
         let machine = &self.machines[node];
@@ -121,7 +121,7 @@ impl World {
             let snapshots = voters.flat_map(|(_, disk_store)| disk_store.snapshots(volume.id));
             let scrub =
                 Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S).with_snapshots(snapshots);
-            ScrubRun { node, life: machine.life, scrub, walking: None, repairs: Vec::new() }
+            ScrubRun { node, process_no: machine.process_no, scrub, walking: None, repairs: Vec::new() }
         });
         let wanted = self.scrubs.wanted.as_ref().is_none_or(|wanted| wanted.contains(&index));
         let pause_ns = if machine.state != MachineState::Up {
@@ -237,9 +237,9 @@ impl World {
 
     /// Returns the shards of node `to`, if node `from` can reach them.
     fn reach(&mut self, from: usize, to: usize) -> Option<&mut Shards> {
-        let deaf =
-            self.scrubs.deaf.is_some_and(|(node, until)| node == to && self.now_ns() < until);
-        let cut_off = from != to && (deaf || !self.net.conditions().connects(from, to));
+        let unresponsive =
+            self.scrubs.unresponsive.is_some_and(|(node, until)| node == to && self.now_ns() < until);
+        let cut_off = from != to && (unresponsive || !self.net.conditions().connects(from, to));
         if cut_off || self.machines[to].state != MachineState::Up {
             return None;
         }
@@ -256,7 +256,7 @@ impl World {
     ) -> Result<(), String> {
         let copy = &walking.members[member];
         let to = self.node_of(copy.node).ok_or("no such node")?;
-        let (life, now_ms) = (self.machines[to].life, self.time_at(to).boot_ms);
+        let (process_no, now_ms) = (self.machines[to].process_no, self.time_at(to).boot_ms);
         let process = self.machines[to].process.as_ref();
         let held = process.and_then(|process| process.replica(volume, copy.replica));
         let (disk, held) = held.ok_or("not there")?;
@@ -278,7 +278,7 @@ impl World {
                 core.digest_snapshot(disk, volume, (of.id, of.above), from, count)
             }),
         };
-        let from = (to, life, tag.map_err(|error| error.to_string())?);
+        let from = (to, process_no, tag.map_err(|error| error.to_string())?);
         let until_ns = self.now_ns() + READ_MAX_NS;
         walking.awaited = Some(PendingDigest { member, from, until_ns });
         Ok(())
@@ -291,7 +291,7 @@ impl World {
         tag: Tag,
         read: Result<Vec<SlotDigest>, ReadError>,
     ) {
-        let from = (node, self.machines[node].life, tag);
+        let from = (node, self.machines[node].process_no, tag);
         for walking in self.scrubs.runs.values_mut().filter_map(|run| run.walking.as_mut()) {
             if let Some(awaited) = walking.awaited.take_if(|awaited| awaited.from == from) {
                 let answer = match read {

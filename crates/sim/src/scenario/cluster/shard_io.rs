@@ -41,7 +41,7 @@ const LOG_WRITE_NS: std::ops::Range<u64> = 1..100 * MS / 1000;
 /// An action that is executed after the shard's turn.
 enum DeferredIo {
     SendToMember(AttachedVolumeNo, MemberId, ToReplica),
-    Cut(AttachedVolumeNo, MemberId, String),
+    CloseStream(AttachedVolumeNo, MemberId, String),
     /// Sends a packet on an inbound connection.
     Send(ConnId, Packet),
     Close(ConnId, String),
@@ -62,7 +62,7 @@ pub(super) struct SimShardIo<'a> {
     shard: usize,
     observers: &'a mut [Observer],
     inbound: &'a BTreeMap<NetConn, InboundConn>,
-    wishes: Vec<DeferredIo>,
+    deferred_io: Vec<DeferredIo>,
     /// The first invariant violation observed.
     violation: Option<Violation>,
 }
@@ -77,15 +77,15 @@ impl World {
         what: impl FnOnce(&mut ShardCore, &mut SimShardIo<'_>) -> T,
     ) -> Result<T, Violation> {
         let Process { core, observers, inbound, .. } = process;
-        let (wishes, violation) = (Vec::new(), None);
+        let (deferred_io, violation) = (Vec::new(), None);
         let mut shard_io =
-            SimShardIo { world: self, node, shard, observers, inbound, wishes, violation };
+            SimShardIo { world: self, node, shard, observers, inbound, deferred_io, violation };
         let done = what(&mut core.cores[shard], &mut shard_io);
-        let SimShardIo { wishes, violation, .. } = shard_io;
+        let SimShardIo { deferred_io, violation, .. } = shard_io;
         if let Some(violation) = violation {
             return Err(violation);
         }
-        for deferred in wishes {
+        for deferred in deferred_io {
             self.run_deferred(node, process, deferred);
         }
         Ok(done)
@@ -93,7 +93,7 @@ impl World {
 
     /// Identifies a call to the process that is running on `node`.
     pub(super) fn call_id(&self, node: usize, tag: Tag) -> CallId {
-        (node, self.machines[node].life, tag)
+        (node, self.machines[node].process_no, tag)
     }
 
     fn run_deferred(&mut self, node: usize, process: &mut Process, deferred: DeferredIo) {
@@ -107,7 +107,7 @@ impl World {
                     self.send(EndId { conn, dialled: true }, Packet::ToReplica(message));
                 }
             }
-            DeferredIo::Cut(attached_volume, member, why) => {
+            DeferredIo::CloseStream(attached_volume, member, why) => {
                 if let Some(conn) = process.conn_to(attached_volume, member) {
                     self.close(EndId { conn, dialled: true });
                     self.outbound_closed(node, process, conn, &why);
@@ -216,7 +216,7 @@ impl ShardIo for SimShardIo<'_> {
         for (token, op) in queue.drain() {
             observer.submitted(disk, token, &op, counts);
             if let (Some(_), Op::Write { bufs, .. }) = (params.encrypted, &op)
-                && let Err(violation) = i12_only_ciphertext::check_hidden("a disk", bufs)
+                && let Err(violation) = i12_only_ciphertext::check_encrypted("a disk", bufs)
             {
                 self.violation.get_or_insert(violation);
             }
@@ -251,7 +251,7 @@ impl ShardIo for SimShardIo<'_> {
         member: MemberId,
         message: ToReplica,
     ) -> Option<Vec<Record>> {
-        self.wishes.push(DeferredIo::SendToMember(
+        self.deferred_io.push(DeferredIo::SendToMember(
             attached_volume.of_shard(self.shard),
             member,
             message,
@@ -265,7 +265,7 @@ impl ShardIo for SimShardIo<'_> {
         member: MemberId,
         why: String,
     ) {
-        self.wishes.push(DeferredIo::Cut(attached_volume.of_shard(self.shard), member, why));
+        self.deferred_io.push(DeferredIo::CloseStream(attached_volume.of_shard(self.shard), member, why));
     }
 
     fn send_to_engine(&mut self, conn: ConnId, message: FromReplica) {
@@ -273,29 +273,29 @@ impl ShardIo for SimShardIo<'_> {
             let seen = self.world.watch_answer(*replica, &message);
             self.check(seen);
         }
-        self.wishes.push(DeferredIo::Send(conn, Packet::FromReplica(message)));
+        self.deferred_io.push(DeferredIo::Send(conn, Packet::FromReplica(message)));
     }
 
     fn send_catch_up_answer(&mut self, conn: ConnId, answer: CatchUpResponse) {
-        self.wishes.push(DeferredIo::Send(conn, Packet::Answer(answer)));
+        self.deferred_io.push(DeferredIo::Send(conn, Packet::Answer(answer)));
     }
 
     fn close(&mut self, conn: ConnId, reason: String) {
-        self.wishes.push(DeferredIo::Close(conn, reason));
+        self.deferred_io.push(DeferredIo::Close(conn, reason));
     }
 
     fn recycle(&mut self, _conn: ConnId, _records: Vec<Record>) {}
 
     fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
-        self.wishes.push(DeferredIo::Connect(pull.of_shard(self.shard), volume, source));
+        self.deferred_io.push(DeferredIo::Connect(pull.of_shard(self.shard), volume, source));
     }
 
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest) {
-        self.wishes.push(DeferredIo::Ask(pull.of_shard(self.shard), question));
+        self.deferred_io.push(DeferredIo::Ask(pull.of_shard(self.shard), question));
     }
 
     fn disconnect_source(&mut self, pull: PullId) {
-        self.wishes.push(DeferredIo::HangUp(pull.of_shard(self.shard)));
+        self.deferred_io.push(DeferredIo::HangUp(pull.of_shard(self.shard)));
     }
 
     fn propose_set(
@@ -304,7 +304,7 @@ impl ShardIo for SimShardIo<'_> {
         generation: Generation,
         members: Vec<ReplicaId>,
     ) {
-        self.wishes.push(DeferredIo::ProposeSet(
+        self.deferred_io.push(DeferredIo::ProposeSet(
             attached_volume.of_shard(self.shard),
             generation,
             members,
@@ -312,7 +312,7 @@ impl ShardIo for SimShardIo<'_> {
     }
 
     fn dropped(&mut self, attached_volume: AttachedVolumeNo, member: MemberId) {
-        self.wishes.push(DeferredIo::Dropped(attached_volume.of_shard(self.shard), member));
+        self.deferred_io.push(DeferredIo::Dropped(attached_volume.of_shard(self.shard), member));
     }
 
     fn repairing(&mut self, _attached_volume: AttachedVolumeNo, _block: BlockNo) {
@@ -320,7 +320,7 @@ impl ShardIo for SimShardIo<'_> {
     }
 
     fn forged(&mut self, _volume: VolumeId, _member: Option<MemberSpec>, block: BlockNo) {
-        self.check(i9_no_silent_corruption::check_accused(block, false));
+        self.check(i9_no_silent_corruption::check_forgery_report(block, false));
     }
 
     fn serving(&mut self, _attached_volume: AttachedVolumeNo, engine: &EngineCore) {
@@ -345,15 +345,15 @@ impl ShardIo for SimShardIo<'_> {
         self.world.trace.note(&[43, node as u64, epoch.get()], || {
             format!("{node}: engine {epoch} STOPS: {reason}")
         });
-        self.wishes.push(DeferredIo::Stopped(attached_volume.of_shard(self.shard), reason));
+        self.deferred_io.push(DeferredIo::Stopped(attached_volume.of_shard(self.shard), reason));
     }
 
     fn call_completed(&mut self, tag: Tag, answer: Event) {
-        self.wishes.push(DeferredIo::Called(tag.of_shard(self.shard), answer));
+        self.deferred_io.push(DeferredIo::Called(tag.of_shard(self.shard), answer));
     }
 
     fn snapshot_done(&mut self, tag: Tag, result: Result<SnapshotPoint, SnapshotError>) {
-        self.wishes.push(DeferredIo::SnapshotDone(tag.of_shard(self.shard), result));
+        self.deferred_io.push(DeferredIo::SnapshotDone(tag.of_shard(self.shard), result));
     }
 
     /// The failure was already handled as a disk store event.

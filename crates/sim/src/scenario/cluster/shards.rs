@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, ops::Range, rc::Rc, sync::Arc, time::Instant};
 const STALL_NS: Range<u64> = MS..2500 * MS;
 /// The percentage of engines that start on the shard without their local replica, as after a move
 /// between disks.
-const APART_PERCENT: u32 = 40;
+const OTHER_SHARD_PERCENT: u32 = 40;
 /// The percentage of lease updates that are lost, as when a shard's queue is full.
 const UPDATES_LOST_PERCENT: u32 = 3;
 
@@ -175,7 +175,7 @@ impl Shards {
             1 => 0,
             _ => {
                 disk.and_then(|it| self.owner(it)).unwrap_or(0)
-                    ^ usize::from(rng.percent(APART_PERCENT))
+                    ^ usize::from(rng.percent(OTHER_SHARD_PERCENT))
             }
         }
     }

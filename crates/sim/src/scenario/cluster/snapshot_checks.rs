@@ -239,12 +239,14 @@ impl World {
         disk_store: &mut DiskStore,
         disk: &mut SimDisk,
     ) -> Result<(), Violation> {
-        // A scrub does not read the blocks that only a hidden map names.
+        // Skip data verification after bit rot, because a scrub does not repair blocks that only a
+        // hidden map references.
         let mut deep = self.counters.blocks_rotted == 0;
         let mut what = format!("node {node}, drained");
         disk_store.tick(self.time_at(node).boot_ms + PINS_EXPIRED_MS);
         loop {
-            // The collector looks for its next map in the turn after a checkpoint.
+            // The collector looks for its next map in the turn after a checkpoint, so wait for two
+            // consecutive drained turns.
             let mut was_drained = false;
             pump(disk_store, disk, "a drained disk store", |disk_store, disk, _| {
                 let is_drained = disk_store.is_drained() && disk.in_flight() == 0;

@@ -1,8 +1,9 @@
 //! A simulated operator who creates, deletes and reverts to snapshots during fault injection.
 //!
 //! It keeps only the rules that the control plane must keep: an id belongs to one epoch, a quorum
-//! has space before a create or a revert, and a revert names a snapshot that exists. It also reverts
-//! under connected clients, calls engines that have been replaced, and repeats old requests.
+//! has space before a create or a revert, and a revert names a snapshot that exists. It also
+//! reverts under connected clients, calls engines that have been replaced, and repeats old
+//! requests.
 
 use super::{
     CallId, SimEvent, World,
@@ -151,7 +152,8 @@ impl World {
             }
             72..86 => return self.compare_snapshot(volume, existing?, rng),
             86..100 => return self.begin_clone(volume, existing?, rng),
-            // Only this engine's log is known to contain the snapshot.
+            // Revert only through the engine that committed last, whose log must contain the
+            // snapshot.
             _ if epoch == committed.epoch => {
                 self.operator.serial += 1;
                 SnapshotAction::Revert { id: existing?, serial: self.operator.serial }
@@ -199,7 +201,7 @@ impl World {
 
     fn call_engine(&mut self, call: EngineCall) -> Option<()> {
         let id = self.volumes[call.volume].id;
-        // An engine of another epoch must refuse the call.
+        // Prefer the engine of the call's epoch. Otherwise call another, which must refuse.
         let engines = self.engines_of(call.volume);
         let (node, _) = engines.max_by_key(|(_, epoch)| *epoch == call.epoch)?;
         match call.action {

@@ -42,7 +42,7 @@ impl World {
         }
         process.turn += 1;
         process.turn_at_ns = Some(at_ns);
-        let event = SimEvent::Turn(node, machine.life << 40 | process.turn);
+        let event = SimEvent::Turn(node, machine.process_no << 40 | process.turn);
         self.sched.at(at_ns, event);
     }
 
@@ -50,7 +50,7 @@ impl World {
     pub(super) fn turn(&mut self, node: usize, which: u64) -> Result<(), Violation> {
         let machine = &mut self.machines[node];
         let Some(process) = &mut machine.process else { return Ok(()) };
-        if machine.state != MachineState::Up || which != machine.life << 40 | process.turn {
+        if machine.state != MachineState::Up || which != machine.process_no << 40 | process.turn {
             return Ok(());
         }
         process.turn_at_ns = None;
@@ -105,7 +105,7 @@ impl World {
                 self.turn_shard(node, process, shard)?;
             }
             let mut moved = self.serve_clients(node, process);
-            moved |= self.pass_on(node, process);
+            moved |= self.run_relays(node, process);
             moved |= self.retire_stopped(node, process);
             if !moved {
                 // This comes last, so that a shard takes a turn before it learns of a grant.

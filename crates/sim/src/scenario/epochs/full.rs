@@ -9,8 +9,9 @@ use holdfast_types::{BlockRange, ReplicaId, SlotNo, VolumeId};
 const OTHER_VOLUME: VolumeId = VolumeId::from_u128(4);
 
 impl World {
-    /// Delivers a write to one replica. The others restart, which ends their credits, and another
-    /// volume takes their space. The next engine must still bring all replicas in sync.
+    /// Delivers a write to one replica. The others restart, which cancels the space credits that
+    /// they had granted, and another volume reserves all their free space. The next engine must
+    /// still bring all replicas in sync.
     pub(super) fn recover_on_full_disks(&mut self, members: usize) -> Result<(), Violation> {
         self.bootstrap(members)?;
         self.quiesce()?;

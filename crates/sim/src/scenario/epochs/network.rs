@@ -133,7 +133,8 @@ impl World {
     pub(super) fn deliver_stale_ack(&mut self, number: usize, at: usize) -> Result<(), Violation> {
         let epoch = self.engines[number].epoch;
         let late = self.late[at].range(..epoch).map(|(_, ack)| *ack);
-        // An LSN beyond what the engine has sent would reveal the acknowledgement as stale.
+        // Skip LSNs beyond what the engine has sent, which would reveal the acknowledgement as
+        // stale.
         let sent = self.reference_log.last_of(epoch).map_or(Lsn::ZERO, |last| last.lsn);
         let late = late.filter(|ack| ack.durable_lsn <= sent);
         let Some(ack) = late.max_by_key(|ack| ack.durable_lsn) else { return Ok(()) };

@@ -51,7 +51,8 @@ pub(super) fn forge(world: &mut ForgeryWorld, content: &mut Content) -> Result<(
     let on =
         if world.rng.percent(25) { world.members() } else { MemberSet::from_iter([MemberId(0)]) };
     let good = world.members().without(on).iter().count();
-    // If all replicas are rolled back together, only the engine that wrote the block can detect it.
+    // If all replicas are rolled back together, only the engine that wrote the block can detect it,
+    // so that engine is not replaced.
     let is_rollback = good == 0 && matches!(forgery, Replayed | Undiscarded | Hole);
     let next = NEXT[world.rng.within(0..NEXT.len() as u64) as usize].filter(|_| !is_rollback);
     let case = Case { block: any_block(world), forgery, on, good, next };

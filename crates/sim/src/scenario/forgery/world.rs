@@ -231,8 +231,8 @@ impl ForgeryWorld {
             }
             EngineCommand::Append { member, mut append } => {
                 for record in &mut append.records {
-                    // An engine without the key rewrites a forgery unchanged if all replicas have
-                    // it.
+                    // Do not check records while a forgery exists. An engine without the key
+                    // rewrites it unchanged if all replicas have it.
                     if member == MemberId(0) && self.forged.is_none() {
                         self.secrets.sent(record)?;
                         self.last = record.op.clone();
@@ -257,7 +257,7 @@ impl ForgeryWorld {
                 let is_forged = self.forged.is_some_and(|(forged, on)| {
                     forged == block && member.is_none_or(|member| on.contains(member))
                 });
-                i9_no_silent_corruption::check_accused(block, is_forged)?;
+                i9_no_silent_corruption::check_forgery_report(block, is_forged)?;
             }
             EngineCommand::Serving => {}
             other => return Err(liveness::overdue(&format!("the engine wants {other:?}"))),

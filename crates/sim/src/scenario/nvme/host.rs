@@ -124,7 +124,8 @@ impl Host {
         self.writes[sector] = Some(Attempt { node, number });
     }
 
-    /// Replaces the preferred controller, whose commands stay in the network, and retries on `next`.
+    /// Replaces the preferred controller, whose commands stay in the network, and retries on
+    /// `next`.
     pub(super) fn fail_over(&mut self, next: usize, nodes: &Nodes, world: &mut World) {
         let node = std::mem::replace(&mut self.preferred, next);
         world.trace.note(&[151, node as u64], || format!("{node}: the host loses its controller"));

@@ -59,7 +59,8 @@ impl BlockDevice for Engine {
 }
 
 impl Engine {
-    /// Commits the oldest request. It counts as sequenced, so it lands even if its session has closed.
+    /// Commits the oldest request. It counts as sequenced, so it lands even if its session has
+    /// closed.
     fn commit(&self, world: &mut World) -> Result<(), Violation> {
         let Some((session, request)) = self.queue.borrow_mut().pop_front() else { return Ok(()) };
         session.complete(Completion { tag: request.tag, result: Ok(Reply::Done) });

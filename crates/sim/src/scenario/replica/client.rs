@@ -66,11 +66,11 @@ impl World {
             175..177 => self.delete_volume(id),
             177..180 => {
                 if let Some(engine) = self.node().engines.get_mut(&id) {
-                    engine.stuck = !engine.stuck;
+                    engine.withholds_commit = !engine.withholds_commit;
                 }
             }
             180..188 => self.announce_commit(id),
-            // A draining disk store expects to stop, so it would not finish a log move.
+            // Do not drain during a log move, which a draining disk store would not finish.
             188..190 if self.node().disk_store.new_log_progress().is_none() => {
                 self.node().disk_store.drain()
             }
@@ -107,7 +107,7 @@ impl World {
     pub(super) fn announce_commit(&mut self, id: VolumeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         let Some(node) = &mut self.node else { return };
-        if node.engines.get(&id).is_some_and(|engine| !engine.stuck) {
+        if node.engines.get(&id).is_some_and(|engine| !engine.withholds_commit) {
             volume.announced_commit = volume.acked;
             node.disk_store.advance_commit(id, volume.acked);
         }
@@ -163,7 +163,7 @@ impl World {
             phase: Phase::Closed,
             epoch: Epoch::ZERO,
             session: StreamSession(0),
-            stuck: self.rng.percent(10),
+            withholds_commit: self.rng.percent(10),
             reserved: None,
         };
         self.node().engines.insert(id, engine);
@@ -182,7 +182,7 @@ impl World {
             phase: Phase::Fencing,
             epoch,
             session: StreamSession(engine.session.0 + 1),
-            stuck: engine.stuck,
+            withholds_commit: engine.withholds_commit,
             // A new promise cancels earlier space reservations.
             reserved: None,
         };
@@ -280,7 +280,7 @@ impl World {
             unreachable!("only a volume with an engine appends records")
         };
         let oldest_read = self.node().oldest_read(id);
-        let tell = !engine.stuck && self.rng.percent(70);
+        let tell = !engine.withholds_commit && self.rng.percent(70);
         let Some(volume) = self.model.volumes.get_mut(&id) else {
             unreachable!("the model has every volume that has an engine")
         };

@@ -140,7 +140,7 @@ impl World {
         let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
         for id in ids {
             if let Some(engine) = self.node().engines.get_mut(&id) {
-                engine.stuck = false;
+                engine.withholds_commit = false;
             }
             self.announce_commit(id);
         }

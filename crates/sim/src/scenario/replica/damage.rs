@@ -54,7 +54,8 @@ impl World {
             return Ok(());
         }
         let (page, bit) = (self.rng.within(0..2), self.rng.within(0..PAGE_BITS) as usize);
-        // After an interrupted format, only one superblock exists until the first checkpoint.
+        // After an interrupted format, only one superblock exists until the first checkpoint. Do
+        // not corrupt the only copy.
         if !self.disk.has_content("superblock", 1 - page) {
             return Ok(());
         }

@@ -163,7 +163,7 @@ impl World {
             while self.rng.percent(eager) {
                 self.act()?;
             }
-            self.turn_beside(&mut log_move)?;
+            self.turn_with_move(&mut log_move)?;
         }
         self.node().starve_reads(false);
         Ok(())

@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Runs one turn, during which the log may move.
-    pub(super) fn turn_beside(&mut self, log_move: &mut LogMove) -> Result<(), StopReason> {
+    pub(super) fn turn_with_move(&mut self, log_move: &mut LogMove) -> Result<(), StopReason> {
         let progress = self.node().disk_store.new_log_progress();
         if progress.is_some() && log_move.helped {
             self.help_log_move();
@@ -79,7 +79,7 @@ impl World {
 
     fn help_log_move(&mut self) {
         let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
-        self.node().engines.values_mut().for_each(|engine| engine.stuck = false);
+        self.node().engines.values_mut().for_each(|engine| engine.withholds_commit = false);
         ids.into_iter().for_each(|id| self.announce_commit(id));
         self.now_ms += HELPED_TURN_MS;
         let now_ms = self.now_ms;

@@ -49,7 +49,7 @@ pub(super) struct Engine {
     pub(super) epoch: Epoch,
     pub(super) session: StreamSession,
     /// The engine withholds the commit LSN from the replica.
-    pub(super) stuck: bool,
+    pub(super) withholds_commit: bool,
     /// A write with a pending space reservation, and whether the reservation was granted.
     pub(super) reserved: Option<(BlockRange, bool)>,
 }

@@ -22,7 +22,7 @@ struct StarvedRead {
     read: Op,
     turns: u32,
     /// The first later write that overlaps the read.
-    behind: Option<Token>,
+    overwrite: Option<Token>,
 }
 
 #[derive(Default)]
@@ -48,10 +48,10 @@ impl StarvedReads {
     /// Passes an operation to the disk's `queue`, unless it is a read that gets delayed.
     pub(super) fn submit(&mut self, token: Token, op: Op, rng: &mut SimRng, queue: &mut IoQueue) {
         if is_client_read(token) && self.0.len() < STARVED_MAX && rng.percent(STARVED_PERCENT) {
-            return self.0.push(StarvedRead { token, read: op, turns: 0, behind: None });
+            return self.0.push(StarvedRead { token, read: op, turns: 0, overwrite: None });
         }
         for waiting in self.0.iter_mut().filter(|waiting| overwrites(&op, &waiting.read)) {
-            waiting.behind.get_or_insert(token);
+            waiting.overwrite.get_or_insert(token);
         }
         queue.push(token, op);
     }
@@ -60,10 +60,10 @@ impl StarvedReads {
     pub(super) fn completed(&mut self, token: Token, queue: &mut IoQueue, counts: &mut Counts) {
         let is_due = |waiting: &mut StarvedRead| {
             waiting.turns += 1;
-            waiting.behind == Some(token) || waiting.turns > TURNS_MAX
+            waiting.overwrite == Some(token) || waiting.turns > TURNS_MAX
         };
         for waiting in self.0.extract_if(.., is_due) {
-            let overtaken = u64::from(waiting.behind == Some(token));
+            let overtaken = u64::from(waiting.overwrite == Some(token));
             match is_of_log(token) {
                 true => counts.log_reads_overtaken += overtaken,
                 false => counts.slot_reads_overtaken += overtaken,

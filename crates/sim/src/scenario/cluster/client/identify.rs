@@ -4,7 +4,7 @@ use super::super::{World, params::MS};
 use crate::net::{ConnId as NetConn, EndId};
 use std::ops::Range;
 
-/// The tag of a client's identity. Its other requests count from one.
+/// The tag of the request that identifies a client. Its other requests count from one.
 pub(super) const TAG: u64 = 0;
 /// The percentage of writes that are delayed and abandoned during the fault phase.
 const ABANDONED_PERCENT: u32 = 3;

@@ -29,25 +29,25 @@ impl World {
         tag: u64,
         result: Result<ClientReply, u32>,
     ) -> Result<(), Violation> {
-        let Some(under) = self.clients[index].under.remove(&tag) else { return Ok(()) };
+        let Some(pending) = self.clients[index].pending.remove(&tag) else { return Ok(()) };
         let ended = self.next_moment();
         let client = &mut self.clients[index];
         let (volume, unit) = (client.volume, client.unit);
-        if under.sent_in_quiescence && result.is_ok() {
-            client.has_read |= matches!(under.ask, ClientOp::Read(_));
-            client.has_changed |= matches!(under.ask, ClientOp::Write(..));
+        if pending.sent_in_quiescence && result.is_ok() {
+            client.has_read |= matches!(pending.ask, ClientOp::Read(_));
+            client.has_changed |= matches!(pending.ask, ClientOp::Write(..));
         }
         if let Some((_, late)) = client.decides.take_if(|(by, _)| *by == tag)
             && result.is_ok()
-            && let Some(id) = under.write()
+            && let Some(id) = pending.write()
         {
             client.lost.retain(|(_, ids)| !ids.iter().any(|id| late.contains(id)));
             let history = &mut self.volumes[volume].clients;
-            let decided = history.decide_behind(ended, id, |id| late.contains(&id));
+            let decided = history.decide_before(ended, id, |id| late.contains(&id));
             self.counters.late_writes_decided += decided;
         }
-        let step = BlockOp { client: index as u64, begun: under.begun, ended: Some(ended) };
-        match (under.ask, result) {
+        let step = BlockOp { client: index as u64, begun: pending.begun, ended: Some(ended) };
+        match (pending.ask, result) {
             (ClientOp::Read(span), Ok(ClientReply::Data(data))) => {
                 self.counters.operations += 1;
                 for (location, bytes) in span.locations(unit).zip(data.chunks(unit as usize)) {
@@ -83,9 +83,9 @@ impl World {
                 self.trace.note(&[72, index as u64, tag], || {
                     format!("client {index}: {ask:?} fails with error {error}")
                 });
-                if !self.may_fail(volume, &under, error) {
+                if !self.may_fail(volume, &pending, error) {
                     let what = format!("client {index}: {ask:?} fails with error {error}");
-                    return Err(liveness::refused(&what, under.sent_in_quiescence));
+                    return Err(liveness::refused(&what, pending.sent_in_quiescence));
                 }
             }
         }
@@ -93,15 +93,15 @@ impl World {
     }
 
     /// Returns whether an injected fault explains this error.
-    fn may_fail(&self, volume: usize, under: &InFlightRequest, error: u32) -> bool {
+    fn may_fail(&self, volume: usize, pending: &InFlightRequest, error: u32) -> bool {
         let nodes = || self.volumes[volume].replicas.keys().map(|(node, _)| &self.machines[*node]);
         // Damage on one node loses the data if no other replica has it.
         let hurt = nodes().any(|machine| machine.has_damage());
         if error == Errno::NoSpc as u32 {
             // ENOSPC is allowed until the nodes have noticed that the space was returned.
-            let is_noticed = |returned_ns| under.since_ns >= returned_ns + FREE_SPACE_NOTICED_NS;
+            let is_noticed = |returned_ns| pending.since_ns >= returned_ns + FREE_SPACE_NOTICED_NS;
             let may_be =
-                !under.sent_in_quiescence || !self.space_returned_ns.is_some_and(is_noticed);
+                !pending.sent_in_quiescence || !self.space_returned_ns.is_some_and(is_noticed);
             return may_be && nodes().any(|machine| machine.lacked_space());
         }
         error == Errno::Io as u32 && hurt
