@@ -109,6 +109,8 @@ struct ScrubPart {
     slots: Range<u64>,
     /// The blocks that the last walk found corrupt.
     bad: BTreeSet<u64>,
+    /// Whether the last walk could read each replica.
+    answered: Vec<bool>,
     /// The highest block count of any walk of this part.
     blocks: u64,
     different: u64,
@@ -242,9 +244,11 @@ impl Scrub {
         part.different = part.different.max(found.intact_differences());
         part.futile = if found.unreadable == part.bad { part.futile + 1 } else { 0 };
         // A block does not count as repaired merely because its replica has stopped answering.
-        if unread.is_none() || part.misses > 0 {
+        let answered: Vec<bool> = walked.errors.iter().map(Option::is_none).collect();
+        if part.answered.iter().zip(&answered).all(|(before, now)| !before || *now) {
             self.totals.repaired += part.bad.difference(&found.unreadable).count() as u64;
         }
+        part.answered = answered;
         part.bad.clone_from(&found.unreadable);
         part.misses += u32::from(unread.is_some());
 

@@ -157,6 +157,17 @@ fn an_absent_replica_is_scrubbed_when_it_returns_and_delays_no_other() {
 }
 
 #[test]
+fn a_corrupt_block_does_not_count_as_repaired_when_its_replica_leaves_again() {
+    let (mut replicas, mut scrub) = (Replicas::default(), scrub());
+    replicas.bad[2].insert(3);
+    for away in [Some(2), None, Some(2)] {
+        replicas.away = away;
+        scrub.compared(&replicas.walk(0..PART_SLOTS), 0);
+    }
+    assert_eq!(scrub.totals().repaired, 0);
+}
+
+#[test]
 fn a_replica_that_is_behind_gets_an_engine_and_is_read() {
     let (mut replicas, mut scrub) = (Replicas { behind: Some(1), ..Replicas::default() }, scrub());
     replicas.bad[1].insert(3);
