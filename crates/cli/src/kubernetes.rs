@@ -5,7 +5,8 @@ mod standby;
 
 use crate::{
     args::{
-        CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, time,
+        CheckArg, ClaimRestoreArgs, ControlArgs, DurationArg, KubernetesCommand, LostNodes,
+        PrepareArgs, time,
     },
     commands::connect_to_target,
     failure::Failure,
@@ -184,7 +185,7 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
         client: client.clone(),
         guards,
         config_map: args.config_map,
-        forget_after: args.forget_after.map(|time| Duration::from_millis(time.0)),
+        forget_after: args.forget_after.and_then(DurationArg::finite),
     });
     let spread = args.controllers.zip(args.nodes);
     let spread = spread.map(|(deployment, daemon_set)| Spread { deployment, daemon_set });
