@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # A part of ./cluster, whose variables it shares.
 # Devices that fail, and file systems that cannot grow.
 
-# replicated_pod NAME SOURCE: a StatefulSet of one pod, NAME-0, on the node of the examples.
+# replicated_pod NAME SOURCE: a StatefulSet of one pod, NAME-0, on the node that runs the example workloads.
 replicated_pod() {
     k create -f - <<END
 apiVersion: apps/v1
@@ -25,14 +25,14 @@ in_devices_pod() { system exec "$(pod_of devices "$home")" -c devices -- "$@"; }
 # read_device VOLUME: copies its device's record. It fails if `kubectl exec` has lost the output, which can happen.
 read_device() { in_devices_pod cat "/run/holdfast/device/$1.json" >"$scratch/device" && [ -s "$scratch/device" ]; }
 
-# kill_helper CLAIM: prints the kind of its device.
+# kill_helper CLAIM: kills the helper process of the claim's device, and prints the device's type.
 kill_helper() {
     eventually read_device "$(field "pvc/$1" .spec.volumeName)"
     in_devices_pod sh -c "kill -KILL $(sed -n 's/^  "helper": \([0-9]*\),/\1/p' "$scratch/device")"
     sed -n 's/^  "kind": "\(.*\)",/\1/p' "$scratch/device"
 }
 
-# The examples are bystanders on the same node. A kernel NBD device survives its helper, so its pod must stay.
+# The example workloads run on the same node, and must be unaffected. A kernel NBD device survives its helper, so its pod must stay.
 lose_devices() {
     local name uid kind began
     claim lost-files ReadWriteOnce

@@ -388,7 +388,8 @@ impl Daemon {
         let status = self.wait(STOP_MAX)?;
         // A daemon that has printed nothing may not have installed its signal handler yet, so its
         // death by SIGTERM is not an error.
-        let had_handler = status.signal() != Some(Signal::TERM.as_raw()) || !self.all_output()?.is_empty();
+        let had_handler =
+            status.signal() != Some(Signal::TERM.as_raw()) || !self.all_output()?.is_empty();
         if had_handler && !status.success() {
             return Err(Error::Server(format!("SIGTERM: {status}\n{}", self.log())));
         }

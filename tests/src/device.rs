@@ -158,7 +158,8 @@ impl KernelLog {
             match self.0.read(&mut line) {
                 Ok(bytes) => {
                     let line = String::from_utf8_lossy(&line[..bytes]);
-                    if line.contains(device) {
+                    // This compares whole words, because `loop10` contains `loop1`.
+                    if line.split(|c: char| !c.is_alphanumeric()).any(|word| word == device) {
                         lines.push(line.trim_end().to_owned());
                     }
                 }

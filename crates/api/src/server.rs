@@ -76,7 +76,7 @@ impl ConnectionContext {
                     format!("the API has reached its limit of {CONNECTIONS_MAX} connections");
                 ErrorBody::new(ErrorCode::Unavailable, message, "try again")
             })?;
-            slot.taken.get_or_init(|| (slot.unauthenticated.step_aside(), permit));
+            slot.taken.get_or_init(|| (slot.unauthenticated.suspend_handshake(), permit));
         }
         Ok(())
     }

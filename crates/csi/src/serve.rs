@@ -61,7 +61,7 @@ pub async fn serve(config: Config, end: impl Future<Output = ()>) -> io::Result<
         shares,
     } = config;
     if mounts && !needs_supervisor {
-        std::thread::spawn(holdfast_device::take_up);
+        std::thread::spawn(holdfast_device::recover_orphans);
     }
     if mounts {
         // The kubelet has the driver's name in each staging path.

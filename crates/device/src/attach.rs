@@ -86,7 +86,7 @@ pub fn attach(order: &DeviceSpec) -> Result<Attached, Error> {
 }
 
 /// Loops forever, and starts a new helper for each device that has outlived its helper.
-pub fn take_up() -> ! {
+pub fn recover_orphans() -> ! {
     let is_orphan = |device: &ListedDevice| device.works() && !device.helper_lives;
     loop {
         // The cheap lock test comes first: there may be hundreds of devices, and `find` searches

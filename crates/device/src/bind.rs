@@ -33,8 +33,9 @@ pub fn bind(source: &Path, target: &Path, read_only: bool) -> Result<(), Error> 
     // A mount propagates to other namespaces with its initial flags, and a later remount does not.
     // The mount is therefore made read-only at a temporary path first.
     let first = staging_path(target);
-    let mounted =
-        create_and_bind(source, &first).and_then(|()| remount_read_only(&first)).and_then(|()| create_and_bind(&first, target));
+    let mounted = create_and_bind(source, &first)
+        .and_then(|()| remount_read_only(&first))
+        .and_then(|()| create_and_bind(&first, target));
     remove(&first)?;
     mounted.map_err(cannot())
 }

@@ -43,7 +43,7 @@ mod sysfs;
 mod trim;
 mod ublk;
 
-pub use attach::{Attached, attach, needs_root, take_up};
+pub use attach::{Attached, attach, needs_root, recover_orphans};
 pub use bind::{bind, bound, unbind};
 pub use detach::{Detached, detach};
 pub use error::Error;

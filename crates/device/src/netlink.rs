@@ -93,7 +93,8 @@ impl Nbd {
         let group = find(&reply, controller::GROUPS)
             .and_then(|groups| attributes(groups).next())
             .and_then(|(_, group)| find(group, controller::GROUP_ID)?.try_into().ok());
-        let unknown_format = || io::Error::other("the kernel's NBD netlink interface has an unknown format");
+        let unknown_format =
+            || io::Error::other("the kernel's NBD netlink interface has an unknown format");
         nbd.family = u16::from_ne_bytes(family.ok_or_else(unknown_format)?);
         nbd.group = u32::from_ne_bytes(group.ok_or_else(unknown_format)?);
         Ok(nbd)

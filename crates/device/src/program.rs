@@ -12,7 +12,11 @@ pub(crate) fn run(command: &mut Command, success_codes: &[i32]) -> Result<(), Er
 }
 
 /// Like `run`, with `input` on standard input. The input must fit into a pipe's buffer.
-pub(crate) fn feed(command: &mut Command, input: &[u8], success_codes: &[i32]) -> Result<(), Error> {
+pub(crate) fn feed(
+    command: &mut Command,
+    input: &[u8],
+    success_codes: &[i32],
+) -> Result<(), Error> {
     let program = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let output = command.spawn().and_then(|mut child| {

@@ -129,7 +129,9 @@ impl Source {
         let mut stream = match timeout(CONNECT_MAX, connecting).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => return Err(ConnectFailure::Unavailable(error.to_string())),
-            Err(_) => return Err(unavailable("the connection attempt timed out after 5 s".to_owned())),
+            Err(_) => {
+                return Err(unavailable("the connection attempt timed out after 5 s".to_owned()));
+            }
         };
         match timeout(GREETING_MAX, self.greet(&mut stream, mode)).await {
             Ok(Ok(agreed)) => Ok((stream, agreed?)),

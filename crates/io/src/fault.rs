@@ -241,7 +241,8 @@ impl FaultDisk {
             }
             Op::Read { file, offset, buf } => {
                 let key = self.state_key(file);
-                let overlay = self.file_state(key).withheld.overlay(offset..offset + buf.len() as u64);
+                let overlay =
+                    self.file_state(key).withheld.overlay(offset..offset + buf.len() as u64);
                 self.pass(Op::Read { file, offset, buf }, ForwardedOp::Read { token, overlay });
             }
             Op::Write { file, durable: true, .. } | Op::Sync { file } => {

@@ -131,14 +131,14 @@ impl PeerGate {
     /// Returns whether a certificate was refused since the last call, which may mean that this
     /// node's trust store is stale.
     #[must_use]
-    pub fn has_met_stranger(&self) -> bool {
+    pub fn take_saw_unknown_certificate(&self) -> bool {
         std::mem::take(&mut self.state().met_stranger)
     }
 
     /// Closes the connections that `me` dialled to `peer` without the next generation's keys.
     /// Returns whether there were any.
     #[must_use]
-    pub fn move_on(&self, me: NodeId, peer: NodeId) -> bool {
+    pub fn close_old_key_connections(&self, me: NodeId, peer: NodeId) -> bool {
         let mut state = self.state();
         let next = state
             .key_store
@@ -166,7 +166,8 @@ impl PeerGate {
 
     fn certificate(&self) -> Result<OwnCertificate, TrustError> {
         let (mut state, issued_s) = (self.state(), now_s());
-        if let Some(certificate) = state.certificate.as_ref().filter(|it| it.issued_s.abs_diff(issued_s) < RENEW_S)
+        if let Some(certificate) =
+            state.certificate.as_ref().filter(|it| it.issued_s.abs_diff(issued_s) < RENEW_S)
         {
             return Ok(certificate.clone());
         }
@@ -253,8 +254,12 @@ impl PeerGate {
                 }
                 greeted => greeted,
             }?;
-            let kept =
-                self.register(TrackedConnection { cutter: stream.cutter(), dialled: true, peer, keys });
+            let kept = self.register(TrackedConnection {
+                cutter: stream.cutter(),
+                dialled: true,
+                peer,
+                keys,
+            });
             kept.map_err(|cause| self.refuse(address, &cause.to_string()))?;
             Ok((stream, peer))
         };
@@ -285,7 +290,9 @@ impl PeerGate {
         };
         let mut stream =
             timeout(GREETING_MAX, called).await.unwrap_or(Err(GreetingError::TimedOut))?;
-        Ok(timeout(JOIN_TIMEOUT, admission::reply(&mut stream)).await.map_err(io::Error::from)??)
+        Ok(timeout(JOIN_TIMEOUT, admission::reply(&mut stream))
+            .await
+            .map_err(io::Error::from)??)
     }
 
     /// Starts TLS with an enrolled node, or with any node certified by `authority` if it is given.
@@ -351,7 +358,8 @@ impl PeerGate {
                     .clone()
                     .map_or_else(|cause| AdmissionReply::No(cause.0), |_| AdmissionReply::Yes);
                 let _ = admission::send(stream, &reply).await;
-                keys = Some((certificate.key, verified.map_err(|cause| self.refuse(host, &cause.0))?));
+                keys =
+                    Some((certificate.key, verified.map_err(|cause| self.refuse(host, &cause.0))?));
             }
             let hello = greeting::hello(stream).await?;
             let connection = TrackedConnection {

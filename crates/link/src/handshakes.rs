@@ -76,7 +76,7 @@ impl HandshakeSlots {
 impl HandshakeTicket {
     /// Frees the slot while this node keeps the client waiting. The caller must limit the number of
     /// suspended handshakes.
-    pub fn step_aside(&self) -> SuspendedHandshake {
+    pub fn suspend_handshake(&self) -> SuspendedHandshake {
         // The number changes only under the lock.
         let mut slots = self.all.shared.lock();
         let keep = slots.held.remove(&self.number.load(Ordering::Relaxed));
@@ -146,14 +146,14 @@ mod tests {
     async fn a_suspended_handshake_is_not_evicted() {
         let handshakes = HandshakeLimiter::default();
         let (mut waiting, mut stalled) = (handshakes.enter(), handshakes.enter());
-        let suspended = waiting.ticket().step_aside();
+        let suspended = waiting.ticket().suspend_handshake();
         let others: Vec<HandshakeSlot> = (0..HANDSHAKES_MAX).map(|_| handshakes.enter()).collect();
         assert!(is_lost(&mut stalled).await);
         assert!(!is_lost(&mut waiting).await);
         drop(suspended);
         drop(handshakes.enter());
         assert!(!is_lost(&mut waiting).await, "a resumed handshake counts as the newest");
-        let suspended = waiting.ticket().step_aside();
+        let suspended = waiting.ticket().suspend_handshake();
         drop((waiting, suspended));
         drop((others, stalled));
         assert!(

@@ -333,7 +333,11 @@ mod tests {
         let first_ms = 10 * SEND_STALL_MS;
         for (now_ms, is_closed) in [(0, false), (SEND_STALL_MS, false), (SEND_STALL_MS + 1, true)] {
             outgoing.close_stalled(first_ms + now_ms);
-            assert_eq!((idle.is_closed(), full.is_closed()), (false, is_closed), "after {now_ms} ms");
+            assert_eq!(
+                (idle.is_closed(), full.is_closed()),
+                (false, is_closed),
+                "after {now_ms} ms"
+            );
         }
     }
 }

@@ -101,7 +101,7 @@ async fn is_abandoned(
     }
     // Another machine's server may not have connected yet, so its node must be silent or removed.
     Ok(status.nodes.iter().all(|node| node.name != holder)
-        || client.silence_of(holder).await?.is_some_and(|silence| silence >= gone_after))
+        || client.unreachable_for(holder).await?.is_some_and(|silence| silence >= gone_after))
 }
 
 fn yield_request(volume: &VolumeStatus) -> String {

@@ -202,7 +202,7 @@ impl Scenario {
         let missing = overwritten.into_iter().chain(lost.iter().cloned()).collect();
         let seen = Seen { missing, ..Seen::default() };
         match self.rng.random_range(0..4) {
-            0 => self.rig.disk.kill_leaving(|| self.rng.random_ratio(3, 4)),
+            0 => self.rig.disk.kill_with_partial_writes(|| self.rng.random_ratio(3, 4)),
             _ => self.power_cut(),
         }
         let (seen, end) = loop {

@@ -307,7 +307,7 @@ impl EngineCore {
         self.encryption.forget_poll_answers(id);
         self.reader().reissue_fetches_of(id);
         self.space().cancel_reservations_of(id);
-        if let Some(others) = self.recovery().choose_again() {
+        if let Some(others) = self.recovery().restart_log_selection() {
             self.abandon_set_change();
             self.refence(others);
         }

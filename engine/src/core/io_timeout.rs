@@ -83,7 +83,8 @@ impl BlockingConditions {
         let (idle, limit) = match outage {
             Some(outage) => (outage, io_timeout),
             None => {
-                let idle = self.progress_at.map_or(waited, |at| self.now.saturating_duration_since(at));
+                let idle =
+                    self.progress_at.map_or(waited, |at| self.now.saturating_duration_since(at));
                 (idle, io_timeout.max(STALL_MAX))
             }
         };

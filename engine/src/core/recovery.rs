@@ -123,7 +123,7 @@ impl LogRecovery<'_> {
     /// Restarts fencing if every holder of the best log is gone. This is safe only before the
     /// epoch's first record is written. Returns the remaining members, which must be fenced again.
     #[must_use]
-    pub(super) fn choose_again(&mut self) -> Option<MemberSet> {
+    pub(super) fn restart_log_selection(&mut self) -> Option<MemberSet> {
         if self.state.name() != StateName::Recovering {
             return None;
         }
@@ -215,7 +215,8 @@ impl LogRecovery<'_> {
             || active(Mutant::ServesBeforeEpochStart);
         if self.state.name() == StateName::Starting
             && started
-            && (self.state.may_lead(self.time.boot_ms) || active(Mutant::OwedLeaseIgnored))
+            && (self.state.earlier_leases_expired(self.time.boot_ms)
+                || active(Mutant::OwedLeaseIgnored))
         {
             self.state.step(StateName::Serving);
             self.out.push(EngineCommand::Serving);

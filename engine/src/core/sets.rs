@@ -282,8 +282,8 @@ impl SetChanger<'_> {
     fn begin_change(&mut self, streaming: MemberSet) -> VoteChange {
         // Do not change the set until earlier leases have expired. An earlier engine may still
         // serve reads under leases from a quorum of the current set.
-        let may_lead = self.state.may_lead(self.time.boot_ms);
-        if !may_lead || self.set.change_after > self.time.now {
+        let earlier_leases_expired = self.state.earlier_leases_expired(self.time.boot_ms);
+        if !earlier_leases_expired || self.set.change_after > self.time.now {
             return VoteChange::Same;
         }
         let members = self.smaller_set(streaming).or_else(|| self.set_with_learner(streaming));

@@ -90,7 +90,7 @@ impl Lifecycle {
     }
 
     /// Returns whether every earlier engine's lease has expired.
-    pub(super) fn may_lead(&self, boot_ms: u64) -> bool {
+    pub(super) fn earlier_leases_expired(&self, boot_ms: u64) -> bool {
         boot_ms >= self.serve_after_ms
     }
 

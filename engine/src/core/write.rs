@@ -200,7 +200,11 @@ impl Sequencer<'_> {
                     return SequenceOutcome::Gone;
                 };
                 return SequenceOutcome::NeedsReservation(ReserveRequest::of(
-                    id, write, record.range, short, granted,
+                    id,
+                    write,
+                    record.range,
+                    short,
+                    granted,
                 ));
             }
             // A member may still refuse an earlier record for which it promised no slots, and then

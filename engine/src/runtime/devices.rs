@@ -102,7 +102,7 @@ impl DiskBackend {
         if let Some(error) = disk_store.lacks_space() {
             words += &format!(", FULL, writes are blocked: {error}");
         }
-        if disk_store.log_is_apart() {
+        if disk_store.wal_on_dedicated_disk() {
             words += ", log on another disk";
         }
         if let Some((done, all)) = disk_store.new_log_progress() {

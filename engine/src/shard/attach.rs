@@ -102,7 +102,9 @@ impl ShardCore {
         blocks: u64,
     ) -> Result<(), AttachError> {
         let voter = attached_volume.local_specs().find(|spec| spec.voter);
-        let Some(spec) = voter.filter(|_| attached_volume.has_no_remote_voter()) else { return Ok(()) };
+        let Some(spec) = voter.filter(|_| attached_volume.has_no_remote_voter()) else {
+            return Ok(());
+        };
         if self.disks.find(spec.disk).is_none() {
             return Err(AttachError::NoDisk(spec.disk));
         }

@@ -122,7 +122,8 @@ impl AttachedVolumes {
 
     /// Connects volumes to local replicas that have become available.
     pub(super) fn connect_replicas(&mut self, disks: &DiskTable) {
-        self.searching.retain(|no| self.by_no.get_mut(no).is_some_and(|it| !it.connect_replicas(disks)));
+        self.searching
+            .retain(|no| self.by_no.get_mut(no).is_some_and(|it| !it.connect_replicas(disks)));
     }
 
     /// See [`AttachedVolume::fence_off`].

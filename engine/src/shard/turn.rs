@@ -137,7 +137,8 @@ impl ShardCore {
                 ));
                 if let Some(event) = here {
                     let granter = (&self.server, self.node);
-                    self.attached_volumes.route_disk_store_event(disk_index, event, granter, now, io);
+                    self.attached_volumes
+                        .route_disk_store_event(disk_index, event, granter, now, io);
                 }
             }
         }

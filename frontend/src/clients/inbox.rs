@@ -161,7 +161,8 @@ impl ReceiveBuffer {
         buffers.extend(filling.rest().take(PARTS_MAX).map(IoSliceMut::new));
         self.direct = buffers.iter().map(|part| part.len()).sum();
         if self.direct == missing {
-            let read_ahead = if missing < LARGE_BYTES { RECEIVE_BYTES } else { LARGE_READ_AHEAD_BYTES };
+            let read_ahead =
+                if missing < LARGE_BYTES { RECEIVE_BYTES } else { LARGE_READ_AHEAD_BYTES };
             let free = &mut self.buffer[self.end..];
             let read_ahead = read_ahead.min(free.len());
             buffers.push(IoSliceMut::new(&mut free[..read_ahead]));

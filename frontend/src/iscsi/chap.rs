@@ -129,7 +129,12 @@ impl Chap {
         Ok(None)
     }
 
-    fn verify_response(&self, algorithm: Algorithm, name: &str, response: &str) -> Result<(), ChapRefused> {
+    fn verify_response(
+        &self,
+        algorithm: Algorithm,
+        name: &str,
+        response: &str,
+    ) -> Result<(), ChapRefused> {
         let known = self.credentials.initiator(name);
         // The dummy secret makes an unknown name take as long to reject as a wrong secret.
         let secret = known.map_or(&b"unknown name"[..], ChapSecret::bytes);

@@ -133,7 +133,8 @@ impl Encoder {
         scratch: &'a mut Vec<u8>,
     ) -> &'a [u8] {
         let most = if one { 1 } else { EXTENTS_MAX };
-        let mut runs = joined(extents, asked).flat_map(|run| self.split_extent(run)).take(most).peekable();
+        let mut runs =
+            joined(extents, asked).flat_map(|run| self.split_extent(run)).take(most).peekable();
         assert!(runs.peek().is_some(), "a block status reply has at least one extent");
         scratch.clear();
         let mut count = 0;

@@ -304,7 +304,9 @@ impl MultiStepCommand {
             (Self::Same(same), _) => same.write(),
             (Self::Unmap(ranges), _) => unmap_next(ranges),
             (Self::OrWrite(or), Reply::Data(data)) => or.set(data),
-            (Self::Status(query), Reply::Status(extents)) => WorkStep::Status(query.clone(), extents),
+            (Self::Status(query), Reply::Status(extents)) => {
+                WorkStep::Status(query.clone(), extents)
+            }
             (Self::OrWrite(_) | Self::Status(_) | Self::Verify(_), _) => WorkStep::Done,
         }
     }

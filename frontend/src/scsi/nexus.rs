@@ -11,7 +11,7 @@ use super::{
     needs::{CommandNeeds, RejectedCommand, demand},
     nexus_state::{Decision, NexusState, PendingFunction},
     reserve::{self, DecisionError},
-    response::{truncate_segments, explain},
+    response::{explain, truncate_segments},
     scan::StatusLookahead,
     tasks::{Aborted, CommandRefusal, Task, TaskStage, Tasks},
 };

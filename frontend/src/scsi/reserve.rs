@@ -98,7 +98,7 @@ pub(super) fn report(action: u8, table: &Reservations) -> Vec<u8> {
 fn reservation(table: &Reservations) -> Vec<u8> {
     let Some(held) = &table.held else { return Vec::new() };
     // An all-registrants reservation reports a key of zero.
-    let holder = table.registrant(&held.holder).filter(|_| !held.kind.is_of_all());
+    let holder = table.registrant(&held.holder).filter(|_| !held.kind.is_all_registrants());
     let mut body = holder.map_or(0, |holder| holder.key).to_be_bytes().to_vec();
     body.extend([0, 0, 0, 0, 0, held.kind.code(), 0, 0]);
     body

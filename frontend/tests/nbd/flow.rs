@@ -240,7 +240,7 @@ fn corrupted_requests_never_crash_the_server() {
                 bytes[at] = rng.random();
             }
         }
-        client.send_until_damage(&bytes);
+        client.send_ignoring_errors(&bytes);
         drop(client);
         assert_eq!(bystander.write(0, &pattern(round, 512)), 0);
         assert!(bystander.read(0, 512) == pattern(round, 512));

@@ -121,7 +121,12 @@ impl Puller {
         );
     }
 
-    pub(super) fn take_slots(&mut self, mut reply: PendingSlots, next: Option<SlotNo>, now_ms: u64) {
+    pub(super) fn take_slots(
+        &mut self,
+        mut reply: PendingSlots,
+        next: Option<SlotNo>,
+        now_ms: u64,
+    ) {
         self.scan.record_reply(reply.by, &mut reply.slots, next);
         self.progress.slots_received(&reply.slots, self.scan.passed(), reply.applied);
         // Add no extra sources once partial slots arrive. Other sources may not have tracked the

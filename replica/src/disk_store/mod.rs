@@ -181,8 +181,8 @@ impl DiskStore {
 
     /// Whether the WAL is on a separate disk from the data.
     #[must_use]
-    pub fn log_is_apart(&self) -> bool {
-        self.storage.store.log_is_apart()
+    pub fn wal_on_dedicated_disk(&self) -> bool {
+        self.storage.store.wal_on_dedicated_disk()
     }
 
     /// Returns the WAL's segment size in bytes and its number of segments.

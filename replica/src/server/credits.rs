@@ -134,7 +134,8 @@ impl ReplicaServer {
         let Some(lending) = self.disks.get_mut(&disk) else { return listed };
         lending.watched.retain(|conn| {
             let Some(AcceptedConn::Stream(stream)) = self.conns.get_mut(conn) else { return false };
-            let is_writing = stream.balance.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
+            let is_writing =
+                stream.balance.wrote.is_some_and(|span| span + 1 >= now_ms / WRITES_MS);
             stream.balance.is_watched = is_writing || stream.balance.is_short();
             let is_owner = self.owners.get(&(disk, stream.volume)) == Some(conn);
             if stream.balance.is_watched && is_owner && stream.is(FencePhase::Promised) {

@@ -344,7 +344,9 @@ impl ReplicaServer {
         let number = pull.number;
         for action in pull.puller.take_actions() {
             match action {
-                PullerAction::Connect(source_conn, source) => self.connect(replica_key, source_conn, source),
+                PullerAction::Connect(source_conn, source) => {
+                    self.connect(replica_key, source_conn, source)
+                }
                 PullerAction::Hangup(source_conn) => {
                     let pull = self.pulls.pulls.get_mut(&replica_key);
                     let link = pull.and_then(|pull| pull.links.remove(&source_conn));
@@ -376,14 +378,25 @@ impl ReplicaServer {
     /// Refreshes the engine's credits after a catch-up that ended at `level`. Its old credits
     /// predate the catch-up, so it would deduct all fetched records from them. With none left, it
     /// would send nothing that could trigger an update.
-    fn refresh_credits(&mut self, conn: ConnId, level: Lsn, disk_store: &mut DiskStore, now_ms: u64) {
+    fn refresh_credits(
+        &mut self,
+        conn: ConnId,
+        level: Lsn,
+        disk_store: &mut DiskStore,
+        now_ms: u64,
+    ) {
         if let Some(stream) = self.stream(conn) {
             stream.received = stream.received.max(level);
             self.send_credits(conn, disk_store, now_ms, true);
         }
     }
 
-    fn connect(&mut self, replica_key: ReplicaKey, source_conn: SourceConnId, source: CatchUpSource) {
+    fn connect(
+        &mut self,
+        replica_key: ReplicaKey,
+        source_conn: SourceConnId,
+        source: CatchUpSource,
+    ) {
         self.pulls.last_link += 1;
         let link = PullId(self.pulls.last_link);
         if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {

@@ -72,7 +72,7 @@ impl LogFiles {
 
 impl SlotStore {
     /// Whether the log has a disk of its own.
-    pub(crate) fn log_is_apart(&self) -> bool {
+    pub(crate) fn wal_on_dedicated_disk(&self) -> bool {
         self.superblock.log.apart
     }
 

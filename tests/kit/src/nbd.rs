@@ -218,7 +218,7 @@ impl Client {
 
     /// Sends raw bytes and ignores errors, because the server may close the connection at any
     /// point.
-    pub fn send_until_damage(&mut self, bytes: &[u8]) {
+    pub fn send_ignoring_errors(&mut self, bytes: &[u8]) {
         let _ = on_socket!(self, write_all(bytes));
     }
 

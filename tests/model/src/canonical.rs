@@ -84,7 +84,8 @@ impl Protocol {
             if engine.is_alive() {
                 replica.leases[engine.node as usize] = Lease::default();
             }
-            let has_promise = replica.views[last].link >= Link::Suspect && !self.bounds.chooses_again;
+            let has_promise =
+                replica.views[last].link >= Link::Suspect && !self.bounds.chooses_again;
             if over || has_promise {
                 replica.owes_all = 0;
                 for lease in &mut replica.leases {

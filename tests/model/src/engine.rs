@@ -80,7 +80,8 @@ impl Protocol {
         }
         let promised = |replica: &Replica| replica.views[at].link >= Link::Suspect;
         let logs = |replica: &Replica| replica.views[at].link >= Link::Promised;
-        if self.intersects_every_quorum(state, at, promised) && self.intersects_every_quorum(state, at, logs)
+        if self.intersects_every_quorum(state, at, promised)
+            && self.intersects_every_quorum(state, at, logs)
         {
             let engine = &mut state.engines[at];
             engine.phase = Phase::Recovering;
@@ -89,7 +90,7 @@ impl Protocol {
     }
 
     /// Returns an engine to the fencing phase, which is allowed until it writes its first record.
-    pub(crate) fn choose_again(&self, state: &State, at: usize) -> Option<State> {
+    pub(crate) fn restart_log_selection(&self, state: &State, at: usize) -> Option<State> {
         if !self.bounds.chooses_again || state.engines[at].phase != Phase::Recovering {
             return None;
         }
@@ -226,7 +227,8 @@ impl State {
         let record = engine.log.at(lsn);
         let known = self.committed.at(lsn);
         let newest_commit_epoch = self.committed_by.iter().copied().max().unwrap_or(0);
-        if engine.fenced_at.is_some_and(|end| lsn > end) || newest_commit_epoch > engine.epoch && known != record
+        if engine.fenced_at.is_some_and(|end| lsn > end)
+            || newest_commit_epoch > engine.epoch && known != record
         {
             return Some(Invariant::I1);
         }

@@ -21,7 +21,9 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
     let can_diverge = hands_over && bounds.members > 2;
     let all: [(bool, &'static str, Goal); 17] = [
         (can_diverge, "logs part", |m, s| m.first(0, s, logs_diverge)),
-        (can_diverge, "logs diverge in a started epoch", |m, s| m.first(1, s, logs_diverge_in_epoch)),
+        (can_diverge, "logs diverge in a started epoch", |m, s| {
+            m.first(1, s, logs_diverge_in_epoch)
+        }),
         (hands_over && writes, "an older write is committed", |m, s| m.first(2, s, takes_over)),
         (hands_over && writes, "an older write is gone", |m, s| m.first(3, s, loses_a_write)),
         (hands_over, "two engines act as leader", |m, s| m.first(4, s, |s| leading(s) > 1)),

@@ -38,7 +38,11 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     let passed = chosen.into_iter().map(|configuration| explore(configuration, &args));
-    if passed.fold(true, |all, passed| all & passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed.fold(true, |all, passed| all & passed) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
 }
 
 /// Returns true if no invariant was violated and every goal was reached.

@@ -105,7 +105,7 @@ impl Protocol {
             A::Fence { engine, replica } => self.fence(state, engine, replica),
             A::Promise { engine, replica } => self.promise(state, engine, replica),
             A::Truncate { engine, replica } => self.truncate(state, engine, replica),
-            A::ChooseAgain { engine } => self.choose_again(state, engine),
+            A::ChooseAgain { engine } => self.restart_log_selection(state, engine),
             A::Start { engine } => self.start(state, engine),
             A::Write { engine } => self.write(state, engine),
             A::Append { engine, replica } => self.append(state, engine, replica),

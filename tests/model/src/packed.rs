@@ -54,7 +54,16 @@ impl Lease {
 impl Hash for Replica {
     fn hash<H: Hasher>(&self, to: &mut H) {
         let Self { home, member, log, durable, applied, .. } = self;
-        let Self { promised, promised_on_disk, owes_all, health, refenced_epoch, leases, views, .. } = self;
+        let Self {
+            promised,
+            promised_on_disk,
+            owes_all,
+            health,
+            refenced_epoch,
+            leases,
+            views,
+            ..
+        } = self;
         let mut own = Packer::default();
         own.put_option(*home, 2);
         own.put(u8::from(*member), 1);

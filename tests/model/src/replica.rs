@@ -205,7 +205,8 @@ impl Protocol {
     pub(crate) fn reset(&self, state: &State, r: usize, drops: bool) -> Option<State> {
         let replica = &state.replicas[r];
         let counts = replica.member && !self.bounds.breaks(Mutant::ResetAsMember);
-        let is_refenced = replica.refenced_epoch >= state.epoch || self.bounds.breaks(Mutant::ResetUnheard);
+        let is_refenced =
+            replica.refenced_epoch >= state.epoch || self.bounds.breaks(Mutant::ResetUnheard);
         if replica.health != Health::Floored || counts || !is_refenced {
             return None;
         }

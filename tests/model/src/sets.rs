@@ -12,7 +12,7 @@ impl Protocol {
         let engine = &state.engines[at];
         let replica = &state.replicas[r];
         let shrinks = replica.views[at].current;
-        let may_lead =
+        let earlier_leases_expired =
             engine.phase >= Phase::Recovering && engine.wait == 0 && engine.change == Change::None;
         let size = state.replicas.iter().filter(|r| r.views[at].current).count();
         let streams = replica.views[at].link == Link::Streaming && !replica.is_suspect();
@@ -23,7 +23,7 @@ impl Protocol {
         // A superseded engine's proposal is skipped. It would be refused, and until then the joint
         // quorum could only restrict what the engine commits.
         let superseded = engine.epoch < state.epoch;
-        if state.changes >= self.bounds.changes || superseded || !may_lead || !fits {
+        if state.changes >= self.bounds.changes || superseded || !earlier_leases_expired || !fits {
             return None;
         }
         let mut next = state.clone();

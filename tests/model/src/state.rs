@@ -266,7 +266,8 @@ impl State {
                 let has_promise =
                     |(other, _): &(usize, &Engine)| replica.views[*other].link >= Link::Suspect;
                 let newer = self.alive().filter(|(_, other)| other.epoch > engine.epoch);
-                replica.promised_on_disk > engine.epoch || newer.into_iter().any(|o| has_promise(&o))
+                replica.promised_on_disk > engine.epoch
+                    || newer.into_iter().any(|o| has_promise(&o))
             };
             if self.is_quorum(told) {
                 self.engines[at].fenced_at = Some(engine.log.len());

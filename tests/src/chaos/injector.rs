@@ -268,8 +268,10 @@ impl FaultInjector {
             (answer["epoch"].as_u64(), answer["state"] == "serving", answer["generation"].as_u64())
         };
         let path = format!("/v1/volumes/{VOLUME}");
-        let answers =
-            self.responsive_nodes().into_iter().map(|at| self.cluster.request(at, "GET", &path, &Value::Null));
+        let answers = self
+            .responsive_nodes()
+            .into_iter()
+            .map(|at| self.cluster.request(at, "GET", &path, &Value::Null));
         let best = join_all(answers).await.into_iter().flatten().max_by_key(newest)?;
         let name = best["attached"]["node"].as_str()?;
         let index = (0..self.cluster.len()).find(|index| self.cluster.name(*index) == name)?;
@@ -318,7 +320,9 @@ pub(crate) async fn inject_phase(
                 let (injector, client) = (injector.clone(), client.clone());
                 moves.spawn_local(async move {
                     let attaches = matches!(what, FaultKind::Move(_));
-                    let confirmed = blocking(&injector, move |injector| injector.request_move(&what, node)).await?;
+                    let confirmed =
+                        blocking(&injector, move |injector| injector.request_move(&what, node))
+                            .await?;
                     if confirmed && attaches {
                         client.serve(injector.cluster.target(node));
                     }

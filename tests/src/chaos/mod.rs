@@ -228,7 +228,8 @@ impl Stress {
             // No request was in flight when all space was freed, so ENOSPC is an error from here
             // on.
             client.allow_full(false);
-            outcome.blocks_compared += quiescence::recover_and_verify(injector, client, last).await?;
+            outcome.blocks_compared +=
+                quiescence::recover_and_verify(injector, client, last).await?;
         }
         let before = std::mem::replace(&mut outcome.report, client.report());
         println!(
@@ -248,7 +249,8 @@ impl Stress {
         let volume = injector::blocking(&injector, show).await?;
         outcome.epochs = volume["epoch"].as_u64().unwrap_or(0);
         outcome.generations = volume["generation"].as_u64().unwrap_or(0);
-        outcome.key_generations = injector::blocking(&injector, quiescence::wait_for_key_rotation).await?;
+        outcome.key_generations =
+            injector::blocking(&injector, quiescence::wait_for_key_rotation).await?;
         injector::blocking(&injector, quiescence::inspect).await?;
         client.pause().await;
         outcome.snapshots = snapshots.counts;

@@ -22,7 +22,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// compares them, resumes the load, and returns the number of blocks compared. Tight disks first
 /// get free space (their whole capacity with `all`), because a full disk cannot catch up with the
 /// quorum.
-pub(super) async fn recover_and_verify(injector: &Arc<FaultInjector>, client: &Client, all: bool) -> Result<u64> {
+pub(super) async fn recover_and_verify(
+    injector: &Arc<FaultInjector>,
+    client: &Client,
+    all: bool,
+) -> Result<u64> {
     blocking(injector, wait_for_key_rotation).await?;
     let engine = wait_served(injector, client).await?;
     sleep(LOAD).await;

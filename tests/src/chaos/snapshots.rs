@@ -83,7 +83,9 @@ impl Snapshots {
     pub(super) async fn churn(&mut self, stop: &Cell<bool>) -> Result<()> {
         while !stop.get() {
             sleep(Duration::from_millis(self.rng.random_range(PAUSE_MS))).await;
-            let Some(&node) = self.injector.responsive_nodes().choose(&mut self.rng) else { continue };
+            let Some(&node) = self.injector.responsive_nodes().choose(&mut self.rng) else {
+                continue;
+            };
             let all: Vec<_> =
                 self.snapshots.iter().map(|(name, it)| (name.clone(), it.clone())).collect();
             self.serial += 1;
@@ -147,9 +149,10 @@ impl Snapshots {
             self.check("snapshot", &name, &expected).await?;
             self.run(format!("snapshot detach {name}")).await?;
         }
-        let listed =
-            blocking(&self.injector, |injector| injector.cluster.json(0, &["snapshot", "list", VOLUME]))
-                .await?;
+        let listed = blocking(&self.injector, |injector| {
+            injector.cluster.json(0, &["snapshot", "list", VOLUME])
+        })
+        .await?;
         for name in listed.as_array().into_iter().flatten().filter_map(|it| it["name"].as_str()) {
             let name = format!("{VOLUME}@{name}");
             if !self.snapshots.contains_key(&name) {

@@ -70,8 +70,8 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Error::io("start a runtime"))?;
     let journal = Rc::new(Journal::new(dir, scenario, totals.clone())?);
-    let outcome =
-        tokio::task::LocalSet::new().block_on(&runtime, phases(dir, scenario, &injectors, &journal));
+    let outcome = tokio::task::LocalSet::new()
+        .block_on(&runtime, phases(dir, scenario, &injectors, &journal));
     let mut outcome =
         outcome.inspect_err(|failure| journal.fail(None, failure)).unwrap_or_default();
     *totals = journal.totals();

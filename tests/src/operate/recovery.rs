@@ -107,7 +107,10 @@ impl World<'_> {
 }
 
 /// Runs `removal`, and meanwhile detaches the volumes on lost nodes, which would block it.
-pub(super) async fn while_detaching_stranded(site: &Site, removal: impl Future<Output = Checked>) -> Checked {
+pub(super) async fn while_detaching_stranded(
+    site: &Site,
+    removal: impl Future<Output = Checked>,
+) -> Checked {
     let detach =
         async {
             loop {
@@ -141,7 +144,11 @@ async fn take_disks_over(site: &Site) -> Checked {
     }
     let nodes = site.get("list_nodes", &[]).await?;
     for lost in items(&nodes).iter().filter(|it| text(&it["name"]).starts_with("lost-")) {
-        while_detaching_stranded(site, site.remove("remove_node", &[text(&lost["id"]), "force=true"])).await?;
+        while_detaching_stranded(
+            site,
+            site.remove("remove_node", &[text(&lost["id"]), "force=true"]),
+        )
+        .await?;
     }
     if site.index == 0 {
         site.must("attach_volume", &[VOLUME], json!({"node": site.node_name(0)})).await?;

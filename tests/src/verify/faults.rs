@@ -246,7 +246,8 @@ impl FaultRun {
             }
             _ => {
                 let client_node = self.client_node;
-                let act = move |cluster: &Cluster| inject_in_place(cluster, kind, engine, client_node);
+                let act =
+                    move |cluster: &Cluster| inject_in_place(cluster, kind, engine, client_node);
                 let node = blocking(&self.cluster, act).await?;
                 if let Fault::MoveEngine | Fault::LoseMovedEngine | Fault::StopMovedEngine = kind {
                     self.engine = node;
@@ -284,7 +285,12 @@ impl FaultRun {
 
 /// Injects and undoes a fault that leaves the clients where they are. Returns the engine's new node
 /// if it has moved, and otherwise the affected node.
-fn inject_in_place(cluster: &Cluster, kind: Fault, engine: usize, client_node: usize) -> Result<usize> {
+fn inject_in_place(
+    cluster: &Cluster,
+    kind: Fault,
+    engine: usize,
+    client_node: usize,
+) -> Result<usize> {
     use Fault::*;
     let other = (engine + 1) % cluster.len();
     let wait = |node, what, done: &dyn Fn(&Value, &[Value]) -> bool| {

@@ -177,7 +177,8 @@ fn sectors_larger_than_a_block_are_refused_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let file = dir.path().join("device");
-    let Some(device) = or_skip(LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"])) else {
+    let Some(device) = or_skip(LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"]))
+    else {
         return;
     };
     let line = refused(&on(device.path(), &data));

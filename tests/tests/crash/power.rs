@@ -62,7 +62,10 @@ fn survives_on(backend: &str, seed: u64) {
         };
         let outcome = verify::run_blocking(&mut server, plan).map_err(|error| error.to_string());
         let outcome = outcome.and_then(|report| {
-            println!("{backend}: {report}, writes and syncs {:?}", server.file_system.write_and_sync_counts());
+            println!(
+                "{backend}: {report}, writes and syncs {:?}",
+                server.file_system.write_and_sync_counts()
+            );
             report.verdict(OPERATIONS_MIN)
         });
         if let Err(message) = outcome {

@@ -68,7 +68,10 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
             let before = counts();
             until("further transactions", || {
                 assert!(!clients.iter().any(|client| client.is_finished()), "{}", cluster.logs());
-                counts().iter().zip(&before).all(|(now, before)| *now >= before + PROGRESS_TRANSACTIONS)
+                counts()
+                    .iter()
+                    .zip(&before)
+                    .all(|(now, before)| *now >= before + PROGRESS_TRANSACTIONS)
             });
         };
         let scene = FaultContext { cluster, disk: &disk, mounts, cut, await_progress };
@@ -92,10 +95,7 @@ fn prove<const N: usize>(dir: &Path, setup: Setup, kinds: [[&'static Kind; N]; 2
     for (device, log) in devices.iter().zip(logs) {
         let kernel_name = device.listed().unwrap()["device"].as_str().unwrap().replace("/dev/", "");
         let lines = log.map_or(Vec::new(), |mut log| log.about(&kernel_name).unwrap());
-        // This compares whole words, because `loop10` contains `loop1`.
-        let names_it =
-            |line: &&String| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == kernel_name);
-        assert!(!lines.iter().filter(names_it).any(|line| line.contains("rror")), "{lines:#?}");
+        assert!(!lines.iter().any(|line| line.contains("rror")), "{lines:#?}");
     }
 
     // The databases' machine crashes, which loses its node and everything in its memory.

@@ -92,7 +92,8 @@ impl FaultContext<'_> {
             let volume = self.cluster.show_at(OWN, &format!("volume show {name}"));
             let disks = self.cluster.show_at(OWN, "disk list");
             let is_full = |disk: &Value| disk["used_percent"].as_u64() >= Some(99);
-            in_sync_voters(&volume) < self.cluster.len() && disks.as_array().unwrap().iter().any(is_full)
+            in_sync_voters(&volume) < self.cluster.len()
+                && disks.as_array().unwrap().iter().any(is_full)
         });
         (self.await_progress)();
         self.disk.undo_fill().unwrap();

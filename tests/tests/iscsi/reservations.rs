@@ -25,7 +25,8 @@ fn a_reservation_holds_on_every_node_and_after_a_restart() {
     let urls = [url(&cluster, 0), url(&cluster, 1)];
 
     // libiscsi's own tests, with the engine's node first, and with the other one first.
-    let is_reservation_test = |test: &&String| test.starts_with("Prin") || test.starts_with("Prout");
+    let is_reservation_test =
+        |test: &&String| test.starts_with("Prin") || test.starts_with("Prout");
     for test in tests().unwrap().iter().filter(is_reservation_test) {
         let reversed = [urls[1].clone(), urls[0].clone()];
         for paths in [&urls, &reversed] {

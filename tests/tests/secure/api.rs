@@ -1,6 +1,8 @@
 //! Authentication and authorisation in the management API.
 
-use super::rig::{SecureCluster, expect_success, assert_contains, mistyped, expect_failure, run, secure};
+use super::rig::{
+    SecureCluster, assert_contains, expect_failure, expect_success, mistyped, run, secure,
+};
 use crate::support::soon;
 use holdfast_tests::cluster::API_PORT;
 use holdfast_tests::command;
@@ -70,7 +72,8 @@ fn each_role_has_exactly_its_permissions() {
 fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
     let rig = SecureCluster::founded(secure(1));
     let (authority, viewer) = (rig.authority(), rig.run_ok("token create --role viewer"));
-    let document = expect_success(run(curl(&rig, &authority, "", "/openapi.json").args(["-w", ""])));
+    let document =
+        expect_success(run(curl(&rig, &authority, "", "/openapi.json").args(["-w", ""])));
     let document: Value = serde_json::from_str(&document).unwrap();
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.contains_key("/v1/tokens"));
@@ -84,7 +87,10 @@ fn no_route_is_open_without_a_token_and_none_lets_a_viewer_change_anything() {
             assert!(method == "GET" || with(&viewer) == 403, "{method} {path}");
         }
     }
-    expect_failure(run(curl(&rig, &authority, &viewer, "/v1/status").args(["--tls-max", "1.2"])), "alert");
+    expect_failure(
+        run(curl(&rig, &authority, &viewer, "/v1/status").args(["--tls-max", "1.2"])),
+        "alert",
+    );
     let in_the_clear = format!("http://{}/v1/status", rig.at(0, API_PORT));
     assert_contains(
         &expect_success(run(&mut command!(

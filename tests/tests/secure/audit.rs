@@ -1,7 +1,7 @@
 //! The audit log, which records the caller, the time and the origin of each action.
 
 use super::api::{curl, status};
-use super::rig::{SecureCluster, expect_success, expect_failure, run, secure};
+use super::rig::{SecureCluster, expect_failure, expect_success, run, secure};
 use crate::support::soon;
 use holdfast_tests::command;
 use serde_json::Value;

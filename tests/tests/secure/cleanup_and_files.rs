@@ -1,6 +1,6 @@
 //! Clean-up commands are idempotent, and files that were saved on Windows are accepted.
 
-use super::rig::{SecureCluster, expect_success, assert_contains, expect_failure, run, secure};
+use super::rig::{SecureCluster, assert_contains, expect_failure, expect_success, run, secure};
 use crate::support::holdfast;
 use holdfast_tests::cluster::API_PORT;
 use std::fs;
@@ -53,7 +53,9 @@ fn files_are_read_as_powershell_saves_them() {
     expect_success(run(&mut rig.remote(&format!("status --token-file {token}"))));
     // A shell keeps the carriage returns of a file that it sources.
     let variables = [("HOLDFAST_API", rig.at(0, API_PORT)), ("HOLDFAST_TOKEN_FILE", token)];
-    expect_success(run(holdfast("status").envs(variables.map(|(name, value)| (name, value + "\r")))));
+    expect_success(run(
+        holdfast("status").envs(variables.map(|(name, value)| (name, value + "\r")))
+    ));
 
     let config = save("node.toml", "# A comment\nno_such_key = 1");
     expect_failure(run(&mut holdfast(&format!("node --config {config}"))), "no_such_key");

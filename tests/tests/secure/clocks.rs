@@ -1,6 +1,6 @@
 //! One node's wall clock jumps by years while the node runs.
 
-use super::rig::{SecureCluster, expect_success, plain, expect_failure, with_clock_offset};
+use super::rig::{SecureCluster, expect_failure, expect_success, plain, with_clock_offset};
 
 /// Starts the cluster with a last node whose clock offset the returned function sets.
 fn with_jumping_clock(nodes: usize) -> (SecureCluster, impl Fn(&str)) {

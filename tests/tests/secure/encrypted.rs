@@ -1,7 +1,8 @@
 //! Encrypted volumes, and the wrapping keys that protect their volume keys.
 
 use super::rig::{
-    BLOCKS, PLAINTEXT, SecureCluster, expect_success, files_with, assert_contains, plain, expect_failure, run, secure,
+    BLOCKS, PLAINTEXT, SecureCluster, assert_contains, expect_failure, expect_success, files_with,
+    plain, run, secure,
 };
 use crate::support::{items, soon};
 use holdfast_tests::cluster::{COME_UP_MAX, wrapping_key};
@@ -183,7 +184,10 @@ fn the_key_of_a_deleted_volume_leaves_every_file_also_of_a_node_that_was_away() 
     soon("what went into the new store", || rig.ask(0, "volume show next").code == 0);
     (0..2).for_each(|node| rig.kill(node).unwrap());
     let copy = day(0).display().to_string();
-    assert_contains(&rig.ask(0, &format!("cluster recover --from {copy}")).out, &format!("->  {copy}"));
+    assert_contains(
+        &rig.ask(0, &format!("cluster recover --from {copy}")).out,
+        &format!("->  {copy}"),
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Stalled clients and oversized requests must not lock out other clients.
 
 use super::api::{curl, status};
-use super::rig::{SecureCluster, expect_success, expect_failure, run, secure};
+use super::rig::{SecureCluster, expect_failure, expect_success, run, secure};
 use crate::support::soon;
 use holdfast_tests::cluster::{API_PORT, COME_UP_MAX, NBD_PORT, PEER_PORT};
 use holdfast_tests::command;

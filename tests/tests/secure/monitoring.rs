@@ -1,6 +1,6 @@
 //! Failures and expiring credentials appear in the status, events and metrics.
 
-use super::rig::{SecureCluster, expect_success, assert_contains, plain, run, with_clock_offset};
+use super::rig::{SecureCluster, assert_contains, expect_success, plain, run, with_clock_offset};
 use crate::support::{holdfast, items, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT};
 use holdfast_tests::command;

@@ -1,6 +1,9 @@
 //! libnbd and qemu with certificates. `tests/vm/prove-tls.sh` has nbd-client.
 
-use super::rig::{PLAINTEXT, SecureCluster, expect_success, assert_contains, expect_failure, run, secure, with_clock_offset};
+use super::rig::{
+    PLAINTEXT, SecureCluster, assert_contains, expect_failure, expect_success, run, secure,
+    with_clock_offset,
+};
 use crate::support::soon;
 use holdfast_tests::cluster::{NBD_PORT, Setup};
 use holdfast_tests::command;
@@ -31,7 +34,10 @@ fn a_certificate_grants_only_its_volume_and_access_mode() {
     let (writer, reader) = (rig.client("writer", ""), rig.client("reader", "--read-only"));
     assert_eq!(fs::metadata(format!("{writer}/client-key.pem")).unwrap().mode() & 0o077, 0);
     expect_success(run(&mut qemu(&rig, &writer, "demo", "write -P 7 512 3M")));
-    expect_success(run(&mut libnbd(&rig.uri(&writer, "demo"), "h.pwrite(h.pread(3 << 20, 512), 8 << 20)")));
+    expect_success(run(&mut libnbd(
+        &rig.uri(&writer, "demo"),
+        "h.pwrite(h.pread(3 << 20, 512), 8 << 20)",
+    )));
     expect_success(run(qemu(&rig, &reader, "demo", "read -P 7 8M 3M").arg("-r")));
 
     rig.fill(0);
@@ -39,10 +45,16 @@ fn a_certificate_grants_only_its_volume_and_access_mode() {
     for change in ["h.pwrite(bytes(4096), 0)", "h.trim(65536, 0)", "h.zero(4096, 0)"] {
         expect_failure(run(&mut libnbd(&rig.uri(&reader, "demo"), change)), "not permitted");
     }
-    assert_contains(&expect_success(run(&mut libnbd(&rig.uri(&reader, "demo"), "print(h.pread(512, 0))"))), PLAINTEXT);
+    assert_contains(
+        &expect_success(run(&mut libnbd(&rig.uri(&reader, "demo"), "print(h.pread(512, 0))"))),
+        PLAINTEXT,
+    );
 
     for volume in ["other", "other@1", "none"] {
-        expect_failure(run(&mut qemu(&rig, &writer, volume, "read 0 4k")), "is not for this volume");
+        expect_failure(
+            run(&mut qemu(&rig, &writer, volume, "read 0 4k")),
+            "is not for this volume",
+        );
     }
     let listed = expect_success(run(&mut command!("nbdinfo", "--list", rig.uri(&writer, ""))));
     assert!(listed.contains("demo") && !listed.contains("other"), "{listed}");
@@ -82,7 +94,10 @@ fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
         (&brief, "expired"),
     ] {
         expect_failure(run(&mut qemu(&rig, certificates, "demo", "read 0 4k")), cause);
-        expect_failure(run(&mut command!("nbdcopy", rig.uri(certificates, "demo"), "null:")), "policy");
+        expect_failure(
+            run(&mut command!("nbdcopy", rig.uri(certificates, "demo"), "null:")),
+            "policy",
+        );
         assert!(
             !run(&mut command!("nbdinfo", "--list", rig.uri(certificates, "")))
                 .out
@@ -90,6 +105,9 @@ fn wrong_expired_revoked_and_missing_certificates_are_refused_with_a_reason() {
         );
         rig.wait_for_log(0, cause);
     }
-    expect_failure(run(with_clock_offset(&mut qemu(&rig, &good, "demo", "read 0 4k"), "+1d")), "ertificate");
+    expect_failure(
+        run(with_clock_offset(&mut qemu(&rig, &good, "demo", "read 0 4k"), "+1d")),
+        "ertificate",
+    );
     assert!(!stays.has_ended().unwrap());
 }

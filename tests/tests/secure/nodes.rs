@@ -1,13 +1,21 @@
 //! The admission of nodes, and the errors on both sides when a node is refused.
 
-use super::rig::{SecureCluster, expect_success, assert_contains, mistyped, plain, expect_failure, run, secure, with_clock_offset};
+use super::rig::{
+    SecureCluster, assert_contains, expect_failure, expect_success, mistyped, plain, run, secure,
+    with_clock_offset,
+};
 use crate::support::{holdfast, soon};
 use holdfast_tests::cluster::{API_PORT, PEER_PORT, Setup};
 use holdfast_tests::command;
 use std::fs;
 
 fn online(rig: &SecureCluster) -> usize {
-    rig.run_json("node list").as_array().unwrap().iter().filter(|node| node["online"] == true).count()
+    rig.run_json("node list")
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|node| node["online"] == true)
+        .count()
 }
 
 /// Starts two nodes. The first is the only voter, so it works without the second.
@@ -61,7 +69,14 @@ fn a_removed_node_is_cut_off_at_once_and_stays_out() {
     let stolen = rig.root().join("stolen");
     expect_success(run(&mut command!("cp", "-a", rig.dir(1), &stolen)));
     let connections = || {
-        expect_success(run(&mut command!("ss", "-Htn", "state", "established", "src", rig.at(0, PEER_PORT))))
+        expect_success(run(&mut command!(
+            "ss",
+            "-Htn",
+            "state",
+            "established",
+            "src",
+            rig.at(0, PEER_PORT)
+        )))
     };
     rig.run_ok("node remove node2 --force");
     assert_eq!(connections(), "");
@@ -130,7 +145,10 @@ fn a_clock_that_is_off_by_a_day_is_named_and_an_hour_does_no_harm() {
         rig.start_as(1, |node| with_clock_offset(node, by)).unwrap();
         (0..2).for_each(|node| rig.wait_for_log(node, CAUSE));
         assert_eq!(online(&rig), 1);
-        expect_failure(run(with_clock_offset(rig.remote("status").env("HOLDFAST_TOKEN", &viewer), by)), CAUSE);
+        expect_failure(
+            run(with_clock_offset(rig.remote("status").env("HOLDFAST_TOKEN", &viewer), by)),
+            CAUSE,
+        );
         expect_success(rig.with_token(&viewer, "volume list"));
     }
     // A member restarts without its token.

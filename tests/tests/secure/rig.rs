@@ -96,7 +96,11 @@ impl SecureCluster {
 
     pub(crate) fn fill(&self, node: usize) {
         std::fs::write(self.path("filling"), filling()).unwrap();
-        expect_success(run(&mut command!("nbdcopy", self.path("filling"), self.unix(node, "demo"))));
+        expect_success(run(&mut command!(
+            "nbdcopy",
+            self.path("filling"),
+            self.unix(node, "demo")
+        )));
     }
 
     /// Whether a node serves what [`SecureCluster::fill`] wrote.

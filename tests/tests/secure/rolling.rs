@@ -1,6 +1,9 @@
 //! A cluster becomes secure, and gets new keys, while it is in use.
 
-use super::rig::{PLAINTEXT, SecureCluster, expect_success, files_with, assert_contains, plain, expect_failure, run};
+use super::rig::{
+    PLAINTEXT, SecureCluster, assert_contains, expect_failure, expect_success, files_with, plain,
+    run,
+};
 use crate::support::soon;
 use holdfast_tests::cluster::{API_PORT, NBD_PORT, PEER_PORT};
 use holdfast_tests::command;
@@ -100,7 +103,10 @@ fn an_insecure_cluster_warns_and_a_secured_one_sends_no_plaintext() {
     assert_eq!(rig.run_json("status")["security"]["warnings"], json!([]));
     assert_eq!(visible_on_wire(&rig, "made-in-secret"), [false; 2]);
     expect_failure(plain_nbd(), "TLS");
-    expect_success(run(rig.network().command(1, "nbdinfo").arg(rig.uri(&rig.client("far", ""), "demo"))));
+    expect_success(run(rig
+        .network()
+        .command(1, "nbdinfo")
+        .arg(rig.uri(&rig.client("far", ""), "demo"))));
 
     rig.stop(0).unwrap();
     rig.start_with(0, &["--nbd-plain".into()]).unwrap();

@@ -1,6 +1,8 @@
 //! Uses and misuses known secrets, and then searches all visible output for them.
 
-use super::rig::{PLAINTEXT, SecureCluster, expect_success, assert_contains, mistyped, run, secure};
+use super::rig::{
+    PLAINTEXT, SecureCluster, assert_contains, expect_success, mistyped, run, secure,
+};
 use crate::support::{holdfast, soon};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use holdfast_keys::Keyring;
@@ -124,7 +126,9 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
         assert_ne!(keep(rig.remote("status").env("HOLDFAST_TOKEN", bad)).code, 0);
     }
     for help in ["--help", "node --help", "status --help", "device attach --help", "csi --help"] {
-        expect_success(keep(holdfast(help).env("HOLDFAST_TOKEN", &admin).env("HOLDFAST_JOIN_TOKEN", &join)));
+        expect_success(keep(
+            holdfast(help).env("HOLDFAST_TOKEN", &admin).env("HOLDFAST_JOIN_TOKEN", &join),
+        ));
     }
     let listings = [
         "status",
@@ -141,7 +145,9 @@ async fn no_secret_is_in_a_log_an_error_a_listing_an_export_a_bundle_or_a_core_f
     for line in
         listings.chain(["cluster export export".to_owned(), "support-bundle bundle".to_owned()])
     {
-        expect_success(keep(rig.remote(&line).env("HOLDFAST_TOKEN", &admin).env("VAULT_TOKEN", TOKEN)));
+        expect_success(keep(
+            rig.remote(&line).env("HOLDFAST_TOKEN", &admin).env("VAULT_TOKEN", TOKEN),
+        ));
     }
     assert_contains(&read(rig.root().join("bundle")), "node2");
 
@@ -177,7 +183,10 @@ fn start_with_tracing() -> SecureCluster {
 fn abort(rig: &SecureCluster) {
     for (node, pid) in rig.pids().unwrap().into_iter().enumerate() {
         // This check covers machines that store core dumps elsewhere.
-        assert_contains(&fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(), "00000000");
+        assert_contains(
+            &fs::read_to_string(format!("/proc/{pid}/coredump_filter")).unwrap(),
+            "00000000",
+        );
         rig.signal(node, Signal::ABORT).unwrap();
         soon("its end", || rig.has_ended(node).unwrap());
         rig.keep_log(node).unwrap();

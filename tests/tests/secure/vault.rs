@@ -36,7 +36,10 @@ async fn wraps_rotates_and_refuses(vault: &Vault, dir: &Path) {
     std::fs::write(&token, "wrong").unwrap();
     assert_contains(&refusal(&keys).await, "`update` on transit/encrypt/holdfast");
     std::fs::write(&token, format!("{TOKEN}\r\n")).unwrap();
-    assert_contains(&refusal(&keyring(&source, &variables[..1])).await, "UnknownIssuer; VAULT_CACERT");
+    assert_contains(
+        &refusal(&keyring(&source, &variables[..1])).await,
+        "UnknownIssuer; VAULT_CACERT",
+    );
     assert_contains(
         &refusal(&keyring(&source.replace("transit", "other"), &variables)).await,
         "answers 404 no handler",
@@ -108,7 +111,10 @@ async fn a_misbehaving_server_causes_an_error_that_contains_no_secret() {
     };
     assert_contains(&error_for(echo).await, "400 team … …;");
     assert_contains(&error_for(|_| answer(307, &json!(null))).await, "name the active server");
-    assert_contains(&error_for(|_| answer(200, &json!("a page"))).await, "must name a transit engine");
+    assert_contains(
+        &error_for(|_| answer(200, &json!("a page"))).await,
+        "must name a transit engine",
+    );
     assert_contains(&error_for(|_| answer(200, &json!("x".repeat(1 << 20)))).await, "length limit");
     let long =
         |_| answer(200, &json!({ "data": { "ciphertext": format!("vault:v1:{:A<344}", "") } }));

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 const WITNESSES_MAX: usize = 5;
 
 impl Client {
-    /// Names a file with the token that [`Self::silence_of`] sends to other nodes. The file is read
+    /// Names a file with the token that [`Self::unreachable_for`] sends to other nodes. The file is read
     /// at each use, so it may appear or change while the client exists.
     #[must_use]
     pub fn with_witness_token_file(self, file: Option<PathBuf>) -> Self {
@@ -19,7 +19,7 @@ impl Client {
     /// Returns how long the node `name` has been unreachable from this client's node and from
     /// several others. Returns `None` if any of them reaches it, if there is no such node, or if
     /// this client's node has lost contact with the metadata group.
-    pub async fn silence_of(&self, name: &str) -> Result<Option<Duration>, ClientError> {
+    pub async fn unreachable_for(&self, name: &str) -> Result<Option<Duration>, ClientError> {
         let of = |nodes: &[NodeStatus]| nodes.iter().find(|node| node.name == name)?.silent_ms;
         let status = self.status().await?;
         let mut least = of(&status.nodes).filter(|_| status.cluster.stale.is_none());

@@ -119,7 +119,12 @@ impl ControllerService {
             )));
         }
         for user in now.users.keys() {
-            let why = match self.client.silence_of(user).await.map_err(|error| of_api(&error))? {
+            let why = match self
+                .client
+                .unreachable_for(user)
+                .await
+                .map_err(|error| of_api(&error))?
+            {
                 Some(silence) if silence >= self.gone_after => continue,
                 Some(silence) => format!(
                     "has been unreachable for only {} s of the {} s required for failover",

@@ -11,7 +11,8 @@ pub(crate) use mount::{DetachedMount, tree};
 
 use crate::error::errno;
 use holdfast_block::{
-    BlockDevice, Completion, Context as RequestContext, Op, Payload, Reply, Request, Segments, Session,
+    BlockDevice, Completion, Context as RequestContext, Op, Payload, Reply, Request, Segments,
+    Session,
 };
 use holdfast_io::{BufMut, BufPool, watch};
 use holdfast_types::{IdMap, RECORD_BYTES_MAX};

@@ -1,9 +1,10 @@
 //! A loop device over a file that this process serves.
 
 use super::{
-    FORCED, Helper, HelperSignal, run_blocking,
+    FORCED, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
+    run_blocking,
     uplink::{Uplink, geometry},
 };
 use crate::fuse::{self, DetachedMount, Server};

@@ -4,10 +4,10 @@
 //! device when its attachment ends. It learns the volume's state over the node's NBD socket.
 
 use super::{
-    FORCED, Helper, HelperSignal, RETRY, START_MAX, run_blocking,
+    FORCED, Helper, HelperSignal, RETRY, START_MAX,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
-    load_module,
+    load_module, run_blocking,
 };
 use crate::{
     DeviceSpec, LinkState,

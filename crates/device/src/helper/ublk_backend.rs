@@ -4,10 +4,10 @@
 //! fences what it had in flight.
 
 use super::{
-    FORCED, Helper, HelperSignal, run_blocking,
+    FORCED, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
-    load_module,
+    load_module, run_blocking,
     uplink::{Uplink, geometry},
 };
 use crate::{registry, sysfs, ublk::Server};

@@ -203,9 +203,11 @@ impl Uplink {
     async fn watch(&self, helper: &Helper) -> Infallible {
         loop {
             let (waited, answers) = (!self.in_flight.borrow().is_empty(), self.answers.get());
-            let is_stalled = || waited && self.answers.get() == answers && self.relay.is_connected();
+            let is_stalled =
+                || waited && self.answers.get() == answers && self.relay.is_connected();
             sleep(STALL_TIMEOUT).await;
-            let is_refused = is_stalled() && self.try_connect(helper).await.is_err() && is_stalled();
+            let is_refused =
+                is_stalled() && self.try_connect(helper).await.is_err() && is_stalled();
             if is_refused && self.io_timeout.is_some() {
                 // The I/O timeout runs only while there is no connection, so this drops it.
                 self.relay.engine_moved();

@@ -11,7 +11,7 @@ mod roster;
 
 use crate::{
     DeviceRecord, DeviceSpec, Error,
-    attach::{needs_root, spawn, take_up},
+    attach::{needs_root, recover_orphans, spawn},
     detach::signal,
     helper::Launch,
     registry::{self, Lock},
@@ -123,7 +123,7 @@ impl Supervisor {
         let (id, candidacy, listener) = roster::join()?;
         let shared = Arc::new(Shared { id, is_stopping: RwLock::new(false) });
         let (serving, leading) = (shared.clone(), shared.clone());
-        thread::spawn(take_up);
+        thread::spawn(recover_orphans);
         thread::spawn(move || serving.serve(&listener));
         thread::spawn(move || leading.lead());
         Ok(Self { shared, candidacy })

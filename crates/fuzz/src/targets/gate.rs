@@ -4,7 +4,7 @@
 //! The gate must admit only the trusted key, and only with its own node id. It must identify an
 //! applicant by the key that the applicant presented.
 
-use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, send_and_close, must};
+use crate::peers::{MEMBER, NODE, STRANGER, block_on, connection, must, send_and_close};
 use crate::{Input, Labels, Target};
 use holdfast_io::net::tls;
 use holdfast_link::gate::admission::{self, AdmissionReply, AdmissionRequest, Applicant};

@@ -336,7 +336,13 @@ impl ModelledWal {
         forged
     }
 
-    fn check_recovery(&mut self, undamaged: bool, forged: bool, missing: Option<u8>, labels: &mut Labels) {
+    fn check_recovery(
+        &mut self,
+        undamaged: bool,
+        forged: bool,
+        missing: Option<u8>,
+        labels: &mut Labels,
+    ) {
         let before = self.disk.image.clone();
         let shown = dump(&mut self.disk, &self.pool, RING, self.start);
         assert!(self.disk.image == before, "the dump modified the disk");

@@ -147,17 +147,19 @@ impl Directory {
         let fd = fd.map_err(cannot)?;
         if mode != OpenMode::ReadOnly {
             let lock = || fs::flock(&fd, FlockOperation::NonBlockingLockExclusive);
-            retry_while_busy(Errno::WOULDBLOCK, FILE_BUSY_WAIT, lock).map_err(|error| match error {
-                Errno::WOULDBLOCK => io::Error::new(
-                    io::ErrorKind::ResourceBusy,
-                    format!(
-                        "{} is in use by another process, or by unfinished writes of one that \
+            retry_while_busy(Errno::WOULDBLOCK, FILE_BUSY_WAIT, lock).map_err(
+                |error| match error {
+                    Errno::WOULDBLOCK => io::Error::new(
+                        io::ErrorKind::ResourceBusy,
+                        format!(
+                            "{} is in use by another process, or by unfinished writes of one that \
                          was killed",
-                        path.display()
+                            path.display()
+                        ),
                     ),
-                ),
-                error => explain(error, format_args!("cannot lock {}", path.display())),
-            })?;
+                    error => explain(error, format_args!("cannot lock {}", path.display())),
+                },
+            )?;
         }
         if mode == OpenMode::CreateNew && self.file_system.is_cow {
             // NOCOW must be set while the file is empty. If that fails, free space is monitored.

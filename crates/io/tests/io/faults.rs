@@ -49,8 +49,11 @@ fn power_loss_discards_only_unflushed_writes(choice: BackendChoice) {
     let mut model = vec![Block { live: 0, after_crash: vec![0] }; BLOCKS];
     let (mut rng, mut value) = (Rng(7), 0);
     for crash in 0..30 {
-        let faults =
-            if crash % 2 == 0 { "withhold".into() } else { format!("withhold,delay=4,seed={crash}") };
+        let faults = if crash % 2 == 0 {
+            "withhold".into()
+        } else {
+            format!("withhold,delay=4,seed={crash}")
+        };
         let mut bench = faulty(dir.path(), choice, &faults);
         let file = bench.disk.open("data", OpenMode::Existing).unwrap();
         let batches = 1 + rng.below(12);

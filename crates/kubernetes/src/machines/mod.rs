@@ -222,7 +222,7 @@ impl Controller<'_> {
         if Api::<Node>::all(self.kube.clone()).get_opt(&node.name).await?.is_some() {
             return Ok(None);
         }
-        let silence = self.config.client.silence_of(&node.name).await?;
+        let silence = self.config.client.unreachable_for(&node.name).await?;
         Ok(silence.map(|silence| Absence::Deleted { is_overdue: silence >= after }))
     }
 

@@ -143,7 +143,7 @@ impl SharePlacement {
             };
             let is_gone = |silence: Duration| silence >= self.gone_after;
             if node.silent_ms.map(Duration::from_millis).is_some_and(is_gone)
-                && self.client.silence_of(&node.name).await?.is_some_and(is_gone)
+                && self.client.unreachable_for(&node.name).await?.is_some_and(is_gone)
             {
                 continue;
             }

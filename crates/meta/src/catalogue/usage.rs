@@ -35,7 +35,7 @@ impl Catalogue {
 
     /// The node that should have a local replica. There is none while several nodes use the volume.
     #[must_use]
-    pub fn wanted_near(&self, volume: &Volume) -> Option<NodeId> {
+    pub fn local_replica_node(&self, volume: &Volume) -> Option<NodeId> {
         let users = self.is_local(volume.id).then(|| self.users(volume))?;
         users.keys().next().copied().filter(|_| users.len() == 1)
     }

@@ -30,8 +30,7 @@ impl GroupInner {
     /// The answer to another node's request.
     pub(crate) async fn handle(&self, supported: FeatureLevel, request: &[u8]) -> Vec<u8> {
         let decoded = Incarnation::strip_from(request);
-        let decoded =
-            decoded.and_then(|(theirs, request)| Ok((theirs, message::decode(request)?)));
+        let decoded = decoded.and_then(|(theirs, request)| Ok((theirs, message::decode(request)?)));
         let answer = match decoded {
             Ok(_) if *self.stop.borrow() => {
                 GroupResponse::Refused(RefusalReason::Stopped("it was shut down".to_owned()))

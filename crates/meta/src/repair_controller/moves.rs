@@ -212,7 +212,8 @@ impl<'a> MovePlanner<'a> {
     /// Finds a move to the node that uses a volume, without worsening the spread across zones.
     fn by_locality(&self, is_idle: &dyn Fn(NodeId) -> bool) -> Option<ProposedMove> {
         self.volumes.values().find_map(|placed| {
-            let user = self.catalogue.wanted_near(placed.volume).filter(|user| is_idle(*user))?;
+            let user =
+                self.catalogue.local_replica_node(placed.volume).filter(|user| is_idle(*user))?;
             let takes = |to: &Disk| {
                 to.node == user
                     && !self.busy.contains(&to.id)
@@ -240,7 +241,7 @@ impl<'a> MovePlanner<'a> {
     /// Whether this is the local replica that [`Self::by_locality`] wants. It moves only if it
     /// must.
     fn is_near(&self, placed: &PlacedVolume<'_>, copy: &ReplicaMember) -> bool {
-        self.catalogue.wanted_near(placed.volume) == Some(copy.node)
+        self.catalogue.local_replica_node(placed.volume) == Some(copy.node)
     }
 
     /// Finds a move off a full disk or, if `all` is set, off one that is much fuller than another.

@@ -52,7 +52,9 @@ impl AccessControl for ApiService {
             }
         };
         let (name, grant) = authenticated.map_err(|rejection| match rejection {
-            TokenRejection::Bad(_) => ErrorBody::new(ErrorCode::Unauthorized, rejection.to_string(), ""),
+            TokenRejection::Bad(_) => {
+                ErrorBody::new(ErrorCode::Unauthorized, rejection.to_string(), "")
+            }
             TokenRejection::RateLimited => {
                 ErrorBody::new(ErrorCode::TooManyTries, rejection.to_string(), "")
             }

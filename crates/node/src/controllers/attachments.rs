@@ -105,8 +105,7 @@ impl AttachmentTask {
         loop {
             let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
             let (volume, access) = (self.volume, wanted.access);
-            let switch =
-                move |_| async move { shard_exports::switch_attachment(volume, access) };
+            let switch = move |_| async move { shard_exports::switch_attachment(volume, access) };
             match self.cluster.shard.of_volume(volume).run(switch).await {
                 // The volume stays on its shard while it is exported there, because connections
                 // cannot move between shards.
@@ -188,7 +187,10 @@ impl AttachmentTask {
             }
             let Some(volume) = self.cluster.volume(self.volume) else { break };
             let export = exports::export(&volume, read_only);
-            if relay::relay_to(&self.cluster, volume.id, engine, export, relayed_attachment).await.is_err() {
+            if relay::relay_to(&self.cluster, volume.id, engine, export, relayed_attachment)
+                .await
+                .is_err()
+            {
                 return;
             }
             self.exports.publish(&volume, read_only, relayed_attachment);
@@ -213,7 +215,9 @@ impl AttachmentTask {
         match handover::hand_over(&self.cluster, self.volume, epoch, to).await {
             Ok(()) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
-                self.record_event(&format!("its engine is moving to {name}; clients stay connected"));
+                self.record_event(&format!(
+                    "its engine is moving to {name}; clients stay connected"
+                ));
                 self.detach().await;
                 // The local catalogue already has the change, so the new desired state arrives
                 // soon.

@@ -94,7 +94,8 @@ impl Reconciler {
         let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
         for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
             for copy in volume.set.all().filter(|copy| copy.node == me) {
-                meta_available = meta_available && self.reconcile_replica(catalogue, volume, copy, status).await;
+                meta_available =
+                    meta_available && self.reconcile_replica(catalogue, volume, copy, status).await;
                 meta_available = meta_available
                     && self.search_for_snapshots(catalogue, volume, copy.disk, copy.replica).await;
             }

@@ -168,7 +168,7 @@ impl Admission {
         let slot = self.control.connections.enter().await?;
         // This wait is the node's delay, not the client's, so others may use the handshake slot
         // meanwhile.
-        let _aside = self.ticket.step_aside();
+        let _aside = self.ticket.suspend_handshake();
         let (volume, by, export) = self.served(&export.name).await?;
         let (presence, machines) = self.control.clients.enter(volume, self.peer.machine);
         if let Some(machines) = machines.filter(|_| !export.geometry.read_only) {
@@ -333,7 +333,7 @@ impl Exports for Admission {
     fn refresh<'a>(&'a self, name: &'a str) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
         Box::pin(async move {
             let Some(asked) = ExportSelector::parse(name) else { return };
-            let _aside = self.ticket.step_aside();
+            let _aside = self.ticket.suspend_handshake();
             let is_certain = self.sync_catalogue(&asked).await;
             self.decided.lock().refreshed = Some((name.to_owned(), is_certain));
         })

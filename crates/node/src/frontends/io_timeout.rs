@@ -29,8 +29,10 @@ impl BlockDevice for IoTimeoutDevice {
     }
 
     fn submit(&self, session: &Rc<Session>, mut request: Request) {
-        let io_timeout =
-            request.context.io_timeout.map_or(self.timeout, |requested| requested.min(self.timeout));
+        let io_timeout = request
+            .context
+            .io_timeout
+            .map_or(self.timeout, |requested| requested.min(self.timeout));
         request.context.io_timeout = Some(io_timeout);
         self.device.submit(session, request);
     }

@@ -130,8 +130,7 @@ pub(crate) async fn switch_to_local_engine(
 /// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
 pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<bool> {
     let check = move |_| async move {
-        ACTIVE_RELAYS
-            .with_borrow(|all| all.get(&volume).map(|active| active.relay.is_connected()))
+        ACTIVE_RELAYS.with_borrow(|all| all.get(&volume).map(|active| active.relay.is_connected()))
     };
     cluster.shard.of_volume(volume).run(check).await.ok().flatten()
 }

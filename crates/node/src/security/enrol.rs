@@ -55,9 +55,11 @@ pub(crate) async fn join(
                         "{seed} does not let this node join: {cause}"
                     )));
                 }
-                Ok(reply) => {
-                    store_keys(security, reply).await.err().map(|it| it.to_string()).unwrap_or_default()
-                }
+                Ok(reply) => store_keys(security, reply)
+                    .await
+                    .err()
+                    .map(|it| it.to_string())
+                    .unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
             if security.gate.key_store().is_enrolled(me.id) {
@@ -172,7 +174,7 @@ pub(super) async fn fetch_authority(
 /// joined and become the leader while this node was offline.
 pub(super) async fn refresh(security: &Security, seeds: &[String]) -> Result<(), SecurityError> {
     let gate = &security.gate;
-    if gate.has_met_stranger()
+    if gate.take_saw_unknown_certificate()
         && gate.key_store().is_enrolled(security.cluster.me.id)
         && catch_up(security).await.is_err()
     {

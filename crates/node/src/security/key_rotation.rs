@@ -72,7 +72,7 @@ pub(super) async fn advance_rotation(security: &Security) -> Result<(), Security
         }
         RotationStep::Moved => {
             for peer in trust_store.nodes() {
-                if security.gate.move_on(me, peer) {
+                if security.gate.close_old_key_connections(me, peer) {
                     sleep(RECONNECT_PAUSE).await;
                 }
             }

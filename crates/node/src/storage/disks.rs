@@ -250,7 +250,7 @@ fn reconfigure_wal(
         None => extent.free_bytes,
     };
     let wanted = DiskSize { free_bytes, ..*extent }.log(store);
-    let moves = disk_store.log_is_apart() != log_disk.is_some();
+    let moves = disk_store.wal_on_dedicated_disk() != log_disk.is_some();
     let is_wanted = moves || store.log.is_some() || wanted.is_worth_resizing(held.bytes());
     let WalLayout { segment_bytes, segments } = if is_wanted { wanted } else { held };
     let (apart, once_used) = (log_disk.is_some(), store.log.is_none() && !moves);

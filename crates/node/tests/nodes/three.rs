@@ -64,7 +64,7 @@ async fn a_volume_on_three_nodes_survives_a_takeover_an_outage_and_a_restart() {
 
     // Attaching elsewhere ends the old session. The new engine has a higher epoch and all the data.
     nodes[0].client.attach_volume("demo", &on("node2")).await.unwrap();
-    first.send_until_damage(&header(Mode::Simple, READ, 0, 77, 0, 4096));
+    first.send_ignoring_errors(&header(Mode::Simple, READ, 0, 77, 0, 4096));
     assert!(first.is_closed(), "the takeover must close the old session");
     let mut second = nodes[1].nbd("demo").0;
     assert_eq!(second.read(63 << 16, 4096), [64; 4096]);

@@ -96,7 +96,8 @@ impl SimDisk {
     #[must_use]
     pub fn lacks_stray_data(&self) -> bool {
         self.diverted.iter().any(|StrayWrite { file, intended, .. }| {
-            let (live, pages) = (&self.files[*file].live, intended.before.iter().zip(&intended.after));
+            let (live, pages) =
+                (&self.files[*file].live, intended.before.iter().zip(&intended.after));
             let mut pages = (intended.first..).zip(pages);
             pages.any(|(number, (before, after))| before != after && live.page(number) == *before)
         })
@@ -132,7 +133,9 @@ impl SimDisk {
 
     /// Loses or misdirects a completing write if it is the armed one, and returns whether it did.
     pub(super) fn divert_write(&mut self, file: usize, change: &Change, durable: bool) -> bool {
-        let Some(armed) = self.armed.as_mut().filter(|armed| armed.file == file) else { return false };
+        let Some(armed) = self.armed.as_mut().filter(|armed| armed.file == file) else {
+            return false;
+        };
         if let Some(skip) = armed.skip.checked_sub(1) {
             armed.skip = skip;
             return false;

@@ -12,7 +12,11 @@ pub fn check_left(volume: VolumeId, left: usize, wanted: usize) -> Result<(), Vi
 
 /// Checks that the members of a proposed set are on distinct nodes. Losing a node must cost at most
 /// one vote.
-pub fn check_distinct_nodes(volume: VolumeId, members: usize, nodes: usize) -> Result<(), Violation> {
+pub fn check_distinct_nodes(
+    volume: VolumeId,
+    members: usize,
+    nodes: usize,
+) -> Result<(), Violation> {
     ensure(I11MovesKeepCopies, nodes >= members, || {
         format!("{volume}: {members} members would vote on only {nodes} nodes")
     })

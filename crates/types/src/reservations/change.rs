@@ -168,7 +168,7 @@ impl Reservations {
         if held.holder != claimant {
             return;
         }
-        match self.registrants.first().filter(|_| held.kind.is_of_all()) {
+        match self.registrants.first().filter(|_| held.kind.is_all_registrants()) {
             Some(next) => held.holder = next.claimant.clone(),
             None => self.held = None,
         }
@@ -215,8 +215,9 @@ impl Reservations {
         kind: ReservationType,
     ) -> Result<(), ReservationError> {
         self.check_key(by, key)?;
-        let is_of_all = self.held.as_ref().is_some_and(|held| held.kind.is_of_all());
-        if victim == 0 && !is_of_all {
+        let is_all_registrants =
+            self.held.as_ref().is_some_and(|held| held.kind.is_all_registrants());
+        if victim == 0 && !is_all_registrants {
             return Err(ReservationError::NoVictim);
         }
         let is_victim = |registrant: &Registrant| victim == 0 || registrant.key == victim;
@@ -225,7 +226,7 @@ impl Reservations {
         }
         let takes_over = match &self.held {
             None => false,
-            Some(held) if held.kind.is_of_all() => victim == 0,
+            Some(held) if held.kind.is_all_registrants() => victim == 0,
             Some(held) => self.registrant(&held.holder).is_some_and(is_victim),
         };
         if takes_over {

@@ -74,7 +74,7 @@ impl ReservationType {
 
     /// Returns whether every registered initiator holds a reservation of this type.
     #[must_use]
-    pub fn is_of_all(self) -> bool {
+    pub fn is_all_registrants(self) -> bool {
         matches!(self, Self::WriteExclusiveAll | Self::ExclusiveAccessAll)
     }
 
@@ -140,7 +140,7 @@ impl Reservations {
     /// Whether this initiator holds the reservation at this port.
     #[must_use]
     pub fn holds(&self, claimant: &InitiatorNexus) -> bool {
-        self.held.as_ref().is_some_and(|held| match held.kind.is_of_all() {
+        self.held.as_ref().is_some_and(|held| match held.kind.is_all_registrants() {
             true => self.registrant(claimant).is_some(),
             false => held.holder == *claimant,
         })

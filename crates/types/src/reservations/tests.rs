@@ -94,7 +94,7 @@ fn a_reservation_is_held_until_it_is_released_or_its_last_holder_leaves() {
         assert_eq!(table.fence, 1);
         table.apply(&who(1), &ReservationChange::Reserve { key: 1, kind }).unwrap();
         let again = table.apply(&who(2), &ReservationChange::Reserve { key: 2, kind });
-        assert_eq!(again.is_ok(), kind.is_of_all(), "{kind:?}");
+        assert_eq!(again.is_ok(), kind.is_all_registrants(), "{kind:?}");
         let other = KINDS[usize::from(kind == KINDS[0])];
         let changed = table.apply(&who(1), &ReservationChange::Reserve { key: 1, kind: other });
         assert_eq!(changed, Err(ReservationError::Conflict));
@@ -103,9 +103,9 @@ fn a_reservation_is_held_until_it_is_released_or_its_last_holder_leaves() {
         assert_eq!(table.apply(&who(1), &release(2, kind)), Err(ReservationError::Conflict));
         let mut left = table.clone();
         table.apply(&who(2), &release(2, kind)).unwrap();
-        assert_eq!(table.held.is_none(), kind.is_of_all(), "{kind:?}");
+        assert_eq!(table.held.is_none(), kind.is_all_registrants(), "{kind:?}");
         left.apply(&who(1), &register(Some(1), 0)).unwrap();
-        assert_eq!(left.held.is_some(), kind.is_of_all(), "{kind:?}");
+        assert_eq!(left.held.is_some(), kind.is_all_registrants(), "{kind:?}");
         left.apply(&who(2), &register(Some(2), 0)).unwrap();
         assert_eq!(left.held, None);
     }

@@ -168,7 +168,10 @@ fn a_frame_is_valid_only_at_its_position_life_and_stream() {
     let next_life = position.plus(ring.config.ring_bytes());
     assert!(matches!(validate_header(&ring, next_life, &good), HeaderValidity::Stale(_)));
     let elsewhere = position.plus(4096);
-    assert_eq!(validate_header(&ring, elsewhere, &good), HeaderValidity::Bad(Finding::StaleSegment));
+    assert_eq!(
+        validate_header(&ring, elsewhere, &good),
+        HeaderValidity::Bad(Finding::StaleSegment)
+    );
     let other = Ring { stream: StreamId::from_bytes([9; 16]), ..ring };
     assert_eq!(validate_header(&other, position, &good), HeaderValidity::Bad(Finding::OtherStream));
 }

@@ -334,7 +334,7 @@ fn recovery_first_syncs_the_cached_writes_of_a_killed_process() {
     rig.append(b"a", 1);
     rig.flush();
     // The whole write reached the cache, but nothing was flushed.
-    rig.disk.kill_leaving(|| true);
+    rig.disk.kill_with_partial_writes(|| true);
     assert_eq!(rig.recover().unwrap().0.metas.len(), 1);
     rig.disk.cut_power(Cut::Lost);
     assert_eq!(

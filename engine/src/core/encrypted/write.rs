@@ -24,10 +24,7 @@ impl EncryptionState {
         mut data: Buf,
     ) -> (Buf, BlockAuths) {
         let Self::Keyed(keyed) = self else {
-            assert!(
-                self.is_locked() && write.is_repair(),
-                "without a key, only repairs may write"
-            );
+            assert!(self.is_locked() && write.is_repair(), "without a key, only repairs may write");
             return (data, write.auth_metadata.clone());
         };
         let encrypt = |bytes: &mut [u8]| -> BlockAuths {

@@ -126,7 +126,7 @@ impl LogMigration {
         for (file, bytes) in store.spare_logs(disk) {
             self.reclaim(file, 0, bytes, out);
         }
-        if used.config == config && used.indexed && store.log_is_apart() == apart {
+        if used.config == config && used.indexed && store.wal_on_dedicated_disk() == apart {
             return Ok(());
         }
         let ring = store.other_ring(disk, config, apart)?;

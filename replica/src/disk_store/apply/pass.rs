@@ -29,7 +29,7 @@
 use crate::disk_store::{
     apply::batch::{ApplyBatch, can_apply_any},
     apply::carry_forward::CarryForward,
-    apply::commit_note::{notify_wal_cut, note_commits, notify_cut_stored},
+    apply::commit_note::{note_commits, notify_cut_stored, notify_wal_cut},
     apply::pace::APPLY_IN_FLIGHT_MAX,
     apply::readback::Readback,
     apply::slot::SlotTask,
@@ -339,10 +339,9 @@ impl WalCutter<'_> {
     /// meantime, so that they need not be carried.
     pub(crate) fn apply_instead(&mut self) {
         let upto = self.apply_pass.upto;
-        let more = self
-            .replicas
-            .numbered()
-            .any(|(_, Replica { log, .. })| can_apply_any(log, log.appliable().min(log.known()), upto));
+        let more = self.replicas.numbered().any(|(_, Replica { log, .. })| {
+            can_apply_any(log, log.appliable().min(log.known()), upto)
+        });
         if more {
             self.apply_pass.choose_batch();
         } else if self.note(|log| can_apply_any(log, log.appliable(), upto)) {

@@ -352,8 +352,7 @@ impl ReadHandler<'_> {
         }
         // A merged request also reads the stale blocks between its runs, and the I/O error may be
         // in one of those. Retry without merging.
-        let was_joined =
-            task.error.take_if(|_| task.runs.iter().any(|it| it.extra > 0)).is_some();
+        let was_joined = task.error.take_if(|_| task.runs.iter().any(|it| it.extra > 0)).is_some();
         if (was_joined || task.error.is_none() && !task.mismatches.is_empty())
             && self.retry_read(number)
         {

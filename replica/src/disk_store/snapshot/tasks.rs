@@ -204,7 +204,11 @@ impl SnapshotHandler<'_> {
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
-        Err(if self.expedite_snapshot(at, snapshot) { Stop::Waits } else { Refusal::NoSnapshot.into() })
+        Err(if self.expedite_snapshot(at, snapshot) {
+            Stop::Waits
+        } else {
+            Refusal::NoSnapshot.into()
+        })
     }
 
     /// Returns the reply, or `None` if another handler will send it.

@@ -24,7 +24,11 @@ fn request_move(rig: &mut TestStore) {
 }
 
 /// Runs turns and advances the clock until the WAL has moved. Returns `false` on a timeout.
-fn await_move(rig: &mut TestStore, now_ms: &mut u64, mut between: impl FnMut(&mut TestStore)) -> bool {
+fn await_move(
+    rig: &mut TestStore,
+    now_ms: &mut u64,
+    mut between: impl FnMut(&mut TestStore),
+) -> bool {
     for _ in 0..6000 {
         *now_ms += 10;
         rig.disk_store.tick(*now_ms);
@@ -154,12 +158,12 @@ fn the_wal_moves_to_a_dedicated_disk_and_back() {
             }
         }
         assert_eq!(
-            (rig.disk_store.log_shape().1, rig.disk_store.log_is_apart()),
+            (rig.disk_store.log_shape().1, rig.disk_store.wal_on_dedicated_disk()),
             (segments, apart)
         );
         rig.crash();
         assert_eq!(
-            (rig.disk_store.log_shape().1, rig.disk_store.log_is_apart()),
+            (rig.disk_store.log_shape().1, rig.disk_store.wal_on_dedicated_disk()),
             (segments, apart)
         );
         writer = Writer::serve(&mut rig, VOLUME, writer.last_epoch + 1);

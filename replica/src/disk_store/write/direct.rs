@@ -118,8 +118,13 @@ impl FreshWrites {
             return LogOp::Write { range, crcs, payload: Some(data) };
         };
         self.since_cut += slots.len() as u64;
-        let write =
-            self.writes.insert(FreshWrite { volume: at, lsn, ops: 0, entry: None, merged_next: None });
+        let write = self.writes.insert(FreshWrite {
+            volume: at,
+            lsn,
+            ops: 0,
+            entry: None,
+            merged_next: None,
+        });
         let mut first = 0;
         while first < slots.len() {
             let mut end = first + 1;

@@ -119,7 +119,10 @@ fn cut_everywhere(prepare: impl Fn(&mut ModelledStore), change: impl Fn(&mut Mod
             after.fsck();
             assert_eq!(after.contents(), after.model);
             if done && seed == 3 {
-                assert!(saw_new > 0 && saw_old > 0, "the test must see both the old and the new state");
+                assert!(
+                    saw_new > 0 && saw_old > 0,
+                    "the test must see both the old and the new state"
+                );
                 return;
             }
         }

@@ -78,7 +78,7 @@ impl TestDisk {
     }
 
     /// Kills the process. The sectors in flight for which `arrives` is true reach the cache.
-    pub fn kill_leaving(&mut self, mut arrives: impl FnMut() -> bool) {
+    pub fn kill_with_partial_writes(&mut self, mut arrives: impl FnMut() -> bool) {
         for Flight { op, .. } in take(&mut self.flights) {
             let Op::Write { offset, bufs, .. } = op else { continue };
             let sectors = bufs.iter().flat_map(|buf| buf.chunks(SECTOR_BYTES));

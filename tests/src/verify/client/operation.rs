@@ -40,7 +40,8 @@ impl Shared {
             _ => {}
         });
         let client = opened.map_or(0, |opened| opened.client);
-        let mut in_flight = InFlightOp { shared: self, op, client, read_issued, is_complete: false };
+        let mut in_flight =
+            InFlightOp { shared: self, op, client, read_issued, is_complete: false };
         let started = Instant::now();
         let call = connection.call(Request { command, flags, offset, len, data: &data });
         let answer = match tokio::time::timeout(self.load.hang, call).await {

@@ -1,8 +1,8 @@
 //! A catalogue that has gone back in time never overwrites newer data, and never hides missing data.
 
 use super::{
-    LEAF, access, cluster_with_store, recover_from_export, is_empty, moment, number, second_cluster,
-    standby::wait_for_standby,
+    LEAF, access, cluster_with_store, is_empty, moment, number, recover_from_export,
+    second_cluster, standby::wait_for_standby,
 };
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_testkit::nbd::TRIM;

@@ -1,6 +1,8 @@
 //! Each test provokes errors, and follows the remedies that they name to the end.
 
-use super::{KEY, access, cluster_with_directory, cluster_with_store, recover_from_export, is_empty, moment};
+use super::{
+    KEY, access, cluster_with_directory, cluster_with_store, is_empty, moment, recover_from_export,
+};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::cluster::wrapping_key;
 use holdfast_tests::s3::S3Server;

@@ -1,6 +1,6 @@
 //! Calendar schedules, their restore, and their retention after a cluster recovery.
 
-use super::{cluster_with_store, recover_from_export, has, moment, number, second_cluster};
+use super::{cluster_with_store, has, moment, number, recover_from_export, second_cluster};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::tools;
 use serde_json::Value;

@@ -6,11 +6,13 @@
 
 use super::{
     super::{
-        FORCED, Helper, HelperSignal, RETRY, run_blocking,
+        FORCED, Helper, HelperSignal, RETRY,
         handover::HandoverState,
+        run_blocking,
         uplink::{STALL_TIMEOUT, geometry_of},
     },
-    Exit, REMOVAL_POLL_INTERVAL, SOCKET_BYTES, end, grow, offer_socket, creator_pid_of, pair, path_of,
+    Exit, REMOVAL_POLL_INTERVAL, SOCKET_BYTES, creator_pid_of, end, grow, offer_socket, pair,
+    path_of,
 };
 use crate::{
     DeviceSpec, LinkState,
@@ -126,7 +128,8 @@ pub(super) async fn supervise(
     connection: Option<OwnedFd>,
 ) -> io::Result<Outcome> {
     let connection = RefCell::new(connection);
-    let device = DirectDevice { helper, links, index, creator_pid: creator_pid_of(index), connection };
+    let device =
+        DirectDevice { helper, links, index, creator_pid: creator_pid_of(index), connection };
     let outcome = tokio::select! {
         biased;
         outcome = device.handle_signals() => outcome,
@@ -218,7 +221,9 @@ impl DirectDevice<'_> {
             self.repeat_dead_link().await;
             match self.helper.source().connect(Mode::Simple).await {
                 Err(ConnectFailure::AttachmentEnded(why)) => return Outcome::Relay(Some(why)),
-                Err(ConnectFailure::Unavailable(why)) if is_stalled() => self.helper.report_waiting(why),
+                Err(ConnectFailure::Unavailable(why)) if is_stalled() => {
+                    self.helper.report_waiting(why)
+                }
                 _ => self.helper.link(LinkState::Connected),
             }
         }

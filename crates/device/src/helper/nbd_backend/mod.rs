@@ -7,9 +7,10 @@
 mod direct;
 
 use super::{
-    FORCED, Helper, HelperSignal, run_blocking,
+    FORCED, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
+    run_blocking,
     uplink::{Uplink, geometry},
 };
 use crate::{
@@ -108,7 +109,10 @@ async fn create(helper: &Helper, nbd: &Nbd) -> Result<(u32, Route), HelperError>
 
 /// Connects an existing device to this process. It has failed if `failure` is given.
 async fn relayed(helper: &Helper, index: u32, failure: Option<String>) -> io::Result<Route> {
-    Ok(Route::Relayed(Uplink::resume(helper, &path_of(index), failure)?, offer_socket(index).await?))
+    Ok(Route::Relayed(
+        Uplink::resume(helper, &path_of(index), failure)?,
+        offer_socket(index).await?,
+    ))
 }
 
 async fn serve(
@@ -284,5 +288,6 @@ fn creator_pid_of(index: u32) -> Option<String> {
 fn orphaned_device(helper: &Helper) -> Option<u32> {
     let record = registry::record(&helper.source().volume)?;
     let index = index_of(&record.device)?;
-    (record.order.source.is_same(helper.source()) && creator_pid_of(index).is_some()).then_some(index)
+    (record.order.source.is_same(helper.source()) && creator_pid_of(index).is_some())
+        .then_some(index)
 }

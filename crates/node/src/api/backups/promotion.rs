@@ -35,7 +35,8 @@ pub(super) async fn promote(
     let standby = Standby { node, volume: &volume, inflow };
     let would_lose = |prediction: Promotion, first: &str| {
         let remedy = format!("{first}, or give --accept-data-loss");
-        ErrorBody::new(ErrorCode::Conflict, prediction.summary, remedy).because(Reason::WouldLoseData)
+        ErrorBody::new(ErrorCode::Conflict, prediction.summary, remedy)
+            .because(Reason::WouldLoseData)
     };
     let cause = match standby.assess().await {
         Ok(prediction) if dry_run => return Ok(prediction),
@@ -106,7 +107,8 @@ impl Standby<'_> {
     async fn assess(&self) -> Result<Promotion, ErrorBody> {
         let (held_ms, timeline) = (self.held_ms().await.unwrap_or(0), self.timeline().await?);
         let latest = timeline.latest().await.map_err(failed)?;
-        let complete = latest.stopped && held_ms <= latest.time_ms && target_has_every_write(&timeline);
+        let complete =
+            latest.stopped && held_ms <= latest.time_ms && target_has_every_write(&timeline);
         let mut prediction = describe(false, latest.time_ms.max(held_ms), complete);
         if let Some(head_ms) = timeline.unrestorable_after(&latest) {
             prediction.summary += &format!(

@@ -41,7 +41,8 @@ impl World {
         self.apply_all()?;
         self.rot();
         let node = self.scrubs.rng.within(0..self.machines.len() as u64) as usize;
-        self.scrubs.unresponsive = Some((node, self.now_ns() + self.scrubs.rng.within(UNRESPONSIVE_NS)));
+        self.scrubs.unresponsive =
+            Some((node, self.now_ns() + self.scrubs.rng.within(UNRESPONSIVE_NS)));
         self.scrub_once(volumes.collect())?;
         self.apply_all()
     }

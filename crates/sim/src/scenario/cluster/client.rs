@@ -193,11 +193,12 @@ impl World {
                 self.send_bytes(index, conn, output);
                 self.plan(index, 20 * MS..100 * MS);
             }
-            ConnectionState::Asked(conn) => match now_ns > client.state_since_ns + client.max_wait_ns
-            {
-                true => self.client_leaves(index, conn),
-                false => self.plan(index, 20 * MS..100 * MS),
-            },
+            ConnectionState::Asked(conn) => {
+                match now_ns > client.state_since_ns + client.max_wait_ns {
+                    true => self.client_leaves(index, conn),
+                    false => self.plan(index, 20 * MS..100 * MS),
+                }
+            }
             ConnectionState::Open(conn) => {
                 let oldest = client.pending.values().map(|pending| pending.since_ns).min();
                 let stays = self.stays(index);
@@ -382,7 +383,8 @@ impl World {
         let Client { volume, unit, pending, .. } = &self.clients[index];
         let (volume, unit) = (*volume, *unit);
         // Unanswered writes must not stop the client from reading.
-        let writes = pending.values().filter(|pending| !matches!(pending.ask, ClientOp::Read(_))).count();
+        let writes =
+            pending.values().filter(|pending| !matches!(pending.ask, ClientOp::Read(_))).count();
         let read_only = writes >= WRITES_MAX || !self.clients[index].writes;
         let ask = self.draw_ask(index, read_only);
         let (begun, since_ns) = (self.next_moment(), self.now_ns());

@@ -239,7 +239,12 @@ impl World {
 
     /// Writes the labels of the volume's local replicas, or reports them to a restored catalogue.
     /// Returns whether the volume is unconfirmed.
-    pub(super) fn sync_labels(&mut self, node: usize, process: &mut Process, volume: &Volume) -> bool {
+    pub(super) fn sync_labels(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: &Volume,
+    ) -> bool {
         for held in process.replicas(volume.id).collect::<Vec<_>>() {
             self.sync_label(node, process, volume, held);
         }

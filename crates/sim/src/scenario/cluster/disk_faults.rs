@@ -99,7 +99,8 @@ impl World {
         self.counters.disks_failed += 1;
         let machine = &mut self.machines[node];
         let in_ns = machine.rng.within(NOTICED_NS);
-        let event = SimEvent::Restart { node, process_no: machine.process_no, seed: machine.rng.bits() };
+        let event =
+            SimEvent::Restart { node, process_no: machine.process_no, seed: machine.rng.bits() };
         self.sched.after(in_ns, event);
     }
 
@@ -175,7 +176,8 @@ impl World {
                 continue;
             }
             let found = self.try_to_open(node, at, seed);
-            let unnoticed = found.as_ref().is_some_and(|disk_store| self.has_lost_state(node, disk_store));
+            let unnoticed =
+                found.as_ref().is_some_and(|disk_store| self.has_lost_state(node, disk_store));
             let drive = &mut self.machines[node].drives[at];
             drive.damaged |= found.is_none();
             if unnoticed {

@@ -137,7 +137,8 @@ impl World {
         let machine = &mut self.machines[node];
         machine.cut_trigger = None;
         let in_ns = SimRng::of(seed, "aim").within(within_ns);
-        self.sched.after(in_ns, SimEvent::TargetedCut { node, process_no: machine.process_no, seed });
+        self.sched
+            .after(in_ns, SimEvent::TargetedCut { node, process_no: machine.process_no, seed });
     }
 
     /// Executes a targeted power cut. Sometimes all other nodes lose power too.

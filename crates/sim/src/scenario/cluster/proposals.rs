@@ -90,8 +90,12 @@ impl World {
     }
 
     fn send_question(&mut self, node: usize, id: MetadataRequestId, command: &Command) {
-        let question =
-            MetadataRequest { node, process_no: self.machines[node].process_no, id, command: command.clone() };
+        let question = MetadataRequest {
+            node,
+            process_no: self.machines[node].process_no,
+            id,
+            command: command.clone(),
+        };
         let in_ns = self.metadata_delay_ns(node);
         self.sched.after(in_ns, SimEvent::Ask(question));
     }

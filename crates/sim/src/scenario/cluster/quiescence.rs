@@ -61,7 +61,9 @@ impl World {
             let mut volumes = 0..world.volumes.len();
             world.is_in_sync()
                 && world.is_at_rest()
-                && volumes.all(|index| world.health_problem(index).is_none() && !world.is_misplaced(index))
+                && volumes.all(|index| {
+                    world.health_problem(index).is_none() && !world.is_misplaced(index)
+                })
         };
         if !self.run_until(end_ns, settled)? {
             return Err(liveness::overdue(&self.what_is_missing()));
@@ -130,7 +132,9 @@ impl World {
                 }
             }
             SimEvent::Ask(question) => self.question_arrives(question),
-            SimEvent::Answer(node, process_no, id, answer) => self.answer_arrives(node, process_no, id, answer),
+            SimEvent::Answer(node, process_no, id, answer) => {
+                self.answer_arrives(node, process_no, id, answer)
+            }
             SimEvent::View(node) => self.view_arrives(node),
             SimEvent::Client(index, plan) => self.client_acts(index, plan),
             SimEvent::Fault(planned) => self.inject(planned),
@@ -331,8 +335,9 @@ impl World {
 
     fn what_is_missing(&self) -> String {
         let volumes = 0..self.volumes.len();
-        let mut missing: Vec<String> =
-            volumes.filter_map(|index| self.health_problem(index).or_else(|| self.lags(index))).collect();
+        let mut missing: Vec<String> = volumes
+            .filter_map(|index| self.health_problem(index).or_else(|| self.lags(index)))
+            .collect();
         let misplaced = (0..self.volumes.len()).filter(|index| self.is_misplaced(*index));
         missing.extend(
             misplaced

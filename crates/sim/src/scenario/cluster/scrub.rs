@@ -121,7 +121,13 @@ impl World {
             let snapshots = voters.flat_map(|(_, disk_store)| disk_store.snapshots(volume.id));
             let scrub =
                 Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S).with_snapshots(snapshots);
-            ScrubRun { node, process_no: machine.process_no, scrub, walking: None, repairs: Vec::new() }
+            ScrubRun {
+                node,
+                process_no: machine.process_no,
+                scrub,
+                walking: None,
+                repairs: Vec::new(),
+            }
         });
         let wanted = self.scrubs.wanted.as_ref().is_none_or(|wanted| wanted.contains(&index));
         let pause_ns = if machine.state != MachineState::Up {
@@ -237,8 +243,10 @@ impl World {
 
     /// Returns the shards of node `to`, if node `from` can reach them.
     fn reach(&mut self, from: usize, to: usize) -> Option<&mut Shards> {
-        let unresponsive =
-            self.scrubs.unresponsive.is_some_and(|(node, until)| node == to && self.now_ns() < until);
+        let unresponsive = self
+            .scrubs
+            .unresponsive
+            .is_some_and(|(node, until)| node == to && self.now_ns() < until);
         let cut_off = from != to && (unresponsive || !self.net.conditions().connects(from, to));
         if cut_off || self.machines[to].state != MachineState::Up {
             return None;

@@ -265,7 +265,11 @@ impl ShardIo for SimShardIo<'_> {
         member: MemberId,
         why: String,
     ) {
-        self.deferred_io.push(DeferredIo::CloseStream(attached_volume.of_shard(self.shard), member, why));
+        self.deferred_io.push(DeferredIo::CloseStream(
+            attached_volume.of_shard(self.shard),
+            member,
+            why,
+        ));
     }
 
     fn send_to_engine(&mut self, conn: ConnId, message: FromReplica) {

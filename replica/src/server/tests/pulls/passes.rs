@@ -26,7 +26,10 @@ impl Pair {
     }
 
     /// Runs one catch-up, and returns the progress that it reported at each step.
-    fn pass(&mut self, mut on_request: impl FnMut(&mut TestNode, &mut Engine)) -> Vec<CatchUpProgress> {
+    fn pass(
+        &mut self,
+        mut on_request: impl FnMut(&mut TestNode, &mut Engine),
+    ) -> Vec<CatchUpProgress> {
         self.catch_up(&[COMPLETE]);
         let (mut seen, mut outputs) = (Vec::new(), Vec::new());
         while let Some(pull) = self.sink.server.pulls().first() {
