@@ -67,6 +67,8 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [""], resources: [nodes], verbs: [patch]}
 {{- if $lost }}
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
+  # The placeholder that releases the volumes of a deleted Node.
+  - {apiGroups: [""], resources: [nodes], verbs: [create]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [delete]}
 

@@ -19,19 +19,19 @@ use crate::{Error, persist, watch_cache::WatchCache};
 use holdfast_api::{client::Client, types::Expect};
 use k8s_openapi::{api::coordination::v1::Lease, apimachinery::pkg::apis::meta::v1::MicroTime};
 use kube::Api;
-use objects::{KubeNode, mark_of, node_of};
+use objects::{KubeNode, clear_volumes_in_use, mark_of, node_of};
 use plan::{FailoverStep, FailoverTaint, NodeLiveness, plan};
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 use tokio::{task::JoinSet, time::sleep};
 
 /// The interval between checks of the watch caches. A check sends no requests unless a node's lease
 /// is overdue, it has the failover taint, or it was deleted with volumes attached.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// An unreachable node that needs no further action is reconciled only once in this many checks.
-const LOOK_AGAIN: u32 = 20;
+const CHECKS_PER_RESYNC: u32 = 20;
 /// A node whose lease has not changed for this long, but which is not lost, is checked less often.
 /// After a power loss, both signals would have fired by then.
-const AWAY: Duration = Duration::from_secs(60);
+const BACK_OFF_AFTER: Duration = Duration::from_secs(60);
 
 /// The settings of the pod failover controller.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ fn renewal(lease: &Lease) -> Option<Renewal> {
 }
 
 struct Watch<'a> {
-    lost: FailoverConfig,
+    config: FailoverConfig,
     kube: &'a kube::Client,
     leases: Api<Lease>,
     renewals: WatchCache<Renewal>,
@@ -76,7 +76,7 @@ impl FailoverConfig {
     pub(crate) async fn run(self, kube: &kube::Client) -> Infallible {
         let leases = Api::namespaced(kube.clone(), "kube-node-lease");
         let watch = Watch {
-            lost: self,
+            config: self,
             kube,
             leases,
             renewals: WatchCache::new(),
@@ -114,16 +114,16 @@ impl Watch<'_> {
     async fn run(&self) -> Infallible {
         loop {
             let mut settled = BTreeSet::new();
-            for _ in 0..LOOK_AGAIN {
-                persist(LOOK_EVERY, async || self.look(&mut settled).await).await;
-                sleep(LOOK_EVERY).await;
+            for _ in 0..CHECKS_PER_RESYNC {
+                persist(CHECK_INTERVAL, async || self.reconcile_all(&mut settled).await).await;
+                sleep(CHECK_INTERVAL).await;
             }
         }
     }
 
     /// Reconciles each overdue, tainted or deleted node that is not `settled`. An error on one node
     /// does not block the others.
-    async fn look(&self, settled: &mut BTreeSet<String>) -> Result<(), Error> {
+    async fn reconcile_all(&self, settled: &mut BTreeSet<String>) -> Result<(), Error> {
         let attached =
             self.attachments.names().into_iter().filter_map(|it| self.attachments.get(&it));
         let deleted: BTreeSet<String> =
@@ -156,14 +156,14 @@ impl Watch<'_> {
         self.renewals.get(node).map(|(renewal, seen)| seen.elapsed() > renewal.late_after)
     }
 
-    async fn life(&self, node: &str) -> Result<NodeLiveness, Error> {
-        let client = &self.lost.client;
-        let silence = client.silence_of(node).await?;
+    async fn liveness(&self, node: &str) -> Result<NodeLiveness, Error> {
+        let client = &self.config.client;
+        let silence = client.unreachable_for(node).await?;
         // Read the lease directly, because the watch may have stalled unnoticed.
         let lease = self.leases.get_opt(node).await?;
         self.renewals.note(node.to_owned(), lease.as_ref().and_then(renewal));
         Ok(match (self.is_late(node), silence) {
-            (Some(true), Some(silence)) if silence >= self.lost.gone_after => NodeLiveness::Lost,
+            (Some(true), Some(silence)) if silence >= self.config.gone_after => NodeLiveness::Lost,
             (Some(false), None)
                 if client.nodes().await?.iter().any(|it| it.name == node && it.online) =>
             {
@@ -180,26 +180,31 @@ impl Watch<'_> {
     /// the Holdfast cluster. Returns true if it can be checked less often now.
     ///
     /// Kubernetes remembers the volumes that a deleted node had in use, and would wait six minutes
-    /// for them. It also checks once a minute that their VolumeAttachments exist, which ends the wait.
+    /// for them. [`clear_volumes_in_use`] ends that wait at once, but for all drivers. Without it, the
+    /// wait ends when Kubernetes next checks the VolumeAttachments, which it does once a minute.
     async fn reconcile_deleted(&self, node: &str) -> Result<bool, Error> {
-        let is_gone = match self.lost.client.silence_of(node).await? {
-            Some(silence) => silence >= self.lost.gone_after,
-            None => self.lost.client.nodes().await?.iter().all(|it| it.name != node),
+        let is_gone = match self.config.client.unreachable_for(node).await? {
+            Some(silence) => silence >= self.config.gone_after,
+            None => self.config.client.nodes().await?.iter().all(|it| it.name != node),
         };
         if !is_gone {
             return Ok(false);
         }
-        let force = self.lost.means == EvictionMethod::OutOfServiceAlways;
+        let force = self.config.means == EvictionMethod::OutOfServiceAlways;
         // The cache also lacks a node while its watch is starting or has stalled.
         let Some(machine) = KubeNode::read_deleted(self.kube, node, force).await? else {
             return self.reconcile_node(node).await;
         };
-        if machine.observed_state().has_ours {
-            self.lost.fence(node, &machine).await?;
+        let observed = machine.observed_state();
+        if observed.has_ours {
+            self.config.fence(node, &machine).await?;
             machine.delete_pods().await?;
-            // The attachments go last, so that another controller resumes an interrupted failover.
+            // While the attachments exist, another controller resumes an interrupted failover.
             machine.delete_attachments().await?;
             tracing::warn!(node, "fenced the deleted node, and deleted its pods and attachments");
+            if force || !observed.has_others {
+                clear_volumes_in_use(self.kube, node).await?;
+            }
         }
         Ok(true)
     }
@@ -207,16 +212,19 @@ impl Watch<'_> {
     /// Executes the node's pending failover steps. Returns true if it can be checked less often
     /// now.
     async fn reconcile_node(&self, node: &str) -> Result<bool, Error> {
-        let life = self.life(node).await?;
-        if life != NodeLiveness::Lost && !self.is_marked(node) {
-            return Ok(self.renewals.get(node).is_some_and(|(_, seen)| seen.elapsed() > AWAY));
+        let liveness = self.liveness(node).await?;
+        if liveness != NodeLiveness::Lost && !self.is_marked(node) {
+            return Ok(self
+                .renewals
+                .get(node)
+                .is_some_and(|(_, seen)| seen.elapsed() > BACK_OFF_AFTER));
         }
-        let force = self.lost.means == EvictionMethod::OutOfServiceAlways;
+        let force = self.config.means == EvictionMethod::OutOfServiceAlways;
         while let Some(mut machine) = KubeNode::read(self.kube, node, force).await? {
-            let steps = plan(&machine.observed_state(), life, self.lost.means);
+            let steps = plan(&machine.observed_state(), liveness, self.config.means);
             if steps.is_empty() {
                 let pods = machine.staying_pods();
-                if life == NodeLiveness::Lost && !pods.is_empty() {
+                if liveness == NodeLiveness::Lost && !pods.is_empty() {
                     tracing::warn!(
                         node,
                         ?pods,
@@ -229,7 +237,7 @@ impl Watch<'_> {
             for step in steps {
                 match step {
                     FailoverStep::Mark(mark) => machine.mark(mark).await?,
-                    FailoverStep::Fence => self.lost.fence(node, &machine).await?,
+                    FailoverStep::Fence => self.config.fence(node, &machine).await?,
                     FailoverStep::OutOfService => machine.put_out_of_service().await?,
                     FailoverStep::DeletePods => machine.delete_pods().await?,
                     FailoverStep::Detach => machine.detach().await?,
@@ -239,6 +247,6 @@ impl Watch<'_> {
                 tracing::warn!(node, "{}", step.done());
             }
         }
-        Ok(life == NodeLiveness::Lost)
+        Ok(liveness == NodeLiveness::Lost)
     }
 }

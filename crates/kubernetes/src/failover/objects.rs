@@ -6,12 +6,13 @@ use super::{
 };
 use crate::DRIVER;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, Pod, Taint},
+    core::v1::{Node, NodeSpec, PersistentVolume, Pod, Taint},
     storage::v1::VolumeAttachment,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{
     Api, Client, Resource, ResourceExt as _, Result,
-    api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions},
+    api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -133,10 +134,10 @@ impl KubeNode {
         self.retaint(|it| it.key == LOST || is_our_out_of_service(it), None).await
     }
 
-    /// Removes the taints that match `goes` and adds `comes`. The patch replaces the whole list, so
+    /// Removes the taints that match `remove` and adds `add`. The patch replaces the whole list, so
     /// it fails if the node has changed since it was read.
-    async fn retaint(&mut self, goes: fn(&Taint) -> bool, comes: Option<Taint>) -> Result<()> {
-        let all: Vec<&Taint> = taints(&self.node).filter(|it| !goes(it)).chain(&comes).collect();
+    async fn retaint(&mut self, remove: fn(&Taint) -> bool, add: Option<Taint>) -> Result<()> {
+        let all: Vec<&Taint> = taints(&self.node).filter(|it| !remove(it)).chain(&add).collect();
         let version = self.node.resource_version();
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": all}});
         let (nodes, name) = (Api::all(self.kube.clone()), self.node.name_any());
@@ -173,6 +174,27 @@ impl KubeNode {
             delete(Api::all(self.kube.clone()), attachment).await?;
         }
         Ok(())
+    }
+}
+
+/// Tells Kubernetes that a deleted node uses no volumes. Only a Node object can report that, so this
+/// creates an empty one. Its owner does not exist, so the garbage collector deletes it at once, even
+/// if this process crashes.
+pub(super) async fn clear_volumes_in_use(kube: &Client, name: &str) -> Result<()> {
+    let spec = NodeSpec { unschedulable: Some(true), ..NodeSpec::default() };
+    let mut placeholder = Node { spec: Some(spec), ..Node::default() };
+    placeholder.metadata.name = Some(name.to_owned());
+    placeholder.owner_references_mut().push(OwnerReference {
+        api_version: VolumeAttachment::api_version(&()).into(),
+        kind: VolumeAttachment::kind(&()).into(),
+        name: "holdfast-failover".into(),
+        uid: uuid::Uuid::new_v4().to_string(),
+        ..OwnerReference::default()
+    });
+    match Api::all(kube.clone()).create(&PostParams::default(), &placeholder).await {
+        // The machine has registered again, and its kubelet reports the volumes.
+        Err(kube::Error::Api(refused)) if refused.code == 409 => Ok(()),
+        created => created.map(drop),
     }
 }
 

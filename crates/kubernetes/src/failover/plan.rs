@@ -82,12 +82,12 @@ impl FailoverStep {
 /// The next steps, in order. After them the node is observed again.
 pub(super) fn plan(
     node: &ObservedNode,
-    life: NodeLiveness,
+    liveness: NodeLiveness,
     method: EvictionMethod,
 ) -> Vec<FailoverStep> {
     use FailoverStep::{DeletePods, Detach, Fence, InService, Mark, OutOfService, Unmark};
-    let has_kubelet = matches!(life, NodeLiveness::Alive | NodeLiveness::KubeletOnly);
-    match (node.mark, life) {
+    let has_kubelet = matches!(liveness, NodeLiveness::Alive | NodeLiveness::KubeletOnly);
+    match (node.mark, liveness) {
         (None, NodeLiveness::Lost) if node.has_ours => vec![Mark(FailoverTaint::Leaving)],
         // This continues even if the node is back, because its pods may already be fenced.
         (Some(FailoverTaint::Leaving), _) => {
@@ -127,13 +127,14 @@ mod tests {
         let used = ObservedNode { has_ours: true, has_pods: true, ..ObservedNode::default() };
         for method in [Method::OutOfService, Method::OutOfServiceAlways, Method::Pods] {
             assert_eq!(plan(&ObservedNode::default(), Lost, method), []);
-            for life in [Alive, KubeletOnly, Unsure, Lost] {
-                assert_eq!(plan(&used, life, method).is_empty(), life != Lost);
+            for liveness in [Alive, KubeletOnly, Unsure, Lost] {
+                assert_eq!(plan(&used, liveness, method).is_empty(), liveness != Lost);
                 let leaving =
                     ObservedNode { mark: Some(FailoverTaint::Leaving), has_others: true, ..used };
-                let steps = plan(&leaving, life, method);
+                let steps = plan(&leaving, liveness, method);
                 assert_eq!(steps[..3], [Fence, DeletePods, Detach]);
-                let asked = method == Method::OutOfServiceAlways && matches!(life, Unsure | Lost);
+                let asked =
+                    method == Method::OutOfServiceAlways && matches!(liveness, Unsure | Lost);
                 assert_eq!(steps.contains(&OutOfService), asked);
             }
         }
