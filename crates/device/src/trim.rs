@@ -22,13 +22,13 @@ use std::{
 
 /// A volume is trimmed at most this long after it is due, unless others are ahead of it.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The range of one step. Each step starts a process, which makes 256 for a TiB.
+/// The number of bytes that one `fstrim` call covers. Trimming 1 TiB takes 256 calls.
 const STEP_BYTES: u64 = 4 << 30;
 /// Replicas free whole slots, so a shorter free extent is not worth a request.
 const EXTENT_BYTES_MIN: &str = "65536";
 /// The shortest pause between steps, in which a waiting unmount polls several times.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// An unmount waits this long for a step. It then fails as for any other open file.
+/// An unmount waits this long for a running `fstrim`, and then fails because the mount is busy.
 const STEP_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Loops forever, and trims each writable file system once in `interval`, one at a time. `is_ours`

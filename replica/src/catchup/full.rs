@@ -1,9 +1,9 @@
 //! When a replica's disk is too full to catch up, frees the data that its source has already
 //! deleted.
 //!
-//! The deletions and discards that would make room come after the data that does not fit. The
-//! replica therefore drops the deleted snapshots, and scans the rest of the pass for tombstones. The
-//! catch-up still fails, and the next one finds the space (ADR 0070).
+//! A catch-up can fill the disk before it reaches the deletions and discards that would free space.
+//! The replica therefore drops the deleted snapshots, and scans the rest of the pass for
+//! tombstones. The catch-up still fails, and the next one finds the space (ADR 0070).
 
 use super::{DiskStoreCall, Puller, PullerAction};
 use holdfast_types::Lsn;
@@ -36,7 +36,8 @@ impl Puller {
         matches!(self.discard_scan, DiscardScan::Running { .. })
     }
 
-    /// Reacts to a full disk, and returns whether the pass continues as a scan.
+    /// Drops the snapshots that the source has deleted. Returns whether the catch-up should keep
+    /// reading from the source, skipping data and applying only discards.
     pub(super) fn handle_full_disk(&mut self, now_ms: u64) -> bool {
         if let Some(opened) = self.opened.clone().filter(|_| !self.scans_for_discards()) {
             self.out.push(PullerAction::DiskStore(DiskStoreCall::DropDeleted(opened)));

@@ -49,9 +49,9 @@ fn a_change_of_keys_waits_for_a_node_that_is_down() {
             let before = keys();
             std::thread::scope(|threads| {
                 threads.spawn(|| rig.run_ok(line));
-                soon("its first step", || keys() != before);
+                soon("node3's new key file", || keys() != before);
                 rig.kill(2).unwrap();
-                soon("the others' steps", || {
+                soon("the key change on the other nodes", || {
                     let now = &rig.run_json("status")["security"];
                     now["waits_for"] == json!(["node3"]) || now["generation"] == generation
                 });

@@ -186,9 +186,10 @@ impl History {
         self.decide_writes(by, None, gone)
     }
 
-    /// Decides the unanswered writes that `gone` selects, and returns their number. Their sender
-    /// was gone when the write `precedes` was issued, which ended at `by`. They have therefore
-    /// taken effect before that write, or never will.
+    /// Decides the unanswered writes that `gone` selects, and returns their number. The sender of
+    /// these writes was already gone when the later write `precedes` was issued. `by` is the
+    /// completion time of that write. They have therefore taken effect before that write, or never
+    /// will.
     pub fn decide_before(
         &mut self,
         by: LogicalTime,
@@ -229,8 +230,10 @@ impl History {
         }
     }
 
-    /// Replaces the content, as a revert or a clone does. This uses the moments `at` to `at + 2`,
-    /// and `zeroing` must be an unused id. It forgets the reads so far, so check them first.
+    /// Replaces the content, as a revert or a clone does. The new content is recorded as synthetic
+    /// writes, so the caller must reserve the logical times `at` to `at + 2`. `zeroing` is an
+    /// unused write id for the locations that become zero. It forgets the reads so far, so check
+    /// them first.
     pub fn replace(
         &mut self,
         at: LogicalTime,

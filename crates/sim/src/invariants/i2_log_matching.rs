@@ -1,5 +1,6 @@
-//! I2: two replicas whose logs share (epoch, LSN) share everything before it.
-//! Each log is compared with the one history that its last record can have.
+//! I2: two replicas whose logs share (epoch, LSN) share everything before it. A record's epoch and
+//! LSN determine all its predecessors, so the check compares each log with the reference history of
+//! its last record.
 
 use super::{Anomaly, Invariant::I2LogMatching, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};

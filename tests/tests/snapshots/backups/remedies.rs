@@ -31,7 +31,7 @@ fn a_store_without_a_free_byte_is_freed_by_deleting_and_collecting() {
     leave_free(&store, MIB);
     rig.run("backup create demo --name three --no-wait");
     until_transfers_say(&rig, 1, "backup collect --grace 0s");
-    // The pack of one attempt arrives only after the collection.
+    // Stall the backup's next pack upload until garbage collection has finished.
     store.set(|faults| faults.hold_from_bytes = Some(MIB));
     WAIT.until("another attempt", || store.counts().held > 0);
     let add = format!("backup target add vault {}", access(&store));
@@ -173,7 +173,7 @@ fn a_restore_continues_with_new_credentials_and_with_space_from_a_deleted_volume
 fn an_old_export_does_not_bring_a_deleted_backup_back() {
     let (rig, store) = cluster_with_store(nodes(1), BYTES);
     let mut model = rig.history(1).remove(0);
-    // The attachment keeps the snapshot's export, from which a revived job could read.
+    // Keep the snapshot attached, so that a stale job from the catalogue export could read it.
     rig.run("snapshot attach demo@s0");
     store.set(|faults| faults.hold_from_bytes = Some(1));
     rig.run("backup create demo@s0 --no-wait");

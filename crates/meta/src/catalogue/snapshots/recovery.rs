@@ -8,8 +8,8 @@ use crate::{
 use holdfast_types::{Epoch, SnapshotId, VolumeId};
 
 impl Catalogue {
-    /// The command that adds the lineage in a replica's label to its unconfirmed volume, if the
-    /// catalogue lacks some of it.
+    /// Returns a command that restores an unconfirmed volume's clone origin, key owner and deletion
+    /// state from a replica's label, if the catalogue lacks the origin or the deletion.
     #[must_use]
     pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
         let volume = self.volume(report.volume).filter(|it| it.unconfirmed.is_some())?;
@@ -29,7 +29,8 @@ impl Catalogue {
         lineage: &Lineage,
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
-        // A confirmed volume may have been written since, so it must not be retained and reverted.
+        // Ignore the label once the volume is confirmed, because clients may have written new data.
+        // Marking the volume as deleted would revert it to its newest snapshot.
         if volume.unconfirmed.is_none() {
             return Ok(());
         }
@@ -49,8 +50,8 @@ impl Catalogue {
         self.retain_volume(id).map(drop)
     }
 
-    /// Voids a recovered volume's intents, which may have been carried out long ago, and has an
-    /// engine check its snapshots.
+    /// Cancels a recovered volume's pending revert and snapshot creations, which may already have
+    /// completed. An engine then compares the catalogue's snapshots with the replicas'.
     pub(crate) fn mark_snapshots_unchecked(&mut self, volume: &mut Volume) {
         volume.snapshots_unchecked |= self.snapshots_of(volume.id).next().is_some();
         (volume.revert, volume.reverted_to) = (None, None);

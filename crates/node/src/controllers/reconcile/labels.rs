@@ -36,9 +36,9 @@ impl Reconciler {
                             catalogue.unconfirmed_volume(volume.id).map(|it| it.incarnation);
                         let state = (restored, volume.set.generation, volume.history, owner);
                         if self.reported_labels.get(&held.replica) != Some(&state) {
-                            // These steps precede the report, which may confirm the volume, after
-                            // which they are rejected. The first engine must also know whether to
-                            // check the snapshots.
+                            // Correct the catalogue before reporting the label. The report may
+                            // confirm the volume, and the catalogue then ignores such corrections.
+                            // The first engine must also know whether to check the snapshots.
                             if !self.restore_lineage(catalogue, &report).await
                                 || !self
                                     .search_for_snapshots(

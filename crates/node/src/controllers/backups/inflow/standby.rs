@@ -1,4 +1,5 @@
-//! Keeps a standby current, and promotes it with or without its target.
+//! Keeps a standby volume in sync with its backups. A promotion takes ownership of those backups,
+//! unless the operator forces it from local data.
 
 use super::{Task, markers::Start};
 use crate::{
@@ -62,7 +63,8 @@ impl Task<'_> {
         }
     }
 
-    /// Follows the stored volume until the standby owns it, and returns the stored volume's root.
+    /// Applies changes from the backup target until a promotion makes the standby the owner of the
+    /// backups. Returns their root object.
     async fn follow(&self, repository: &Repository, follower: &mut Follower<'_>) -> Arc<Root> {
         let (engine, mut touched) = (self.engine, self.touched.clone());
         let me = engine.backups.owner(engine.volume);
@@ -83,8 +85,8 @@ impl Task<'_> {
                         return Ok(None);
                     }
                 }
-                // A marker proves that no client has written, so an interrupted promotion can
-                // resume.
+                // The marker, an internal snapshot, is deleted before clients may write. While it
+                // exists, an interrupted promotion can safely resume.
                 if is_promoted || self.is_marked {
                     follower.promote(me, engine.epoch.get()).await?;
                 }
@@ -123,8 +125,8 @@ impl Task<'_> {
         root.ok()?.ok().filter(|root| root.owner == Some(me))
     }
 
-    /// Promotes the standby with its current data. If the standby has no complete state, this
-    /// withdraws the release instead.
+    /// Promotes the standby with its current data. If the standby has no complete copy yet, this
+    /// cancels the forced promotion instead.
     async fn release(&self, held: Held) -> bool {
         if held.position != Position::Unknown {
             return self.finish(Some(held), self.owned_root().await).await;
@@ -134,14 +136,15 @@ impl Task<'_> {
         false
     }
 
-    /// Ends the standby in the state `held`. `root` is given if it has taken the stored volume over.
+    /// Completes the promotion at the recovery point `held`. `root` is `Some` if the standby now
+    /// owns the backups.
     async fn finish(&self, held: Option<Held>, root: Option<Arc<Root>>) -> bool {
         let (Engine { volume, epoch, .. }, target) = (self.engine.clone(), &self.inflow.target);
         if let Some(held) = held.filter(|_| self.is_marked) {
             self.retry(|| self.advance(stage(held))).await;
         }
-        // The catalogue must know of the promotion before the volume's first write, because the
-        // target can lose it at any time.
+        // Record the promotion in the catalogue before the first client write, because the backup
+        // target may lose its own record of it.
         if let Some(root) = root.as_ref().filter(|_| self.is_marked) {
             let seen = Seen { promotion: root.promotion, ..Seen::default() };
             let check = Box::new(witness::report(self.inflow.repository, seen));
