@@ -2,6 +2,7 @@
 
 mod rebind;
 mod standby;
+mod update_files;
 
 use crate::{
     args::{
@@ -38,6 +39,10 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
             let (client, limit) = (api.client().await?, Duration::from_millis(timeout.0));
             holdfast_kubernetes::await_standby(&client, &api.dir.data_dir, limit).await?;
         }
+        KubernetesCommand::UpdateFiles { source, target } => update_files::update(&source, &target)
+            .map_err(|error| {
+                format!("cannot update {} from {}: {error}", target.display(), source.display())
+            })?,
         KubernetesCommand::RestartPods { name } => {
             let mut stop = StopSignals::new()?;
             tokio::select! {

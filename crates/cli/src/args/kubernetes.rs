@@ -29,6 +29,14 @@ pub(crate) enum KubernetesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Copy the changed blocks of large files, as one step of `kubectl holdfast migrate`.
+    #[command(hide = true)]
+    UpdateFiles {
+        /// The directory to read.
+        source: PathBuf,
+        /// An earlier copy of that directory.
+        target: PathBuf,
+    },
     /// Delete the pods on this machine whose device has failed. Runs until SIGTERM or Ctrl-C.
     RestartPods {
         /// The Kubernetes name of this node.
