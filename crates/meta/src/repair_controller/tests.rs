@@ -134,6 +134,10 @@ impl RepairFixture {
         self.catalogue.volumes().cloned().collect()
     }
 
+    fn replicas(&self) -> impl Iterator<Item = (VolumeId, &ReplicaMember)> {
+        self.catalogue.volumes().flat_map(|it| it.set.all().map(|copy| (it.id, copy)))
+    }
+
     /// Whether a quorum of the volume is reachable and in sync.
     fn commits(&self, volume: &Volume) -> bool {
         let level = volume.set.members.iter().filter(|copy| self.is_level(copy)).count();
@@ -233,9 +237,9 @@ impl RepairFixture {
             observed.disks.insert(drive.id, space.free_bytes);
             observed.spaces.insert(drive.id, space);
         }
-        for copy in self.volumes().iter().flat_map(|volume| volume.set.all()) {
+        for (volume, copy) in self.replicas() {
             if self.is_there(copy) {
-                observed.held_bytes.insert(copy.replica, self.bytes_of(copy.replica));
+                observed.held_bytes.insert(copy.replica, self.bytes_of(volume, copy.replica));
             }
         }
         for (node, since) in &self.silent_since {
@@ -265,23 +269,17 @@ impl RepairFixture {
     }
 
     /// The space that a replica occupies, which grows as it is rebuilt.
-    fn bytes_of(&self, replica: ReplicaId) -> u64 {
-        let volumes = self.catalogue.volumes();
-        let has = |volume: &&Volume| volume.set.all().any(|copy| copy.replica == replica);
-        let dropped = self.catalogue.dropped().find(|gone| gone.copy.replica == replica);
-        let volume = volumes.filter(has).map(|volume| volume.id).next();
-        let volume = volume.or(dropped.map(|gone| gone.volume));
-        let all = volume.and_then(|volume| self.bytes.get(&volume)).copied().unwrap_or(0);
+    fn bytes_of(&self, volume: VolumeId, replica: ReplicaId) -> u64 {
+        let all = self.bytes.get(&volume).copied().unwrap_or(0);
         let left = self.stored.get(&replica).copied().unwrap_or(REBUILD_TICKS);
         all * (REBUILD_TICKS - left) / REBUILD_TICKS
     }
 
     fn space(&self, drive: &Drive) -> DiskUtilization {
-        let copies = self.catalogue.volumes().flat_map(|volume| volume.set.all());
-        let copies = copies.chain(self.catalogue.dropped().map(|gone| &gone.copy));
-        let here =
-            copies.filter(|copy| copy.disk == drive.id && self.stored.contains_key(&copy.replica));
-        let used_bytes = here.map(|copy| self.bytes_of(copy.replica)).sum::<u64>();
+        let dropped = self.catalogue.dropped().map(|gone| (gone.volume, &gone.copy));
+        let here = self.replicas().chain(dropped).filter(|(_, copy)| copy.disk == drive.id);
+        let used_bytes =
+            here.map(|(volume, copy)| self.bytes_of(volume, copy.replica)).sum::<u64>();
         DiskUtilization { used_bytes, free_bytes: drive.bytes.saturating_sub(used_bytes) }
     }
 
