@@ -114,13 +114,17 @@ fn a_compute_node_is_reinstalled_and_promoted_but_a_storage_node_is_not_demoted(
     assert!(copied.unwrap().success());
     start_compute(cluster, 1);
     await_log(cluster, 1, "ready node");
-    let second = std::process::Command::new(holdfast_tests::daemon::binary().unwrap())
-        .args(["node", "--role=compute", "--listen=127.0.0.1:0", "--api=none", "--nbd=none"])
-        .args(["--seed", &cluster.at(0, holdfast_tests::cluster::PEER_PORT), "--data-dir"])
-        .arg(&copy)
-        .output()
-        .unwrap();
-    assert!(String::from_utf8_lossy(&second.stderr).contains("is already running"), "{second:?}");
+    // Each process draws a random id, which must not decide who stays.
+    for _ in 0..8 {
+        let mut command = std::process::Command::new(holdfast_tests::daemon::binary().unwrap());
+        command
+            .args(["node", "--role=compute", "--listen=127.0.0.1:0", "--api=none", "--nbd=none"])
+            .args(["--seed", &cluster.at(0, holdfast_tests::cluster::PEER_PORT), "--data-dir"])
+            .arg(&copy);
+        let mut second = holdfast_tests::daemon::Daemon::spawn_command(command).unwrap();
+        second.wait(COME_UP_MAX).unwrap();
+        assert!(second.all_output().unwrap().contains("is already running"), "{}", second.log());
+    }
 
     cluster.stop(1).unwrap();
     cluster.start(1).unwrap();

@@ -176,7 +176,9 @@ impl GroupInner {
         let elsewhere = self.registered_elsewhere().into_iter().collect();
         let (found, _) = self.shared.discover(elsewhere, STARTUP_PROBE_TIMEOUT).await;
         for (at, found) in found {
-            if found.node == self.me() && self.yields_to(&at).await {
+            // The registered process always wins against one that is starting, because it may
+            // already serve volumes.
+            if found.node == self.me() && !self.is_reached_at(&at).await {
                 return Err(self.shared.duplicate_instance_error(at));
             }
         }

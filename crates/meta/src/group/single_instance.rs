@@ -70,6 +70,13 @@ impl NetworkContext {
 }
 
 impl GroupInner {
+    /// Whether this very process answers at `at`, as it does at an alias of its address.
+    pub(super) async fn is_reached_at(&self, at: &str) -> bool {
+        let answer =
+            self.shared.ask(Some(self.me()), at, GroupRequest::Process, PROBE_TIMEOUT).await;
+        matches!(answer, Ok(GroupResponse::Process { process, .. }) if process == self.shared.process)
+    }
+
     /// Whether this process must stop because a duplicate runs at `at`. Duplicates that start
     /// simultaneously can miss each other at startup. The one that is an active member stays.
     pub(crate) async fn yields_to(&self, at: &str) -> bool {
