@@ -212,9 +212,9 @@ impl MultiStepCommand {
         Self::Same(SameWrite {
             at: span.offset(),
             end: span.end(),
-            // Unmapped blocks read as zeroes. Initiators that set UNMAP normally send zeroes, and
-            // the conformance suite expects zeroes even if they send other data.
-            block: block.filter(|block| !same.unmap && block.iter().any(|byte| *byte != 0)),
+            // Unmapped blocks read as zeroes, so any other pattern must be written even if the
+            // UNMAP bit is set (SBC-4, 4.7.3.4.4).
+            block: block.filter(|block| block.iter().any(|byte| *byte != 0)),
             unmap: same.unmap,
             pool: pool.clone(),
         })

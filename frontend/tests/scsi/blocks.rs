@@ -179,6 +179,15 @@ fn write_same_repeats_a_block_and_zeroes_take_no_space() {
     assert_eq!(code(&host.command(&ten(0x41, 0x10, 0, 1), out(1), &pattern)), (0x24, 0));
 }
 
+#[test]
+fn write_same_with_the_unmap_bit_writes_a_pattern_that_is_not_zero() {
+    let mut host = Host::ready();
+    for (cdb, byte) in [(&ten(0x41, 0x08, 8, 16)[..], 1), (&sixteen(0x93, 0x08, 8, 16)[..], 2)] {
+        assert_eq!(host.command(cdb, out(1), &[byte; BLOCK]).status, Good);
+        assert!(host.read(8, 16).iter().all(|found| *found == byte));
+    }
+}
+
 /// The parameter list of an UNMAP.
 fn ranges(ranges: &[(u64, u32)]) -> Vec<u8> {
     let bytes = 16 * ranges.len() as u16;

@@ -12,12 +12,15 @@ const READ_ONLY: &str = "ReadOnly.ReadOnlySBC";
 const BLANK: &str = "MultipathIO.CompareAndWrite";
 /// This test assumes that logical and physical blocks have the same size.
 const LARGE_BLOCKS: &str = "GetLBAStatus.UnmapSingle";
+/// This test sends a block of 0xff with the UNMAP bit and expects zeroes, although SBC-4 (4.7.3.4.4)
+/// requires that block to be written. Its WRITE SAME (16) counterpart correctly sends zeroes.
+const EXPECTS_LOST_WRITE: &str = "WriteSame10.UnmapUntilEnd";
 /// The suites for unsupported features, which may be skipped.
 const UNSUPPORTED: [&str; 5] =
     ["ExtendedCopy", "ReceiveCopyResults", "Sanitize", "NoMedia", "WriteAtomic16"];
 
 #[test]
-fn every_test_of_libiscsi_passes() {
+fn every_valid_test_of_libiscsi_passes() {
     // Some tests eject the medium, and lock it.
     let fixture = serve(&["--iscsi-medium", "removable"]);
     let add = |name: &str, create: &str, attach: &str| {
@@ -64,6 +67,12 @@ fn every_test_of_libiscsi_passes() {
     let mut failed = Vec::new();
     for (test, verdict) in outcomes {
         match verdict {
+            Verdict::Failed(output) if test == EXPECTS_LOST_WRITE => {
+                let failures: Vec<&str> = output.lines().filter(|it| it.contains(".c:")).collect();
+                assert_eq!(failures.len(), 1, "{output}");
+                assert!(failures[0].contains("did not read back"), "{output}");
+            }
+            _ if test == EXPECTS_LOST_WRITE => failed.push(format!("{test} did not read its data")),
             Verdict::Passed => passed += 1,
             Verdict::Skipped => {
                 skipped.insert(test.split('.').next().unwrap());
