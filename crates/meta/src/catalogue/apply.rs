@@ -19,9 +19,7 @@ impl Catalogue {
         // Raise the stored level to the command's, which selects the tagged snapshot format. The
         // older formats would lose the state that a newer command has stored.
         let level = command.minimum_level();
-        // Release 0.2 already accepts any tag, so `ChangeTags` never raises the stored level.
-        let is_newer = level >= FeatureLevel::V3 && !matches!(command, Command::ChangeTags { .. });
-        if is_newer && level > next.cluster.stored_level {
+        if level >= FeatureLevel::V3 && level > next.cluster.stored_level {
             next.cluster_mut().stored_level = level;
         }
         *self = next;
