@@ -64,6 +64,8 @@ struct Pending {
     data: Vec<u8>,
     /// Bytes of `data` still to come.
     missing: usize,
+    /// The ranges of `data` that chunks have covered.
+    covered: Vec<std::ops::Range<usize>>,
     error: Option<(u32, String)>,
     reply: oneshot::Sender<Result<Vec<u8>>>,
 }
@@ -122,6 +124,7 @@ impl Connection {
                 offset: request.offset,
                 data: vec![0; wanted],
                 missing: wanted,
+                covered: Vec::new(),
                 error: None,
                 reply,
             },
@@ -260,16 +263,16 @@ async fn chunk(
         REPLY_NONE if len == 0 => Ok(()),
         REPLY_OFFSET_DATA if len > 8 => {
             let at = read.read_u64().await.map_err(lost)?;
-            let range =
-                buffer_range(pending, at, len - 8).ok_or_else(|| bad("outside the request"))?;
+            let range = buffer_range(pending, at, len - 8)
+                .ok_or_else(|| bad("out of range or overlapping"))?;
             read.read_exact(&mut pending.data[range]).await.map_err(lost)?;
             Ok(())
         }
         REPLY_OFFSET_HOLE if len == 12 => {
             let at = read.read_u64().await.map_err(lost)?;
             let bytes = read.read_u32().await.map_err(lost)? as usize;
-            // The buffer is already zeroed. Overlapping chunks fail by exceeding the missing bytes.
-            buffer_range(pending, at, bytes).ok_or_else(|| bad("outside the request"))?;
+            // The buffer is already zeroed.
+            buffer_range(pending, at, bytes).ok_or_else(|| bad("out of range or overlapping"))?;
             Ok(())
         }
         kind if kind & REPLY_ERROR_BIT != 0 && len >= 6 => {
@@ -293,6 +296,8 @@ fn buffer_range(pending: &mut Pending, at: u64, bytes: usize) -> Option<std::ops
     let first = usize::try_from(at.checked_sub(pending.offset)?).ok()?;
     let end = first.checked_add(bytes)?;
     (end <= pending.data.len()).then_some(())?;
-    pending.missing = pending.missing.checked_sub(bytes)?;
+    pending.covered.iter().all(|it| it.end <= first || end <= it.start).then_some(())?;
+    pending.covered.push(first..end);
+    pending.missing -= bytes;
     Some(first..end)
 }
