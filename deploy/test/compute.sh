@@ -50,6 +50,51 @@ step_compute() {
     verify_idle remote "$refuge"
 }
 
+# A label turns a compute node into a storage node under the examples. The steps in docs/kubernetes-nodes.md then
+# turn it back. This follows the step `pools`.
+step_roles() {
+    local victim=${spares[-1]}
+    k label nodes "${nodes[@]}" "$MARK-" >/dev/null
+    join_machine "$victim"
+    eventually member_is "$victim" '.compute and .online'
+    have_examples "$victim"
+    undisturbed "compute node given storage" give_storage
+    single_replica promoted
+
+    k label node "$victim" "$MARK-pool-"
+    steer_to "$refuge"
+    drain "$victim"
+    await_examples_on "$refuge"
+    holdfast node drain "$victim"
+    holdfast node remove "$victim"
+    empty_node_dir
+    k uncordon "$victim"
+    eventually member_is "$victim" '.compute and .online'
+    # The compute pod refuses to start until the storage node's directory is empty.
+    excuse_restarts "$UNLIMITED" app.kubernetes.io/component=compute
+    check_examples "storage taken away"
+    verify_idle promoted "$victim"
+}
+
+give_storage() {
+    k label node "$victim" "$MARK-pool=fast"
+    eventually member_is "$victim" '.online and .tags == ["ssd"] and .compute == false'
+    await_daemons
+    await_health
+}
+
+empty_node_dir() {
+    system create -f - <<END
+{apiVersion: v1, kind: Pod, metadata: {name: empty-dir},
+ spec: {nodeName: $victim, restartPolicy: OnFailure,
+        volumes: [$(system get daemonset holdfast-node -o 'jsonpath={.spec.template.spec.volumes[?(@.name=="data")]}')],
+        containers: [{name: main, image: "$image", command: [sh, -c, 'rm -rf /data/*'],
+                      volumeMounts: [{name: data, mountPath: /data}]}]}}
+END
+    system wait --for 'jsonpath={.status.phase}=Succeeded' --timeout "${timeout_s}s" pod/empty-dir
+    system delete pod empty-dir
+}
+
 # Prints the bytes that the node pod on the spared node has received on interfaces other than its first.
 secondary_bytes() {
     system exec "$(pod_of node "$spared")" -c node -- cat /proc/net/dev | awk 'NR > 2 && $1 !~ /^(lo|eth0):/ { sum += $2 } END { print sum + 0 }'
