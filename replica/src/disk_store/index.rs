@@ -8,8 +8,13 @@
 //!
 //! Nodes live in a slab shared by all volumes on the disk, so appending and applying reuse nodes
 //! instead of allocating them.
+//!
+//! A discard of a whole slot has no node. It is a bit in `discards`, and a lookup merges both.
 
-use holdfast_types::{BlockMask, IdMap, Lsn, SlotNo};
+mod discards;
+
+use discards::{DiscardCursor, SlotDiscards, partial_slots};
+use holdfast_types::{BlockMask, BlockRange, IdMap, Lsn, SlotNo};
 use smallvec::SmallVec;
 use std::hint::black_box;
 
@@ -138,6 +143,7 @@ impl SlotEntry {
 #[derive(Debug, Default)]
 pub(super) struct SlotIndex {
     slots: IdMap<SlotNo, SlotEntry>,
+    discards: SlotDiscards,
 }
 
 impl SlotIndex {
@@ -194,7 +200,7 @@ impl SlotIndex {
             .map(|node| node.lsn)
     }
 
-    /// Every slot that has an entry.
+    /// Iterates over the entries. A slot has none if its only records discard all of it.
     pub(super) fn slots(&self) -> impl Iterator<Item = (SlotNo, &SlotEntry)> {
         self.slots.iter().map(|(slot, entry)| (*slot, entry))
     }
@@ -222,13 +228,36 @@ impl SlotIndex {
         entry
     }
 
-    /// Removes the newest record of a slot during truncation. That record must be `lsn`.
-    pub(super) fn pop_newest(
+    /// Adds a discard as the newest record of its slots.
+    pub(super) fn push_discard(&mut self, nodes: &mut IndexNodes, lsn: Lsn, range: BlockRange) {
+        self.discards.push(lsn, range);
+        for (slot, mask) in partial_slots(range) {
+            self.push(nodes, slot, lsn, mask, SlotEffect::Discard);
+        }
+    }
+
+    /// Removes the volume's newest record during truncation, and adds the slots whose entries have
+    /// changed to `touched`.
+    pub(super) fn pop_record(
         &mut self,
         nodes: &mut IndexNodes,
-        slot: SlotNo,
         lsn: Lsn,
-    ) -> &mut SlotEntry {
+        range: BlockRange,
+        effect: SlotEffect,
+        touched: &mut Vec<SlotNo>,
+    ) {
+        let before = touched.len();
+        if effect == SlotEffect::Discard {
+            self.discards.pop_newest(lsn, range);
+            touched.extend(partial_slots(range).map(|(slot, _)| slot));
+        } else {
+            touched.extend(range.slots().map(|(slot, _)| slot));
+        }
+        touched[before..].iter().for_each(|slot| self.pop_newest(nodes, *slot, lsn));
+    }
+
+    /// Removes the newest node of a slot, which must belong to record `lsn`.
+    fn pop_newest(&mut self, nodes: &mut IndexNodes, slot: SlotNo, lsn: Lsn) {
         let Some(entry) = self.slots.get_mut(&slot) else {
             unreachable!("an unapplied record is in the index")
         };
@@ -236,19 +265,12 @@ impl SlotIndex {
         assert_eq!(node.lsn, lsn, "the newest record of a slot is truncated first");
         entry.set_head(nodes, node.next);
         entry.writes -= u32::from(node.effect.stores_data());
-        entry
     }
 
     /// Removes every record at or below `upto` from the slot's chain.
-    pub(super) fn remove_upto(
-        &mut self,
-        nodes: &mut IndexNodes,
-        slot: SlotNo,
-        upto: Lsn,
-    ) -> &mut SlotEntry {
-        let Some(entry) = self.slots.get_mut(&slot) else {
-            unreachable!("a slot that is applied is in the index")
-        };
+    pub(super) fn remove_upto(&mut self, nodes: &mut IndexNodes, slot: SlotNo, upto: Lsn) {
+        self.discards.remove_upto(slot, upto);
+        let Some(entry) = self.slots.get_mut(&slot) else { return };
         let mut last_kept = NIL;
         let mut at = entry.head;
         while at != NIL && nodes.slab[at as usize].lsn > upto {
@@ -268,7 +290,11 @@ impl SlotIndex {
             entry.writes -= u32::from(node.effect.stores_data());
             at = node.next;
         }
-        entry
+    }
+
+    #[cfg(test)]
+    pub(super) fn bitmaps_used(&self) -> usize {
+        self.discards.used()
     }
 
     /// Forgets a slot that has neither records nor grants.
@@ -280,6 +306,7 @@ impl SlotIndex {
 
     /// Empties the index and returns all its nodes to the slab.
     pub(super) fn clear(&mut self, nodes: &mut IndexNodes) {
+        self.discards = SlotDiscards::default();
         for (_, entry) in self.slots.drain() {
             let mut at = entry.head;
             while at != NIL {
@@ -290,8 +317,9 @@ impl SlotIndex {
 
     /// Iterates over a slot's records at or below `seen`, newest first, yielding each LSN and block
     /// mask. Writes that a newer write fully covers are skipped.
-    pub(super) fn chain<'a>(&self, nodes: &'a IndexNodes, slot: SlotNo, seen: Lsn) -> Chain<'a> {
-        Chain { nodes, seen, at: self.slots.get(&slot).map_or(NIL, |entry| entry.head) }
+    pub(super) fn chain<'a>(&'a self, nodes: &'a IndexNodes, slot: SlotNo, seen: Lsn) -> Chain<'a> {
+        let at = self.slots.get(&slot).map_or(NIL, |entry| entry.head);
+        Chain { nodes, seen, at, discards: self.discards.of(slot, seen) }
     }
 }
 
@@ -300,6 +328,7 @@ pub(super) struct Chain<'a> {
     nodes: &'a IndexNodes,
     seen: Lsn,
     at: u32,
+    discards: DiscardCursor<'a>,
 }
 
 impl Iterator for Chain<'_> {
@@ -309,18 +338,22 @@ impl Iterator for Chain<'_> {
         while self.at != NIL {
             let node = &self.nodes.slab[self.at as usize];
             if node.lsn <= self.seen {
+                if let Some(lsn) = self.discards.next_above(node.lsn) {
+                    return Some((lsn, BlockMask::MAX));
+                }
                 self.at = node.uncovered;
                 return Some((node.lsn, node.mask));
             }
             self.at = node.next;
         }
-        None
+        self.discards.next_above(Lsn::ZERO).map(|lsn| (lsn, BlockMask::MAX))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_types::{BlockNo, Rng, SLOT_BLOCKS};
 
     fn lsns_at(index: &SlotIndex, nodes: &IndexNodes, slot: u64, seen: u64) -> Vec<u64> {
         let chain = index.chain(nodes, SlotNo::new(slot), Lsn::new(seen));
@@ -401,6 +434,46 @@ mod tests {
         let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
         index.push(&mut nodes, SlotNo::new(0), Lsn::new(2), 1, SlotEffect::Write);
         index.push(&mut nodes, SlotNo::new(0), Lsn::new(1), 1, SlotEffect::Write);
+    }
+
+    /// The model lists each slot's records. Only fresh writes are used, which a chain never skips.
+    #[test]
+    fn chains_match_a_model_through_discards_truncations_and_partial_applies() {
+        const SLOTS: u64 = 200;
+        const BLOCKS: u64 = SLOTS * SLOT_BLOCKS as u64;
+        let (mut nodes, mut index) = (IndexNodes::default(), SlotIndex::default());
+        let mut model: Vec<Vec<(Lsn, BlockMask)>> = vec![Vec::new(); SLOTS as usize];
+        let mut rng = Rng(1);
+        for n in 1..=2000 {
+            let (lsn, start) = (Lsn::new(n), rng.below(BLOCKS));
+            let longest = if rng.one_in(2) { 40 } else { BLOCKS };
+            let count = 1 + rng.below(longest.min(BLOCKS - start));
+            let range = BlockRange::new(BlockNo::new(start), count);
+            let effect = if rng.one_in(2) { SlotEffect::Discard } else { SlotEffect::Fresh };
+            if effect == SlotEffect::Discard {
+                index.push_discard(&mut nodes, lsn, range);
+            } else {
+                for (slot, mask) in range.slots() {
+                    index.push(&mut nodes, slot, lsn, mask, effect);
+                }
+            }
+            if rng.one_in(4) {
+                index.pop_record(&mut nodes, lsn, range, effect, &mut Vec::new());
+            } else {
+                range.slots().for_each(|(slot, mask)| model[slot.get() as usize].push((lsn, mask)));
+            }
+            for (slot, records) in (0..).map(SlotNo::new).zip(&mut model) {
+                let [upto, seen] = [(); 2].map(|()| Lsn::new(n.saturating_sub(rng.below(8))));
+                if rng.one_in(16) {
+                    index.remove_upto(&mut nodes, slot, upto);
+                    records.retain(|(lsn, _)| *lsn > upto);
+                }
+                let expected = records.iter().rev().copied().filter(|(lsn, _)| *lsn <= seen);
+                assert!(index.chain(&nodes, slot, seen).eq(expected), "slot {slot}, record {n}");
+            }
+        }
+        (0..SLOTS).for_each(|n| index.remove_upto(&mut nodes, SlotNo::new(n), Lsn::new(u64::MAX)));
+        assert_eq!((nodes.used(), index.bitmaps_used()), (0, 0));
     }
 
     #[test]

@@ -108,7 +108,7 @@ impl LogOp {
 }
 
 /// Computes a record's charge against the unapplied limit: its ring space or, for a discard, an
-/// amount that also covers the memory of its index nodes.
+/// amount that grows with the number of slots to apply.
 fn charge_of(payload_bytes: u64, discarded: u64) -> u64 {
     match discarded {
         0 => Entry::ring_bytes(payload_bytes),

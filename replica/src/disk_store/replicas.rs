@@ -136,7 +136,7 @@ impl ReplicaTable {
     }
 
     /// Iterates over a replica's records for a slot at or below `seen`, newest first.
-    pub(super) fn chain(&self, volume: &Replica, slot: SlotNo, seen: Lsn) -> Chain<'_> {
+    pub(super) fn chain<'a>(&'a self, volume: &'a Replica, slot: SlotNo, seen: Lsn) -> Chain<'a> {
         volume.index.chain(&self.nodes, slot, seen)
     }
 
@@ -149,9 +149,10 @@ impl ReplicaTable {
         });
     }
 
+    /// Counts the index nodes and discard bitmaps.
     #[cfg(test)]
     pub(super) fn nodes_used(&self) -> usize {
-        self.nodes.used()
+        self.nodes.used() + self.iter().map(|volume| volume.index.bitmaps_used()).sum::<usize>()
     }
 
     /// Whether anything can be applied.
@@ -430,11 +431,8 @@ impl ReplicaTable {
         let mut touched = Vec::new();
         while volume.log.last() > last {
             let Some((lsn, record)) = volume.log.pop() else { break };
-            if let Some(range) = record.op.range() {
-                for (slot, _) in range.slots() {
-                    volume.index.pop_newest(&mut self.nodes, slot, lsn);
-                    touched.push(slot);
-                }
+            if let (Some(range), Some(effect)) = (record.op.range(), record.op.effect()) {
+                volume.index.pop_record(&mut self.nodes, lsn, range, effect, &mut touched);
             }
             space.hold_fresh(entry, &record);
             self.totals.remove(&mut volume.totals, &record, false);
@@ -486,13 +484,13 @@ impl Replica {
             storage.store.enable_snapshots();
         }
         let (Some(range), Some(effect)) = (op.range(), op.effect()) else { return };
+        if effect == SlotEffect::Discard {
+            return self.index.push_discard(nodes, lsn, range);
+        }
         let has_barrier = self.snapshot_ops.last_barrier().is_some();
         for (slot, mask) in range.slots() {
             let follows_write = has_barrier && self.has_written(nodes, slot);
             let entry = self.index.push(nodes, slot, lsn, mask, effect);
-            if effect == SlotEffect::Discard {
-                continue;
-            }
             let was_granted = entry.grants > 0;
             entry.grants = entry.grants.saturating_sub(1);
             // The space secured for an earlier record or a grant also covers this record, and a

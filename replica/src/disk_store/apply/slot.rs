@@ -181,7 +181,15 @@ impl Applier<'_> {
             let Some(volume) = self.replicas.get(at) else {
                 unreachable!("no volume is removed while a batch is applied")
             };
-            let (target, family) = (self.batch.target(at), self.storage.store.family(volume.id));
+            let target = self.batch.target(at);
+            // Most slots of a trim were never written, so only the index changes.
+            if volume.index.get(slot).is_none()
+                && matches!(self.storage.store.lookup(volume.id, slot), MapLookup::Absent)
+            {
+                self.replicas.slot_applied(at, slot, target);
+                continue;
+            }
+            let family = self.storage.store.family(volume.id);
             let outcome = MapUpdate::Stays(false);
             let update = SlotUpdate { volume: at, slot, target, family, outcome };
             let task = self.tasks.insert(SlotTask::new(update));

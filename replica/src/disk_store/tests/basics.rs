@@ -610,11 +610,12 @@ fn a_disk_reports_the_space_of_each_replica() {
 }
 
 #[test]
-fn a_large_discard_is_charged_for_the_memory_it_takes() {
+fn a_large_discard_is_charged_by_its_size_and_indexed_in_bitmaps() {
     let mut rig = TestStore::new(5);
     let mut writer = Writer::create(&mut rig, VOLUME, 1 << 24);
     writer.discard(&mut rig, 0, 16384 * 16);
     assert!(rig.disk_store.replicas.totals().unapplied > 16384 * 64);
+    assert_eq!(rig.disk_store.replicas.nodes_used(), 16384 / 64);
     writer.apply_all(&mut rig);
     assert_eq!(rig.disk_store.replicas.totals().unapplied, 0);
     assert_eq!(rig.disk_store.replicas.nodes_used(), 0);
