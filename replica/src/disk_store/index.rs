@@ -436,7 +436,17 @@ mod tests {
         index.push(&mut nodes, SlotNo::new(0), Lsn::new(1), 1, SlotEffect::Write);
     }
 
-    /// The model lists each slot's records. Only fresh writes are used, which a chain never skips.
+    /// Drops the records for part of a slot that newer ones cover, because a chain may skip them.
+    fn required(chain: impl Iterator<Item = (Lsn, BlockMask)>) -> Vec<(Lsn, BlockMask)> {
+        let mut covered = 0;
+        let is_required = |&(_, mask): &(Lsn, BlockMask)| {
+            let visible = mask & !covered;
+            covered |= mask;
+            visible != 0 || mask == BlockMask::MAX
+        };
+        chain.filter(is_required).collect()
+    }
+
     #[test]
     fn chains_match_a_model_through_discards_truncations_and_partial_applies() {
         const SLOTS: u64 = 200;
@@ -469,7 +479,8 @@ mod tests {
                     records.retain(|(lsn, _)| *lsn > upto);
                 }
                 let expected = records.iter().rev().copied().filter(|(lsn, _)| *lsn <= seen);
-                assert!(index.chain(&nodes, slot, seen).eq(expected), "slot {slot}, record {n}");
+                let found = index.chain(&nodes, slot, seen);
+                assert_eq!(required(found), required(expected), "slot {slot}, record {n}");
             }
         }
         (0..SLOTS).for_each(|n| index.remove_upto(&mut nodes, SlotNo::new(n), Lsn::new(u64::MAX)));
