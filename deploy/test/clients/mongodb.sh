@@ -4,7 +4,7 @@ export HOME=/tmp
 mkdir -p ~/.mongodb/mongosh
 echo '{"enableTelemetry": false, "updateURL": "", "snippetIndexSourceURLs": ""}' >~/.mongodb/mongosh/config
 mongo() {
-    local timeouts="connectTimeoutMS=1000&serverSelectionTimeoutMS=${REQUEST_S}000&socketTimeoutMS=${REQUEST_S}000"
+    local timeouts="connectTimeoutMS=${CONNECT_S}000&serverSelectionTimeoutMS=${REQUEST_S}000&socketTimeoutMS=${REQUEST_S}000"
     mongosh --quiet "mongodb://root:$PASSWORD@mongodb/test?authSource=admin&journal=true&$timeouts" --eval "$1"
 }
 prepare() { mongo 'db.writes.findOne()'; }
