@@ -4,8 +4,8 @@
 use crate::RecordOp;
 use holdfast_types::{BLOCK_BYTES, BlockRange, DISCARD_SLOTS_MAX, SLOT_BLOCKS};
 
-/// Memory that an index node with its hash entry takes, rounded up.
-const NODE_BYTES: u64 = 64;
+/// The charge for each discarded slot. Engines and replicas of all releases must agree on it.
+const DISCARDED_SLOT_CHARGE: u64 = 64;
 
 /// Space that a disk can promise without consulting its maps. A write costs its WAL bytes and one
 /// slot for each slot that it touches. Slots that are already mapped are refunded when the record
@@ -50,10 +50,10 @@ impl Credits {
     }
 
     /// Returns the [`Self::wal_bytes`] that a discard of `blocks` costs: a WAL frame of its own,
-    /// and the memory that indexes each slot until the discard is applied.
+    /// and a charge for each slot, which bounds the backlog of apply passes.
     #[must_use]
     pub const fn discard_wal_bytes(blocks: u64) -> u64 {
-        BLOCK_BYTES as u64 + NODE_BYTES * blocks.div_ceil(SLOT_BLOCKS as u64)
+        BLOCK_BYTES as u64 + DISCARDED_SLOT_CHARGE * blocks.div_ceil(SLOT_BLOCKS as u64)
     }
 
     /// Returns the saturating sum of both.
