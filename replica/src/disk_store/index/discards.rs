@@ -9,7 +9,7 @@ use std::ops::Range;
 
 /// The number of adjacent slots that share a bitmap.
 const GROUP_SLOTS: u64 = u64::BITS as u64;
-/// An empty table keeps the memory for this many groups, so that small discards do not allocate.
+/// An empty table keeps the memory for this many groups, so that small discards need not regrow it.
 const GROUPS_KEPT: usize = 1024;
 
 /// The slots of one group that a record discards, and to which it has not been applied yet.
