@@ -22,8 +22,8 @@ list() {
     local offset urls page=500
     for ((offset = 0; ; offset += page - 50)); do
         urls=$(call wp.getMediaLibrary "$(member number int $page && member offset int $offset)" |
-            sed -n 's|.*<name>link</name><value><string>\([^<]*\)<.*|url = \1|p') || return
+            sed -n 's|.*<name>link</name><value><string>\([^<]*\)<.*|\1|p') || return
         [ -n "$urls" ] || return 0
-        http --write-out '\n' --config - <<<"$urls" | whole
+        get_records http <<<"$urls" || return
     done
 }
