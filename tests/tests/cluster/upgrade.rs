@@ -17,6 +17,8 @@ enum Release {
     Current(&'static str),
 }
 
+/// The newest feature level of this release.
+const NEWEST: u64 = 7;
 const MANUAL: Release = Release::Current("manual");
 
 fn start(cluster: &Cluster, node: usize, release: Release) {
@@ -153,13 +155,13 @@ const THERE_AND_BACK: &[Step] = &[
         cluster.stop(2).unwrap();
         assert_refused(cluster, 0, &["cluster", "raise-level"], "node3 does not answer");
         cluster.run_at(0, "cluster raise-level --without node3");
-        assert_eq!(level(cluster, 0), 6);
+        assert_eq!(level(cluster, 0), NEWEST);
         start(cluster, 2, Release::Previous);
         wait_logged(cluster, &[0, 1], "node node3 runs an older release");
         wait_logged(cluster, &[2], "node node3 runs an older release");
         replace(cluster, 2, MANUAL);
         // The node reports its own copy of the catalogue, which has yet to catch up.
-        cluster.until_at(2, "status", |status| status["feature_level"]["current"] == 6);
+        cluster.until_at(2, "status", |status| status["feature_level"]["current"] == NEWEST);
     }),
 ];
 
@@ -186,7 +188,7 @@ fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
         }),
         ("upgrade node3, which raises the level", |cluster| {
             replace(cluster, 2, AUTO);
-            cluster.until_at(2, "status", |status| status["feature_level"]["current"] == 6);
+            cluster.until_at(2, "status", |status| status["feature_level"]["current"] == NEWEST);
             cluster.run_at(0, "volume attach demo --node node2 --read-only");
         }),
         ("the previous release refuses the metadata of node3", |cluster| {

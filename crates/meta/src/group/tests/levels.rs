@@ -173,7 +173,7 @@ async fn a_node_below_the_level_is_refused_with_the_reason() {
     assert!(is_refused(&answer, "feature level 2"), "{answer:?}");
     raise(&hosts[0], &[]).await.unwrap();
     let answer = join(&hosts[0], 5, Level::V2).await;
-    assert!(is_refused(&answer, "feature level 6"), "{answer:?}");
+    assert!(is_refused(&answer, &format!("feature level {}", Level::NEWEST)), "{answer:?}");
     assert_eq!(hosts[0].status().addresses.len(), 3);
     assert_eq!(join(&hosts[0], 6, Level::NEWEST).await, GroupResponse::Joined);
 }
