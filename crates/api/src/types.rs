@@ -22,6 +22,7 @@ mod schedule;
 mod security;
 mod snapshot;
 pub(crate) mod standard_names;
+mod state;
 mod verify;
 mod volume;
 
@@ -45,5 +46,6 @@ pub use restore::*;
 pub use schedule::*;
 pub use security::*;
 pub use snapshot::*;
+pub use state::*;
 pub use verify::*;
 pub use volume::*;

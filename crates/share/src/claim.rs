@@ -3,7 +3,7 @@
 use crate::{Error, Share};
 use holdfast_api::{
     client::Client,
-    types::{AttachVolume, ChangeLabels, Expect, SHARE_STATE_LABEL, VolumeStatus},
+    types::{AttachVolume, ChangeLabels, Expect, SHARE_STATE_LABEL, VolumeState, VolumeStatus},
 };
 use std::time::{Duration, Instant};
 
@@ -97,7 +97,7 @@ async fn is_abandoned(
     if status.name == holder {
         // This node holds the volume but has no client, as after a restart. That shows that the
         // server is gone only once the volume is served, because clients cannot connect earlier.
-        return Ok(volume.state == "serving");
+        return Ok(volume.state == VolumeState::Serving);
     }
     // Another machine's server may not have connected yet, so its node must be silent or removed.
     Ok(status.nodes.iter().all(|node| node.name != holder)

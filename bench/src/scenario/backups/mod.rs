@@ -6,7 +6,7 @@ use super::{Options, Scenario, Table, both};
 use crate::nodes::Nodes;
 use crate::postgres::Database;
 use crate::sampling::{usage, wait};
-use holdfast_api::types::{ProtectVolume, VolumeFilter};
+use holdfast_api::types::{ProtectVolume, ProtectionState, VolumeFilter};
 use holdfast_tests::Result;
 use holdfast_tests::cluster::VOLUME;
 use holdfast_tests::s3::S3Server;
@@ -128,10 +128,9 @@ fn protection(
             }
             let protect = ProtectVolume { target: TARGET.to_owned(), keep_s: 3600 };
             nodes.call(nodes.api.protect_volume(volume, &protect))?;
-            wait(
-                "protection",
-                || Ok(nodes.call(nodes.api.protection(volume))?.state == "current"),
-            )?;
+            wait("protection", || {
+                Ok(nodes.call(nodes.api.protection(volume))?.state == ProtectionState::Current)
+            })?;
             let tps = run()?;
             nodes.call(nodes.api.unprotect_volume(volume))?;
             nodes.delete_snapshots().map(|()| tps)

@@ -1,7 +1,7 @@
 //! Restores, continuous protection, standbys, and the progress of all transfers. Times are in
 //! milliseconds since the Unix epoch.
 
-use super::ZoneRule;
+use super::{ProtectionState, ZoneRule};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -72,7 +72,8 @@ pub struct ProtectionStatus {
     /// `current`; `starting` while a base backup is being made; `behind` while uploads fail or
     /// trail; `idle` for a detached volume; `superseded` after a standby was promoted; or `unknown`
     /// if the engine's node does not answer.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: ProtectionState,
     /// For how long the oldest write that cannot be restored yet has been waiting. It is 0 if there
     /// is none, and absent without an engine.
     pub lag_ms: Option<u64>,

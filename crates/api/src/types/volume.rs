@@ -1,7 +1,8 @@
 //! Volumes and their replicas.
 
 use super::{
-    CloneOrigin, Condition, FillStatus, Health, Placement, ScrubStatus, VolumeBackups, VolumeQos,
+    CloneOrigin, Condition, FillStatus, Health, Placement, ReplicaState, ScrubStatus,
+    VolumeBackups, VolumeQos, VolumeState,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -25,7 +26,8 @@ pub struct VolumeStatus {
     /// Whether it is active or being deleted.
     pub phase: VolumePhase,
     /// `serving`, `detached`, `unreachable`, or another state of its engine, with the reason.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: VolumeState,
     /// The desired attachment, which is in effect when `state` is `serving`.
     pub attached: Option<Attachment>,
     /// The attachment number. It increases when the volume is attached to another node or after a
@@ -195,7 +197,8 @@ pub struct ReplicaStatus {
     /// The replica's state according to the engine (`streaming`, `catching-up`, `down` …) or, when none runs,
     /// according to its node: `idle`, `creating`, `lost`, `unreachable`. A replica that is
     /// `at-risk` still serves from a disk that cannot be reopened after a restart.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: ReplicaState,
     /// The number of records by which it trails the engine.
     pub lag: Option<u64>,
     /// Last record that it holds.
@@ -218,7 +221,7 @@ impl ReplicaStatus {
     /// Whether the replica is in sync: it votes and holds every committed write.
     #[must_use]
     pub fn holds_all(&self) -> bool {
-        self.voter && matches!(self.state.as_str(), "streaming" | "idle")
+        self.voter && self.state.is_current()
     }
 }
 

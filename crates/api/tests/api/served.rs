@@ -4,6 +4,7 @@ mod fake;
 
 use fake::Call;
 use holdfast_api::client::{ApiEndpoint, Client};
+use holdfast_api::types::VolumeState;
 use holdfast_api::{server, types::*};
 use holdfast_io::net::{Address, Listener};
 use serde_json::{Value, json};
@@ -63,7 +64,7 @@ pub(crate) fn volume(name: &str) -> VolumeStatus {
         size_bytes: 4096,
         logical_block_bytes: 512,
         phase: VolumePhase::Active,
-        state: "serving".to_owned(),
+        state: VolumeState::Serving,
         attachment: 3,
         epoch: 1,
         generation: 1,

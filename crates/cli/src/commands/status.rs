@@ -5,7 +5,9 @@ use crate::{
     args::{ApiArgs, Output},
     failure::Failure,
 };
-use holdfast_api::types::{DiskFullness, HealthState, Status, SubjectKind, Transfer, VolumePhase};
+use holdfast_api::types::{
+    DiskFullness, HealthState, Status, SubjectKind, Transfer, VolumePhase, VolumeState,
+};
 use holdfast_types::text::printable;
 use std::{collections::BTreeSet, fmt::Write, process::ExitCode};
 
@@ -131,7 +133,7 @@ fn problems_of_earlier_release(status: &Status) -> Vec<String> {
         status.disks.iter().filter(|it| it.failure.is_some() || it.fullness != DiskFullness::Room);
     let volumes = status.volumes.iter().filter(|it| it.phase == VolumePhase::Active).filter(|it| {
         it.health.state != HealthState::Healthy
-            || it.attached.is_some() && it.state != "serving"
+            || it.attached.is_some() && it.state != VolumeState::Serving
             || !it.backups.errors.is_empty()
     });
     let names =

@@ -74,7 +74,7 @@ fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
 
 fn state(volume: &VolumeStatus) -> String {
     match volume.phase {
-        VolumePhase::Active => volume.state.clone(),
+        VolumePhase::Active => volume.state.to_string(),
         VolumePhase::Deleting => "deleting".to_owned(),
     }
 }
@@ -270,7 +270,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
         table.row([
             replica.node.clone(),
             if replica.voter { "voter" } else { "learner" }.to_owned(),
-            replica.state.clone(),
+            replica.state.to_string(),
             replica.used_bytes.map(size::show).unwrap_or_default(),
             number(replica.lag),
             replica.disk.clone(),

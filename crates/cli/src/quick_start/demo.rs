@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumeStatus},
+    types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumeState, VolumeStatus},
 };
 use holdfast_node::VolumeConfig;
 use std::time::Duration;
@@ -127,11 +127,9 @@ impl NodeClients {
 
     /// Waits until the volume is served, and returns its status.
     async fn served(&mut self, name: &str) -> Result<VolumeStatus, Failure> {
-        /// The [`VolumeStatus::state`] of a volume that is served.
-        const SERVING: &str = "serving";
         loop {
             let reason = match self.any().await.volume(name).await {
-                Ok(volume) if volume.state == SERVING => return Ok(volume),
+                Ok(volume) if volume.state == VolumeState::Serving => return Ok(volume),
                 Ok(volume) => format!("its state is {}", volume.state),
                 Err(error) => error.to_string(),
             };

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::types::{
     BackupStatus, Cause, HealthState, SnapshotGroupStatus, SnapshotState, SnapshotStatus,
-    VolumePhase, VolumeStatus,
+    VolumePhase, VolumeState, VolumeStatus,
 };
 use holdfast_kubernetes::ShareRecord;
 use proto::{VolumeHealthErrorType, list_volumes_response, volume_health::VolumeHealthEntry};
@@ -94,7 +94,7 @@ pub(super) fn health(volume: &VolumeStatus) -> proto::VolumeHealth {
         let blocking = [Cause::NotServing, Cause::KeyUnavailable, Cause::ReplicaQuorum];
         let is_blocked = volume.conditions.iter().any(|it| blocking.contains(&it.cause))
             // A node before release 0.6 reports only the state.
-            || volume.attached.is_some() && volume.state != "serving";
+            || volume.attached.is_some() && volume.state != VolumeState::Serving;
         health_statuses.push(entry(is_blocked, health.state.as_str().to_owned(), &health.reason));
     }
     for other in volume.conditions.iter().filter(|it| it.is_problem() && it.health().is_none()) {

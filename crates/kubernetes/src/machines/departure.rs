@@ -62,6 +62,7 @@ mod tests {
         super::fixtures::{storage, volume},
         *,
     };
+    use holdfast_api::types::ReplicaState;
 
     const OVERDUE: Absence = Absence::Deleted { is_overdue: true };
 
@@ -96,7 +97,7 @@ mod tests {
         for absence in [OVERDUE, Absence::Reinstalled] {
             assert!(is_kept(volume("db", "a", 1, 1), absence));
             let mut others_lost = shrunk();
-            others_lost.replicas.iter_mut().for_each(|it| it.state = "lost".to_owned());
+            others_lost.replicas.iter_mut().for_each(|it| it.state = ReplicaState::Lost);
             assert!(is_kept(others_lost, absence));
         }
     }

@@ -80,6 +80,7 @@ mod tests {
         super::fixtures::{storage, volume},
         *,
     };
+    use holdfast_api::types::ReplicaState;
 
     /// The nodes that may be drained. Each letter is a node.
     fn drainable(storage: &Storage, away: &str) -> String {
@@ -116,7 +117,7 @@ mod tests {
     #[test]
     fn a_replica_that_is_catching_up_does_not_count() {
         let mut storage = storage("abc", "", [volume("db", "abc", 3, 2)]);
-        storage.volumes[0].replicas[2].state = "catching-up".to_owned();
+        storage.volumes[0].replicas[2].state = ReplicaState::CatchingUp;
         assert_eq!(drainable(&storage, ""), "c");
     }
 

@@ -1,7 +1,7 @@
 //! Healthy clusters for tests. Each letter of a string names a node.
 
 use super::Storage;
-use holdfast_api::types::{ReplicaStatus, VolumeStatus};
+use holdfast_api::types::{ReplicaState, ReplicaStatus, VolumeStatus};
 use serde_json::{from_value, json};
 
 pub(super) fn storage<const N: usize>(
@@ -25,7 +25,7 @@ pub(super) fn volume(name: &str, nodes: &str, wanted: u8, min_replicas: u8) -> V
     let replica = |node: char| ReplicaStatus {
         node: node.into(),
         voter: true,
-        state: "streaming".to_owned(),
+        state: ReplicaState::Streaming,
         ..ReplicaStatus::default()
     };
     VolumeStatus {

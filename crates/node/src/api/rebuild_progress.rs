@@ -1,7 +1,7 @@
 //! Fetches rebuild progress from the nodes of the replicas that are being rebuilt.
 
 use crate::{cluster::Cluster, peer::RebuildReport};
-use holdfast_api::types::{FillStatus, ReplicaStatus};
+use holdfast_api::types::{FillStatus, ReplicaState, ReplicaStatus};
 use holdfast_meta::Volume;
 
 /// Adds rebuild progress to the status of a volume's replicas.
@@ -18,7 +18,7 @@ pub(super) async fn add(cluster: &Cluster, volume: &Volume, replicas: &mut [Repl
             continue;
         }
         replica.fill = cluster.rebuild_progress(copy.node, volume.id).await.and_then(to_api);
-        if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == "slow") {
+        if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == ReplicaState::Slow) {
             // A slow replica is not gaining on new writes, so its remaining time is unknown.
             fill.left_s = None;
         }
@@ -27,7 +27,7 @@ pub(super) async fn add(cluster: &Cluster, volume: &Volume, replicas: &mut [Repl
 
 /// Includes idle replicas, because without a serving engine only their node knows of a rebuild.
 fn may_be_rebuilding(replica: &ReplicaStatus) -> bool {
-    matches!(replica.state.as_str(), "catching-up" | "slow" | "idle")
+    matches!(replica.state, ReplicaState::CatchingUp | ReplicaState::Slow | ReplicaState::Idle)
 }
 
 /// Returns `None` if the replica needs only log records, which takes just a moment.

@@ -21,7 +21,8 @@ use crate::{
 };
 use holdfast_api::types::{
     Attachment, Cluster, DiskFullness, DiskLimits, DiskStatus, Health, NodeDuty, NodeRole,
-    NodeStatus, Placement, ReplicaStatus, VolumePhase, VolumeStatus, ZoneRule,
+    NodeStatus, Placement, ReplicaState, ReplicaStatus, VolumePhase, VolumeState, VolumeStatus,
+    ZoneRule,
 };
 use holdfast_meta::{
     Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
@@ -353,49 +354,51 @@ impl ClusterView {
         Some(format!("nbd://{}/{}", node.nbd, volume.name))
     }
 
-    fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> String {
+    fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> VolumeState {
         let Some(attached) = volume.attached else {
             return match volume.phase {
                 LifecyclePhase::Active if volume.is_retained() => {
-                    format!("retained: holds the snapshots of {}", volume.name)
+                    VolumeState::Retained(volume.name.to_string())
                 }
-                LifecyclePhase::Active => "detached".to_owned(),
-                LifecyclePhase::Deleting => "deleting".to_owned(),
+                LifecyclePhase::Active => VolumeState::Detached,
+                LifecyclePhase::Deleting => VolumeState::Deleting,
             };
         };
-        let Some(report) = self.report(attached.node) else { return "unreachable".to_owned() };
+        let Some(report) = self.report(attached.node) else { return VolumeState::Unreachable };
         let why = |volume: VolumeId| report.waiting.iter().find(|(waits, _)| *waits == volume);
         match (engine, why(volume.id)) {
-            (Some(engine), _) if engine.serving => "serving".to_owned(),
-            (_, Some((_, reason))) => format!("attaching: {reason}"),
+            (Some(engine), _) if engine.serving => VolumeState::Serving,
+            (_, Some((_, reason))) => VolumeState::Attaching(Some(reason.clone())),
             // An engine whose state is `serving` counts as attaching until clients can open the
             // volume.
-            (Some(engine), None) if engine.state != "serving" => engine.state.clone(),
-            (_, None) => "attaching".to_owned(),
+            (Some(engine), None) if engine.state != VolumeState::Serving => engine.state.clone(),
+            (_, None) => VolumeState::Attaching(None),
         }
     }
 
-    /// The value of [`ReplicaStatus::state`].
-    fn replica_state(&self, volume: &Volume, copy: &holdfast_meta::ReplicaMember) -> &str {
+    fn replica_state(&self, volume: &Volume, copy: &holdfast_meta::ReplicaMember) -> ReplicaState {
+        use ReplicaState::{
+            AtRisk, Creating, Deleting, Down, Idle, Joining, Lost, Streaming, Suspect, Unreachable,
+        };
         let engine = self.engine(volume).filter(|engine| engine.serving);
         let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
-        let seen = member.map(|member| member.state.as_str());
+        let seen = member.map(|member| member.state.clone());
         let Some(report) = self.report(copy.node) else {
             // The engine reports `joining` while it retries fencing an unresponsive node. Show that
             // as unreachable, so that it is not mistaken for a rebuild.
-            return seen.filter(|state| *state != "joining").unwrap_or("unreachable");
+            return seen.filter(|state| *state != Joining).unwrap_or(Unreachable);
         };
         let disk_works = report.disks.iter().any(|it| it.disk == copy.disk && it.failure.is_none());
         match (seen, report.replica(copy.replica)) {
-            (_, None) if copy.ready => "lost",
-            (Some("streaming"), _) if !disk_works => "at-risk",
-            (Some("down"), _) if copy.ready => "down",
-            _ if !disk_works => "lost",
+            (_, None) if copy.ready => Lost,
+            (Some(Streaming), _) if !disk_works => AtRisk,
+            (Some(Down), _) if copy.ready => Down,
+            _ if !disk_works => Lost,
             (Some(state), _) => state,
-            (None, Some(held)) if held.suspect => "suspect",
-            (None, Some(_)) if volume.phase == LifecyclePhase::Deleting => "deleting",
-            (None, Some(_)) => "idle",
-            (None, None) => "creating",
+            (None, Some(held)) if held.suspect => Suspect,
+            (None, Some(_)) if volume.phase == LifecyclePhase::Deleting => Deleting,
+            (None, Some(_)) => Idle,
+            (None, None) => Creating,
         }
     }
 
@@ -417,7 +420,7 @@ impl ClusterView {
             disk: copy.disk.to_string(),
             voter,
             ready: copy.ready,
-            state: self.replica_state(volume, copy).to_owned(),
+            state: self.replica_state(volume, copy),
             lag: seen
                 .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
             last_lsn: held.map(|held| held.last.get()),

@@ -14,6 +14,7 @@ use crate::{
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::{SpaceReport, blame_snapshots},
 };
+use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, ProposeError, SnapshotChange, Volume,
     repair_controller::{ObservedState, RepairPolicy, is_settled, plan, plan_maintenance},
@@ -334,7 +335,7 @@ impl RepairController {
             .values()
             .flat_map(|report| &report.engines)
             .flat_map(|engine| &engine.members)
-            .filter(|copy| copy.state == "slow")
+            .filter(|copy| copy.state == ReplicaState::Slow)
             .map(|copy| copy.replica)
             .collect();
         let failed = |report: &NodeReport, disk| {
@@ -388,13 +389,14 @@ impl RepairController {
         for engine in reports.values().flat_map(|report| &report.engines) {
             // Under load, the slowest replica always lags by a few records.
             let lag = |copy: &MemberReport| engine.commit.get().saturating_sub(copy.matched.get());
-            let streams =
-                |copy: &&MemberReport| copy.state == "streaming" && lag(copy) <= LAG_RECORDS_MAX;
+            let streams = |copy: &&MemberReport| {
+                copy.state == ReplicaState::Streaming && lag(copy) <= LAG_RECORDS_MAX
+            };
             // Do not count a lost replica as in sync. It may still stream from open files on a disk
             // that cannot be reopened after a restart.
             let is_not_lost = |copy: &&MemberReport| !observed.lost.contains(&copy.replica);
             let in_sync = engine.members.iter().filter(streams).filter(is_not_lost);
-            if engine.state == "serving" {
+            if engine.state == VolumeState::Serving {
                 let in_sync = in_sync.map(|copy| copy.replica).collect();
                 observed.served.insert(engine.volume, in_sync);
             }

@@ -133,7 +133,7 @@ fn node_report() -> NodeReport {
     let node = NodeId::from_u128(0x55);
     let engine = EngineReport {
         volume: VOLUME,
-        state: "f".into(),
+        state: "f".to_owned().into(),
         serving: true,
         epoch: Epoch::new(1),
         generation: Generation::new(2),
@@ -155,7 +155,7 @@ fn node_report() -> NodeReport {
         members: vec![MemberReport {
             replica: REPLICA,
             node,
-            state: "g".into(),
+            state: "g".to_owned().into(),
             matched: Lsn::new(15),
         }],
     };

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::storage::space::SpaceReport;
 use bytes::{Buf, Bytes};
+use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_engine::runtime::CatchUpStatus;
 use holdfast_meta::{FeatureLevel, LabelReport};
 use holdfast_replica::VolumeReport;
@@ -265,8 +266,8 @@ pub(crate) struct DiskReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EngineReport {
     pub(crate) volume: VolumeId,
-    /// A human-readable state, such as `serving`.
-    pub(crate) state: String,
+    pub(crate) state: VolumeState,
+    /// Whether clients can open the volume, which they cannot with a maintenance engine.
     pub(crate) serving: bool,
     pub(crate) epoch: Epoch,
     pub(crate) generation: Generation,
@@ -303,8 +304,7 @@ pub(crate) struct ClientReport {
 pub(crate) struct MemberReport {
     pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
-    /// The replication state, such as `streaming`.
-    pub(crate) state: String,
+    pub(crate) state: ReplicaState,
     pub(crate) matched: Lsn,
 }
 

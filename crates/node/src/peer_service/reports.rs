@@ -13,8 +13,10 @@ use crate::{
     security::{self, volume_keys},
     storage::space,
 };
-use holdfast_api::types::{AddDisk, ErrorBody};
-use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus, VolumeStatus};
+use holdfast_api::types::{AddDisk, ErrorBody, ReplicaState, VolumeState};
+use holdfast_engine::runtime::{
+    DiskStatus, MemberState, ReplicaError, ShardGone, ShardStatus, StateName, VolumeStatus,
+};
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::Incarnation;
 use holdfast_reconcile::label_report;
@@ -303,11 +305,12 @@ fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let geometry = context.exports.geometry(volume.volume);
     EngineReport {
         volume: volume.volume,
-        state: match &volume.stopped {
-            None => volume.state.to_string(),
-            Some(reason) => format!("{}: {reason}", volume.state),
+        state: match (volume.state, &volume.stopped) {
+            (StateName::Serving, None) => VolumeState::Serving,
+            (state, None) => VolumeState::Other(state.to_string()),
+            (state, Some(reason)) => VolumeState::Other(format!("{state}: {reason}")),
         },
-        serving: geometry.is_some() && volume.state == holdfast_engine::runtime::StateName::Serving,
+        serving: geometry.is_some() && volume.state == StateName::Serving,
         epoch: volume.epoch,
         generation: volume.generation,
         commit: volume.commit_lsn,
@@ -331,7 +334,14 @@ fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
             .map(|copy| MemberReport {
                 replica: copy.replica,
                 node: copy.node,
-                state: copy.state.to_string(),
+                state: match copy.state {
+                    MemberState::Down => ReplicaState::Down,
+                    MemberState::Joining => ReplicaState::Joining,
+                    MemberState::CatchingUp => ReplicaState::CatchingUp,
+                    MemberState::Streaming => ReplicaState::Streaming,
+                    MemberState::Slow => ReplicaState::Slow,
+                    MemberState::Lost => ReplicaState::Lost,
+                },
                 matched: copy.matched,
             })
             .collect(),

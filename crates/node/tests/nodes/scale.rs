@@ -4,7 +4,7 @@ use crate::{
     common::{Running, cluster, eventually, stop_all},
     three::formed,
 };
-use holdfast_api::types::{AttachVolume, CreateVolume, NodeRole};
+use holdfast_api::types::{AttachVolume, CreateVolume, NodeRole, VolumeState};
 
 /// The volumes that exist already. Any work that visits them all exceeds the limits below.
 const OTHERS: u64 = 60;
@@ -50,7 +50,7 @@ async fn create_attach_and_get_examine_no_other_volume() {
     }
 
     let volume = node.client.volume("new").await.unwrap();
-    assert_eq!(volume.state, "serving");
+    assert_eq!(volume.state, VolumeState::Serving);
     assert!(volume.replicas.iter().all(|it| it.last_lsn.is_some() && it.used_bytes.is_some()));
     let [_, _, reported] = examined(node).await;
     assert_eq!(reported - attached[2], 4, "one engine and three replicas");

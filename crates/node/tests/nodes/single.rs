@@ -5,6 +5,7 @@ use holdfast_api::{
     client::ClientError,
     types::{
         AttachVolume, ErrorCode, Expect, NodeRole, Reason, ResizeVolume, Verdict, VolumePhase,
+        VolumeState,
     },
 };
 use holdfast_node::NodeError;
@@ -33,7 +34,7 @@ async fn a_quick_start_serves_the_same_bytes_again() {
     assert_eq!(status.disks.len(), 1);
     assert!(status.disks[0].recovery.is_some() && status.disks[0].failure.is_none());
     let demo = &status.volumes[0];
-    assert_eq!((&*demo.name, &*demo.state, demo.sessions), ("demo", "serving", 1));
+    assert_eq!((&*demo.name, &demo.state, demo.sessions), ("demo", &VolumeState::Serving, 1));
     assert_eq!(demo.attached.as_ref().unwrap().node, "node1");
     assert_eq!(demo.replicas.len(), 1);
     assert!(demo.replicas[0].voter && demo.replicas[0].ready);
@@ -66,7 +67,7 @@ async fn the_api_manages_a_volume_from_creation_to_deletion() {
     assert_eq!(node.ready().await.volume, None);
     let client = node.client.clone();
     let made = client.create_volume(&create("pg", 4 << 20)).await.unwrap();
-    assert_eq!((made.notice, &*made.volume.state), (None, "detached"));
+    assert_eq!((made.notice, &made.volume.state), (None, &VolumeState::Detached));
     assert!(made.volume.replicas[0].ready);
     let again = client.create_volume(&create("pg", 4 << 20)).await.unwrap();
     assert_eq!(again.volume.id, made.volume.id, "creation is idempotent");
@@ -82,7 +83,10 @@ async fn the_api_manages_a_volume_from_creation_to_deletion() {
     assert!(few.0 == ErrorCode::Conflict && few.1.contains("3 replicas need 3 nodes"), "{}", few.1);
 
     let attached = client.attach_volume("pg", &AttachVolume::default()).await.unwrap().volume;
-    assert_eq!((&*attached.state, attached.attached.unwrap().read_only), ("serving", false));
+    assert_eq!(
+        (&attached.state, attached.attached.unwrap().read_only),
+        (&VolumeState::Serving, false)
+    );
     let mut nbd = node.nbd("pg").0;
     assert_eq!(nbd.write(0, &[5; 4096]), 0);
     let held = refused(client.delete_volume("pg").await);
@@ -109,7 +113,7 @@ async fn the_api_manages_a_volume_from_creation_to_deletion() {
     let report = client.verify_volume("pg").await.unwrap();
     assert_eq!((report.verdict, report.blocks_compared), (Verdict::Identical, 2), "{report:?}");
     let gone = client.detach_volume("pg").await.unwrap();
-    assert_eq!((&*gone.volume.state, gone.notice), ("detached", None));
+    assert_eq!((&gone.volume.state, gone.notice), (&VolumeState::Detached, None));
     let report = client.verify_volume("pg").await.unwrap();
     assert_eq!((report.verdict, report.blocks_compared), (Verdict::Identical, 2), "{report:?}");
     let elsewhere = AttachVolume { node: Some("node9".to_owned()), read_only: false };

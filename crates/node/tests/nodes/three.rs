@@ -2,7 +2,8 @@
 
 use crate::common::{Running, cluster, create, eventually, stop_all};
 use holdfast_api::types::{
-    AttachVolume, CreateVolume, NodeRole, ResizeVolume, Verdict, VolumeStatus,
+    AttachVolume, CreateVolume, NodeRole, ReplicaState, ResizeVolume, Verdict, VolumeState,
+    VolumeStatus,
 };
 use holdfast_testkit::nbd::{Mode, READ, header};
 
@@ -27,9 +28,10 @@ async fn whole(node: &Running) -> VolumeStatus {
     eventually("all replicas in sync", async || {
         let volume = node.client.volume("demo").await.ok()?;
         let level = |replica: &holdfast_api::types::ReplicaStatus| {
-            replica.voter && replica.state == "streaming" && replica.lag == Some(0)
+            replica.voter && replica.state == ReplicaState::Streaming && replica.lag == Some(0)
         };
-        (volume.state == "serving" && volume.replicas.iter().all(level)).then_some(volume)
+        (volume.state == VolumeState::Serving && volume.replicas.iter().all(level))
+            .then_some(volume)
     })
     .await
 }
@@ -153,7 +155,7 @@ async fn without_a_majority_volumes_are_served_and_changes_are_refused() {
     stop_all(nodes).await;
     eventually("a stale status", async || {
         let status = supervisor.client.status().await.unwrap();
-        assert_eq!(status.volumes[0].state, "serving");
+        assert_eq!(status.volumes[0].state, VolumeState::Serving);
         status.cluster.stale
     })
     .await;

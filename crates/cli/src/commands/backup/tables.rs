@@ -3,7 +3,8 @@
 use super::Listed;
 use crate::{args::time, commands::duration, table::Table};
 use holdfast_api::types::{
-    BackupStatus, BackupTargetStatus, ProtectionStatus, TimeSpan, Transfer, TransferKind,
+    BackupStatus, BackupTargetStatus, ProtectionState, ProtectionStatus, TimeSpan, Transfer,
+    TransferKind,
 };
 use holdfast_types::{size, text::printable};
 use std::time::Duration;
@@ -155,11 +156,13 @@ pub(super) fn transfers(transfers: &[Transfer]) -> String {
 }
 
 pub(super) fn protection(status: &ProtectionStatus) -> String {
-    let meaning = match status.state.as_str() {
-        "starting" => ": times become restorable when its base backup is complete",
-        "idle" => ": the volume is detached",
-        "superseded" => ": a standby in another cluster was promoted, so nothing is shipped",
-        "unknown" => ": the node of the volume's engine does not answer",
+    let meaning = match status.state {
+        ProtectionState::Starting => ": times become restorable when its base backup is complete",
+        ProtectionState::Idle => ": the volume is detached",
+        ProtectionState::Superseded => {
+            ": a standby in another cluster was promoted, so nothing is shipped"
+        }
+        ProtectionState::Unknown => ": the node of the volume's engine does not answer",
         _ => "",
     };
     let mut lines = vec![

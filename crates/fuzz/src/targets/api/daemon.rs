@@ -6,7 +6,8 @@ mod fake;
 use crate::Labels;
 use fake::Call;
 use holdfast_api::types::{
-    ChangeTags, Changed, CreateVolume, ErrorBody, ErrorCode, Recovery, VolumePhase, VolumeStatus,
+    ChangeTags, Changed, CreateVolume, ErrorBody, ErrorCode, Recovery, VolumePhase, VolumeState,
+    VolumeStatus,
 };
 use holdfast_meta::{
     Attachment, Catalogue, Command, CommandOutcome, DiskSpec, FillLimits, LifecyclePhase, NodeSpec,
@@ -209,7 +210,7 @@ fn shown(volume: &Volume) -> VolumeStatus {
             LifecyclePhase::Active => VolumePhase::Active,
             LifecyclePhase::Deleting => VolumePhase::Deleting,
         },
-        state: "detached".to_owned(),
+        state: VolumeState::Detached,
         attached: volume.attached.map(|Attachment { node, read_only }| {
             let node = node.to_string();
             let home = node.clone();

@@ -8,7 +8,7 @@ use crate::{
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
-    ErrorBody, ErrorCode, ProtectVolume, ProtectionStatus, Reason, TimeSpan,
+    ErrorBody, ErrorCode, ProtectVolume, ProtectionState, ProtectionStatus, Reason, TimeSpan,
 };
 use holdfast_meta::{BackupChange, TargetName, Volume};
 use std::time::Duration;
@@ -103,20 +103,28 @@ pub(super) async fn status(
     let base_error = base_error.filter(|_| protection.needs_base);
     let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
     let state = match &report {
-        _ if has_other_owner || report.as_ref().is_some_and(|it| it.superseded) => "superseded",
-        _ if error.is_some() => "behind",
-        _ if protection.needs_base => "starting",
+        _ if has_other_owner || report.as_ref().is_some_and(|it| it.superseded) => {
+            ProtectionState::Superseded
+        }
+        _ if error.is_some() => ProtectionState::Behind,
+        _ if protection.needs_base => ProtectionState::Starting,
         Some(report)
             if report.needs_base
                 || timeline.as_ref().is_ok_and(|it| !it.is_last_run_restorable()) =>
         {
-            "starting"
+            ProtectionState::Starting
         }
-        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => "behind",
-        Some(_) => "current",
-        None if context.cluster.catalogue().engine_node(&volume).is_some() => "unknown",
-        None if timeline.as_ref().is_ok_and(|it| !detached::is_shipped(&volume, it)) => "behind",
-        None => "idle",
+        Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => {
+            ProtectionState::Behind
+        }
+        Some(_) => ProtectionState::Current,
+        None if context.cluster.catalogue().engine_node(&volume).is_some() => {
+            ProtectionState::Unknown
+        }
+        None if timeline.as_ref().is_ok_and(|it| !detached::is_shipped(&volume, it)) => {
+            ProtectionState::Behind
+        }
+        None => ProtectionState::Idle,
     };
     let gap = |pair: &[TimeSpan]| TimeSpan {
         from_ms: pair[0].until_ms + 1,
@@ -125,7 +133,7 @@ pub(super) async fn status(
     Ok(ProtectionStatus {
         target: protection.target.to_string(),
         keep_s: protection.keep_s,
-        state: state.to_owned(),
+        state,
         lag_ms: report.and_then(|it| it.lag_ms),
         error: error
             .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string))),

@@ -10,7 +10,7 @@ use crate::{
     },
     peer::Subject,
 };
-use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer};
+use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
 use holdfast_meta::{LifecyclePhase, Node, Volume, placement};
 use holdfast_types::{DiskId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -123,7 +123,7 @@ impl ClusterView {
             node: replica.node,
             disk: replica.disk,
             voter: at < volume.set.members.len(),
-            state: self.replica_state(volume, replica).to_owned(),
+            state: self.replica_state(volume, replica),
         });
         let is_short = volume.set.all().count() < volume.replicas.into();
         VolumeEvidence {
@@ -151,13 +151,12 @@ impl ClusterView {
     /// quorum.
     fn why_not_serving(&self, volume: &Volume) -> Option<String> {
         let node = volume.attached?.node;
-        Some(self.state(volume, self.engine(volume))).filter(|state| state != "serving").or_else(
-            || {
-                let (_, reason) =
-                    self.report(node)?.waiting.iter().find(|(id, _)| *id == volume.id)?;
-                Some(format!("it {reason}"))
-            },
-        )
+        let state = self.state(volume, self.engine(volume));
+        if state != VolumeState::Serving {
+            return Some(state.to_string());
+        }
+        let (_, reason) = self.report(node)?.waiting.iter().find(|(id, _)| *id == volume.id)?;
+        Some(format!("it {reason}"))
     }
 
     /// Reads the NFS share's error from its label. The label includes the volume id, so that a

@@ -2,7 +2,9 @@
 
 use super::Component;
 use crate::peer::{HealthHistory, MapCacheSample, ProbeReport, Subject, Vitals, VolumeTrace};
-use holdfast_api::types::{DiskFullness, FillStatus, Transfer, VolumeBackups, VolumeQos};
+use holdfast_api::types::{
+    DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
+};
 use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -106,8 +108,7 @@ pub(crate) struct ReplicaEvidence {
     pub(crate) node: NodeId,
     pub(crate) disk: DiskId,
     pub(crate) voter: bool,
-    /// As in [`holdfast_api::types::ReplicaStatus::state`].
-    pub(crate) state: String,
+    pub(crate) state: ReplicaState,
 }
 
 #[derive(Clone, Debug, Default)]

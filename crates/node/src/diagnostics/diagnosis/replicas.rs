@@ -4,7 +4,7 @@ use super::{
     Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, VolumeEvidence,
     measurement, measurements::time,
 };
-use holdfast_api::types::{Cause, Measurement, Severity};
+use holdfast_api::types::{Cause, Measurement, ReplicaState, Severity};
 use holdfast_types::{NodeId, size};
 
 /// The state of a volume whose engine cannot start without its key contains these words.
@@ -34,13 +34,14 @@ impl VolumeEvidence {
 
 impl ReplicaEvidence {
     pub(super) fn is_in_sync(&self) -> bool {
-        self.voter && matches!(self.state.as_str(), "streaming" | "idle")
+        self.voter && self.state.is_current()
     }
 
     /// Whether the replica is being brought in sync. That includes a learner that already streams.
     pub(crate) fn is_rebuilding(&self) -> bool {
-        let states = ["creating", "joining", "catching-up", "streaming", "idle"];
-        !self.is_in_sync() && states.contains(&self.state.as_str())
+        use ReplicaState::{CatchingUp, Creating, Idle, Joining, Streaming};
+        !self.is_in_sync()
+            && matches!(self.state, Creating | Joining | CatchingUp | Streaming | Idle)
     }
 
     fn lacks_space(&self, evidence: &Evidence) -> bool {
@@ -49,7 +50,9 @@ impl ReplicaEvidence {
     }
 
     fn is_available(&self) -> bool {
-        self.is_in_sync() || self.is_rebuilding() || matches!(&*self.state, "slow" | "at-risk")
+        self.is_in_sync()
+            || self.is_rebuilding()
+            || matches!(self.state, ReplicaState::Slow | ReplicaState::AtRisk)
     }
 }
 
@@ -172,7 +175,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
         .is_some_and(|engine| report.blames(Component::Node(engine), &[Cause::NetworkPartition]));
     let is_explained = report.blames(component, &of_node)
         || report.blames(Component::Disk(replica.disk), &of_disk)
-        || (engine_is_cut_off && replica.state == "down");
+        || (engine_is_cut_off && replica.state == ReplicaState::Down);
     let mut rebuilds = evidence.rebuilds.iter();
     let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
     let severity = volume.severity_of_missing_replica();
@@ -195,7 +198,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
                 .facts(left.map(|left| measurement("time left", left)));
         }
         draft
-    } else if replica.state == "slow" {
+    } else if replica.state == ReplicaState::Slow {
         let summary =
             format!("The replica of volume {name} on {node} cannot keep up with the writes.");
         Draft::new(Cause::ReplicaBehind, severity, component, summary).remedy(format!(
@@ -222,12 +225,12 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
     );
     let wait =
         "It rejoins when it can, or is replaced after `--replace-after` if a node has free space.";
-    match replica.state.as_str() {
-        "at-risk" => ("on a disk that its node cannot reopen after a restart", add_disk),
+    match replica.state {
+        ReplicaState::AtRisk => ("on a disk that its node cannot reopen after a restart", add_disk),
         _ if has_failed => ("on a failed or missing disk", add_disk),
         _ if replica.lacks_space(evidence) => ("on a full disk", add_disk),
-        "lost" => ("missing", add_disk),
-        "suspect" => ("damaged and being reset", wait.to_owned()),
+        ReplicaState::Lost => ("missing", add_disk),
+        ReplicaState::Suspect => ("damaged and being reset", wait.to_owned()),
         _ => ("unavailable", wait.to_owned()),
     }
 }

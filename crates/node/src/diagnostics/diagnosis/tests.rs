@@ -7,7 +7,7 @@ use crate::peer::{
     CpuTime, DiskWork, IoSample, MapCacheSample, MemberTrace, ProbeReport, VolumeTrace,
 };
 use Cause::*;
-use holdfast_api::types::{FillStatus, HealthState, Severity};
+use holdfast_api::types::{FillStatus, HealthState, ReplicaState, Severity};
 use holdfast_types::{DiskId, NodeId, VolumeId};
 
 const SECOND_US: u64 = 1_000_000;
@@ -69,7 +69,7 @@ fn healthy() -> Evidence {
             node,
             disk,
             voter: true,
-            state: "streaming".into(),
+            state: ReplicaState::Streaming,
         });
         trace.members.push(MemberTrace { node, disk, ack_us: Some(900), ..MemberTrace::default() });
     }
@@ -87,7 +87,7 @@ fn trace(evidence: &mut Evidence) -> &mut VolumeTrace {
 }
 
 fn set_replica(evidence: &mut Evidence, number: usize, state: &str) {
-    evidence.volumes[0].replicas[number - 1].state = state.to_owned();
+    evidence.volumes[0].replicas[number - 1].state = state.to_owned().into();
 }
 
 fn cut(evidence: &mut Evidence, from: u128, to: u128) {
