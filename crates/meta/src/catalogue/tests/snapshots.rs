@@ -5,6 +5,7 @@ mod clones;
 mod drills;
 mod maintenance;
 mod recovery;
+mod released_backups;
 mod schedules;
 
 use super::*;

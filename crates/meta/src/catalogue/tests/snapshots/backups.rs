@@ -10,7 +10,7 @@ pub(super) fn target() -> TargetName {
     "store".parse().unwrap()
 }
 
-fn put_target(url: &str) -> Change {
+pub(super) fn put_target(url: &str) -> Change {
     let record = BackupTarget {
         url: url.to_owned(),
         endpoint: None,
