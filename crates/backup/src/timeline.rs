@@ -25,11 +25,10 @@ pub struct Point {
 }
 
 impl Point {
-    /// Whether both points consist of the same backup and the same logged changes.
+    /// Whether the point consists of this backup, and of the logged changes up to this LSN.
     #[must_use]
-    pub fn has_same_data(&self, other: &Self) -> bool {
-        let key = |it: &Self| (it.backup, it.log.as_ref().map(|log| log.last_lsn));
-        key(self) == key(other)
+    pub fn has_data(&self, backup: u64, replayed_lsn: Option<u64>) -> bool {
+        self.backup == backup && self.log.as_ref().map(|log| log.last_lsn) == replayed_lsn
     }
 }
 

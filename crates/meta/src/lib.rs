@@ -29,19 +29,21 @@ mod tag;
 
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
-    BackupKind, BackupRejection, BackupResult, BackupSchedule, BackupTarget, CLONE_EPOCH,
-    Catalogue, CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness,
-    GROUP_VOLUMES_MAX, Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, Node,
-    PlacementRules, Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove,
-    ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
+    BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, Catalogue, CloneOrigin,
+    Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX, Inflow,
+    InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, Node, PlacementRules,
+    Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove, ReplicaSet,
+    ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
     SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
     SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
     VolumeReservations, VolumeTotals, ZonePolicy,
 };
-pub use catalogue::{ComputeChange, InflowGuard, VolumeRole};
+pub use catalogue::{
+    BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
+};
 pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
-    ScheduleOptions, ScheduleSpec,
+    ScheduleOptions, ScheduleSpec, Schedules,
 };
 pub use command::Command;
 pub use export::{CatalogueExport, CatalogueExportError};

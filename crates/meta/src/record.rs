@@ -110,18 +110,15 @@ pub(crate) trait Fields: Sized {
 ///
 /// A new field is `optional`: it is omitted while it has its default value, and it gets that value
 /// when an older snapshot is read. A tag is never reused, and its bincode type never changes.
-/// A `custom` field names the module whose `write` and `read` store it under tags of their own.
 macro_rules! fields {
     ($name:ident {
         required: { $($required_tag:literal => $required:ident,)* }
         optional: { $($optional_tag:literal => $optional:ident,)* }
-        $(custom: { $custom:ident in $module:ident })?
     }) => {
         impl $crate::record::Fields for $name {
             fn write(&self, out: &mut Vec<u8>) {
                 $($crate::record::write_value(out, $required_tag, &self.$required);)*
                 $($crate::record::write_optional(out, $optional_tag, &self.$optional);)*
-                $($module::write(self, out);)?
             }
 
             fn read(payload: &[u8]) -> Result<Self, $crate::raft::snapshot::DecodeError> {
@@ -129,9 +126,7 @@ macro_rules! fields {
                 let read = Self {
                     $($required: $crate::record::value(records.one($required_tag)?)?,)*
                     $($optional: records.optional($optional_tag)?,)*
-                    $($custom: Default::default(),)?
                 };
-                $(let read = Self { $custom: $module::read(&read, &mut records)?, ..read };)?
                 records.finish(stringify!($name)).map(|()| read)
             }
         }

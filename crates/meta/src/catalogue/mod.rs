@@ -44,11 +44,11 @@ pub use limits::MEMBERS_MAX;
 pub(crate) use model::Cluster;
 use model::RoleChange;
 pub use model::{
-    Attachment, BackupJob, BackupKind, BackupResult, BackupSchedule, BackupTarget, CloneOrigin,
-    Disk, Inflow, InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember,
-    ReplicaSet, Schedule, Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
+    Attachment, BackupJob, BackupKind, BackupSchedule, BackupTarget, CloneOrigin, Disk, Inflow,
+    InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember, ReplicaSet, Schedule,
+    Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
 };
-pub use model::{InflowGuard, VolumeRole};
+pub use model::{BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole};
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };
@@ -58,7 +58,7 @@ pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};
 pub use schedules::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
-    ScheduleOptions, ScheduleSpec,
+    ScheduleOptions, ScheduleSpec, Schedules,
 };
 pub use security::SecurityChange;
 pub use snapshots::{

@@ -135,7 +135,7 @@ impl Catalogue {
         held.rewind_inflow();
         // Request a snapshot check, because the replica may predate the end of an inflow and still
         // hold its marker.
-        held.snapshots_unchecked |= held.copied_state.is_some();
+        held.snapshots_unchecked |= held.backups.copied.is_some();
         self.mark_dropped(volume, lost);
         Ok(self.store(held))
     }

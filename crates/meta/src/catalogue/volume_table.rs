@@ -81,14 +81,15 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
-    let has_backups = volume.targets_in_use().next().is_some() || !volume.backup_results.is_empty();
+    let has_backups =
+        volume.targets_in_use().next().is_some() || !volume.backups.targets.is_empty();
     keys.extend(has_backups.then_some(IndexKey::Backups));
-    let source = volume.origin.as_ref().filter(|_| !volume.backup_jobs.is_empty());
+    let source = volume.origin.as_ref().filter(|_| !volume.jobs.backups.is_empty());
     keys.extend(source.map(|origin| IndexKey::JobsOf(origin.volume)));
-    let drilled = volume.origin.as_ref().filter(|_| volume.drill_job.is_some());
+    let drilled = volume.origin.as_ref().filter(|_| volume.jobs.drill.is_some());
     keys.extend(drilled.map(|origin| IndexKey::DrillOf(origin.volume)));
     keys.extend(
-        volume.drills.values().find_map(|it| it.requested_ms).map(|_| IndexKey::DrillRequested),
+        volume.drills().find_map(|(_, it)| it.requested_ms).map(|_| IndexKey::DrillRequested),
     );
     if *volume != Volume::from(volume.summary()) {
         keys.insert(IndexKey::Level2);

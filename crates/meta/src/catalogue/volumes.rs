@@ -103,7 +103,7 @@ impl Catalogue {
         if let Some(attached) = volume.attached {
             return Err(Rejected::Attached(attached.node));
         }
-        if !volume.backup_jobs.is_empty() {
+        if !volume.jobs.backups.is_empty() {
             return Err(crate::BackupRejection::Uploading(volume.name.clone()).into());
         }
         if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked

@@ -204,12 +204,11 @@ fn describe(
             (Some(own.len() as u32), own.last().map(|it| it.label.created_ms), None)
         }
         (Some(volume), Some(target)) if *action == Drill => {
-            let state = volume.drills.get(target).cloned().unwrap_or_default();
+            let state = volume.drill(target).cloned().unwrap_or_default();
             (None, state.success.map(|it| it.ended_ms), state.error)
         }
         (Some(volume), Some(target)) => {
-            let result = volume.backup_results.get(target).cloned().unwrap_or_default();
-            (None, result.last_ms, result.error)
+            (None, volume.last_backup_ms(target), volume.backup_failure(target).cloned())
         }
     };
     let next_s = schedules::next_s(spec, volume.map_or_else(now_s, |_| spec.schedule.last_s));

@@ -214,7 +214,7 @@ fn unfinished_count(held: &Volume, create: &CreateVolume) -> Option<u8> {
 /// Fails unless the existing volume was restored from `source`. `None` requires a volume that was
 /// not restored.
 fn check_restored_from(held: &Volume, source: Option<&String>) -> Result<(), ErrorBody> {
-    if held.restored_from.as_ref() == source {
+    if held.backups.restored_from.as_ref() == source {
         return Ok(());
     }
     let message = format!("a volume named {} exists, and has a different source", held.name);

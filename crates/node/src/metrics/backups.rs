@@ -15,7 +15,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
             "Time of the data in a volume's newest backup. Before the first one, the time at which \
              its schedule was set.",
             &|volume, target| {
-                let last_ms = volume.backup_results.get(target).and_then(|it| it.last_ms);
+                let last_ms = volume.last_backup_ms(target);
                 last_ms
                     .map(|ms| ms / 1000)
                     .or(schedules(volume, target).map(|it| it.created_s).min())
@@ -29,9 +29,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
         (
             "holdfast_backup_failing",
             "1 if the last attempt at a backup of a volume has failed, else 0.",
-            &|volume, target| {
-                Some(volume.backup_results.get(target).is_some_and(|it| it.error.is_some()).into())
-            },
+            &|volume, target| Some(volume.backup_failure(target).is_some().into()),
         ),
         (
             "holdfast_backup_damaged",
@@ -56,8 +54,8 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
         // A standby makes no backups until it is promoted.
         let is_reported = |it: &&Volume| leads && !it.is_retained() && !it.is_standby();
         for volume in catalogue.volumes_with_backups().filter(is_reported) {
-            let scheduled = volume.backup_schedules.values().map(|it| &it.target);
-            for target in volume.backup_results.keys().chain(scheduled).collect::<BTreeSet<_>>() {
+            let scheduled = volume.schedules.backups.values().map(|it| &it.target);
+            for target in volume.backups.targets.keys().chain(scheduled).collect::<BTreeSet<_>>() {
                 let labels = [("volume", volume.name.as_str()), ("target", target.as_str())];
                 value(volume, target).into_iter().for_each(|value| family.add(&labels, value));
             }
@@ -69,7 +67,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
         let volume =
             catalogue.volume(report.volume).filter(|_| report.role == TransferRole::Shipper);
         if let Some((volume, protection)) =
-            volume.and_then(|it| Some((it, it.protection.as_ref()?)))
+            volume.and_then(|it| Some((it, it.backups.protection.as_ref()?)))
         {
             let labels = [("volume", volume.name.as_str()), ("target", protection.target.as_str())];
             family.add(&labels, report.lag_ms.unwrap_or(0) as f64 / 1e3);
@@ -81,5 +79,5 @@ fn schedules<'a>(
     volume: &'a Volume,
     target: &'a TargetName,
 ) -> impl Iterator<Item = &'a holdfast_meta::BackupSchedule> {
-    volume.backup_schedules.values().filter(move |it| it.target == *target)
+    volume.schedules.backups.values().filter(move |it| it.target == *target)
 }

@@ -22,10 +22,12 @@ pub(super) fn write(cluster: &Cluster, page: &mut MetricsPage) {
     let (catalogue, mut rows) = (cluster.catalogue(), Vec::new());
     let leads = cluster.meta.status().leader == Some(cluster.me.id);
     for volume in catalogue.volumes_with_backups().filter(|it| leads && !it.is_standby()) {
-        let scheduled = volume.drill_schedules.values().map(|it| &it.target);
-        for target in volume.drills.keys().chain(scheduled).collect::<BTreeSet<_>>() {
-            let schedules = || volume.drill_schedules.values().filter(|it| it.target == *target);
-            let state = volume.drills.get(target).cloned().unwrap_or_default();
+        let scheduled = volume.schedules.drills.values().map(|it| &it.target);
+        for target in
+            volume.drills().map(|(target, _)| target).chain(scheduled).collect::<BTreeSet<_>>()
+        {
+            let schedules = || volume.schedules.drills.values().filter(|it| it.target == *target);
+            let state = volume.drill(target).cloned().unwrap_or_default();
             let last_s = state.success.as_ref().map(|it| it.ended_ms / 1000);
             let values = [
                 Some(f64::from(state.error.is_some())),

@@ -37,8 +37,11 @@ impl Volume {
     /// The record of the stored volume that this volume writes to in `target`. A standby has none.
     #[must_use]
     pub fn backup_check(&self, target: &TargetName) -> Option<&BackupCheck> {
-        self.backup_checks
-            .get(target)
+        self.backups
+            .targets
+            .get(target)?
+            .check
+            .as_ref()
             .filter(|it| it.repository == self.repository(target) && !self.is_standby())
     }
 
@@ -77,10 +80,7 @@ impl Catalogue {
             checked_ms: if new.checked_ms > 0 { new.checked_ms } else { old.checked_ms },
             read_ms: if new.read_ms > 0 { new.read_ms } else { old.read_ms },
         };
-        volume.backup_checks.insert(target.clone(), merged);
-        // The index of volumes with backups and the removal of a target both use `backup_results`,
-        // so the target needs an entry there.
-        volume.backup_results.entry(target.clone()).or_default();
+        volume.target_record(target).check = Some(merged);
         self.volumes.put(volume);
         Ok(())
     }

@@ -1,10 +1,14 @@
-//! Restores and standbys, together called *inflows*. Only the volume's current engine reports their
-//! progress, so the state that a new engine reads after its epoch grant is final.
+//! The steps that restores and standbys, together called *inflows*, have in common.
+//!
+//! An inflow begins on a user's request, or when an engine finds its marker on the replicas. The
+//! volume's engine then copies the data and reports its progress, and finally ends the inflow. Only
+//! the current engine may report, so the state that a new engine reads after its epoch grant is
+//! final. `standbys.rs` has the steps that only a standby takes.
 
-use super::BackupRejection;
+use super::{BackupRejection, standbys::Promoted};
 use crate::{
-    Catalogue, FeatureLevel, Inflow, InflowGuard, InflowStage, Protection, Rejected, TargetName,
-    Volume, VolumeRole, catalogue::RoleChange,
+    Catalogue, FeatureLevel, Inflow, InflowGuard, InflowStage, Rejected, Volume, VolumeRole,
+    catalogue::RoleChange,
 };
 use holdfast_types::{Epoch, VolumeId};
 
@@ -12,8 +16,8 @@ impl Volume {
     /// Refuses an operation that needs all of the volume's data on its replicas.
     pub(crate) fn check_no_inflow(&self) -> Result<(), BackupRejection> {
         match self.role {
-            VolumeRole::Standby(_) => Err(BackupRejection::Standby(self.name.clone())),
-            VolumeRole::Restoring(_) => Err(BackupRejection::Restoring(self.name.clone())),
+            VolumeRole::Standby(..) => Err(BackupRejection::Standby(self.name.clone())),
+            VolumeRole::Restoring(..) => Err(BackupRejection::Restoring(self.name.clone())),
             VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => Ok(()),
         }
     }
@@ -22,11 +26,32 @@ impl Volume {
     pub(in crate::catalogue) fn rewind_inflow(&mut self) {
         match self.inflow_stage_mut() {
             Some(InflowStage::Restore { cursor, done_bytes, .. }) => {
-                (*cursor, *done_bytes) = (0, 0)
+                *cursor = 0;
+                *done_bytes = 0;
             }
             Some(InflowStage::Standby { position, .. }) => position.clear(),
             None => {}
         }
+    }
+}
+
+impl InflowStage {
+    /// Takes the progress from an engine's report. Returns `false` if the report is about the other
+    /// kind of inflow.
+    fn advance(&mut self, report: &Self) -> bool {
+        match (self, report) {
+            (Self::Standby { position, .. }, Self::Standby { position: reported, .. }) => {
+                position.clone_from(reported);
+            }
+            // The cursor never moves back, because a timed-out proposal can commit after a newer
+            // one.
+            (
+                Self::Restore { cursor, done_bytes, .. },
+                &Self::Restore { cursor: reported, done_bytes: reported_bytes, .. },
+            ) => (*cursor, *done_bytes) = (reported, reported_bytes).max((*cursor, *done_bytes)),
+            _ => return false,
+        }
+        true
     }
 }
 
@@ -37,31 +62,13 @@ impl Catalogue {
         self.feature_level() >= FeatureLevel::V6
     }
 
-    /// Cancels the intents of an inflow in a catalogue that was restored from a backup.
-    pub(in crate::catalogue) fn mark_inflow_unchecked(&mut self, volume: &mut Volume) {
-        match volume.inflow_stage_mut() {
-            None => return,
-            Some(InflowStage::Standby { position, promote }) => {
-                (*position, *promote) = (String::new(), false);
-            }
-            Some(InflowStage::Restore { .. }) => {}
-        }
-        volume.inflow_guard = match volume.inflow_guard {
-            InflowGuard::Unmarked | InflowGuard::Doubtful => InflowGuard::Doubtful,
-            InflowGuard::Marked | InflowGuard::Released => InflowGuard::Marked,
-        };
-        // Raise the level to exclude nodes of release 0.5, which would ignore the guard and
-        // overwrite newer data.
-        let level = &mut self.cluster_mut().stored_level;
-        *level = FeatureLevel::V6.max(*level);
-    }
-
+    /// Starts the restore or the standby that a user has requested.
     pub(super) fn begin_inflow(&mut self, id: VolumeId, inflow: &Inflow) -> Result<(), Rejected> {
         self.backup_target(&inflow.target)?;
         let mut volume = self.active(id)?;
         volume.change_role(RoleChange::BeginInflow(inflow.clone()))?;
         if let InflowStage::Restore { point, .. } = &inflow.stage {
-            volume.copied_state = self.marks_inflows().then(|| point.clone());
+            volume.backups.copied = self.marks_inflows().then(|| point.clone().into());
         }
         volume.ensure_engine();
         self.volumes.put(volume);
@@ -76,12 +83,10 @@ impl Catalogue {
         epoch: Epoch,
         inflow: &Inflow,
     ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
-        volume.check_epoch(epoch)?;
+        let mut volume = self.reported_by(id, epoch)?;
         volume.change_role(RoleChange::FindInflow(inflow.clone()))?;
-        volume.inflow_guard = InflowGuard::Marked;
         if volume.is_standby() {
-            volume.protection = None;
+            volume.backups.protection = None;
             volume.replace_attachment(None);
         }
         volume.ensure_engine();
@@ -89,106 +94,74 @@ impl Catalogue {
         Ok(())
     }
 
+    /// Stores the progress that the engine of `epoch` reports.
+    pub(super) fn advance_inflow(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        report: &InflowStage,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.reported_by(id, epoch)?;
+        let has_advanced = volume.inflow_stage_mut().is_some_and(|stage| stage.advance(report));
+        if !has_advanced {
+            return Err(BackupRejection::NoStandby(volume.name).into());
+        }
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    /// Completes a restore or a promotion. `promoted` applies only if the volume is a standby.
+    pub(super) fn end_inflow(
+        &mut self,
+        id: VolumeId,
+        epoch: Epoch,
+        promoted: Promoted,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.reported_by(id, epoch)?;
+        self.complete_promotion(&mut volume, promoted);
+        volume.change_role(RoleChange::EndInflow)?;
+        self.volumes.put(volume);
+        Ok(())
+    }
+
+    /// Changes the guard of an inflow, unless it has changed since the proposer saw `from`.
     pub(super) fn set_guard(
         &mut self,
         id: VolumeId,
         from: InflowGuard,
         to: InflowGuard,
     ) -> Result<(), Rejected> {
-        let set = |volume: &mut Volume| {
-            if volume.inflow().is_some() && volume.inflow_guard == from {
-                volume.inflow_guard = to;
-            }
+        let mut volume = self.active(id)?;
+        if volume.inflow_guard() == from {
+            volume.set_inflow_guard(to);
+            self.volumes.put(volume);
+        }
+        Ok(())
+    }
+
+    /// Cancels the intents of an inflow in a catalogue that was restored from a backup. The inflow
+    /// may have ended since, which only a marker or the operator can tell.
+    pub(in crate::catalogue) fn mark_inflow_unchecked(&mut self, volume: &mut Volume) {
+        let Some(stage) = volume.inflow_stage_mut() else { return };
+        if let InflowStage::Standby { position, promote } = stage {
+            position.clear();
+            *promote = false;
+        }
+        let guard = match volume.inflow_guard() {
+            InflowGuard::Unmarked | InflowGuard::Doubtful => InflowGuard::Doubtful,
+            InflowGuard::Marked | InflowGuard::Released => InflowGuard::Marked,
         };
-        self.update(id, set).map(drop)
+        volume.set_inflow_guard(guard);
+        // Raise the level to exclude nodes of release 0.5, which would ignore the guard and
+        // overwrite newer data.
+        let level = &mut self.cluster_mut().stored_level;
+        *level = FeatureLevel::V6.max(*level);
     }
 
-    pub(super) fn demote(
-        &mut self,
-        id: VolumeId,
-        target: &TargetName,
-        repository: VolumeId,
-    ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
-        volume.check_writable()?;
-        volume.check_no_inflow()?;
-        self.require_confirmed(id)?;
-        if let Some(attached) = volume.attached {
-            return Err(Rejected::Attached(attached.node));
-        }
-        if self.has_pending_snapshot(&volume) {
-            return Err(crate::SnapshotRejection::Busy(volume.name).into());
-        }
-        volume.protection = None;
-        self.volumes.put(volume);
-        let stage = InflowStage::Standby { position: String::new(), promote: false };
-        self.begin_inflow(id, &Inflow { target: target.clone(), repository, stage })
-    }
-
-    pub(super) fn advance_inflow(
-        &mut self,
-        id: VolumeId,
-        epoch: Epoch,
-        new: &InflowStage,
-    ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
+    /// A copy of the volume, if `epoch` is that of its current engine.
+    fn reported_by(&self, id: VolumeId, epoch: Epoch) -> Result<Volume, Rejected> {
+        let volume = self.active(id)?;
         volume.check_epoch(epoch)?;
-        match (volume.inflow_stage_mut(), new) {
-            (
-                Some(InflowStage::Standby { position, .. }),
-                InflowStage::Standby { position: new, .. },
-            ) => {
-                position.clone_from(new);
-            }
-            // The cursor never moves back, because a timed-out proposal can commit after a newer
-            // one.
-            (
-                Some(InflowStage::Restore { cursor, done_bytes, .. }),
-                &InflowStage::Restore { cursor: slot, done_bytes: bytes, .. },
-            ) => {
-                (*cursor, *done_bytes) = (slot, bytes).max((*cursor, *done_bytes));
-            }
-            _ => return Err(BackupRejection::NoStandby(volume.name).into()),
-        }
-        self.volumes.put(volume);
-        Ok(())
-    }
-
-    pub(super) fn request_promotion(&mut self, id: VolumeId) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
-        let VolumeRole::Standby(inflow) = &volume.role else {
-            return Err(BackupRejection::NoStandby(volume.name).into());
-        };
-        self.writable_target(&inflow.target)?;
-        if let Some(InflowStage::Standby { promote, .. }) = volume.inflow_stage_mut() {
-            *promote = true;
-        }
-        self.volumes.put(volume);
-        Ok(())
-    }
-
-    /// Completes a restore or a promotion. A promoted standby writes to `repository` from now on,
-    /// by default the one that it followed.
-    pub(super) fn end_inflow(
-        &mut self,
-        id: VolumeId,
-        epoch: Epoch,
-        keep_s: Option<u64>,
-        repository: Option<VolumeId>,
-    ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
-        volume.check_epoch(epoch)?;
-        if let Some(Inflow { target, repository: followed, stage }) = volume.inflow().cloned()
-            && let InflowStage::Standby { position, .. } = stage
-        {
-            volume.copied_state = self.marks_inflows().then_some(position);
-            volume.repositories.insert(target.clone(), repository.unwrap_or(followed));
-            volume.backup_results.entry(target.clone()).or_default().error = None;
-            let inherited = keep_s.map(|keep_s| Protection { target, keep_s, needs_base: true });
-            volume.protection = volume.protection.or(inherited);
-        }
-        volume.change_role(RoleChange::EndInflow)?;
-        self.volumes.put(volume);
-        Ok(())
+        Ok(volume)
     }
 }

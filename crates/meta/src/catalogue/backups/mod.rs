@@ -7,15 +7,20 @@ mod change;
 mod checks;
 mod inflows;
 mod jobs;
+mod results;
+mod schedules;
+mod snapshots;
+mod standbys;
 
 pub use change::{BackupChange, BackupRejection};
 pub use checks::BackupCheck;
-pub use jobs::BACKUP_LABEL;
-pub(super) use jobs::KEEP_MAX;
+pub(super) use schedules::KEEP_MAX;
+pub use snapshots::BACKUP_LABEL;
 
 use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
 use crate::{CommandOutcome, Rejected};
 use holdfast_types::VolumeId;
+use standbys::Promoted;
 
 const TARGETS_MAX: usize = 16;
 /// The size limit for all text fields of a target combined, enough for a certificate chain.
@@ -26,37 +31,38 @@ impl Volume {
     /// Whether the volume's engine must be able to read and write its data even without clients.
     #[must_use]
     pub fn has_transfer(&self) -> bool {
-        !self.backup_jobs.is_empty() || self.drill_job.is_some() || self.inflow().is_some()
+        !self.jobs.backups.is_empty() || self.jobs.drill.is_some() || self.inflow().is_some()
     }
 
     /// Whether the volume needs an engine for a transfer or for its protection.
     #[must_use]
     pub fn has_backup_work(&self) -> bool {
-        self.has_transfer() || self.protection.as_ref().is_some_and(|it| it.needs_base)
+        self.has_transfer() || self.backups.protection.as_ref().is_some_and(|it| it.needs_base)
     }
 
     /// The id of the stored volume that this volume writes to in `target`.
     #[must_use]
     pub fn repository(&self, target: &TargetName) -> VolumeId {
-        self.repositories.get(target).copied().unwrap_or(self.id)
+        self.backups.repositories.get(target).copied().unwrap_or(self.id)
     }
 
     /// The targets that a schedule, a job, the protection or the inflow uses.
     pub(super) fn targets_in_use(&self) -> impl Iterator<Item = &TargetName> {
         let schedules = self
-            .backup_schedules
+            .schedules
+            .backups
             .values()
-            .chain(self.drill_schedules.values())
+            .chain(self.schedules.drills.values())
             .map(|it| &it.target);
-        let jobs = self.backup_jobs.iter().map(|it| &it.target);
-        let protection = self.protection.iter().map(|it| &it.target);
+        let jobs = self.jobs.backups.iter().map(|it| &it.target);
+        let protection = self.backups.protection.iter().map(|it| &it.target);
         schedules.chain(jobs).chain(protection).chain(self.inflow().map(|it| &it.target))
     }
 
     /// Requests a new base backup, because the contents have changed in a way that the shipped log
     /// does not show.
     pub(super) fn break_protection(&mut self) {
-        self.protection.iter_mut().for_each(|protection| protection.needs_base = true);
+        self.backups.protection.iter_mut().for_each(|protection| protection.needs_base = true);
     }
 }
 
@@ -120,11 +126,11 @@ impl Catalogue {
             BackupChange::SetNeedsBase { volume, epoch, needs_base } => {
                 self.active(*volume)?.check_epoch(*epoch)?;
                 let set = |it: &mut Protection| it.needs_base = *needs_base;
-                self.update(*volume, |it| it.protection.iter_mut().for_each(set)).map(drop)
+                self.update(*volume, |it| it.backups.protection.iter_mut().for_each(set)).map(drop)
             }
             BackupChange::CreateFrom { volume, rules, wrapped, inflow, source } => {
                 self.create_degraded(volume, rules, wrapped.clone())?;
-                self.update(volume.id, |it| it.restored_from = Some(source.clone()))?;
+                self.update(volume.id, |it| it.backups.restored_from = Some(source.clone()))?;
                 self.begin_inflow(volume.id, inflow)
             }
             BackupChange::Demote { volume, target, repository } => {
@@ -135,7 +141,7 @@ impl Catalogue {
             }
             BackupChange::Promote(volume) => self.request_promotion(*volume),
             BackupChange::EndInflow { volume, epoch, keep_s } => {
-                self.end_inflow(*volume, *epoch, *keep_s, None)
+                self.end_inflow(*volume, *epoch, Promoted::WithTakeover { keep_s: *keep_s })
             }
             BackupChange::Relink { volume, target, repository, keep_s } => {
                 self.relink(*volume, target, *repository, *keep_s)
@@ -145,7 +151,7 @@ impl Catalogue {
                 self.find_inflow(*volume, *epoch, inflow)
             }
             BackupChange::PromoteLocally { volume, epoch, repository } => {
-                self.end_inflow(*volume, *epoch, None, Some(*repository))
+                self.end_inflow(*volume, *epoch, Promoted::Locally { repository: *repository })
             }
         }?;
         Ok(CommandOutcome::Done)
@@ -180,10 +186,9 @@ impl Catalogue {
                 return Err(BackupRejection::TargetInUse(name.clone(), volume.name).into());
             }
             let id = volume.id;
-            if volume.backup_results.remove(name).is_some() {
-                volume.backup_checks.remove(name);
+            if volume.backups.targets.remove(name).is_some() {
                 self.volumes.put(volume);
-                self.delete_backup_snapshots(id, |target, _| target == name.as_str())?;
+                self.delete_backup_snapshots(id, |it| snapshots::is_kept_for(it, name))?;
             }
         }
         self.cluster_mut().backup_targets.remove(name);
@@ -202,11 +207,12 @@ impl Catalogue {
         volume.check_writable()?;
         volume.check_no_inflow()?;
         let is_moved = volume.repository(target) != repository;
-        volume.repositories.insert(target.clone(), repository);
-        volume.backup_results.entry(target.clone()).or_default();
+        volume.backups.repositories.insert(target.clone(), repository);
+        volume.target_record(target);
         // If the stored volume changes, protection restarts with a new base backup.
-        let moved = volume.protection.take_if(|it| is_moved && it.target == *target);
-        let resumed = moved.map(|it| it.keep_s).or(keep_s).filter(|_| volume.protection.is_none());
+        let moved = volume.backups.protection.take_if(|it| is_moved && it.target == *target);
+        let resumed =
+            moved.map(|it| it.keep_s).or(keep_s).filter(|_| volume.backups.protection.is_none());
         self.volumes.put(volume);
         resumed.map_or(Ok(()), |keep_s| self.protect(id, Some((target.clone(), keep_s))))
     }
@@ -214,7 +220,7 @@ impl Catalogue {
     fn protect(&mut self, id: VolumeId, wanted: Option<(TargetName, u64)>) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_writable()?;
-        let old = volume.protection.take();
+        let old = volume.backups.protection.take();
         if let Some((target, keep_s)) = wanted {
             self.writable_target(&target)?;
             if !(1..=KEEP_S_MAX).contains(&keep_s) {
@@ -222,7 +228,7 @@ impl Catalogue {
                 return Err(Rejected::Text(text.to_owned()));
             }
             let needs_base = old.is_none_or(|old| old.needs_base || old.target != target);
-            volume.protection = Some(Protection { target, keep_s, needs_base });
+            volume.backups.protection = Some(Protection { target, keep_s, needs_base });
             if needs_base {
                 volume.ensure_engine();
             }

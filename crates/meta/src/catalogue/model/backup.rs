@@ -79,15 +79,6 @@ pub enum BackupKind {
     Base,
 }
 
-/// The latest results of a volume's backups to one target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupResult {
-    /// The Unix time of the newest complete backup's snapshot. Bases do not count.
-    pub last_ms: Option<u64>,
-    /// Why the last attempt failed.
-    pub error: Option<String>,
-}
-
 /// When a volume gets backups, and how many of them are kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSchedule {

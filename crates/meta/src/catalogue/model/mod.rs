@@ -2,17 +2,20 @@
 //! its fields.
 
 mod backup;
+mod backup_state;
 mod cluster;
 mod marker;
 mod node;
 mod role;
 mod snapshot;
 mod volume;
+mod volume_record;
 
 pub use backup::{
-    BackupJob, BackupKind, BackupResult, BackupSchedule, BackupTarget, Inflow, InflowStage,
-    Protection, TargetKey, TargetName,
+    BackupJob, BackupKind, BackupSchedule, BackupTarget, Inflow, InflowStage, Protection,
+    TargetKey, TargetName,
 };
+pub use backup_state::{BackupState, CopiedState, TargetRecord, ViewJobs};
 pub(crate) use cluster::Cluster;
 pub use marker::InflowGuard;
 pub use node::{Disk, Node};

@@ -1,14 +1,9 @@
 //! The role of a volume record, and its legal transitions (ADR 0064).
 
 use crate::{
-    BackupRejection, Inflow, InflowStage, Rejected, SnapshotRejection, Volume, VolumeName,
-    raft::snapshot::DecodeError,
-    record::{self, Records},
+    BackupRejection, Inflow, InflowGuard, InflowStage, Rejected, SnapshotRejection, Volume,
+    VolumeName,
 };
-
-/// A role is stored in two fields, with these tags. A snapshot view is recognised by its name.
-const RETAINED_TAG: u16 = 26;
-const INFLOW_TAG: u16 = 36;
 
 /// The role of a volume. The deletion of its replicas can end any role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,9 +17,9 @@ pub enum VolumeRole {
     /// cannot be attached, but it is still repaired.
     Retained,
     /// A user's volume whose data is still arriving from a backup target.
-    Restoring(Box<Inflow>),
+    Restoring(Box<Inflow>, InflowGuard),
     /// A volume that replicates a stored volume from a backup target, and cannot be attached.
-    Standby(Box<Inflow>),
+    Standby(Box<Inflow>, InflowGuard),
 }
 
 /// An event that changes a volume's role.
@@ -46,10 +41,11 @@ impl VolumeRole {
         if name.is_snapshot_view() { Self::SnapshotView } else { Self::Primary }
     }
 
-    fn with(inflow: Inflow) -> Self {
+    /// The role of a volume that has this inflow.
+    pub(super) fn with(inflow: Inflow, guard: InflowGuard) -> Self {
         match inflow.stage {
-            InflowStage::Restore { .. } => Self::Restoring(Box::new(inflow)),
-            InflowStage::Standby { .. } => Self::Standby(Box::new(inflow)),
+            InflowStage::Restore { .. } => Self::Restoring(Box::new(inflow), guard),
+            InflowStage::Standby { .. } => Self::Standby(Box::new(inflow), guard),
         }
     }
 }
@@ -62,18 +58,19 @@ impl Volume {
         use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby};
         let name = self.name.clone();
         self.role = match (&self.role, change) {
-            (Primary, BeginInflow(inflow))
-            | (Primary | Restoring(_) | Standby(_), FindInflow(inflow)) => VolumeRole::with(inflow),
-            (Restoring(_) | Standby(_), EndInflow) => Primary,
+            (Primary, BeginInflow(inflow)) => VolumeRole::with(inflow, InflowGuard::Unmarked),
+            (Primary | Restoring(..) | Standby(..), FindInflow(inflow)) => {
+                VolumeRole::with(inflow, InflowGuard::Marked)
+            }
+            (Restoring(..) | Standby(..), EndInflow) => Primary,
             (_, Retain) => Retained,
             // Accept this as a retry by an engine that missed the first response.
             (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
-            (Restoring(_), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
-            (Standby(_), BeginInflow(_)) => return Err(BackupRejection::Standby(name).into()),
+            (Restoring(..), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
+            (Standby(..), BeginInflow(_)) => return Err(BackupRejection::Standby(name).into()),
             (SnapshotView, _) => return Err(SnapshotRejection::ReadOnly(name).into()),
             (Retained, _) => return Err(SnapshotRejection::Retained(name).into()),
         };
-        self.inflow_guard = Default::default();
         Ok(())
     }
 
@@ -86,7 +83,7 @@ impl Volume {
     /// Whether the volume is a standby, which replicates a stored volume from a backup target.
     #[must_use]
     pub fn is_standby(&self) -> bool {
-        matches!(self.role, VolumeRole::Standby(_))
+        matches!(self.role, VolumeRole::Standby(..))
     }
 
     /// Whether the cluster keeps the volume for itself: it is a snapshot view that no user has
@@ -106,29 +103,36 @@ impl Volume {
     #[must_use]
     pub fn inflow(&self) -> Option<&Inflow> {
         match &self.role {
-            VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(inflow),
+            VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => Some(inflow),
             VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
+        }
+    }
+
+    /// What is known about the marker of the inflow. A volume without an inflow is unmarked.
+    #[must_use]
+    pub fn inflow_guard(&self) -> InflowGuard {
+        match self.role {
+            VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) => guard,
+            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => {
+                InflowGuard::Unmarked
+            }
+        }
+    }
+
+    /// Replaces the guard of the inflow, if there is one.
+    pub(crate) fn set_inflow_guard(&mut self, new: InflowGuard) {
+        if let VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) = &mut self.role {
+            *guard = new;
         }
     }
 
     /// The progress of the inflow. The caller must keep its variant.
     pub(crate) fn inflow_stage_mut(&mut self) -> Option<&mut InflowStage> {
         match &mut self.role {
-            VolumeRole::Restoring(inflow) | VolumeRole::Standby(inflow) => Some(&mut inflow.stage),
+            VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => {
+                Some(&mut inflow.stage)
+            }
             VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
         }
     }
-}
-
-pub(super) fn write(volume: &Volume, out: &mut Vec<u8>) {
-    record::write_optional(out, RETAINED_TAG, &volume.is_retained());
-    record::write_optional(out, INFLOW_TAG, &volume.inflow());
-}
-
-pub(super) fn read(volume: &Volume, records: &mut Records<'_>) -> Result<VolumeRole, DecodeError> {
-    let inflow: Option<Inflow> = records.optional(INFLOW_TAG)?;
-    Ok(match records.optional(RETAINED_TAG)? {
-        true => VolumeRole::Retained,
-        false => inflow.map_or_else(|| VolumeRole::initial(&volume.name), VolumeRole::with),
-    })
 }

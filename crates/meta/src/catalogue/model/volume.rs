@@ -1,10 +1,9 @@
 //! Volumes and their replica sets.
 
-use super::{InflowGuard, VolumeRole, role};
+use super::{BackupState, ViewJobs, VolumeRole};
 use crate::{
-    AttachmentGeneration, BackupJob, BackupResult, BackupSchedule, CloneOrigin, PlacementRules,
-    Protection, Schedule, SnapshotName, TargetName, UnconfirmedVolume, VolumeName,
-    VolumeReservations, VolumeSummary, record::fields,
+    AttachmentGeneration, CloneOrigin, PlacementRules, Schedules, UnconfirmedVolume, VolumeName,
+    VolumeReservations, VolumeSummary,
 };
 use holdfast_types::{
     AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, Qos, ReplicaId, SnapshotId,
@@ -13,7 +12,7 @@ use holdfast_types::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Everything that the catalogue records about a volume.
+/// Everything that the catalogue records about a volume. `volume_record.rs` stores each field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
     /// The id, which is never reused.
@@ -77,37 +76,14 @@ pub struct Volume {
     /// Whether the replicas may have other snapshots than the catalogue lists, because one of the
     /// two was recovered. An engine compares them before any snapshot is used.
     pub snapshots_unchecked: bool,
-    /// The snapshot schedules.
-    pub schedules: BTreeMap<SnapshotName, Schedule>,
-    /// The calendars and selectors of the snapshot, backup and drill schedules that have any.
-    pub schedule_options: BTreeMap<crate::ScheduleKey, crate::ScheduleOptions>,
-    /// The schedules of restore drills.
-    pub drill_schedules: BTreeMap<SnapshotName, BackupSchedule>,
-    /// The restore drills of the volume's backups in each target.
-    pub drills: BTreeMap<TargetName, crate::DrillState>,
-    /// The restore drill that reads this snapshot view.
-    pub drill_job: Option<crate::DrillJob>,
+    /// The schedules of snapshots, backups and restore drills.
+    pub schedules: Schedules,
     /// Descriptive labels, such as the Kubernetes claim. They do not affect the volume.
     pub labels: BTreeMap<String, String>,
-    /// The backups that are read from this snapshot view.
-    pub backup_jobs: Vec<BackupJob>,
-    /// The latest results of the volume's backups to each target.
-    pub backup_results: BTreeMap<TargetName, BackupResult>,
-    /// What each target is known to hold. See [`Self::backup_check`].
-    pub backup_checks: BTreeMap<TargetName, crate::BackupCheck>,
-    /// The backup schedules.
-    pub backup_schedules: BTreeMap<SnapshotName, BackupSchedule>,
-    /// The continuous protection. It begins when the inflow has ended.
-    pub protection: Option<Protection>,
-    /// What is known about the marker of the inflow.
-    pub inflow_guard: InflowGuard,
-    /// The state that a restore has copied, or in which a standby was promoted, in the JSON format
-    /// of `holdfast-backup`.
-    pub copied_state: Option<String>,
-    /// The stored volumes that this volume took over as a standby. See [`Self::repository`].
-    pub repositories: BTreeMap<TargetName, VolumeId>,
-    /// The source from which the volume was restored. It identifies a retried restore request.
-    pub restored_from: Option<String>,
+    /// The volume's relation to backup targets.
+    pub backups: BackupState,
+    /// The jobs that read this volume. Only a snapshot view gets any.
+    pub jobs: ViewJobs,
     /// The volume's QoS limits and weight.
     pub qos: Qos,
     /// Whether the catalogue rejects the volume's deletion.
@@ -117,60 +93,6 @@ pub struct Volume {
     /// an earlier attachment.
     pub nvme_paths: BTreeSet<NodeId>,
 }
-
-fields!(Volume {
-    required: {
-        1 => id,
-        2 => name,
-        3 => size_bytes,
-        4 => logical_block_bytes,
-        5 => history,
-        6 => epoch,
-        7 => attached,
-        8 => set,
-        9 => replicas,
-        10 => min_replicas,
-        11 => phase,
-    }
-    optional: {
-        12 => maintenance_node,
-        13 => relays,
-        14 => engine_move,
-        15 => reservations,
-        16 => unconfirmed,
-        17 => rules,
-        18 => replica_moves,
-        19 => attachment_generation,
-        20 => shared_attachments,
-        21 => keep_local,
-        22 => wrapped_key,
-        23 => readers,
-        24 => origin,
-        25 => key_owner,
-        27 => revert,
-        28 => reverted_to,
-        29 => snapshots_unchecked,
-        30 => schedules,
-        31 => labels,
-        32 => backup_jobs,
-        33 => backup_results,
-        34 => backup_schedules,
-        35 => protection,
-        37 => repositories,
-        38 => restored_from,
-        39 => qos,
-        40 => inflow_guard,
-        41 => copied_state,
-        44 => backup_checks,
-        48 => schedule_options,
-        49 => drill_schedules,
-        50 => drills,
-        51 => drill_job,
-        56 => deletion_protection,
-        57 => nvme_paths,
-    }
-    custom: { role in role }
-});
 
 /// The fields that a summary lacks get their defaults. If the summary comes from a command's
 /// outcome, read the real values of those fields from the catalogue.
@@ -206,21 +128,10 @@ impl From<VolumeSummary> for Volume {
             revert: None,
             reverted_to: None,
             snapshots_unchecked: false,
-            schedules: BTreeMap::new(),
-            schedule_options: BTreeMap::new(),
-            drill_schedules: BTreeMap::new(),
-            drills: BTreeMap::new(),
-            drill_job: None,
+            schedules: Schedules::default(),
             labels: BTreeMap::new(),
-            backup_jobs: Vec::new(),
-            backup_results: BTreeMap::new(),
-            backup_checks: BTreeMap::new(),
-            backup_schedules: BTreeMap::new(),
-            protection: None,
-            inflow_guard: InflowGuard::Unmarked,
-            copied_state: None,
-            repositories: BTreeMap::new(),
-            restored_from: None,
+            backups: BackupState::default(),
+            jobs: ViewJobs::default(),
             qos: Qos::default(),
             deletion_protection: false,
             nvme_paths: BTreeSet::new(),

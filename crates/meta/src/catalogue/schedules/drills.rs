@@ -1,10 +1,7 @@
 //! Restore drills. The request and the result are stored with the volume, and the comparison job
 //! with a snapshot view. If another command removes that view, the leader restarts the drill.
 
-use crate::{
-    Catalogue, NewClone, Rejected, SnapshotName, SnapshotRejection, TargetName, Volume,
-    catalogue::IndexKey,
-};
+use crate::{Catalogue, NewClone, Rejected, SnapshotName, TargetName, Volume, catalogue::IndexKey};
 use holdfast_types::{SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +60,19 @@ pub enum DrillChange {
     End(Option<Result<DrillSuccess, String>>),
 }
 
+impl Volume {
+    /// The restore drills of the volume's backups in `target`, once one has been requested.
+    #[must_use]
+    pub fn drill(&self, target: &TargetName) -> Option<&DrillState> {
+        self.backups.targets.get(target)?.drill.as_ref()
+    }
+
+    /// [`Self::drill`] for every target.
+    pub fn drills(&self) -> impl Iterator<Item = (&TargetName, &DrillState)> {
+        self.backups.targets.keys().filter_map(|target| Some((target, self.drill(target)?)))
+    }
+}
+
 impl Catalogue {
     /// The snapshot view that runs a drill of `volume`. A volume has at most one.
     #[must_use]
@@ -83,8 +93,8 @@ impl Catalogue {
         change: &DrillChange,
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
-        let state =
-            volume.drills.get_mut(target).filter(|it| it.requested_ms == Some(requested_ms));
+        let state = volume.backups.targets.get_mut(target).and_then(|it| it.drill.as_mut());
+        let state = state.filter(|it| it.requested_ms == Some(requested_ms));
         match (change, state) {
             (DrillChange::Request(schedule), _) => {
                 self.request_drill(volume, target, requested_ms, schedule.as_ref())?
@@ -129,25 +139,20 @@ impl Catalogue {
         self.backup_target(target)?;
         volume.check_writable()?;
         volume.check_no_inflow()?;
-        if let Some(scheduled) = schedule.and_then(|name| volume.drill_schedules.get_mut(name)) {
+        if let Some(scheduled) = schedule.and_then(|name| volume.schedules.drills.get_mut(name)) {
             scheduled.schedule.last_s = requested_ms / 1000;
         }
-        let has_base =
-            volume.protection.as_ref().is_some_and(|it| it.target == *target && !it.needs_base);
+        let has_base = volume
+            .backups
+            .protection
+            .as_ref()
+            .is_some_and(|it| it.target == *target && !it.needs_base);
         let is_idle = self.backup_jobs(volume.id, target).is_empty();
         // While the first backup is pending, skip a scheduled drill and reject a manual one,
         // instead of recording a failure.
-        if volume
-            .backup_results
-            .get(target)
-            .is_some_and(|it| it.last_ms.is_some() || has_base || is_idle)
-        {
-            volume
-                .drills
-                .entry(target.clone())
-                .or_default()
-                .requested_ms
-                .get_or_insert(requested_ms);
+        let record = volume.backups.targets.get_mut(target);
+        if let Some(record) = record.filter(|it| it.uploaded_ms.is_some() || has_base || is_idle) {
+            record.drill.get_or_insert_default().requested_ms.get_or_insert(requested_ms);
         } else if schedule.is_none() {
             return Err(Rejected::Text(format!(
                 "volume {} has no complete backup in {target}; run `holdfast backup create`",
@@ -167,23 +172,14 @@ impl Catalogue {
         if self.drill_view(volume).is_some() {
             return Ok(());
         }
-        if self.snapshot_view_of(new.snapshot).is_none() {
-            self.create_clone(new)?;
-        }
-        let view = self
-            .snapshot_view_of(new.snapshot)
-            .ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;
-        let mut view = Volume { drill_job: Some(job), ..view.clone() };
-        view.ensure_engine();
-        self.volumes.put(view);
-        Ok(())
+        self.add_to_view(new, |jobs| jobs.drill = Some(job))
     }
 
     /// Postpones the deletion of a backup's snapshot if a drill reads it, and returns whether it
     /// did. A drill that takes longer than the interval between backups could otherwise never end.
     pub(in crate::catalogue) fn keep_for_drill(&mut self, snapshot: SnapshotId) -> bool {
         let Some(mut view) = self.snapshot_view_of(snapshot).cloned() else { return false };
-        let Some(job) = &mut view.drill_job else { return false };
+        let Some(job) = &mut view.jobs.drill else { return false };
         job.is_replaced = true;
         self.volumes.put(view);
         true
@@ -193,7 +189,7 @@ impl Catalogue {
     /// needed.
     pub(super) fn release_drill(&mut self, volume: VolumeId, target: &TargetName) {
         let Some(view) = self.drill_view(volume).cloned() else { return };
-        let Some(job) = view.drill_job.as_ref().filter(|job| job.target == *target) else {
+        let Some(job) = view.jobs.drill.as_ref().filter(|job| job.target == *target) else {
             return;
         };
         let replaced = view.view_origin().filter(|_| job.is_replaced).map(|it| it.snapshot);
@@ -203,11 +199,7 @@ impl Catalogue {
     }
 
     pub(in crate::catalogue) fn drop_drill_job(&mut self, mut view: Volume) {
-        view.drill_job = None;
-        if view.has_transfer() || view.attached.is_some() {
-            self.volumes.put(view);
-        } else {
-            self.purge_volume(view);
-        }
+        view.jobs.drill = None;
+        self.store_or_purge_view(view);
     }
 }

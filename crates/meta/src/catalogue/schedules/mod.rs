@@ -8,7 +8,7 @@ mod model;
 mod recovery;
 
 pub use drills::{DrillChange, DrillJob, DrillState, DrillSuccess};
-pub use model::{ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec};
+pub use model::{ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, Schedules};
 pub use recovery::RECOVERED_LABEL;
 
 use super::snapshots::check_schedule;
@@ -98,7 +98,7 @@ impl Catalogue {
     /// volume takes precedence over one of the same name.
     pub(super) fn select_schedules(&mut self, id: VolumeId) -> Result<(), Rejected> {
         let (volume, cluster) = (self.active(id)?, self.cluster.clone());
-        for (key, options) in &volume.schedule_options {
+        for (key, options) in &volume.schedules.options {
             if !options.selector.is_empty()
                 && !cluster.schedules.get(key).is_some_and(|it| it.selects(&volume))
             {
@@ -133,8 +133,8 @@ impl Catalogue {
             others.map(|(_, it)| it.kept_max()).chain(spec.map(ScheduleSpec::kept_max)).collect();
         check_totals(*action, &format!("volume {}", volume.name), &kept)?;
         match spec.filter(|it| it.options != ScheduleOptions::default()) {
-            Some(spec) => volume.schedule_options.insert(key.clone(), spec.options.clone()),
-            None => volume.schedule_options.remove(key),
+            Some(spec) => volume.schedules.options.insert(key.clone(), spec.options.clone()),
+            None => volume.schedules.options.remove(key),
         };
         self.volumes.put(volume);
         let targeted = spec.and_then(ScheduleSpec::targeted);
@@ -143,7 +143,7 @@ impl Catalogue {
             ScheduleAction::Backup => self.set_backup_schedule(id, name, targeted),
             ScheduleAction::Drill => self
                 .update(id, |volume| {
-                    let new = match (volume.drill_schedules.remove(name), targeted) {
+                    let new = match (volume.schedules.drills.remove(name), targeted) {
                         (Some(old), Some(new)) if old.target == new.target => {
                             Some(BackupSchedule {
                                 schedule: Schedule { last_s: old.schedule.last_s, ..new.schedule },
@@ -152,13 +152,13 @@ impl Catalogue {
                         }
                         (_, new) => new,
                     };
-                    volume.drill_schedules.extend(new.map(|new| (name.clone(), new)));
+                    volume.schedules.drills.extend(new.map(|new| (name.clone(), new)));
                 })
                 .map(drop),
         }
     }
 
-    /// Refuses the removal of a target that a schedule with a selector uses, and drops its drills.
+    /// Refuses the removal of a target that a schedule with a selector uses, and stops its drills.
     pub(super) fn unschedule_target(&mut self, target: &TargetName) -> Result<(), Rejected> {
         if let Some(((action, name), _)) =
             self.selecting_schedules().find(|(_, it)| it.target.as_ref() == Some(target))
@@ -167,17 +167,17 @@ impl Catalogue {
                 "the {action} schedule {name} uses target {target}; remove it first"
             )));
         }
-        for volume in self.select(|it| it.drills.contains_key(target)) {
+        for volume in self.select(|it| it.drill(target).is_some()) {
             self.release_drill(volume.id, target);
-            self.update(volume.id, |it| _ = it.drills.remove(target))?;
         }
         Ok(())
     }
 
-    /// Drops the schedule options and the drills of a deleted volume.
+    /// Drops the schedules and the drills of a deleted volume.
     pub(super) fn unschedule_volume(&mut self, id: VolumeId) -> Result<(), Rejected> {
         self.update(id, |it| {
-            (it.schedule_options, it.drill_schedules, it.drills) = Default::default()
+            it.schedules = Schedules::default();
+            it.backups.targets.values_mut().for_each(|record| record.drill = None);
         })?;
         if self.feature_level() >= crate::FeatureLevel::V6 {
             self.update(id, |it| _ = it.labels.remove(RECOVERED_LABEL))?;

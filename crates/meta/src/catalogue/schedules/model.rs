@@ -65,6 +65,19 @@ impl ScheduleOptions {
     }
 }
 
+/// A volume's schedules. [`Volume::all_schedules`] gives them one form.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Schedules {
+    /// The schedules that take snapshots.
+    pub snapshots: BTreeMap<SnapshotName, Schedule>,
+    /// The schedules that start backups.
+    pub backups: BTreeMap<SnapshotName, BackupSchedule>,
+    /// The schedules that request restore drills.
+    pub drills: BTreeMap<SnapshotName, BackupSchedule>,
+    /// The calendars and selectors of those schedules that have any.
+    pub options: BTreeMap<ScheduleKey, ScheduleOptions>,
+}
+
 /// A complete schedule of any action.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleSpec {
@@ -96,10 +109,11 @@ impl ScheduleSpec {
 impl Volume {
     /// The volume's own schedules and those that select it, by action and name.
     pub fn all_schedules(&self) -> impl Iterator<Item = (ScheduleKey, ScheduleSpec)> {
-        let snapshots = self.schedules.keys().map(|name| (ScheduleAction::Snapshot, name.clone()));
+        let snapshots =
+            self.schedules.snapshots.keys().map(|name| (ScheduleAction::Snapshot, name.clone()));
         let backups =
-            self.backup_schedules.keys().map(|name| (ScheduleAction::Backup, name.clone()));
-        let drills = self.drill_schedules.keys().map(|name| (ScheduleAction::Drill, name.clone()));
+            self.schedules.backups.keys().map(|name| (ScheduleAction::Backup, name.clone()));
+        let drills = self.schedules.drills.keys().map(|name| (ScheduleAction::Drill, name.clone()));
         snapshots
             .chain(backups)
             .chain(drills)
@@ -111,11 +125,11 @@ impl Volume {
     pub fn schedule(&self, key: &ScheduleKey) -> Option<ScheduleSpec> {
         let split = |it: &BackupSchedule| (Some(it.target.clone()), it.schedule);
         let (target, schedule) = match key {
-            (ScheduleAction::Snapshot, name) => (None, *self.schedules.get(name)?),
-            (ScheduleAction::Backup, name) => split(self.backup_schedules.get(name)?),
-            (ScheduleAction::Drill, name) => split(self.drill_schedules.get(name)?),
+            (ScheduleAction::Snapshot, name) => (None, *self.schedules.snapshots.get(name)?),
+            (ScheduleAction::Backup, name) => split(self.schedules.backups.get(name)?),
+            (ScheduleAction::Drill, name) => split(self.schedules.drills.get(name)?),
         };
-        let options = self.schedule_options.get(key).cloned().unwrap_or_default();
+        let options = self.schedules.options.get(key).cloned().unwrap_or_default();
         Some(ScheduleSpec { target, schedule, options })
     }
 
@@ -124,6 +138,6 @@ impl Volume {
     #[must_use]
     pub fn expires_by_count(&self, key: &ScheduleKey) -> bool {
         self.recovered_ms().is_none()
-            && self.schedule_options.get(key).is_none_or(|it| it.keep_periods == [0; 3])
+            && self.schedules.options.get(key).is_none_or(|it| it.keep_periods == [0; 3])
     }
 }

@@ -31,13 +31,14 @@ impl Volume {
     fn note_interrupted(&mut self, job: BackupJob) {
         match &job.kind {
             BackupKind::Scheduled(name) => {
-                if let Some(BackupSchedule { schedule, .. }) = self.backup_schedules.get_mut(name) {
+                if let Some(BackupSchedule { schedule, .. }) = self.schedules.backups.get_mut(name)
+                {
                     schedule.last_s = schedule.last_s.saturating_sub(schedule.interval_s);
                 }
             }
             BackupKind::Base => self.break_protection(),
             BackupKind::Manual => {
-                self.backup_results.entry(job.target).or_default().error = Some(format!(
+                self.target_record(&job.target).error = Some(format!(
                     "backup {} may have been interrupted by the cluster's recovery; make a new backup",
                     job.name
                 ));
@@ -57,7 +58,7 @@ impl Catalogue {
     /// deleted.
     pub(in crate::catalogue) fn recover_schedules(&mut self, incarnation: Incarnation) {
         for mut view in self.select(|it| it.view_origin().is_some()) {
-            let jobs = std::mem::take(&mut view.backup_jobs);
+            let jobs = std::mem::take(&mut view.jobs.backups);
             if let Some(mut source) = view.view_origin().and_then(|it| self.active(it.volume).ok())
             {
                 jobs.into_iter().for_each(|job| source.note_interrupted(job));

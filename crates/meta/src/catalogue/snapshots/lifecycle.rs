@@ -21,7 +21,7 @@ impl Volume {
         match self.role {
             VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
             VolumeRole::SnapshotView => Err(SnapshotRejection::ReadOnly(self.name.clone())),
-            VolumeRole::Primary | VolumeRole::Restoring(_) | VolumeRole::Standby(_) => Ok(()),
+            VolumeRole::Primary | VolumeRole::Restoring(..) | VolumeRole::Standby(..) => Ok(()),
         }
     }
 
@@ -170,7 +170,7 @@ impl Catalogue {
     /// It is attached, being backed up, or the target of a revert.
     pub fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), Rejected> {
         if let Some(view) =
-            self.snapshot_view_of(snapshot.id).filter(|it| !it.backup_jobs.is_empty())
+            self.snapshot_view_of(snapshot.id).filter(|it| !it.jobs.backups.is_empty())
         {
             return Err(BackupRejection::Uploading(view.name.clone()).into());
         }

@@ -104,7 +104,7 @@ impl Catalogue {
         }
         let namesake = label.name.as_ref().and_then(|name| self.group_by_name(name));
         label.group.take_if(|group| namesake.is_some_and(|other| other != *group));
-        label.schedule.take_if(|schedule| !volume.schedules.contains_key(schedule));
+        label.schedule.take_if(|schedule| !volume.schedules.snapshots.contains_key(schedule));
         let stage = match label.name {
             Some(_) => SnapshotStage::Ready(found.lsn),
             None => SnapshotStage::Deleting,

@@ -19,13 +19,11 @@ impl Catalogue {
             volume.replace_attachment(None);
             // A recovered catalogue may still protect a volume that has since been deleted.
             volume.deletion_protection = false;
-            volume.schedules.clear();
-            volume.backup_schedules.clear();
-            (volume.protection, volume.reverted_to) = (None, None);
+            (volume.backups.protection, volume.reverted_to) = (None, None);
         }
         let outcome = self.store(volume);
         self.unschedule_volume(id)?;
-        self.delete_backup_snapshots(id, |_, _| true)?;
+        self.delete_backup_snapshots(id, |_| true)?;
         self.settle_retained(id);
         Ok(outcome)
     }

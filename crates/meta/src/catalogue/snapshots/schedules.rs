@@ -32,13 +32,13 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_writable()?;
-        let old = volume.schedules.remove(name);
+        let old = volume.schedules.snapshots.remove(name);
         if let Some(new) = schedule {
             check_schedule(name, new)?;
             let last_s = old.map_or(new.last_s, |old| old.last_s);
-            volume.schedules.insert(name.clone(), Schedule { last_s, ..new });
-            let kept: u64 = volume.schedules.values().map(|it| u64::from(it.keep)).sum();
-            if volume.schedules.len() > SCHEDULES_PER_VOLUME_MAX || kept > KEEP_MAX {
+            volume.schedules.snapshots.insert(name.clone(), Schedule { last_s, ..new });
+            let kept: u64 = volume.schedules.snapshots.values().map(|it| u64::from(it.keep)).sum();
+            if volume.schedules.snapshots.len() > SCHEDULES_PER_VOLUME_MAX || kept > KEEP_MAX {
                 return Err(Rejected::Snapshot(SnapshotRejection::Limit(format!(
                     "a volume can have {SCHEDULES_PER_VOLUME_MAX} schedules, which together keep \
                      at most {KEEP_MAX} snapshots"
@@ -61,7 +61,7 @@ impl Catalogue {
     pub(super) fn advance_schedule(&mut self, snapshot: &Snapshot) -> Result<(), Rejected> {
         let Some(name) = &snapshot.label.schedule else { return Ok(()) };
         let mut volume = self.active(snapshot.volume)?;
-        let Some(schedule) = volume.schedules.get_mut(name) else { return Ok(()) };
+        let Some(schedule) = volume.schedules.snapshots.get_mut(name) else { return Ok(()) };
         schedule.last_s = snapshot.label.created_ms / 1000;
         let mut own = self.scheduled_snapshots(snapshot.volume, name);
         own.truncate(own.len().saturating_sub(schedule.keep as usize));

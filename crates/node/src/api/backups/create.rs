@@ -87,7 +87,7 @@ async fn fork(opened: &Opened<'_>, volume: &mut Volume) -> Result<(), ErrorBody>
         keep_s: None,
     };
     propose(node, relink).await?;
-    volume.repositories.insert(target.clone(), repository);
+    volume.backups.repositories.insert(target.clone(), repository);
     node.cluster.events.record(format!(
         "volume {}: its backups in {target} continue in the new stored volume {repository}",
         volume.name

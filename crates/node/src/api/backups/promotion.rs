@@ -63,7 +63,7 @@ pub(super) async fn promote(
         return Err(would_lose(prediction, "make the target usable"));
     }
     errors::require_level(&node.cluster, FeatureLevel::V6).await?;
-    let (from, to) = (errors::volume(&node.cluster, name)?.inflow_guard, InflowGuard::Released);
+    let (from, to) = (errors::volume(&node.cluster, name)?.inflow_guard(), InflowGuard::Released);
     propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
     standby.wait().await?;
     standby.result().await
@@ -139,7 +139,7 @@ impl Standby<'_> {
         {
             let stage = volume.inflow().map(|it| &it.stage);
             let is_requested = matches!(stage, Some(InflowStage::Standby { promote: true, .. }))
-                || volume.inflow_guard == InflowGuard::Released;
+                || volume.inflow_guard() == InflowGuard::Released;
             let cause = match self.report().await {
                 None => Some("the volume has no engine".to_owned()),
                 Some(_) if !is_requested => Some("the request was withdrawn".to_owned()),
@@ -167,7 +167,7 @@ impl Standby<'_> {
     /// assessment and the fence.
     async fn result(&self) -> Result<Promotion, ErrorBody> {
         let volume = errors::volume(&self.node.cluster, self.volume.name.as_str())?;
-        let held_ms = volume.copied_state.as_deref().map(|it| Held::parse(it).time_ms);
+        let held_ms = volume.backups.copied.as_ref().map(|it| it.time_ms);
         let mut result = describe(true, held_ms.unwrap_or(0), false);
         if volume.repository(&self.inflow.target) != self.inflow.repository {
             result.summary += ". It has not taken its backups over, so the old cluster can still \
@@ -213,7 +213,7 @@ pub(super) async fn resolve(
     resolve: ResolveVolume,
 ) -> Result<(), ErrorBody> {
     let (volume, from) = (volumes::current(&node.cluster, name).await?, InflowGuard::Doubtful);
-    if volume.inflow_guard != from {
+    if volume.inflow_guard() != from {
         let message = format!("volume {name} has no restore or standby that waits for a decision");
         return Err(ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast backup status`"));
     }

@@ -37,7 +37,7 @@ pub(super) async fn protect(
         }
         protection = Some((opened.name, keep_s));
     }
-    let event = match (&protection, &volume.protection) {
+    let event = match (&protection, &volume.backups.protection) {
         (Some((target, _)), None) => {
             Some(format!("its writes are shipped to {target} from now on"))
         }
@@ -45,7 +45,7 @@ pub(super) async fn protect(
         _ => None,
     };
     let is_abandoned = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
-    let old_target = volume.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
+    let old_target = volume.backups.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
     propose(context, BackupChange::Protect { volume: volume.id, protection }).await?;
     if let Some(target) = old_target {
         // If this fails, the leader stores the settings when the target is back.
@@ -77,7 +77,7 @@ pub(super) async fn status(
 ) -> Result<ProtectionStatus, ErrorBody> {
     latest(context).await;
     let volume = errors::volume(&context.cluster, name)?;
-    let Some(protection) = &volume.protection else {
+    let Some(protection) = &volume.backups.protection else {
         let (message, remedy) =
             (format!("volume {name} is not protected"), "see `holdfast volume protect`");
         return Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup));
@@ -99,7 +99,7 @@ pub(super) async fn status(
     let owner = context.backups.owner(volume.id);
     let has_other_owner = timeline.as_ref().is_ok_and(|it| it.root.check_owner(owner).is_err());
     // The error of a base that is being retried is recorded with the volume.
-    let base_error = volume.backup_results.get(&protection.target).and_then(|it| it.error.clone());
+    let base_error = volume.backup_failure(&protection.target).cloned();
     let base_error = base_error.filter(|_| protection.needs_base);
     let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
     let state = match &report {

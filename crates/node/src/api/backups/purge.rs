@@ -35,7 +35,7 @@ pub(super) async fn purge(
     let (catalogue, is_ours) =
         (context.cluster.catalogue(), owner == context.backups.owner(owner.volume));
     let uses_it = |volume: &&Volume| {
-        let writes = volume.protection.as_ref().is_some_and(|it| it.target == *name)
+        let writes = volume.backups.protection.as_ref().is_some_and(|it| it.target == *name)
             || !catalogue.backup_jobs(volume.id, name).is_empty();
         writes && volume.repository(name) == id
             || volume.inflow().is_some_and(|it| it.repository == id)

@@ -19,7 +19,8 @@ use holdfast_api::types::{
 };
 use holdfast_backup::{Point, Timeline};
 use holdfast_meta::{
-    BackupChange, Command, Inflow, InflowGuard, InflowStage, Rejected, SnapshotLabel, Volume,
+    BackupChange, Command, CopiedState, Inflow, InflowGuard, InflowStage, Rejected, SnapshotLabel,
+    Volume,
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -131,18 +132,17 @@ pub(super) async fn restore(
 /// the newest state changes over time and the name of a deleted backup can be reused.
 fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Point) -> bool {
     let running = held.inflow().and_then(|it| match &it.stage {
-        InflowStage::Restore { point, .. } => Some(point),
+        InflowStage::Restore { point, .. } => Some(CopiedState::from(point.clone())),
         InflowStage::Standby { .. } => None,
     });
-    let has_same_data = match running.or(held.copied_state.as_ref()) {
-        Some(json) => serde_json::from_str::<Point>(json)
-            .is_ok_and(|it| request.at_ms.is_some() || it.has_same_data(point)),
+    let has_same_data = match running.as_ref().or(held.backups.copied.as_ref()) {
+        Some(it) => request.at_ms.is_some() || point.has_data(it.backup, it.replayed_lsn),
         // Release 0.5 did not record which state it restored.
         None => request.at_ms.is_some() || request.backup.is_some(),
     };
     !request.standby
         && !held.is_standby()
-        && held.restored_from.as_deref() == Some(source)
+        && held.backups.restored_from.as_deref() == Some(source)
         && has_same_data
 }
 
@@ -175,7 +175,7 @@ async fn check_cluster(
 fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option<String> {
     let (catalogue, timeline) = (opened.context.cluster.catalogue(), &stored.timeline);
     let is_behind = |it: &Volume| {
-        it.protection.as_ref().is_some_and(|protection| {
+        it.backups.protection.as_ref().is_some_and(|protection| {
             let is_unshipped = it.attached.is_none() && !detached::is_shipped(it, timeline);
             protection.target == opened.name && (protection.needs_base || is_unshipped)
         })
@@ -190,7 +190,7 @@ fn lacks_changes(opened: &Opened<'_>, stored: &Stored, latest: &Point) -> Option
 /// that a catalogue export taken after this request includes that record.
 async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let is_waiting =
-        |it: &Volume| it.inflow().is_some() && it.inflow_guard == InflowGuard::Unmarked;
+        |it: &Volume| it.inflow().is_some() && it.inflow_guard() == InflowGuard::Unmarked;
     let mut catalogues = opened.context.cluster.meta.catalogue();
     let marked = catalogues
         .wait_for(|it| !it.marks_inflows() || !it.find_volume(name).is_some_and(is_waiting));
@@ -201,7 +201,7 @@ async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
 /// `at_ms`. This is best effort.
 async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
     let is_shipping =
-        |it: &Volume| it.protection.as_ref().is_some_and(|it| it.target == opened.name);
+        |it: &Volume| it.backups.protection.as_ref().is_some_and(|it| it.target == opened.name);
     let Some(volume) =
         opened.context.cluster.catalogue().find_volume(source).cloned().filter(is_shipping)
     else {

@@ -170,7 +170,7 @@ pub(super) fn running(
     };
     let jobs = catalogue
         .volumes_with_backups()
-        .flat_map(|it| it.backup_jobs.iter().map(move |job| (it, job)));
+        .flat_map(|it| it.jobs.backups.iter().map(move |job| (it, job)));
     let named = jobs.filter(|(_, job)| job.target == *target && job.name.as_str() == name);
     named
         .filter_map(|(view, job)| describe(view, job))

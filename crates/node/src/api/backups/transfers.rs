@@ -13,24 +13,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What the catalogue records about a volume's backups.
 pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
-    let results = || volume.backup_results.iter().map(|(target, it)| (target.to_string(), it));
-    let drills = volume.drills.iter().filter(|_| !volume.is_standby());
     VolumeBackups {
-        last_ms: results().filter_map(|(target, it)| Some((target, it.last_ms?))).collect(),
-        damage: volume
-            .backup_checks
-            .keys()
-            .filter_map(|it| Some((it.to_string(), volume.backup_damage(it)?.clone())))
-            .collect(),
-        errors: results().filter_map(|(target, it)| Some((target, it.error.clone()?))).collect(),
-        protected_to: volume.protection.as_ref().map(|it| it.target.to_string()),
-        drill_errors: drills
-            .filter_map(|(target, it)| Some((target.to_string(), it.error.clone()?)))
-            .collect(),
+        last_ms: by_target(volume, |target| volume.last_backup_ms(target)),
+        damage: by_target(volume, |target| volume.backup_damage(target).cloned()),
+        errors: by_target(volume, |target| volume.backup_failure(target).cloned()),
+        protected_to: volume.backups.protection.as_ref().map(|it| it.target.to_string()),
+        drill_errors: by_target(volume, |target| {
+            volume.drill(target).filter(|_| !volume.is_standby())?.error.clone()
+        }),
         restoring: volume.inflow().is_some() && !volume.is_standby(),
         standby: volume.is_standby(),
-        restored_from: volume.restored_from.clone(),
+        restored_from: volume.backups.restored_from.clone(),
     }
+}
+
+fn by_target<T>(volume: &Volume, value: impl Fn(&TargetName) -> Option<T>) -> BTreeMap<String, T> {
+    let targets = volume.backups.targets.keys();
+    targets.filter_map(|target| Some((target.to_string(), value(target)?))).collect()
 }
 
 async fn ask(cluster: &Cluster, node: NodeId, query: BackupQuery) -> Vec<TransferReport> {
@@ -94,7 +93,7 @@ pub(in crate::api) async fn of_volumes(
             error: None,
         };
         let mut add = |role, transfer| wanted.push((node, (volume.id, role), transfer, id));
-        for job in &volume.backup_jobs {
+        for job in &volume.jobs.backups {
             let backup = Some(job.name.to_string());
             add(
                 TransferRole::Job(job.id),
@@ -111,7 +110,7 @@ pub(in crate::api) async fn of_volumes(
                     InflowStage::Standby { .. } => new(TransferKind::Standby, &inflow.target),
                 },
             );
-        } else if let Some(protection) = &volume.protection {
+        } else if let Some(protection) = &volume.backups.protection {
             add(TransferRole::Shipper, new(TransferKind::Protection, &protection.target));
         }
     }

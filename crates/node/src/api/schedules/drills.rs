@@ -13,7 +13,7 @@ pub(super) async fn list(
     only: Option<String>,
 ) -> Result<Vec<DrillStatus>, ErrorBody> {
     let of = |volume: &Volume| {
-        volume.drills.keys().map(|target| describe(volume, target)).collect::<Vec<_>>()
+        volume.drills().map(|(target, _)| describe(volume, target)).collect::<Vec<_>>()
     };
     if let Some(name) = only {
         return Ok(of(&volumes::current(&context.cluster, &name).await?));
@@ -41,7 +41,7 @@ pub(super) async fn cancel(
 ) -> Result<(), ErrorBody> {
     let (target, volume): (TargetName, _) =
         (errors::parse(target)?, volumes::current(&context.cluster, name).await?);
-    match volume.drills.get(&target).and_then(|it| it.requested_ms) {
+    match volume.drill(&target).and_then(|it| it.requested_ms) {
         Some(at_ms) => propose(context, &volume, &target, at_ms, DrillChange::End(None)).await,
         None => Ok(()),
     }
@@ -61,7 +61,7 @@ async fn propose(
 
 fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {
     let DrillState { requested_ms, success, error } =
-        volume.drills.get(target).cloned().unwrap_or_default();
+        volume.drill(target).cloned().unwrap_or_default();
     let last_success =
         success.map(|DrillSuccess { backup, ended_ms, duration_ms, data_bytes, compared }| {
             DrillResult { backup, ended_ms, duration_ms, data_bytes, compared }

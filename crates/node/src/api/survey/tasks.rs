@@ -199,7 +199,7 @@ impl Finder<'_> {
         } else if let Some(node) = volume.engine_move {
             self.add(subject, TaskKind::EngineMove, self.waits_for([node]), (node, volume.epoch));
         }
-        for target in volume.backup_results.keys() {
+        for target in volume.backups.targets.keys() {
             let checked_ms = volume.backup_check(target).map_or(0, |it| it.daily.0);
             if checked_ms > 0 && self.evidence.now_ms.saturating_sub(checked_ms) > CHECK_OVERDUE_MS
             {

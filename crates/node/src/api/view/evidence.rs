@@ -78,7 +78,7 @@ impl ClusterView {
             Subject::Target(name) => {
                 let (target, _) =
                     self.catalogue.backup_targets().find(|(it, _)| it.as_str() == name)?;
-                concerns(&|it| it.backup_results.contains_key(target)).then(|| name.clone())
+                concerns(&|it| it.backups.targets.contains_key(target)).then(|| name.clone())
             }
             _ => None,
         };

@@ -69,7 +69,7 @@ async fn check_due(backups: &Backups) {
         let volumes: Vec<_> =
             catalogue.volumes_with_backups().filter(|it| !it.is_standby()).collect();
         for volume in volumes {
-            for target in volume.backup_results.keys() {
+            for target in volume.backups.targets.keys() {
                 let key = (target.clone(), volume.repository(target));
                 if cluster.meta.status().leader != Some(cluster.me.id)
                     || not_before_ms.contains_key(&key)

@@ -113,7 +113,7 @@ async fn collection(
             volume.name
         )));
     }
-    let protection = catalogue.volume(owner.volume).and_then(|it| it.protection.as_ref());
+    let protection = catalogue.volume(owner.volume).and_then(|it| it.backups.protection.as_ref());
     // Treat other clusters' volumes as protected, because only the owner knows when that ends.
     let protected = !is_ours
         || protection.is_some_and(|it| it.target == *name)

@@ -65,8 +65,7 @@ fn startable(
             begun += 1;
         } else if volume.unconfirmed.is_none() && !volume.snapshots_unchecked {
             let requests = volume
-                .drills
-                .iter()
+                .drills()
                 .filter_map(|(target, it)| Some((it.requested_ms?, volume.id, target.clone())));
             waiting.extend(requests.min());
         }
@@ -79,7 +78,7 @@ fn startable(
 /// Runs the comparisons of a snapshot view, until it is dropped.
 pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
     let job_of = |view: &Volume| {
-        let job = view.drill_job.as_ref()?;
+        let job = view.jobs.drill.as_ref()?;
         Some((view.view_origin()?.volume, job.target.clone(), job.requested_ms, job.backup))
     };
     loop {
@@ -121,7 +120,7 @@ struct Drill {
 
 impl Drill {
     fn is_requested(&self, catalogue: &Catalogue) -> bool {
-        let state = catalogue.volume(self.volume).and_then(|it| it.drills.get(&self.target));
+        let state = catalogue.volume(self.volume).and_then(|it| it.drill(&self.target));
         state.is_some_and(|it| it.requested_ms == Some(self.requested_ms))
     }
 
@@ -147,8 +146,9 @@ impl Drill {
         })?;
         let catalogue = cluster.catalogue();
         let result =
-            catalogue.volume(self.volume).and_then(|it| it.backup_results.get(&self.target));
-        if root.follows_lost_root() && result.and_then(|it| it.last_ms) > Some(backup.taken_ms) {
+            catalogue.volume(self.volume).and_then(|it| it.backups.targets.get(&self.target));
+        if root.follows_lost_root() && result.and_then(|it| it.uploaded_ms) > Some(backup.taken_ms)
+        {
             return Err(Error::NotRestorable("the root that lists the newest backup is missing or damaged; run `holdfast backup \
                  verify`, and make a new backup".into()));
         }

@@ -70,11 +70,11 @@ impl Task<'_> {
     async fn retry<T, F: Future<Output = Result<T>>>(&self, mut attempt: impl FnMut() -> F) -> T {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
-            let guard = self.replicas().record().ok().map(|it| it.inflow_guard);
+            let guard = self.replicas().record().ok().map(|it| it.inflow_guard());
             if let Some(done) = self.check(attempt().await) {
                 return done;
             }
-            let decided = |it: &Volume| (Some(it.inflow_guard) != guard).then_some(());
+            let decided = |it: &Volume| (Some(it.inflow_guard()) != guard).then_some(());
             let mut touched = self.touched.clone();
             let _ =
                 timeout(backoff.next_delay(), self.engine.wait_for(&mut touched, decided)).await;

@@ -29,7 +29,7 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The target that the volume's changes are to be shipped to now.
 pub(super) fn wanted(volume: &Volume) -> Option<&TargetName> {
-    volume.protection.as_ref().filter(|_| volume.inflow().is_none()).map(|it| &it.target)
+    volume.backups.protection.as_ref().filter(|_| volume.inflow().is_none()).map(|it| &it.target)
 }
 
 /// The target that is [`wanted`], and the stored volume in it.
@@ -167,7 +167,8 @@ impl Shipper {
             tokio::time::sleep(EVENT_INTERVAL).await;
             let status = shipment.status();
             // A check that has found damage asks for a base in the catalogue.
-            let protection = cluster.volume(self.engine.volume).and_then(|it| it.protection);
+            let protection =
+                cluster.volume(self.engine.volume).and_then(|it| it.backups.protection);
             if protection.is_some_and(|it| it.needs_base)
                 && (!status.needs_base || status.error.is_some())
             {
@@ -215,7 +216,7 @@ impl Protected for Shipper {
     fn keep_ms(&self) -> u64 {
         let catalogue = self.engine.backups.cluster.catalogue();
         if let Some(protection) =
-            catalogue.volume(self.engine.volume).and_then(|it| it.protection.as_ref())
+            catalogue.volume(self.engine.volume).and_then(|it| it.backups.protection.as_ref())
         {
             self.keep_ms.store(protection.keep_s * 1000, Relaxed);
         }
@@ -265,7 +266,8 @@ impl Protected for Shipper {
     fn set_needs_base(&self, needs_base: bool) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Engine { volume, epoch, .. } = self.engine;
-            let stored = self.engine.backups.cluster.volume(volume).and_then(|it| it.protection);
+            let stored =
+                self.engine.backups.cluster.volume(volume).and_then(|it| it.backups.protection);
             match stored.is_some_and(|it| it.needs_base != needs_base) {
                 true => {
                     self.engine

@@ -74,8 +74,8 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
             (*id == current && since_ms.is_none(), *since_ms, *id == current)
         });
         let Some((_, repository, keep_s)) = chosen else { continue };
-        let keep_s = keep_s.filter(|_| volume.protection.is_none());
-        if repository != current || keep_s.is_some() || !volume.backup_results.contains_key(target)
+        let keep_s = keep_s.filter(|_| volume.backups.protection.is_none());
+        if repository != current || keep_s.is_some() || !volume.backups.targets.contains_key(target)
         {
             let change = BackupChange::Relink {
                 volume: volume.id,

@@ -9,7 +9,7 @@ use holdfast_types::VolumeId;
 /// The schedule of `job`, unless it was removed or has another target by now.
 fn schedule_of(volume: &Volume, job: &BackupJob) -> Option<ScheduleKey> {
     let BackupKind::Scheduled(name) = &job.kind else { return None };
-    (volume.backup_schedules.get(name)?.target == job.target)
+    (volume.schedules.backups.get(name)?.target == job.target)
         .then(|| (ScheduleAction::Backup, name.clone()))
 }
 

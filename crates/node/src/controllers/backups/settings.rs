@@ -48,7 +48,7 @@ async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut St
         it.phase == LifecyclePhase::Active && !it.is_retained() && it.inflow().is_none()
     };
     for volume in catalogue.volumes_with_backups().filter(is_live).filter(is_confirmed) {
-        for target in volume.backup_results.keys() {
+        for target in volume.backups.targets.keys() {
             // A running backup will overwrite the stored settings with those from its start, so it
             // has to finish first.
             if catalogue.writable_target(target).is_err()
@@ -122,7 +122,7 @@ fn stored_schedules(
 
 /// What a restore from `target` needs to recreate `volume`.
 fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
-    let protection = volume.protection.as_ref().filter(|it| it.target == *target);
+    let protection = volume.backups.protection.as_ref().filter(|it| it.target == *target);
     let mut labels = volume.labels.clone();
     labels.remove(PODS_LABEL);
     labels.remove(RECOVERED_LABEL);

@@ -19,7 +19,7 @@ pub(super) async fn follow(engine: &Engine, mut touched: watch::Receiver<()>) {
     let (mut started, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     loop {
         let new_job = |view: &Volume| {
-            let job = view.backup_jobs.iter().find(|job| !started.contains(&job.id))?;
+            let job = view.jobs.backups.iter().find(|job| !started.contains(&job.id))?;
             Some((job.clone(), view.origin.clone()?))
         };
         tokio::select! {
@@ -40,7 +40,7 @@ async fn run_job(
     mut touched: watch::Receiver<()>,
 ) -> u64 {
     let upload = Upload { engine, job: &job, origin };
-    let is_over = |view: &Volume| (!view.backup_jobs.contains(&job)).then_some(());
+    let is_over = |view: &Volume| (!view.jobs.backups.contains(&job)).then_some(());
     tokio::select! {
         biased;
         () = engine.wait_for(&mut touched, is_over) => {}

@@ -165,7 +165,7 @@ fn a_standby_is_not_attached_and_only_its_current_engine_reports() {
         Change::EndInflow { volume: VOLUME, epoch: Epoch::new(1), keep_s: Some(60) },
     );
     assert_eq!(demo(&catalogue).repository(&target()), repository);
-    assert!(demo(&catalogue).protection.as_ref().is_some_and(|it| it.needs_base));
+    assert!(demo(&catalogue).backups.protection.as_ref().is_some_and(|it| it.needs_base));
     catalogue.apply(&attach(1)).unwrap();
 }
 
@@ -194,8 +194,8 @@ fn role_changes_follow_the_transition_table_and_roles_round_trip() {
         ('P', Role::Primary, "RSPD"),
         ('E', Role::SnapshotView, "--ED"),
         ('D', Role::Retained, "--DD"),
-        ('R', Role::Restoring(restore.clone().into()), "-SPD"),
-        ('S', Role::Standby(follow.clone().into()), "-SPD"),
+        ('R', Role::Restoring(restore.clone().into(), crate::InflowGuard::Unmarked), "-SPD"),
+        ('S', Role::Standby(follow.clone().into(), crate::InflowGuard::Marked), "-SPD"),
     ];
     let changes = [
         RoleChange::BeginInflow(restore),
@@ -227,7 +227,7 @@ fn a_recovery_leaves_an_unmarked_standby_in_doubt_and_cancels_its_promotion() {
     assert!(!catalogue.marks_inflows());
     catalogue.mark_all_unconfirmed(crate::Incarnation::FIRST);
     assert!(catalogue.marks_inflows());
-    assert_eq!(demo(&catalogue).inflow_guard, crate::InflowGuard::Doubtful);
+    assert_eq!(demo(&catalogue).inflow_guard(), crate::InflowGuard::Doubtful);
     let stage = &demo(&catalogue).inflow().unwrap().stage;
     assert!(matches!(stage, InflowStage::Standby { promote: false, .. }));
 }

@@ -35,7 +35,7 @@ fn a_replaced_snapshot_stays_until_its_drill_ends() {
     assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
     run(&mut catalogue, step(7, DrillChange::End(Some(Err("lost".into())))));
     assert_eq!(listed(&catalogue), ["demo@s2"]);
-    assert_eq!(demo(&catalogue).drills[&target()].error.as_deref(), Some("lost"));
+    assert_eq!(demo(&catalogue).drill(&target()).unwrap().error.as_deref(), Some("lost"));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_recovery_ends_running_backups_and_keeps_their_snapshots() {
     begin_backup(&mut catalogue, 2, true);
     let catalogue = catalogue.restored(Incarnation::FIRST, Incarnation(5000));
     assert!(catalogue.backup_jobs(VOLUME, &target()).is_empty());
-    assert!(demo(&catalogue).backup_results[&target()].error.as_ref().unwrap().contains("b2"));
+    assert!(demo(&catalogue).backups.targets[&target()].error.as_ref().unwrap().contains("b2"));
     assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
     assert_eq!(demo(&catalogue).recovered_ms(), Some(5));
 }

@@ -35,7 +35,7 @@ fn retention_deletes_only_the_oldest_snapshots_of_its_own_schedule() {
     scheduled(&mut catalogue, 2, "daily");
     (3..=5).for_each(|n| scheduled(&mut catalogue, n, "hourly"));
     assert_eq!(listed(&catalogue), ["demo@manual", "demo@s2", "demo@s4", "demo@s5"]);
-    assert_eq!(demo(&catalogue).schedules[&"hourly".parse().unwrap()].due_s(), 6 * 3600);
+    assert_eq!(demo(&catalogue).schedules.snapshots[&"hourly".parse().unwrap()].due_s(), 6 * 3600);
 
     let name = "hourly".parse().unwrap();
     apply(&mut catalogue, SnapshotChange::SetSchedule { volume: VOLUME, name, schedule: None });
@@ -107,7 +107,7 @@ fn a_selector_follows_the_labels_and_yields_to_the_volume() {
             "{command:?}"
         );
     }
-    assert!(demo(&catalogue).schedule_options.is_empty());
+    assert!(demo(&catalogue).schedules.options.is_empty());
     reject(&mut catalogue, &put(None, 1, 1000));
 }
 

@@ -45,7 +45,7 @@ impl Task<'_> {
         if replicas.reconcile_markers(&volume, &snapshots).await? {
             return Ok(Start::Replaced);
         }
-        let (mut found, from) = (markers(&snapshots), volume.inflow_guard);
+        let (mut found, from) = (markers(&snapshots), volume.inflow_guard());
         *self.markers.lock() = found.iter().map(|(id, _)| *id).collect();
         match from {
             _ if !found.is_empty() => {}

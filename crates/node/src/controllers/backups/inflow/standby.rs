@@ -42,7 +42,7 @@ impl Task<'_> {
         };
         self.report(held);
         let mut touched = self.touched.clone();
-        let is_released = |it: &Volume| (it.inflow_guard == InflowGuard::Released).then_some(());
+        let is_released = |it: &Volume| (it.inflow_guard() == InflowGuard::Released).then_some(());
         let repository = tokio::select! {
             biased;
             () = self.engine.wait_for(&mut touched, is_released) => return self.release(held).await,

@@ -1,0 +1,82 @@
+//! The parts of a volume's record that only backups use.
+
+use crate::{BackupCheck, BackupJob, DrillJob, DrillState, Protection, TargetName};
+use holdfast_types::VolumeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A volume's relation to backup targets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupState {
+    /// The record of each target that the volume has used. It is removed with the target.
+    pub targets: BTreeMap<TargetName, TargetRecord>,
+    /// The stored volumes whose id is not the volume's own, such as one that it took over as a
+    /// standby. An entry outlives its target, which may be added again. See
+    /// [`Volume::repository`](crate::Volume::repository).
+    pub repositories: BTreeMap<TargetName, VolumeId>,
+    /// The continuous protection. It begins when the inflow has ended.
+    pub protection: Option<Protection>,
+    /// The source from which the volume was restored. It identifies a retried restore request.
+    pub restored_from: Option<String>,
+    /// The state that a restore has copied, or in which a standby was promoted.
+    pub copied: Option<CopiedState>,
+}
+
+/// What the catalogue knows about a volume's backups in one target.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TargetRecord {
+    /// The Unix time of the newest backup that this cluster has uploaded. Bases do not count. The
+    /// backup may have been deleted since, so reports use
+    /// [`Volume::last_backup_ms`](crate::Volume::last_backup_ms).
+    pub uploaded_ms: Option<u64>,
+    /// Why the last attempt at a backup failed. Reports use
+    /// [`Volume::backup_failure`](crate::Volume::backup_failure).
+    pub error: Option<String>,
+    /// See [`Volume::backup_check`](crate::Volume::backup_check).
+    pub check: Option<BackupCheck>,
+    /// The restore drills, once one has been requested.
+    pub drill: Option<DrillState>,
+}
+
+/// The jobs that read a snapshot view. The node that runs the view's engine performs them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewJobs {
+    /// The backups that have yet to be uploaded.
+    pub backups: Vec<BackupJob>,
+    /// The restore drill that compares a backup with the view.
+    pub drill: Option<DrillJob>,
+}
+
+/// The state of its source that a volume has received from a backup target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct CopiedState {
+    /// The volume has every write that its source acknowledged before this Unix time. Zero means
+    /// unknown.
+    pub time_ms: u64,
+    /// The id of the backup that the state starts from. Zero means unknown.
+    pub backup: u64,
+    /// The last LSN that a restore has replayed on top of that backup.
+    pub replayed_lsn: Option<u64>,
+    /// The text of the [`InflowStage`](crate::InflowStage), which is the stored form. Release 0.6
+    /// needs all of it.
+    stored: String,
+}
+
+impl From<String> for CopiedState {
+    fn from(stored: String) -> Self {
+        let json: serde_json::Value = serde_json::from_str(&stored).unwrap_or_default();
+        Self {
+            time_ms: json["time_ms"].as_u64().unwrap_or(0),
+            backup: json["backup"].as_u64().unwrap_or(0),
+            replayed_lsn: json["log"]["last_lsn"].as_u64(),
+            stored,
+        }
+    }
+}
+
+impl From<CopiedState> for String {
+    fn from(state: CopiedState) -> Self {
+        state.stored
+    }
+}

@@ -1,0 +1,155 @@
+//! The stored form of a [`Volume`]: one flat list of tagged fields (`docs/format/meta.md`).
+//!
+//! The rules of [`fields!`](crate::record::fields) apply. That macro does not fit here, because a
+//! volume groups its fields differently from their stored form.
+
+use super::{BackupState, TargetRecord, ViewJobs, Volume, VolumeRole};
+use crate::{
+    Inflow, Schedules, TargetName, VolumeName,
+    raft::snapshot::DecodeError,
+    record::{Fields, Records, value, write_optional, write_value},
+};
+use std::collections::BTreeMap;
+
+type ByTarget<T> = BTreeMap<TargetName, T>;
+
+impl Fields for Volume {
+    fn write(&self, out: &mut Vec<u8>) {
+        let targets = &self.backups.targets;
+        write_value(out, 1, &self.id);
+        write_value(out, 2, &self.name);
+        write_value(out, 3, &self.size_bytes);
+        write_value(out, 4, &self.logical_block_bytes);
+        write_value(out, 5, &self.history);
+        write_value(out, 6, &self.epoch);
+        write_value(out, 7, &self.attached);
+        write_value(out, 8, &self.set);
+        write_value(out, 9, &self.replicas);
+        write_value(out, 10, &self.min_replicas);
+        write_value(out, 11, &self.phase);
+        write_optional(out, 12, &self.maintenance_node);
+        write_optional(out, 13, &self.relays);
+        write_optional(out, 14, &self.engine_move);
+        write_optional(out, 15, &self.reservations);
+        write_optional(out, 16, &self.unconfirmed);
+        write_optional(out, 17, &self.rules);
+        write_optional(out, 18, &self.replica_moves);
+        write_optional(out, 19, &self.attachment_generation);
+        write_optional(out, 20, &self.shared_attachments);
+        write_optional(out, 21, &self.keep_local);
+        write_optional(out, 22, &self.wrapped_key);
+        write_optional(out, 23, &self.readers);
+        write_optional(out, 24, &self.origin);
+        write_optional(out, 25, &self.key_owner);
+        write_optional(out, 27, &self.revert);
+        write_optional(out, 28, &self.reverted_to);
+        write_optional(out, 29, &self.snapshots_unchecked);
+        write_optional(out, 30, &self.schedules.snapshots);
+        write_optional(out, 31, &self.labels);
+        write_optional(out, 32, &self.jobs.backups);
+        write_optional(out, 33, &column(targets, |it| Some((it.uploaded_ms, &it.error))));
+        write_optional(out, 34, &self.schedules.backups);
+        write_optional(out, 35, &self.backups.protection);
+        write_optional(out, 37, &self.backups.repositories);
+        write_optional(out, 38, &self.backups.restored_from);
+        write_optional(out, 39, &self.qos);
+        write_optional(out, 40, &self.inflow_guard());
+        write_optional(out, 41, &self.backups.copied);
+        write_optional(out, 44, &column(targets, |it| it.check.as_ref()));
+        write_optional(out, 48, &self.schedules.options);
+        write_optional(out, 49, &self.schedules.drills);
+        write_optional(out, 50, &column(targets, |it| it.drill.as_ref()));
+        write_optional(out, 51, &self.jobs.drill);
+        write_optional(out, 56, &self.deletion_protection);
+        write_optional(out, 57, &self.nvme_paths);
+        write_optional(out, 26, &self.is_retained());
+        write_optional(out, 36, &self.inflow());
+    }
+
+    fn read(payload: &[u8]) -> Result<Self, DecodeError> {
+        let mut records = Records::parse(payload)?;
+        let name = value(records.one(2)?)?;
+        let volume = Self {
+            id: value(records.one(1)?)?,
+            role: read_role(&name, &mut records)?,
+            name,
+            size_bytes: value(records.one(3)?)?,
+            logical_block_bytes: value(records.one(4)?)?,
+            history: value(records.one(5)?)?,
+            epoch: value(records.one(6)?)?,
+            attached: value(records.one(7)?)?,
+            set: value(records.one(8)?)?,
+            replicas: value(records.one(9)?)?,
+            min_replicas: value(records.one(10)?)?,
+            phase: value(records.one(11)?)?,
+            maintenance_node: records.optional(12)?,
+            relays: records.optional(13)?,
+            engine_move: records.optional(14)?,
+            reservations: records.optional(15)?,
+            unconfirmed: records.optional(16)?,
+            rules: records.optional(17)?,
+            replica_moves: records.optional(18)?,
+            attachment_generation: records.optional(19)?,
+            shared_attachments: records.optional(20)?,
+            keep_local: records.optional(21)?,
+            wrapped_key: records.optional(22)?,
+            readers: records.optional(23)?,
+            origin: records.optional(24)?,
+            key_owner: records.optional(25)?,
+            revert: records.optional(27)?,
+            reverted_to: records.optional(28)?,
+            snapshots_unchecked: records.optional(29)?,
+            labels: records.optional(31)?,
+            qos: records.optional(39)?,
+            deletion_protection: records.optional(56)?,
+            nvme_paths: records.optional(57)?,
+
+            schedules: Schedules {
+                snapshots: records.optional(30)?,
+                backups: records.optional(34)?,
+                options: records.optional(48)?,
+                drills: records.optional(49)?,
+            },
+            backups: BackupState {
+                targets: read_targets(&mut records)?,
+                protection: records.optional(35)?,
+                repositories: records.optional(37)?,
+                restored_from: records.optional(38)?,
+                copied: records.optional(41)?,
+            },
+            jobs: ViewJobs { backups: records.optional(32)?, drill: records.optional(51)? },
+        };
+        records.finish("Volume").map(|()| volume)
+    }
+}
+
+/// One field of every target's record, which is stored under a tag of its own.
+fn column<'a, T>(
+    targets: &'a ByTarget<TargetRecord>,
+    field: impl Fn(&'a TargetRecord) -> Option<T>,
+) -> BTreeMap<&'a TargetName, T> {
+    targets.iter().filter_map(|(name, record)| Some((name, field(record)?))).collect()
+}
+
+fn read_targets(records: &mut Records<'_>) -> Result<ByTarget<TargetRecord>, DecodeError> {
+    let results: ByTarget<_> = records.optional(33)?;
+    let mut checks: ByTarget<_> = records.optional(44)?;
+    let mut drills: ByTarget<_> = records.optional(50)?;
+    let join = |(name, (uploaded_ms, error))| {
+        let (check, drill) = (checks.remove(&name), drills.remove(&name));
+        (name, TargetRecord { uploaded_ms, error, check, drill })
+    };
+    Ok(results.into_iter().map(join).collect())
+}
+
+/// A snapshot view has no tag, because its name identifies it.
+fn read_role(name: &VolumeName, records: &mut Records<'_>) -> Result<VolumeRole, DecodeError> {
+    let is_retained: bool = records.optional(26)?;
+    let inflow: Option<Inflow> = records.optional(36)?;
+    let guard = records.optional(40)?;
+    Ok(match inflow {
+        _ if is_retained => VolumeRole::Retained,
+        Some(inflow) => VolumeRole::with(inflow, guard),
+        None => VolumeRole::initial(name),
+    })
+}
