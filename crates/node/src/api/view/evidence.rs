@@ -137,6 +137,7 @@ impl ClusterView {
             not_serving: self.why_not_serving(volume),
             share_error: self.share_error(volume),
             replicas_wanted: volume.replicas.into(),
+            min_replicas: volume.min_replicas.into(),
             replicas: replicas.collect(),
             placement_problem: is_short
                 .then(|| placement::obstacle(&self.catalogue, volume))

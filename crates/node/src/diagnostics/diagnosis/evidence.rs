@@ -96,6 +96,7 @@ pub(crate) struct VolumeEvidence {
     /// Why the volume's NFS share has no server, if it should have one.
     pub(crate) share_error: Option<String>,
     pub(crate) replicas_wanted: usize,
+    pub(crate) min_replicas: usize,
     pub(crate) replicas: Vec<ReplicaEvidence>,
     pub(crate) placement_problem: Option<String>,
     pub(crate) qos: VolumeQos,

@@ -27,6 +27,16 @@ impl VolumeEvidence {
         self.in_sync() * 2 <= self.replicas_wanted
     }
 
+    /// Whether the volume should have several replicas, and only one is in sync.
+    fn runs_on_one_copy(&self) -> bool {
+        self.in_sync() == 1 && self.replicas_wanted > 1
+    }
+
+    /// Whether the volume has current data, but its writes wait for more replicas.
+    fn is_below_minimum(&self) -> bool {
+        self.is_writable && (1..self.min_replicas).contains(&self.in_sync())
+    }
+
     fn severity_of_missing_replica(&self) -> Severity {
         if self.lacks_majority() { Severity::Critical } else { Severity::Warning }
     }
@@ -74,6 +84,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
                  can be recovered."
                 ));
         report.add_for(volume, draft);
+    } else {
+        copies(report, volume);
     }
     space(report, volume);
     if let Some((engine, state)) =
@@ -107,6 +119,36 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         others.for_each(|replica| out_of_sync(report, volume, replica));
         placement(report, volume);
     }
+}
+
+/// Reports a volume that has fewer replicas in sync than its minimum, or only one.
+fn copies(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let VolumeEvidence { name, replicas_wanted: wanted, min_replicas: minimum, .. } = volume;
+    let restore = "Bring back the other replicas, free space on their disks, or add a node for a \
+                   new one.";
+    let (cause, summary, remedy) = if volume.is_below_minimum() {
+        let have = volume.in_sync();
+        (
+            Cause::ReplicaQuorum,
+            format!(
+                "Writes to volume {name} wait, because fewer than {minimum} replicas are in sync."
+            ),
+            format!(
+                "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
+                 `holdfast volume replicas {name} {wanted} --min-replicas {have}`."
+            ),
+        )
+    } else if volume.runs_on_one_copy() {
+        (
+            Cause::Replica,
+            format!("Volume {name} has only one current copy, so one more failure can lose data."),
+            format!("{restore} Until then, do not stop the node of the last copy."),
+        )
+    } else {
+        return;
+    };
+    let draft = Draft::new(cause, Severity::Critical, Component::Cluster, summary);
+    report.add_for(volume, draft.facts([in_sync(volume)]).remedy(remedy));
 }
 
 /// Reports a volume whose writes cannot reach a majority of its voters for lack of space.
@@ -181,11 +223,16 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
     let severity = volume.severity_of_missing_replica();
     let draft = if replica.is_rebuilding() && !replica.lacks_space(evidence) {
         let summary = format!("The replica of volume {name} on {node} is being rebuilt.");
-        let mut draft = Draft::new(Cause::Rebuild, severity, component, summary).symptom(is_explained && rebuild.is_none())
-            .remedy(
-                "No action is needed. The rebuild shares disks and the network with clients, so I/O \
-                 may be slower until it ends. `holdfast top` shows its progress.",
-            );
+        let remedy = if volume.runs_on_one_copy() {
+            "Keep the node of the only current copy running until the rebuild ends, and check with \
+             `holdfast top` that it makes progress."
+        } else {
+            "No action is needed. The rebuild shares disks and the network with clients, so I/O may \
+             be slower until it ends. `holdfast top` shows its progress."
+        };
+        let mut draft = Draft::new(Cause::Rebuild, severity, component, summary)
+            .symptom(is_explained && rebuild.is_none())
+            .remedy(remedy);
         if let Some(rebuild) = rebuild {
             let progress = rebuild.progress;
             let left = progress.left_s.map(|s| time(s.saturating_mul(1_000_000)));

@@ -40,6 +40,20 @@ fn a_volumes_health_follows_from_its_conditions() {
 }
 
 #[test]
+fn one_copy_is_critical_until_a_second_replica_votes() {
+    for (minimum, reason) in [(1, "only one current copy"), (2, "--min-replicas 1")] {
+        let mut evidence = unprobed();
+        evidence.volumes[0].min_replicas = minimum;
+        evidence.volumes[0].replicas[1..].iter_mut().for_each(|it| it.voter = false);
+        let found = Conditions::of(&evidence).health(DB);
+        assert!(found.state == InDanger && found.reason.contains(reason), "{found:?}");
+        assert!(Conditions::of(&evidence).iter().all(|it| !it.remedy.contains("No action")));
+        evidence.volumes[0].replicas[1].voter = true;
+        assert_eq!(Conditions::of(&evidence).state(DB), Rebuilding);
+    }
+}
+
+#[test]
 fn thousands_of_volumes_are_counted_but_not_listed() {
     let mut evidence = unprobed();
     silence(&mut evidence, 3);
