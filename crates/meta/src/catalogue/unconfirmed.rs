@@ -61,7 +61,11 @@ impl Catalogue {
         }
     }
 
-    pub(super) fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
+    /// Checks that a volume is not unconfirmed.
+    ///
+    /// # Errors
+    /// Too few of its replicas have reported their labels.
+    pub fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
         let (Some(unconfirmed), Some(held)) =
             (self.unconfirmed_volume(volume), self.volume(volume))
         else {

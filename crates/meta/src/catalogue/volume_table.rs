@@ -39,6 +39,8 @@ pub(super) enum IndexKey {
     Pins(SnapshotId),
     /// The volume is the view of a snapshot, and is not attached.
     IdleSnapshotView,
+    /// The volume is the view of a snapshot, and is unconfirmed.
+    UnconfirmedSnapshotView,
     /// The volume is retained and checked, and no revert of it is pending or has succeeded.
     Unreverted,
     /// The volume uses a backup target, or has had a backup.
@@ -66,6 +68,8 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
         keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
         let is_idle_view = volume.is_internal() && !volume.has_transfer();
         keys.extend(is_idle_view.then_some(IndexKey::IdleSnapshotView));
+        let is_unconfirmed_view = volume.view_origin().is_some() && volume.unconfirmed.is_some();
+        keys.extend(is_unconfirmed_view.then_some(IndexKey::UnconfirmedSnapshotView));
     }
     if volume.is_retained() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));

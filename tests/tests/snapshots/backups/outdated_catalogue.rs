@@ -68,6 +68,26 @@ fn an_adopted_restore_continues_and_a_deleted_volume_can_be_forgotten() {
 }
 
 #[test]
+fn a_snapshot_that_was_detached_after_the_export_is_served_again() {
+    let rig = CliCluster::start(nodes(1));
+    let model = rig.fill();
+    for name in ["kept", "deleted"] {
+        rig.run(&format!("snapshot create demo {name}"));
+        rig.run(&format!("snapshot attach demo@{name}"));
+    }
+    rig.run("cluster export export");
+    rig.run("snapshot detach demo@kept");
+    rig.run("snapshot detach demo@deleted");
+    rig.run("snapshot delete demo@deleted");
+    rig.until("disk list", |disks| disks[0]["replicas"] == 1);
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    rig.until("volume list", |volumes| volumes[1].is_null());
+    rig.run("snapshot attach demo@kept");
+    rig.check(0, "demo@kept", &model);
+}
+
+#[test]
 fn a_forgotten_export_is_deleted_and_a_forgotten_clone_keeps_its_name() {
     let rig = CliCluster::start(nodes(1));
     let model = rig.fill();

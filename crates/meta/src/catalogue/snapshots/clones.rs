@@ -74,6 +74,11 @@ impl Catalogue {
         self.volumes.find(IndexKey::IdleSnapshotView)
     }
 
+    /// The snapshot views that their replicas have not confirmed since a cluster recovery.
+    pub fn unconfirmed_snapshot_views(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::UnconfirmedSnapshotView)
+    }
+
     /// Whether the replicas must keep a snapshot because a clone has yet to be made from it.
     #[must_use]
     pub fn is_pinned(&self, snapshot: SnapshotId) -> bool {

@@ -1,8 +1,10 @@
-//! Removes what crashed requests and failed steps have left in the catalogue.
+//! Removes what crashed requests, failed steps and cluster recoveries have left in the catalogue.
 
 use super::create::is_void;
 use crate::cluster::Cluster;
-use holdfast_meta::{Catalogue, Command, ProposeError, SnapshotChange, SnapshotStage};
+use holdfast_meta::{
+    Catalogue, Command, ProposeError, Snapshot, SnapshotChange, SnapshotStage, Volume,
+};
 use holdfast_types::{SnapshotId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +13,9 @@ use std::{
 
 /// A provisional state is a leftover after this time. No request takes longer.
 const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
+/// After a cluster recovery, a view may be confirmed this much later than its source volume. Both
+/// are on the same disks, which report all their replicas in one pass.
+const CONFIRMATION_LAG_MAX: Duration = Duration::from_secs(10);
 
 /// When this leader first saw each possible leftover.
 #[derive(Default)]
@@ -19,6 +24,8 @@ pub(super) struct Leftovers {
     snapshots: BTreeMap<SnapshotId, Instant>,
     /// Idle snapshot views, and deleted volumes whose revert has failed.
     volumes: BTreeMap<VolumeId, Instant>,
+    /// The views that [`unconfirmed_views`] lists.
+    views: BTreeMap<VolumeId, Instant>,
 }
 
 impl Leftovers {
@@ -33,11 +40,12 @@ impl Leftovers {
 
     fn commands(&mut self, catalogue: &Catalogue, now: Instant) -> Vec<Command> {
         let provisional = catalogue.provisional_snapshots().map(|it| it.id);
-        let old = overdue(&mut self.snapshots, provisional, now);
+        let old = overdue(&mut self.snapshots, provisional, now, LEFTOVER_AFTER);
         let mut abandoned = BTreeSet::new();
         for snapshot in catalogue.provisional_snapshots() {
             let (id, group) = (snapshot.id, snapshot.label.group);
             if old.contains(&id)
+                || is_hidden_in_deleted_volume(catalogue, snapshot)
                 || matches!(snapshot.stage, SnapshotStage::Creating(epoch) if is_void(catalogue, id, epoch))
             {
                 // A group is abandoned as a whole.
@@ -46,22 +54,43 @@ impl Leftovers {
             }
         }
         let volumes = catalogue.idle_snapshot_views().chain(catalogue.unreverted_volumes());
-        let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now);
+        let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now, LEFTOVER_AFTER);
+        let views =
+            overdue(&mut self.views, unconfirmed_views(catalogue), now, CONFIRMATION_LAG_MAX);
         let abandon = |parts| Command::Snapshot(SnapshotChange::Abandon(parts));
         let delete = |volume| Command::DeleteVolume { volume };
-        abandoned.into_iter().map(abandon).chain(volumes.into_iter().map(delete)).collect()
+        let views = views.into_iter().flat_map(|volume| [Command::Detach { volume }, delete(volume)]);
+        let volumes = volumes.into_iter().map(delete);
+        abandoned.into_iter().map(abandon).chain(volumes).chain(views).collect()
     }
 }
 
-/// Records when each key in `present` was first seen, and returns those that are old enough to be
-/// leftovers.
+/// Whether a snapshot was taken to clone a volume that has been deleted since. No user can see or
+/// delete it, and it would keep the volume's replicas until one leader had lasted for the whole wait.
+fn is_hidden_in_deleted_volume(catalogue: &Catalogue, snapshot: &Snapshot) -> bool {
+    snapshot.label.name.is_none()
+        && catalogue.volume(snapshot.volume).is_some_and(Volume::is_retained)
+}
+
+/// The views in a recovered catalogue that no replicas have confirmed, although their source volume
+/// is confirmed and checked. A view that was detached after the export has no replicas, so it would
+/// block its snapshot for ever. A view holds no data, and the next attach creates a new one.
+fn unconfirmed_views(catalogue: &Catalogue) -> impl Iterator<Item = VolumeId> {
+    let is_checked = |source: &Volume| source.unconfirmed.is_none() && !source.snapshots_unchecked;
+    catalogue.unconfirmed_snapshot_views().filter_map(move |view| {
+        is_checked(catalogue.volume(view.view_origin()?.volume)?).then_some(view.id)
+    })
+}
+
+/// Records when each key in `present` was first seen, and returns those that are older than `wait`.
 fn overdue<K: Ord + Copy>(
     since: &mut BTreeMap<K, Instant>,
     present: impl Iterator<Item = K>,
     now: Instant,
+    wait: Duration,
 ) -> BTreeSet<K> {
     *since = present.map(|key| (key, since.get(&key).copied().unwrap_or(now))).collect();
-    since.iter().filter(|(_, at)| now - **at >= LEFTOVER_AFTER).map(|(key, _)| *key).collect()
+    since.iter().filter(|(_, at)| now - **at >= wait).map(|(key, _)| *key).collect()
 }
 
 #[cfg(test)]
@@ -69,7 +98,7 @@ mod tests {
     use super::*;
     use crate::controllers::reconcile::tests::{VOLUME, copy, one_volume};
     use holdfast_meta::{
-        NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart, VolumeName,
+        LifecyclePhase, NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart, VolumeName,
     };
     use holdfast_types::{Epoch, Lsn, ReplicaId};
 
@@ -128,6 +157,16 @@ mod tests {
             catalogue.apply(&Command::GrantEpoch { volume: VOLUME, node, expected }).unwrap();
             assert_eq!(Leftovers::default().commands(&catalogue, Instant::now()), commands);
         }
+    }
+
+    #[test]
+    fn a_hidden_snapshot_does_not_keep_a_deleted_volume() {
+        let mut catalogue = one_volume();
+        take(&mut catalogue, 1, None);
+        catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+        assert_eq!(Leftovers::default().commands(&catalogue, Instant::now()), [abandon(1)]);
+        catalogue.apply(&abandon(1)).unwrap();
+        assert_eq!(catalogue.volume(VOLUME).unwrap().phase, LifecyclePhase::Deleting);
     }
 
     #[test]

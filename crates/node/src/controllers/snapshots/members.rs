@@ -32,6 +32,11 @@ pub(crate) async fn snapshot_view_of(
 ) -> Result<NewClone, CreateError> {
     let name =
         snapshot.full_name().ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;
+    // A job would join the existing view, which the leader deletes if it stays unconfirmed.
+    let catalogue = cluster.catalogue();
+    if let Some(view) = catalogue.snapshot_view_of(snapshot.id) {
+        catalogue.require_confirmed(view.id)?;
+    }
     let members =
         choose_members(cluster, snapshot, source, &source.rules, Some(near), source.replicas)
             .await?;
