@@ -6,6 +6,7 @@
 //! namespace instead. Clients then use its Unix sockets, which work across network namespaces.
 
 pub(crate) mod api;
+pub(crate) mod clocks;
 mod commands;
 mod nvme;
 mod script;
@@ -56,6 +57,8 @@ pub struct Setup {
     pub secure: bool,
     /// Nodes of the binary under test admit [`crate::nvme::HOST`] at [`Cluster::dial_nvme`].
     pub nvme: bool,
+    /// The nodes run under libfaketime, so that their wall clocks can jump.
+    pub jumping_clocks: bool,
 }
 
 impl Setup {
@@ -76,6 +79,7 @@ impl Setup {
             first_address: 0,
             secure: false,
             nvme: false,
+            jumping_clocks: false,
         }
     }
 
@@ -279,6 +283,9 @@ impl Cluster {
         command.args(&self.setup.args);
         if serves_nvme {
             self.nvme_args(index, &mut command)?;
+        }
+        if self.setup.jumping_clocks {
+            self.clock_env(index, &mut command)?;
         }
         if self.setup.secure {
             self.secure_args(index, &mut command);

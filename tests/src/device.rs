@@ -206,7 +206,6 @@ impl Drop for Thaw<'_> {
 /// A `holdfast share`. When it is dropped, it releases nothing, as in a power cut.
 #[derive(Debug)]
 pub struct ShareServer<'a> {
-    cluster: &'a Cluster,
     volume: &'a str,
     process: Option<Process>,
     log: PathBuf,
@@ -217,14 +216,14 @@ impl<'a> ShareServer<'a> {
     ///
     /// # Errors
     /// The process cannot be started.
-    pub fn start(cluster: &'a Cluster, node: usize, volume: &'a str) -> Result<Self> {
+    pub fn start(cluster: &Cluster, node: usize, volume: &'a str) -> Result<Self> {
         let log = cluster.root().join(format!("share{node}.log"));
         let mut share = crate::command!(binary()?, "share", volume, "--listen", "127.0.0.1:0");
         share.args(["--allow", "127.0.0.1", "--data-dir"]).arg(cluster.dir(node));
         share.stderr(std::fs::File::create(&log).map_err(Error::io("create a log"))?);
         let child =
             share.env("HOLDFAST_LOG", "info").spawn().map_err(Error::io("start a share"))?;
-        Ok(Self { cluster, volume, process: Some(Process(child)), log })
+        Ok(Self { volume, process: Some(Process(child)), log })
     }
 
     /// Everything that the server has logged.
@@ -237,7 +236,13 @@ impl<'a> ShareServer<'a> {
 impl Drop for ShareServer<'_> {
     fn drop(&mut self) {
         drop(self.process.take());
-        let _ = self.cluster.here(&["device", "detach", self.volume, "--force", "--keep-attached"]);
-        let _ = std::fs::remove_dir_all(Path::new("/run/holdfast/share").join(self.volume));
+        remove_share(self.volume);
     }
+}
+
+/// Removes the device and the state that a killed `holdfast share` has left on this machine.
+pub(crate) fn remove_share(volume: &str) {
+    let detach = ["device", "detach", volume, "--force", "--keep-attached"];
+    let _ = binary().and_then(|program| tools::run(crate::command!(program).args(detach)));
+    let _ = std::fs::remove_dir_all(Path::new("/run/holdfast/share").join(volume));
 }

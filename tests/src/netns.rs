@@ -29,8 +29,11 @@ impl Network {
     /// When the tools fail; they need root.
     pub fn new(nodes: usize) -> Result<Network> {
         static NETWORKS: AtomicU32 = AtomicU32::new(0);
-        let prefix =
-            format!("hf{}-{}", std::process::id(), NETWORKS.fetch_add(1, Ordering::Relaxed));
+        let prefix = format!(
+            "{}{}",
+            prefix_of(std::process::id()),
+            NETWORKS.fetch_add(1, Ordering::Relaxed)
+        );
         let network = Network { prefix, nodes, cuts: Mutex::default() };
         let hub = network.hub();
         ip(&["netns", "add", &hub])?;
@@ -178,6 +181,23 @@ impl Drop for Network {
         }
         let _ = ip(&["netns", "delete", &self.hub()]);
     }
+}
+
+fn prefix_of(process: u32) -> String {
+    format!("hf{process}-")
+}
+
+/// The names of the namespaces that a process has created and not removed.
+#[must_use]
+pub fn all_of(process: u32) -> Vec<String> {
+    let entries = std::fs::read_dir("/run/netns").into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.starts_with(&prefix_of(process))).collect()
+}
+
+/// Removes the namespaces of a process that has died.
+pub(crate) fn delete_all_of(process: u32) {
+    all_of(process).iter().for_each(|name| drop(ip(&["netns", "delete", name])));
 }
 
 fn ip(args: &[&str]) -> Result<()> {

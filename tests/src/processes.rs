@@ -26,13 +26,14 @@ pub fn children(parent: u32) -> Result<Vec<Process>> {
     let path = format!("/proc/{parent}/task/{parent}/children");
     let ids = fs::read_to_string(&path).map_err(Error::io(path))?;
     let ids = ids.split_whitespace().filter_map(|id| id.parse().ok());
-    Ok(ids
-        .map(|id| {
-            let args = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-            let args = args.split(|&byte| byte == 0);
-            Process { id, args: args.map(|arg| String::from_utf8_lossy(arg).into()).collect() }
-        })
-        .collect())
+    Ok(ids.map(|id| Process { id, args: arguments(id) }).collect())
+}
+
+/// A process's command line. One that has exited has no arguments.
+#[must_use]
+pub fn arguments(id: u32) -> Vec<String> {
+    let args = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+    args.split(|&byte| byte == 0).map(|arg| String::from_utf8_lossy(arg).into()).collect()
 }
 
 /// The child of `parent` that has `word` among its arguments, waiting until there is one.
@@ -55,12 +56,8 @@ pub fn child(parent: u32, word: &str, within: Duration) -> Result<u32> {
 pub fn about(dir: &Path) -> Result<Vec<u32>> {
     let all = fs::read_dir("/proc").map_err(Error::io("/proc"))?;
     let ids = all.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let is_about = |id: &u32| {
-        // A process that has exited since the listing has no arguments.
-        let args = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-        let below = |arg: &[u8]| arg.starts_with(dir.as_os_str().as_encoded_bytes());
-        *id != std::process::id() && args.split(|&byte| byte == 0).any(below)
-    };
+    let is_below = |arg: &String| arg.starts_with(&*dir.to_string_lossy());
+    let is_about = |id: &u32| *id != std::process::id() && arguments(*id).iter().any(is_below);
     Ok(ids.filter(is_about).collect())
 }
 

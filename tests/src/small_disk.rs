@@ -161,7 +161,7 @@ fn free(mount: &Path) -> Result<u64> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
-fn unmount(mount: &Path) -> Result<()> {
+pub(crate) fn unmount(mount: &Path) -> Result<()> {
     let mut tried = tools::succeed(&mut command!("umount", mount));
     for _ in 1..UNMOUNT_TRIES {
         if tried.is_ok() {

@@ -4,13 +4,14 @@
 use clap::{ArgGroup, Parser, ValueEnum};
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
+use holdfast_tests::janitor::{self, Janitor};
 use holdfast_tests::operate::{self, Scenario, Totals};
 use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
 use rand::SeedableRng;
 use rand::seq::IndexedRandom;
 use rand_chacha::ChaCha8Rng;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -119,6 +120,9 @@ struct Args {
     /// How to print the report.
     #[arg(short, long, value_enum, default_value_t = Output::Text)]
     output: Output,
+    /// Clean up after the run with this process id and directory, if it is interrupted.
+    #[arg(long, hide = true, num_args = 2, value_names = ["PID", "DIR"])]
+    janitor: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -149,10 +153,15 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<(), String> {
+    if let [run, dir] = &args.janitor[..] {
+        let run = run.parse().map_err(|error| format!("--janitor: {error}"))?;
+        return janitor::watch(run, Path::new(dir)).map_err(|error| error.to_string());
+    }
     let dir = tempfile::Builder::new()
         .prefix("holdfast-verify-")
         .tempdir()
         .map_err(|error| format!("make a directory: {error}"))?;
+    let _janitor = Janitor::start(dir.path()).map_err(|error| error.to_string())?;
     let load = Load {
         seed: args.seed,
         connections: args.connections,

@@ -1,7 +1,9 @@
 //! Compares a tenant's volumes, snapshots and backups with the model, while no fault is active.
 
-use super::backups::{Point, intact_backups, spans};
+use super::backups::{Point, intact_backups};
+use super::clocks::real_ms;
 use super::failure::{Checked, Failure, eventually, require};
+use super::layout::{MIB, regions};
 use super::model::{self, History, Image, now_ms, time};
 use super::site::{NONE, items, text};
 use super::tenant::Tenant;
@@ -10,6 +12,8 @@ use crate::{Error, daemon};
 use holdfast_api::types::ProtectionStatus;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 
 impl Tenant<'_> {
     pub(super) async fn audit(&mut self) -> Checked {
@@ -70,7 +74,7 @@ impl Tenant<'_> {
             let drills =
                 site.call("list_drills", &[&format!("volume={}", self.name)], NONE).await?;
             require!(
-                drills[0]["last_success"]["ended_ms"].as_u64() >= Some(sent_ms),
+                real_ms(&drills[0]["last_success"]["ended_ms"]) >= sent_ms,
                 Progress,
                 "a drill does not succeed: {drills}"
             );
@@ -141,6 +145,7 @@ impl Tenant<'_> {
     /// repaired reported damage, the newest state may be refused.
     async fn audit_offers(&mut self, is_repaired: bool) -> Checked {
         let stored = self.stored().await?;
+        self.audit_retention(&stored)?;
         let backups: BTreeSet<_> =
             intact_backups(&stored).iter().map(|it| text(&it["name"]).to_owned()).collect();
         let lost: Vec<_> = self.kept_backups.difference(&backups).collect();
@@ -162,7 +167,7 @@ impl Tenant<'_> {
             );
         }
         let mut points: Vec<_> = backups.into_iter().map(Point::Backup).collect();
-        for span in spans(&stored) {
+        for span in self.comparable_spans(&stored) {
             let mut seconds: Vec<_> =
                 (span.start.max(self.audited_ms)..span.end).step_by(1000).collect();
             seconds.dedup_by_key(|ms| self.primary.history.borrow().position(*ms));
@@ -223,8 +228,18 @@ impl Tenant<'_> {
         if !output.status.success() {
             return Ok(Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
         }
-        let data = std::fs::read(&image).map_err(Error::io("read an export"))?;
+        let data = read_regions(&image).map_err(Error::io("read an export"))?;
         std::fs::remove_file(&image).map_err(Error::io("delete an export"))?;
         model::decode(&point.to_string(), &data).map(Ok)
     }
+}
+
+fn read_regions(image: &Path) -> std::io::Result<Vec<u8>> {
+    let file = std::fs::File::open(image)?;
+    let offsets: Vec<_> = regions(file.metadata()?.len() as usize).collect();
+    let mut data = vec![0; offsets.len() * MIB];
+    for (region, offset) in data.chunks_mut(MIB).zip(offsets) {
+        file.read_exact_at(region, offset as u64)?;
+    }
+    Ok(data)
 }

@@ -2,20 +2,20 @@
 //! an interrupted clone, a drain of clones, and a needless move.
 
 use super::failure::{Checked, eventually, require};
-use super::model::{self, BLOCK_BYTES};
+use super::layout::{MIB, MIB_BLOCKS};
+use super::model;
 use super::site::{NONE, Site, items, number, text};
 use super::tenant::Tenant;
-use super::volume::{MIB, Volume};
+use super::volume::{Volume, write_at};
 use super::world::World;
 use crate::chaos::FaultKind;
 use crate::chaos::injector::{FaultEdge, blocking};
-use crate::nbd::{Request, wire};
+use crate::nbd::wire;
 use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const MIB_BLOCKS: usize = MIB / BLOCK_BYTES;
 /// The size of the volume that exhausts the disks. It exceeds the space that a disk has left once
 /// its file system is full.
 const FILLER_BYTES: usize = 256 * MIB;
@@ -29,16 +29,6 @@ const CLONES: usize = 3;
 pub(super) async fn inject(site: &Site, fault: FaultKind, edge: FaultEdge) -> Checked {
     site.journal.fault(None, &format!("east: {fault}: {edge:?}"));
     Ok(blocking(&site.injector, move |injector| injector.apply_edge(&fault, edge)).await?)
-}
-
-fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
-    Request {
-        command: wire::CMD_WRITE,
-        flags: 0,
-        offset: offset as u64,
-        len: data.len() as u32,
-        data,
-    }
 }
 
 impl World<'_> {
@@ -200,7 +190,7 @@ impl World<'_> {
         origin.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;
         origin.must("create_snapshot", json!({"name": "base"})).await?;
         for number in 0..CLONES {
-            let create = json!({"name": format!("clone{number}"), "size_bytes": MIB, "source": {"snapshot": "origin@base"}});
+            let create = json!({"name": format!("orphan{number}"), "size_bytes": MIB, "source": {"snapshot": "origin@base"}});
             let clone = Volume::new(site, &site.must("create_volume", &[], create).await?);
             clone.changed(origin.image(), 0);
             clones.push(clone);

@@ -1,6 +1,7 @@
 //! A tenant's steps with backups, protection and restores.
 
 use super::DAY_S;
+use super::clocks::real_ms;
 use super::failure::{Checked, eventually, require};
 use super::model::{History, now_ms, time};
 use super::site::{NONE, items, number, text};
@@ -8,9 +9,7 @@ use super::tenant::Tenant;
 use super::volume::Volume;
 use super::world::TARGET;
 use serde_json::{Value, json};
-
-/// The retention of continuous protection, long enough that nothing expires during a campaign.
-const KEEP_S: u64 = 365 * DAY_S;
+use std::ops::Range;
 
 /// A state that a stored volume can be restored to.
 #[derive(Clone, Debug)]
@@ -21,7 +20,7 @@ pub(super) enum Point {
 }
 
 /// The restorable spans of a stored volume.
-pub(super) fn spans(stored: &Value) -> Vec<std::ops::Range<u64>> {
+pub(super) fn spans(stored: &Value) -> Vec<Range<u64>> {
     items(&stored["restorable"])
         .iter()
         .map(|it| number(&it["from_ms"])..number(&it["until_ms"]) + 1)
@@ -33,10 +32,10 @@ pub(super) fn intact_backups(stored: &Value) -> Vec<&Value> {
     items(&stored["backups"]).iter().filter(|it| it["damaged"] != true).collect()
 }
 
-/// The time of the newest state that a stored volume offers.
+/// The real time of the newest state that a stored volume offers.
 pub(super) fn newest_ms(stored: &Value) -> Option<u64> {
-    let times = intact_backups(stored).into_iter().map(|it| number(&it["taken_ms"]));
-    times.chain(spans(stored).iter().map(|it| it.end - 1)).max()
+    let times = intact_backups(stored).into_iter().map(|it| &it["taken_ms"]);
+    times.chain(items(&stored["restorable"]).iter().map(|it| &it["until_ms"])).map(real_ms).max()
 }
 
 impl Tenant<'_> {
@@ -61,7 +60,15 @@ impl Tenant<'_> {
         })
         .await?;
         self.stored_ids.extend(stored["id"].as_str().map(str::to_owned));
+        self.note_offers(&stored);
         Ok(stored)
+    }
+
+    /// The parts of the restorable spans that the model can compare.
+    pub(super) fn comparable_spans(&self, stored: &Value) -> Vec<Range<u64>> {
+        let Range { start, end } = self.world.wrong_periods.comparable_ms();
+        let clipped = spans(stored).into_iter().map(|it| it.start.max(start)..it.end.min(end));
+        clipped.filter(|it| !it.is_empty()).collect()
     }
 
     /// The states that `point` may hold, or `None` if `stored` does not offer it.
@@ -73,12 +80,14 @@ impl Tenant<'_> {
             Point::Backup(name) => {
                 let backup = backups.iter().find(|it| it["name"] == *name)?;
                 let scheduled = || {
-                    history.between(number(&backup["taken_ms"]), number(&backup["completed_ms"]))
+                    history.between(real_ms(&backup["taken_ms"]), real_ms(&backup["completed_ms"]))
                 };
                 Some(self.backups.get(name).cloned().unwrap_or_else(scheduled))
             }
             Point::Time(ms) => {
-                spans.iter().any(|it| it.contains(ms)).then(|| history.between(*ms, *ms))
+                // A wrong clock excuses later writes in a restore, but never a missing one.
+                let until_ms = self.world.wrong_periods.end_of(*ms).unwrap_or(*ms);
+                spans.iter().any(|it| it.contains(ms)).then(|| history.between(*ms, until_ms))
             }
         }
     }
@@ -185,7 +194,7 @@ impl Tenant<'_> {
     pub(super) async fn protect(&self) -> Checked {
         let (id, body) = match self.random.one_in(5) {
             true => ("unprotect_volume", NONE),
-            false => ("protect_volume", json!({"target": TARGET, "keep_s": KEEP_S})),
+            false => ("protect_volume", json!({"target": TARGET, "keep_s": self.keep_s})),
         };
         self.primary.site.attempt(id, &[&self.name], body).await;
         Ok(())
@@ -198,7 +207,9 @@ impl Tenant<'_> {
             0 => random
                 .pick(&intact_backups(&stored))
                 .map(|it| Point::Backup(text(&it["name"]).to_owned())),
-            1 => random.pick(&spans(&stored)).map(|it| Point::Time(random.within(it.clone()))),
+            1 => random
+                .pick(&self.comparable_spans(&stored))
+                .map(|it| Point::Time(random.within(it.clone()))),
             _ => None,
         };
         let point = point.unwrap_or(Point::Newest);
@@ -270,15 +281,18 @@ impl Tenant<'_> {
         .await?;
         for stored in items(&all).iter().filter(is_own) {
             let id = text(&stored["id"]);
+            let mut owner = stored["owner"].clone();
             if self.is_damaged {
-                site.call_if_supported(
-                    "verify_stored",
-                    &[TARGET],
-                    json!({"volume": id, "accept_data_loss": true}),
-                )
-                .await?;
+                // A stored volume that has lost its root is listed without an owner. Accepting the
+                // loss reveals the owner in an earlier root, or leaves only garbage.
+                let accept = json!({"volume": id, "accept_data_loss": true});
+                let checked = site.call_if_supported("verify_stored", &[TARGET], accept).await?;
+                owner = checked.map_or(owner, |it| it[0]["volume"]["owner"].clone());
+                if owner == "" {
+                    continue;
+                }
             }
-            let purge = json!({"id": id, "cluster": stored["owner"], "force": true});
+            let purge = json!({"id": id, "cluster": owner, "force": true});
             if site.call_if_supported("purge_stored_volume", &[TARGET], purge).await?.is_none() {
                 // Release 0.5 cannot purge, so delete the objects directly, as its users do.
                 bucket.objects(id).iter().for_each(|(key, _)| bucket.damage(key, None));

@@ -65,9 +65,10 @@ impl World<'_> {
                 site.attempt("remove_backup_target", &["spare"], NONE).await;
             }
             8 => {
-                // A limit on uploads makes small backups last as long as large ones do.
                 let mut target = self.target(TARGET);
-                target["rate_bytes"] = json!(random.one_in(2).then_some(64 << 10));
+                if random.one_in(2) {
+                    target["rate_bytes"] = NONE;
+                }
                 site.attempt("add_backup_target", &[], target).await;
             }
             9 => {

@@ -29,6 +29,10 @@ impl World<'_> {
             Event::InterruptedClone => self.interrupt_clone().await,
             Event::Balance => self.keep_balance().await,
             Event::FileSystems => self.use_file_system().await,
+            Event::ClockJumps => self.operate_during(tenants, 0, self.jump_clocks()).await,
+            Event::LargeBackup => {
+                self.operate_during(tenants, 0, self.back_up_large_volume()).await
+            }
             Event::Upgrade => self.operate_during(tenants, 0, self.upgrade()).await,
         }
     }

@@ -2,8 +2,9 @@
 
 use super::availability::inject;
 use super::failure::{Checked, eventually, require};
+use super::layout::MIB;
 use super::site::Site;
-use super::volume::{MIB, Volume};
+use super::volume::Volume;
 use super::world::World;
 use crate::chaos::FaultKind;
 use crate::chaos::injector::{FaultEdge, blocking};
@@ -13,12 +14,17 @@ use crate::{Error, command, tools};
 use std::fs;
 use std::path::Path;
 
+/// The volume of the run with this process id. Devices are named after their volumes, and several
+/// runs can share a machine.
+pub(crate) fn file_system_volume(run: u32) -> String {
+    format!("files-{run}")
+}
+
 impl World<'_> {
     /// A file must survive an abandoned freeze and the failover of its share.
     pub(super) async fn use_file_system(&self) -> Checked {
         let (site, dir) = (&self.sites[0], self.dir.join("mounted"));
-        // Devices are named after their volumes, and several runs can share this machine.
-        let name = format!("files-{}", std::process::id());
+        let name = file_system_volume(std::process::id());
         let volume = Volume::create(site, &name, 32 * MIB, site.replicas()).await?;
         let args = ["--mount", &dir.display().to_string(), "--fs", "ext4"];
         let mount = async || Ok(Device::attach(&site.injector.cluster, 0, &name, &args)?);

@@ -1,9 +1,10 @@
 //! Exports a volume and imports the image, which only the command line can do.
 
 use super::failure::{Checked, require};
+use super::layout::MIB;
 use super::model::BLOCK_BYTES;
 use super::site::NONE;
-use super::volume::{MIB, Volume};
+use super::volume::Volume;
 use super::world::World;
 use crate::Error;
 use crate::chaos::injector::blocking;

@@ -8,13 +8,17 @@ mod audit;
 mod availability;
 mod backups;
 mod chores;
+mod clocks;
 mod coverage;
 mod events;
+mod expiry;
 mod failure;
 mod faults;
 mod file_systems;
 mod images;
 mod journal;
+mod large_backup;
+mod layout;
 mod model;
 mod multipath;
 mod recovery;
@@ -27,6 +31,7 @@ mod tenant;
 mod volume;
 mod world;
 
+pub(crate) use file_systems::file_system_volume;
 pub use journal::Totals;
 pub use scenario::{Event, Scenario};
 
@@ -62,7 +67,9 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
             true => Setup::with_defaults().with(PACED_NODE.split(' ')),
             false => Setup::three(),
         };
-        let injector = chaos::prepare(&dir.join(name), &campaign, Setup { nvme: true, ..setup })?;
+        let jumping_clocks = scenario.events.contains(&Event::ClockJumps);
+        let setup = Setup { nvme: true, jumping_clocks, ..setup };
+        let injector = chaos::prepare(&dir.join(name), &campaign, setup)?;
         (0..campaign.nodes)
             .for_each(|node| injector.cluster.set_program(node, scenario.previous.clone()));
         injectors.push(Arc::new(injector));

@@ -1,17 +1,23 @@
 //! The model of a volume: every state that it has had, and when it may have had it.
 
 use super::failure::{Checked, Failure, require};
+use rand::{RngCore as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
 use std::ops::Range;
 use std::rc::Rc;
 
 pub(super) const BLOCK_BYTES: usize = 4096;
 /// A block repeats a stamp, which consists of the numbers of its write and of the block.
 const STAMP_BYTES: usize = 8;
+/// The blocks of a write whose number has this bit end with [`NOISE_BYTES`] that do not compress.
+/// Their upload takes long enough for checkpoints.
+pub(super) const NOISY: u32 = 1 << 31;
+const NOISE_BYTES: usize = 1024;
 
 /// The number of the write that each block holds, or 0 for zeroes.
 pub(super) type Image = Rc<Vec<u32>>;
 
-/// The Unix time, on the clock that the nodes use too.
+/// The Unix time, on the clock that the nodes use too unless theirs has jumped.
 pub(super) fn now_ms() -> u64 {
     jiff::Timestamp::now().as_millisecond().cast_unsigned()
 }
@@ -21,9 +27,15 @@ pub(super) fn time(ms: u64) -> String {
 }
 
 pub(super) fn encode(write: u32, blocks: Range<usize>) -> Vec<u8> {
-    let stamp = |block| if write == 0 { 0 } else { (block as u64) << 32 | u64::from(write) };
-    let blocks = blocks.map(|it| stamp(it).to_le_bytes().repeat(BLOCK_BYTES / STAMP_BYTES));
-    blocks.collect::<Vec<_>>().concat()
+    let encode_block = |block| {
+        let stamp = if write == 0 { 0 } else { (block as u64) << 32 | u64::from(write) };
+        let mut data = stamp.to_le_bytes().repeat(BLOCK_BYTES / STAMP_BYTES);
+        if write & NOISY != 0 {
+            ChaCha8Rng::seed_from_u64(stamp).fill_bytes(&mut data[BLOCK_BYTES - NOISE_BYTES..]);
+        }
+        data
+    };
+    blocks.map(encode_block).collect::<Vec<_>>().concat()
 }
 
 pub(super) fn decode(what: &str, data: &[u8]) -> Checked<Image> {

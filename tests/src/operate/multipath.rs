@@ -1,10 +1,11 @@
 //! A tenant's NVMe host, which uses any node as a path and fails over to the next.
 
 use super::failure::{Checked, require};
+use super::layout::{MIB, regions};
 use super::model::{self, History};
 use super::scenario::Random;
 use super::site::{NONE, text};
-use super::volume::{MIB, Volume, serial};
+use super::volume::{Volume, serial};
 use crate::nbd::{Request, wire};
 use crate::nvme::{Controller, HOST};
 use crate::{Error, Result};
@@ -51,7 +52,7 @@ impl Volume {
         self.uses_nvme.set(false);
         let read_all = async |mut path: Controller| {
             let mut data = Vec::new();
-            for offset in (0..path.size_bytes).step_by(MIB) {
+            for offset in regions(path.size_bytes) {
                 data.extend(path.read(offset, MIB).await?);
             }
             Ok(data)

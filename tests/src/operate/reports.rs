@@ -1,8 +1,9 @@
 //! Checks that all reports of health show the same conditions.
 
 use super::failure::{Checked, eventually, require};
+use super::layout::MIB;
 use super::site::{NONE, Site, items, text};
-use super::volume::{MIB, Volume};
+use super::volume::Volume;
 use super::world::World;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

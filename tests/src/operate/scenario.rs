@@ -40,6 +40,10 @@ pub enum Event {
     FileSystems,
     /// A new volume's only replica is on one of two equal disks, and a rebalance is planned.
     Balance,
+    /// The wall clock of one node or of all jumps ahead and behind, and is corrected each time.
+    ClockJumps,
+    /// A cluster loses power during a backup of several full packs.
+    LargeBackup,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -97,6 +101,8 @@ impl Scenario {
             (1, Event::InterruptedClone),
             (1, Event::FileSystems),
             (1, Event::Balance),
+            (4, Event::ClockJumps),
+            (1, Event::LargeBackup),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
         Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }

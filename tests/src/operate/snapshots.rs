@@ -1,7 +1,8 @@
 //! A tenant's steps with snapshots and clones.
 
 use super::failure::{Checked, eventually, require};
-use super::model::{BLOCK_BYTES, History, Image, now_ms};
+use super::layout::Layout;
+use super::model::{History, Image, now_ms};
 use super::site::{NONE, Site, items, number, text};
 use super::tenant::Tenant;
 use super::volume::{Volume, connect, read_all};
@@ -12,18 +13,20 @@ pub(super) struct Snapshot {
     pub(super) site: Site,
     /// `VOLUME@NAME`.
     pub(super) name: String,
+    layout: Layout,
     pub(super) expected: History,
 }
 
 impl Snapshot {
     pub(super) fn new(site: &Site, status: &Value, expected: History) -> Snapshot {
         let name = format!("{}@{}", text(&status["volume"]), text(&status["name"]));
-        Snapshot { site: site.clone(), name, expected }
+        let layout = Layout::of(number(&status["size_bytes"]) as usize);
+        Snapshot { site: site.clone(), name, layout, expected }
     }
 
     /// Compares the snapshot with the model. It must hold the same state from then on.
     pub(super) async fn check(&mut self) -> Checked<Image> {
-        let Snapshot { site, name, .. } = &*self;
+        let Snapshot { site, name, layout, .. } = &*self;
         let what = format!("snapshot {name}");
         let found = eventually(async || {
             let node = site.node();
@@ -45,14 +48,15 @@ impl Snapshot {
             );
         }
         let diff = site.get("diff_snapshot", &[name]).await?;
-        let mut unlisted = found.to_vec();
-        for range in items(&diff["ranges"]) {
-            let [first, count] =
-                ["offset", "length"].map(|it| number(&range[it]) as usize / BLOCK_BYTES);
-            unlisted.iter_mut().skip(first).take(count).for_each(|write| *write = 0);
-        }
+        let is_listed = |block| {
+            let offset = layout.offset(block) as u64;
+            items(&diff["ranges"]).iter().any(|range| {
+                let [start, length] = ["offset", "length"].map(|it| number(&range[it]));
+                (start..start + length).contains(&offset)
+            })
+        };
         require!(
-            unlisted.iter().all(|write| *write == 0),
+            found.iter().enumerate().all(|(block, write)| *write == 0 || is_listed(block)),
             Truth,
             "{what} has data outside of {diff}"
         );
@@ -126,7 +130,8 @@ impl Tenant<'_> {
             Some(snapshot) => (json!({"snapshot": snapshot.name}), snapshot.expected.clone()),
             None => (json!({"volume": self.name}), History::of(self.primary.image())),
         };
-        let (site, size_bytes) = (&self.primary.site, self.primary.image().len() * BLOCK_BYTES);
+        let (site, size_bytes) =
+            (&self.primary.site, self.primary.layout.size_bytes(self.primary.image().len()));
         let create = json!({"name": self.copy_name(), "size_bytes": size_bytes, "source": source});
         let copy = Volume::new(site, &site.must("create_volume", &[], create).await?);
         copy.changed(copy.read(&format!("the clone of {source}"), &expected).await?, 0);

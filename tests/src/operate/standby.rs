@@ -1,9 +1,11 @@
 //! A tenant's steps with standbys: creation, promotion and failback.
 
 use super::backups::{Point, newest_ms};
+use super::clocks::real_ms;
+use super::expiry::Offered;
 use super::failure::{Checked, eventually, require};
 use super::model::{History, now_ms};
-use super::site::{items, number, text};
+use super::site::{items, text};
 use super::snapshots::Snapshot;
 use super::tenant::Tenant;
 use super::volume::Volume;
@@ -26,7 +28,7 @@ impl Tenant<'_> {
     pub(super) async fn observe_standby(&mut self) -> Checked {
         if let (Some(volume), Some(standby)) = (&self.secondary, &mut self.standby) {
             for transfer in volume.site.transfers(&volume.name, "standby").await? {
-                standby.until_ms = standby.until_ms.max(number(&transfer["until_ms"]));
+                standby.until_ms = standby.until_ms.max(real_ms(&transfer["until_ms"]));
             }
         }
         Ok(())
@@ -44,7 +46,7 @@ impl Tenant<'_> {
             let transfer =
                 volume.site.transfers(&self.name, "standby").await?.pop().unwrap_or_default();
             require!(
-                number(&transfer["until_ms"]) >= newest_ms,
+                real_ms(&transfer["until_ms"]) >= newest_ms,
                 Progress,
                 "the standby does not reach {newest_ms}: {transfer}"
             );
@@ -76,7 +78,7 @@ impl Tenant<'_> {
             let all = site.get("list_volume_snapshots", &[&self.name]).await?;
             let kept = items(&all).iter().rfind(|it| {
                 text(&it["name"]).starts_with("before-standby")
-                    && number(&it["created_ms"]) >= sent_ms
+                    && real_ms(&it["created_ms"]) >= sent_ms
             });
             require!(kept.is_some(), Bytes, "no snapshot keeps the overwritten contents: {all}");
             self.snapshots
@@ -120,7 +122,7 @@ impl Tenant<'_> {
         self.primary.detach().await?;
         let expected = match !accepted || (is_planned && result["complete"] == true) {
             true => History::of(self.primary.image()),
-            false => self.primary.since(number(&result["until_ms"])),
+            false => self.primary.since(real_ms(&result["until_ms"])),
         };
         let found = volume.read(&format!("the promoted standby ({result})"), &expected).await?;
         let what = format!("the standby, which had reported {},", Point::Time(standby.until_ms));
@@ -137,6 +139,7 @@ impl Tenant<'_> {
             );
             self.world.journal.count("promotions without the bucket");
             self.kept_backups.clear();
+            self.offered = Offered::default();
             self.has_left_stored_volume = true;
         }
         Ok(())

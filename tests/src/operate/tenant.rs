@@ -1,13 +1,17 @@
 //! A tenant owns one volume with its snapshots, backups and copies, and takes random steps on them.
 
+use super::DAY_S;
+use super::expiry::Offered;
 use super::failure::Checked;
-use super::model::{BLOCK_BYTES, History, now_ms};
+use super::layout::{Layout, MIB_BLOCKS};
+use super::model::{History, now_ms};
 use super::scenario::{Random, Stream};
 use super::site::Site;
 use super::snapshots::Snapshot;
 use super::standby::Standby;
-use super::volume::{MIB, Volume};
+use super::volume::Volume;
 use super::world::World;
+use crate::nbd::wire;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,8 +20,10 @@ use std::time::Duration;
 const NAMES_MIN: u64 = 14;
 /// The pause before a step.
 const PAUSE_MS: std::ops::Range<u64> = 0..600;
-/// Volumes start with 1 MiB, and grow up to this size.
-const SIZE_MAX_BYTES: usize = 3 * MIB;
+/// A volume's model grows up to this size.
+const BLOCKS_MAX: usize = 3 * MIB_BLOCKS;
+/// The retentions of continuous protection. The longest outlasts a campaign.
+const KEEP_DAYS: [u64; 3] = [1, 3, 365];
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -66,6 +72,9 @@ pub(super) struct Tenant<'a> {
     pub(super) kept_backups: BTreeSet<String>,
     /// The ids under which the bucket may hold the volume.
     pub(super) stored_ids: BTreeSet<String>,
+    /// The retention of the volume's protection.
+    pub(super) keep_s: u64,
+    pub(super) offered: Offered,
     /// The restorable seconds up to this time have been compared.
     pub(super) audited_ms: u64,
     /// The bucket has lost some of its objects. That permits errors, but never wrong data.
@@ -88,6 +97,7 @@ impl<'a> Tenant<'a> {
         });
         sites[0].turn.set(random.index(sites[0].nodes()));
         let primary = Volume::new(&sites[usize::from(random.one_in(3))], &Value::Null);
+        let keep_s = KEEP_DAYS[random.index(KEEP_DAYS.len())] * DAY_S;
         Tenant {
             world,
             number,
@@ -104,6 +114,8 @@ impl<'a> Tenant<'a> {
             backups: BTreeMap::new(),
             kept_backups: BTreeSet::new(),
             stored_ids: BTreeSet::new(),
+            keep_s,
+            offered: Offered::default(),
             audited_ms: 0,
             is_damaged: false,
             has_left_stored_volume: false,
@@ -190,9 +202,15 @@ impl<'a> Tenant<'a> {
         self.observe_standby().await
     }
 
-    async fn create(&mut self) -> Checked {
+    pub(super) async fn create(&mut self) -> Checked {
         let site = &self.primary.site;
-        self.primary = Volume::create(site, &self.name, MIB, site.replicas()).await?;
+        let (layout, regions) =
+            self.random.weighted(&[(2, (Layout::Dense, 1)), (1, (Layout::Wide, 2))]);
+        let size_bytes = layout.size_bytes(regions * MIB_BLOCKS);
+        self.primary = Volume::create(site, &self.name, size_bytes, site.replicas()).await?;
+        for first in (0..regions).filter(|_| layout == Layout::Wide).map(|it| it * MIB_BLOCKS) {
+            self.primary.change(wire::CMD_WRITE, first..first + MIB_BLOCKS).await?;
+        }
         self.stored_ids.insert(self.primary.id.clone());
         self.write().await?;
         if self.random.one_in(3) { self.back_up().await } else { self.protect().await }
@@ -215,9 +233,9 @@ impl<'a> Tenant<'a> {
 
     async fn resize(&self) -> Checked {
         let (mut image, sent_ms) = (self.primary.image().to_vec(), now_ms());
-        let size_bytes = SIZE_MAX_BYTES.min(image.len() * BLOCK_BYTES + MIB);
+        image.resize(BLOCKS_MAX.min(image.len() + MIB_BLOCKS), 0);
+        let size_bytes = self.primary.layout.size_bytes(image.len());
         self.primary.must("resize_volume", json!({"size_bytes": size_bytes})).await?;
-        image.resize(size_bytes / BLOCK_BYTES, 0);
         self.primary.changed(image.into(), sent_ms);
         Ok(())
     }

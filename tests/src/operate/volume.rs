@@ -1,9 +1,10 @@
 //! A real volume with its model, and the client that writes and reads it.
 
 use super::failure::{Checked, Failure, eventually, require};
-use super::model::{self, BLOCK_BYTES, History, Image, now_ms};
+use super::layout::{Layout, MIB, MIB_BLOCKS, regions};
+use super::model::{self, BLOCK_BYTES, History, Image, NOISY, now_ms};
 use super::scenario::Random;
-use super::site::{NONE, Site, text};
+use super::site::{NONE, Site, number, text};
 use crate::nbd::{Connection, Request, wire};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
@@ -14,7 +15,6 @@ use std::time::Duration;
 const IO_MAX: Duration = Duration::from_secs(30);
 /// The largest write covers parts of three 64 KiB slots.
 const WRITE_BLOCKS_MAX: usize = 32;
-pub(super) const MIB: usize = 1 << 20;
 
 /// A new number for a write or a connection. No two volumes get the same data by chance.
 pub(super) fn serial() -> u32 {
@@ -22,10 +22,16 @@ pub(super) fn serial() -> u32 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
+pub(super) fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
+    let (offset, len) = (offset as u64, data.len() as u32);
+    Request { command: wire::CMD_WRITE, flags: 0, offset, len, data }
+}
+
 pub(super) struct Volume {
     pub(super) site: Site,
     pub(super) name: String,
     pub(super) id: String,
+    pub(super) layout: Layout,
     pub(super) history: RefCell<History>,
     /// The node on which the client has attached the volume.
     pub(super) node: Cell<Option<usize>>,
@@ -41,6 +47,7 @@ impl Volume {
             site: site.clone(),
             name,
             id,
+            layout: Layout::of(number(&created["volume"]["size_bytes"]) as usize),
             history: RefCell::default(),
             node: Cell::new(None),
             uses_nvme: Cell::new(false),
@@ -60,7 +67,7 @@ impl Volume {
             "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
         });
         let volume = Volume::new(site, &site.must("create_volume", &[], create).await?);
-        volume.changed(vec![0; size_bytes / BLOCK_BYTES].into(), 0);
+        volume.changed(vec![0; regions(size_bytes).count() * MIB_BLOCKS].into(), 0);
         Ok(volume)
     }
 
@@ -130,7 +137,11 @@ impl Volume {
         for _ in 0..random.within(1..5) {
             let image = self.image();
             let first = random.index(image.len());
-            let blocks = first..image.len().min(first + 1 + random.index(WRITE_BLOCKS_MAX));
+            let end = match self.layout {
+                Layout::Dense => image.len(),
+                Layout::Wide => (first + 1).next_multiple_of(MIB_BLOCKS),
+            };
+            let blocks = first..end.min(first + 1 + random.index(WRITE_BLOCKS_MAX));
             let command = random.weighted(&[
                 (4, wire::CMD_WRITE),
                 (1, wire::CMD_WRITE_ZEROES),
@@ -153,7 +164,11 @@ impl Volume {
         blocks: std::ops::Range<usize>,
     ) -> Checked<String> {
         let mut image = self.image().to_vec();
-        let write = if command == wire::CMD_WRITE { serial() } else { 0 };
+        let write = match (command, self.layout) {
+            (wire::CMD_WRITE, Layout::Dense) => serial(),
+            (wire::CMD_WRITE, Layout::Wide) => serial() | NOISY,
+            _ => 0,
+        };
         let (verb, data) = match command {
             wire::CMD_WRITE => {
                 (format!("write -P {}", write % 256), model::encode(write, blocks.clone()))
@@ -162,7 +177,7 @@ impl Volume {
             _ => ("write -zu".to_owned(), Vec::new()),
         };
         let (offset, len) =
-            ((blocks.start * BLOCK_BYTES) as u64, (blocks.len() * BLOCK_BYTES) as u32);
+            (self.layout.offset(blocks.start) as u64, (blocks.len() * BLOCK_BYTES) as u32);
         let sent_ms = Cell::new(u64::MAX);
         self.connected(async |connection| {
             // This fences an earlier attempt, which could otherwise overtake a later write.
@@ -257,8 +272,8 @@ pub(super) async fn connect<T>(
 
 pub(super) async fn read_all(connection: &Connection, what: &str) -> Checked<Image> {
     let mut parts = Vec::new();
-    for offset in (0..connection.export().bytes).step_by(MIB) {
-        parts.push(connection.read(offset, MIB as u32).await?);
+    for offset in regions(connection.export().bytes as usize) {
+        parts.push(connection.read(offset as u64, MIB as u32).await?);
     }
     model::decode(what, &parts.concat())
 }

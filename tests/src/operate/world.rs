@@ -1,7 +1,9 @@
 //! The two clusters and the bucket, and the checks that concern all tenants.
 
+use super::clocks::WrongPeriods;
 use super::failure::{Checked, Failure, eventually, require};
 use super::journal::Journal;
+use super::model::now_ms;
 use super::scenario::{Random, Scenario, Stream};
 use super::site::{NONE, Site, items, text};
 use super::tenant::Tenant;
@@ -22,6 +24,8 @@ pub(super) const TARGET: &str = "vault";
 pub(super) const URL: &str = "s3://bucket/vault";
 /// The test's bucket accepts any access key.
 pub(super) const CREDENTIAL: &str = "operate";
+/// A limit on uploads makes small backups last as long as large ones do, and write checkpoints.
+const RATE_BYTES: u64 = 128 << 10;
 
 pub(super) struct World<'a> {
     pub(super) dir: &'a Path,
@@ -37,6 +41,7 @@ pub(super) struct World<'a> {
     pub(super) random: Random,
     /// Whether all nodes run the program under test.
     pub(super) is_upgraded: Cell<bool>,
+    pub(super) wrong_periods: WrongPeriods,
 }
 
 impl<'a> World<'a> {
@@ -73,6 +78,7 @@ impl<'a> World<'a> {
             key: wrapping_key(),
             random: scenario.random(Stream::Events),
             is_upgraded: scenario.previous.is_none().into(),
+            wrong_periods: WrongPeriods::new(),
         })
     }
 
@@ -84,7 +90,7 @@ impl<'a> World<'a> {
     pub(super) fn target(&self, name: &str) -> Value {
         json!({
             "name": name, "url": URL.replace(TARGET, name), "key": self.key, "endpoint": self.bucket.endpoint,
-            "access_key_id": CREDENTIAL, "secret_access_key": CREDENTIAL,
+            "access_key_id": CREDENTIAL, "secret_access_key": CREDENTIAL, "rate_bytes": RATE_BYTES,
         })
     }
 
@@ -197,11 +203,20 @@ impl<'a> World<'a> {
 
     pub(super) async fn audit(&self, tenants: &mut [Tenant<'_>]) -> Checked {
         self.wait_restored(tenants).await?;
+        // A pack's name ends with its number within the upload.
+        for _ in self.bucket.objects("/packs/").iter().filter(|(key, _)| key.ends_with("-00000001"))
+        {
+            self.journal.count("uploads of several packs");
+        }
+        let collected_ms = now_ms();
         self.run_daily_work().await?;
-        self.each(
-            tenants,
-            async |tenant| if tenant.has_volume() { tenant.audit().await } else { Ok(()) },
-        )
+        self.each(tenants, async |tenant| {
+            if !tenant.has_volume() {
+                return Ok(());
+            }
+            tenant.audit_expiry(collected_ms).await?;
+            tenant.audit().await
+        })
         .await?;
         try_join_all(self.sites.iter().map(|it| it.audit_reports("no-space", false))).await?;
         Ok(blocking(&self.sites[1].injector, quiescence::check_processes).await?)
@@ -235,6 +250,10 @@ impl<'a> World<'a> {
                         "everything was deleted, but {list} returns {left}"
                     );
                 }
+                // This includes the deleted volumes that still have replicas. The inspection below
+                // restarts the nodes, which would interrupt their deletion again and again.
+                let left = site.call("status", &[], NONE).await?["volumes"].take();
+                require!(items(&left).is_empty(), Progress, "a deleted volume stays: {left}");
                 Ok(())
             })
             .await?;

@@ -2,5 +2,6 @@
 //! verifying client.
 
 mod chaos;
+mod interrupted;
 mod one_node;
 mod power;

@@ -59,7 +59,8 @@ impl Leftovers {
             overdue(&mut self.views, unconfirmed_views(catalogue), now, CONFIRMATION_LAG_MAX);
         let abandon = |parts| Command::Snapshot(SnapshotChange::Abandon(parts));
         let delete = |volume| Command::DeleteVolume { volume };
-        let views = views.into_iter().flat_map(|volume| [Command::Detach { volume }, delete(volume)]);
+        let views =
+            views.into_iter().flat_map(|volume| [Command::Detach { volume }, delete(volume)]);
         let volumes = volumes.into_iter().map(delete);
         abandoned.into_iter().map(abandon).chain(volumes).chain(views).collect()
     }
@@ -98,7 +99,8 @@ mod tests {
     use super::*;
     use crate::controllers::reconcile::tests::{VOLUME, copy, one_volume};
     use holdfast_meta::{
-        LifecyclePhase, NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart, VolumeName,
+        LifecyclePhase, NewClone, PlacementRules, ReplicaMember, SnapshotLabel, SnapshotPart,
+        VolumeName,
     };
     use holdfast_types::{Epoch, Lsn, ReplicaId};
 
