@@ -158,7 +158,8 @@ impl Client {
     ) -> Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + '_>> {
         Box::pin(async move {
             if request.conditional && !self.expect.is_empty() {
-                request = request.query(self.precondition_query().await?);
+                let query = self.precondition_query(request.route).await?;
+                request = request.query(query);
             }
             let route = request.route;
             let mut stream = self.connect().await?;

@@ -1,21 +1,26 @@
 //! Commands to the catalogue.
 //!
-//! They are stored in the Raft log and sent between nodes: variants and fields
-//! are appended, never reordered or removed.
+//! They are stored in the Raft log and sent between nodes. A new command needs a tag in
+//! `encoding`, a [feature level](Command::minimum_level) and a handler.
+
+mod arguments;
+mod encoding;
+mod released;
+
+pub use arguments::{Access, NewVolume};
+pub(crate) use released::Released;
 
 use crate::{
     DiskSpec, FeatureLevel, FillLimits, Fullness, LabelReport, NodeSpec, PlacementRules,
     Precondition, ReplicaMember, SchedulingState, SecurityChange, SnapshotChange, TagOwner, Tags,
-    VolumeChange, VolumeName, VolumeSummary,
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange, Reservations};
 use holdfast_types::{
-    AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
 };
-use serde::{Deserialize, Serialize};
 
 /// A proposed change to the catalogue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Sets the id of a new cluster.
     InitCluster {
@@ -48,23 +53,15 @@ pub enum Command {
     },
     /// Adds a volume with its first replica set, at generation 1 and epoch 0.
     CreateVolume {
-        /// The new volume's id, chosen by the proposer so that applying stays deterministic.
-        volume: VolumeId,
-        /// The new volume's name, which no active volume may have.
-        name: VolumeName,
-        /// Size in bytes; a multiple of 4096.
-        size_bytes: u64,
-        /// The sector size, 512 or 4096.
-        logical_block_bytes: u32,
-        /// The volume's initial history id.
-        history: HistoryId,
-        /// The initial voters: `replicas` of them, each on a different node.
-        members: Vec<ReplicaMember>,
-        /// How many replicas are wanted: 1 to 7.
-        replicas: u8,
-        /// The engine keeps at least this many voters, unless their logs are damaged; 1 to
-        /// `replicas`.
-        min_replicas: u8,
+        /// The volume to create.
+        volume: NewVolume,
+        /// The placement rules for the volume's replicas.
+        rules: PlacementRules,
+        /// The volume's wrapped key, if it is encrypted.
+        wrapped_key: Option<String>,
+        /// Whether the volume may have fewer members than replicas. The repair controller adds the
+        /// others.
+        degraded: bool,
     },
     /// Deletes a detached volume. Its name is freed at once, but it stays in
     /// [`LifecyclePhase::Deleting`] until the deletion of every replica is confirmed.
@@ -88,14 +85,21 @@ pub enum Command {
         /// The replica that was deleted.
         replica: ReplicaId,
     },
-    /// Attaches a volume to `node`, replacing any previous attachment.
+    /// Attaches a volume to a node.
     Attach {
         /// The volume to attach.
         volume: VolumeId,
         /// The node to attach it to.
         node: NodeId,
-        /// Whether writes are refused.
-        read_only: bool,
+        /// How the node uses the volume.
+        access: Access,
+    },
+    /// Ends a node's use of a volume. Releasing the last user detaches the volume.
+    Release {
+        /// The attached volume.
+        volume: VolumeId,
+        /// The node that releases it.
+        node: NodeId,
     },
     /// Ends a volume's attachment.
     Detach {
@@ -279,13 +283,6 @@ pub enum Command {
         /// The tags to remove.
         remove: Tags,
     },
-    /// Like [`Self::CreateVolume`], with placement rules.
-    CreateWithPlacement {
-        /// The volume to create. Its epoch, attachment, phase and learners are ignored.
-        volume: Box<VolumeSummary>,
-        /// The placement rules for the volume's replicas.
-        rules: PlacementRules,
-    },
     /// Replaces a volume's placement rules. Replicas that violate them are moved.
     SetPlacementRules {
         /// The volume that the rules apply to.
@@ -326,25 +323,15 @@ pub enum Command {
         /// `true` starts the rebalance, and `false` ends it.
         wanted: bool,
     },
-    /// Like [`Self::Attach`], but this and all later attachments are numbered
-    /// ([`AttachmentGeneration`](crate::AttachmentGeneration)).
-    AttachNumbered {
-        /// The volume to attach.
-        volume: VolumeId,
-        /// The node to attach it to.
-        node: NodeId,
-        /// Whether writes are refused.
-        read_only: bool,
-    },
-    /// Changes a volume if a precondition holds. It also succeeds if the change is already in
-    /// effect.
-    Change {
-        /// The volume to change.
+    /// Executes a command if a volume meets a precondition. It also succeeds, and changes nothing,
+    /// if the command is already in effect.
+    If {
+        /// The volume that the precondition refers to.
         volume: VolumeId,
         /// The conditions that the volume must meet.
         expected: Precondition,
-        /// The change to make if the precondition holds.
-        change: VolumeChange,
+        /// The command to execute, which must not be another `If`.
+        command: Box<Command>,
     },
     /// Sets whether a volume keeps a replica on the node that uses it.
     KeepLocal {
@@ -378,26 +365,6 @@ pub enum Command {
     RaiseFeatureLevel {
         /// The new level.
         level: FeatureLevel,
-    },
-    /// Makes a node a reader: it relays an attached volume and refuses its clients' writes.
-    /// [`Self::Relay`] for that node ends this, and so does the end of the attachment.
-    AttachReader {
-        /// The attached volume.
-        volume: VolumeId,
-        /// A node that neither holds nor shares the attachment.
-        node: NodeId,
-        /// The attachment number that the proposer believes to be current.
-        attachment: AttachmentNo,
-    },
-    /// Creates a volume that has fewer members than replicas. The repair controller adds the
-    /// others.
-    CreateDegraded {
-        /// The volume. Its epoch, attachment, phase and learners are ignored.
-        volume: Box<VolumeSummary>,
-        /// The placement rules for the volume's replicas.
-        rules: PlacementRules,
-        /// The volume's wrapped key, if it is encrypted.
-        wrapped: Option<String>,
     },
     /// Changes snapshots, clones or schedules.
     Snapshot(SnapshotChange),
@@ -437,4 +404,25 @@ pub enum Command {
     },
     /// Registers or forgets a compute node.
     Compute(crate::ComputeChange),
+}
+
+impl Command {
+    /// Creates an unencrypted volume with all its replicas and without placement rules.
+    #[must_use]
+    pub fn create(volume: NewVolume) -> Self {
+        let rules = PlacementRules::default();
+        Self::CreateVolume { volume, rules, wrapped_key: None, degraded: false }
+    }
+
+    /// Attaches a volume exclusively and for writing, at any feature level.
+    #[must_use]
+    pub fn attach(volume: VolumeId, node: NodeId) -> Self {
+        Self::Attach { volume, node, access: Access::Unnumbered { read_only: false } }
+    }
+
+    /// Makes this command [conditional](Self::If) on the state of `volume`.
+    #[must_use]
+    pub fn only_if(self, volume: VolumeId, expected: Precondition) -> Self {
+        Self::If { volume, expected, command: Box::new(self) }
+    }
 }

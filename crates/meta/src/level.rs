@@ -1,6 +1,6 @@
 //! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
 
-use crate::{Command, SnapshotChange};
+use crate::{Command, SnapshotChange, command::Released};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -59,22 +59,27 @@ impl Command {
     #[must_use]
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn minimum_level(&self) -> FeatureLevel {
+        let released = || Released::of(self).as_ref().map(Released::level);
         match self {
+            Self::CreateVolume { .. }
+            | Self::Attach { .. }
+            | Self::Release { .. }
+            | Self::Security(_) => released().unwrap_or(FeatureLevel::V7),
+            Self::If { command, .. } => {
+                released().unwrap_or_else(|| FeatureLevel::V7.max(command.minimum_level()))
+            }
             Self::InitCluster { .. }
             | Self::PutNode(_)
             | Self::RemoveNode { .. }
             | Self::PutDisk(_)
             | Self::RemoveDisk { .. }
-            | Self::CreateVolume { .. }
             | Self::DeleteVolume { .. }
             | Self::ReplicaReady { .. }
             | Self::ReplicaGone { .. }
-            | Self::Attach { .. }
             | Self::Detach { .. }
             | Self::GrantEpoch { .. }
             | Self::ChangeSet { .. }
             | Self::Resize { .. } => FeatureLevel::V1,
-            Self::Change { change: crate::VolumeChange::AddPath { .. }, .. } => FeatureLevel::V6,
             Self::AddReplica { .. }
             | Self::DropReplica { .. }
             | Self::MaintenanceAttach { .. }
@@ -91,20 +96,13 @@ impl Command {
             | Self::Adopt { .. }
             | Self::DeclareTags { .. }
             | Self::ChangeTags { .. }
-            | Self::CreateWithPlacement { .. }
             | Self::SetPlacementRules { .. }
             | Self::MoveReplica { .. }
             | Self::SetFillLimits { .. }
             | Self::NoteFullness { .. }
             | Self::Rebalance { .. }
-            | Self::AttachNumbered { .. }
-            | Self::Change { .. }
-            | Self::KeepLocal { .. }
-            | Self::Security(_) => FeatureLevel::V2,
-            Self::AttachReader { .. }
-            | Self::CreateDegraded { .. }
-            | Self::DrainDisk { .. }
-            | Self::MoveWithinNode { .. } => FeatureLevel::V3,
+            | Self::KeepLocal { .. } => FeatureLevel::V2,
+            Self::DrainDisk { .. } | Self::MoveWithinNode { .. } => FeatureLevel::V3,
             Self::Snapshot(SnapshotChange::RestartClone { .. })
             | Self::ReserveIfUnchanged { .. }
             | Self::Compute(_)

@@ -35,8 +35,8 @@ pub use catalogue::{
     Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove, ReplicaSet,
     ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
     SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
-    SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeChange,
-    VolumeReservations, VolumeTotals, ZonePolicy,
+    SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeReservations,
+    VolumeTotals, ZonePolicy,
 };
 pub use catalogue::{
     BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
@@ -45,7 +45,7 @@ pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
     ScheduleOptions, ScheduleSpec, Schedules,
 };
-pub use command::Command;
+pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{

@@ -39,8 +39,8 @@ fn single_voter() -> Catalogue {
             capacity_bytes: 1 << 40,
         }));
     }
-    apply(Command::CreateVolume {
-        volume: VOLUME,
+    apply(Command::create(holdfast_meta::NewVolume {
+        id: VOLUME,
         name: "demo".parse().unwrap(),
         size_bytes: 1 << 30,
         logical_block_bytes: 512,
@@ -48,8 +48,8 @@ fn single_voter() -> Catalogue {
         members: (1..=3).map(copy).collect(),
         replicas: 3,
         min_replicas: 1,
-    });
-    apply(Command::Attach { volume: VOLUME, node: copy(1).node, read_only: false });
+    }));
+    apply(Command::attach(VOLUME, copy(1).node));
     apply(Command::GrantEpoch { volume: VOLUME, node: copy(1).node, expected: Epoch::ZERO });
     for members in [vec![1, 2], vec![1]] {
         let command = change(&catalogue, &members);

@@ -182,8 +182,8 @@ impl Cluster {
                 .unwrap();
             members.push(ReplicaMember { replica: replica_id(n), node, disk, ready: false });
         }
-        self.apply(&Command::CreateVolume {
-            volume: VOLUME,
+        self.apply(&Command::create(holdfast_meta::NewVolume {
+            id: VOLUME,
             name: "demo".parse().unwrap(),
             size_bytes: BLOCKS * 4096,
             logical_block_bytes: 512,
@@ -191,7 +191,7 @@ impl Cluster {
             replicas: members.len() as u8,
             members,
             min_replicas: 1,
-        })
+        }))
         .unwrap();
         for n in 0..self.nodes.len() {
             self.shard(n).set_peers(self.peers()).await.unwrap();
@@ -221,7 +221,7 @@ impl Cluster {
     /// Grants a new epoch to node `n`, and returns the parameters for the attach.
     pub(crate) fn grant(&self, n: usize) -> AttachVolume {
         let node = node_id(n);
-        self.apply(&Command::Attach { volume: VOLUME, node, read_only: false }).unwrap();
+        self.apply(&Command::attach(VOLUME, node)).unwrap();
         let expected = self.volume().epoch;
         self.apply(&Command::GrantEpoch { volume: VOLUME, node, expected }).unwrap();
         let volume = self.volume();

@@ -1,7 +1,8 @@
 //! Conditional changes of a volume.
 
 use super::{Client, ClientError, request::escape};
-use crate::types::{ErrorBody, ErrorCode, Expect, Reason};
+use crate::operation::Route;
+use crate::types::{ErrorBody, ErrorCode, Expect, Reason, Version};
 
 /// The first release that checks preconditions. Earlier ones ignore them and make the change.
 const PRECONDITIONS_SINCE: (u32, u32) = (0, 2);
@@ -14,11 +15,12 @@ impl Client {
     }
 
     /// Returns the preconditions as a query string, after checking that the node supports them.
-    pub(super) async fn precondition_query(&self) -> Result<String, ClientError> {
-        let version = self.version().await?.version;
-        if release(&version) < PRECONDITIONS_SINCE {
-            let message =
-                format!("the node runs release {version}, which does not support preconditions");
+    pub(super) async fn precondition_query(&self, route: Route) -> Result<String, ClientError> {
+        let Version { version, protocol, .. } = self.version().await?;
+        if release(&version) < PRECONDITIONS_SINCE || protocol < route.conditional_since {
+            let message = format!(
+                "the node runs release {version}, which does not support preconditions on this operation"
+            );
             let refused = ErrorBody::new(
                 ErrorCode::Conflict,
                 message,

@@ -50,6 +50,8 @@ pub struct Route {
     /// The only fields of the body that are audited, if the others can hold secrets.
     pub(crate) audited_fields: Option<&'static [&'static str]>,
     pub(crate) cancellable: bool,
+    /// The protocol version from which nodes check the operation's preconditions.
+    pub(crate) conditional_since: u16,
     pub(crate) timeout: Duration,
     pub(crate) error_status: &'static str,
     /// A second path, and its operation id.
@@ -68,6 +70,7 @@ impl Route {
             audited: !reads,
             audited_fields: None,
             cancellable: reads,
+            conditional_since: 1,
             timeout: if reads { READ_TIMEOUT } else { CHANGE_TIMEOUT },
             error_status: "default",
             alias: None,
@@ -91,6 +94,12 @@ impl Route {
     /// token's volume.
     pub(crate) const fn roles(self, roles: &'static [Role]) -> Self {
         Self { roles, ..self }
+    }
+
+    /// States that nodes below this protocol version ignore the operation's preconditions, so that
+    /// the client does not send any to them.
+    pub(crate) const fn conditional_since(self, protocol: u16) -> Self {
+        Self { conditional_since: protocol, ..self }
     }
 
     /// Admits callers without a token. The response must reveal nothing about the cluster.

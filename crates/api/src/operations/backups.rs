@@ -7,7 +7,7 @@ use crate::{
     operation::{Json, List, Null, Route, operations},
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
-        Changed, CollectGarbage, CreateBackup, GarbageCollected, PromoteStandby, Promotion,
+        Changed, CollectGarbage, CreateBackup, Expect, GarbageCollected, PromoteStandby, Promotion,
         ProtectVolume, ProtectionStatus, PurgeStoredVolume, ResolveVolume, RestoreVolume,
         Role::{Operator, User, Viewer},
         SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored, VolumeFilter,
@@ -88,17 +88,21 @@ operations! {
         = Route::get("/v1/backup-schedules").id("list_backup_schedules").roles(&[Viewer, Operator]);
 
     /// Adds a backup schedule to a volume, or replaces the schedule of that name.
-    fn set_backup_schedule(path name, body set: SetBackupSchedule) -> Json<BackupScheduleStatus>
-        = Route::post("/v1/volumes/{name}/backup-schedules").roles(&[Operator]);
+    fn set_backup_schedule(path name, context expect: Expect, body set: SetBackupSchedule)
+        -> Json<BackupScheduleStatus>
+        = Route::post("/v1/volumes/{name}/backup-schedules").roles(&[Operator])
+            .conditional_since(7);
 
     /// Removes a backup schedule. The backups that it has created stay.
-    fn delete_backup_schedule(path name, path schedule) -> Null
-        = Route::delete("/v1/volumes/{name}/backup-schedules/{schedule}").roles(&[Operator]);
+    fn delete_backup_schedule(path name, path schedule, context expect: Expect) -> Null
+        = Route::delete("/v1/volumes/{name}/backup-schedules/{schedule}").roles(&[Operator])
+            .conditional_since(7);
 
     /// Starts to ship a volume's committed writes to a target, or changes the retention. Times are
     /// restorable from the first base backup on.
-    fn protect_volume(path name, body protect: ProtectVolume) -> Json<ProtectionStatus>
-        = Route::post("/v1/volumes/{name}/protection").roles(&[Operator]);
+    fn protect_volume(path name, context expect: Expect, body protect: ProtectVolume)
+        -> Json<ProtectionStatus>
+        = Route::post("/v1/volumes/{name}/protection").roles(&[Operator]).conditional_since(7);
 
     /// Returns the state of a volume's protection, and the times that can be restored.
     fn protection(path name) -> Json<ProtectionStatus>
@@ -106,16 +110,18 @@ operations! {
             .roles(&[User, Viewer, Operator]);
 
     /// Stops protecting a volume. The shipped times stay restorable until their retention ends.
-    fn unprotect_volume(path name) -> Null
-        = Route::delete("/v1/volumes/{name}/protection").roles(&[Operator]);
+    fn unprotect_volume(path name, context expect: Expect) -> Null
+        = Route::delete("/v1/volumes/{name}/protection").roles(&[Operator]).conditional_since(7);
 
     /// Promotes a standby: takes the stored volume over, which stops the old cluster from shipping,
     /// applies the rest of its log, and makes the volume attachable. If the target cannot be read or
     /// written, `accept_data_loss` promotes the standby with the data that it has.
-    fn promote_standby(path name, body promote: PromoteStandby) -> Json<Promotion>
-        = Route::post("/v1/volumes/{name}/promote").roles(&[Operator]).long_running();
+    fn promote_standby(path name, context expect: Expect, body promote: PromoteStandby)
+        -> Json<Promotion>
+        = Route::post("/v1/volumes/{name}/promote").roles(&[Operator]).long_running()
+            .conditional_since(7);
 
     /// Decides whether a restore or a standby had ended, if a recovered catalogue cannot tell.
-    fn resolve_volume(path name, body resolve: ResolveVolume) -> Null
-        = Route::post("/v1/volumes/{name}/resolve").roles(&[Operator]);
+    fn resolve_volume(path name, context expect: Expect, body resolve: ResolveVolume) -> Null
+        = Route::post("/v1/volumes/{name}/resolve").roles(&[Operator]).conditional_since(7);
 }

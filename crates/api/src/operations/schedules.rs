@@ -3,7 +3,7 @@
 use crate::{
     operation::{Json, List, Null, PageKey, Pages, Route, operations},
     types::{
-        DrillStatus, PutSchedule,
+        DrillStatus, Expect, PutSchedule,
         Role::{Operator, Viewer},
         ScheduleDetail, VolumeFilter,
     },
@@ -33,12 +33,14 @@ operations! {
 
     /// Requests a restore drill of the volume's newest backup unless one is running, and returns at
     /// once.
-    fn start_drill(path name, path target) -> Json<DrillStatus>
-        = Route::post("/v1/volumes/{name}/drills/{target}").roles(&[Operator]);
+    fn start_drill(path name, path target, context expect: Expect) -> Json<DrillStatus>
+        = Route::post("/v1/volumes/{name}/drills/{target}").roles(&[Operator])
+            .conditional_since(7);
 
     /// Cancels the waiting or running restore drill, if there is one. The last result stays.
-    fn cancel_drill(path name, path target) -> Null
-        = Route::delete("/v1/volumes/{name}/drills/{target}").roles(&[Operator]);
+    fn cancel_drill(path name, path target, context expect: Expect) -> Null
+        = Route::delete("/v1/volumes/{name}/drills/{target}").roles(&[Operator])
+            .conditional_since(7);
 }
 
 impl PageKey for ScheduleDetail {

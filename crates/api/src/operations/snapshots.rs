@@ -41,8 +41,8 @@ operations! {
 
     /// Deletes a snapshot. Its name is free at once, and its space is reclaimed in the background.
     /// Clones keep their data. Refused while the snapshot is attached.
-    fn delete_snapshot(path snapshot) -> Null
-        = Route::delete("/v1/snapshots/{snapshot}").roles(&[Operator]);
+    fn delete_snapshot(path snapshot, context expect: Expect) -> Null
+        = Route::delete("/v1/snapshots/{snapshot}").roles(&[Operator]).conditional_since(7);
 
     /// Measures what deleting a set of snapshots would free, and deletes nothing.
     fn preview_snapshot_deletion(query deletion: DeletionQuery) -> Json<DeletionPreview>
@@ -50,8 +50,8 @@ operations! {
 
     /// Reverts a volume to one of its snapshots, and keeps all snapshots and the volume's size.
     /// Refused while the volume is attached.
-    fn revert_snapshot(path snapshot) -> Json<Changed>
-        = Route::post("/v1/snapshots/{snapshot}/revert").roles(&[Operator]);
+    fn revert_snapshot(path snapshot, context expect: Expect) -> Json<Changed>
+        = Route::post("/v1/snapshots/{snapshot}/revert").roles(&[Operator]).conditional_since(7);
 
     /// Lists one page of the byte ranges that differ between two snapshots of a volume, or that one
     /// snapshot has allocated. No data is read.
@@ -92,12 +92,14 @@ operations! {
         = Route::get("/v1/schedules").id("list_schedules").roles(&[Viewer, Operator]);
 
     /// Adds a snapshot schedule to a volume, or replaces the schedule of that name.
-    fn set_schedule(path name, body set: SetSchedule) -> Json<ScheduleStatus>
-        = Route::post("/v1/volumes/{name}/schedules").roles(&[Operator]);
+    fn set_schedule(path name, context expect: Expect, body set: SetSchedule)
+        -> Json<ScheduleStatus>
+        = Route::post("/v1/volumes/{name}/schedules").roles(&[Operator]).conditional_since(7);
 
     /// Removes a snapshot schedule. The snapshots that it has created stay.
-    fn delete_schedule(path name, path schedule) -> Null
-        = Route::delete("/v1/volumes/{name}/schedules/{schedule}").roles(&[Operator]);
+    fn delete_schedule(path name, path schedule, context expect: Expect) -> Null
+        = Route::delete("/v1/volumes/{name}/schedules/{schedule}").roles(&[Operator])
+            .conditional_since(7);
 }
 
 impl Client {

@@ -69,21 +69,21 @@ operations! {
 
     /// Moves a volume's engine to another node while clients stay connected. Returns when it is
     /// serving there.
-    fn move_volume(path name, body wanted: MoveVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/move").roles(&[Operator]);
+    fn move_volume(path name, context expect: Expect, body wanted: MoveVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/move").roles(&[Operator]).conditional_since(7);
 
     /// Starts or stops relaying, in which an additional node serves an attached volume by
     /// forwarding I/O to its engine.
-    fn relay_volume(path name, body wanted: RelayVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]);
+    fn relay_volume(path name, context expect: Expect, body wanted: RelayVolume) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]).conditional_since(7);
 
     /// Sets a volume's replica count. Replicas are added and removed online.
-    fn set_replicas(path name, body set: SetReplicas) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/replicas").roles(&[Operator]);
+    fn set_replicas(path name, context expect: Expect, body set: SetReplicas) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/replicas").roles(&[Operator]).conditional_since(7);
 
     /// Sets a volume's placement rules. Replicas that violate them are moved online.
-    fn set_placement(path name, body set: SetPlacement) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]);
+    fn set_placement(path name, context expect: Expect, body set: SetPlacement) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]).conditional_since(7);
 
     /// Changes a volume's limits and weight. The change applies to connected clients at once.
     fn set_qos(path name, context expect: Expect, body set: SetQos) -> Json<Changed>
@@ -101,8 +101,9 @@ operations! {
     /// Recovers a volume from one replica after a majority is permanently lost. Writes that only
     /// the other replicas held are lost, and those replicas never rejoin. Refused while no recovery
     /// is needed.
-    fn recover_volume(path name, body recover: RecoverVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/recover");
+    fn recover_volume(path name, context expect: Expect, body recover: RecoverVolume)
+        -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/recover").conditional_since(7);
 
     /// Lists orphaned volumes, which have replicas on disks but are missing from the recovered
     /// catalogue.
@@ -117,8 +118,8 @@ operations! {
 
     /// Schedules a background scrub that reads and compares a volume's replicas, and repairs bad
     /// blocks.
-    fn scrub_volume(path name) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]);
+    fn scrub_volume(path name, context expect: Expect) -> Json<Changed>
+        = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]).conditional_since(7);
 
     /// Compares the block presence and checksums of all replicas of a volume at one LSN. Returns
     /// when they have been read completely.

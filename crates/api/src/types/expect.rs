@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::IntoParams;
 
-/// Preconditions in the query of attach, detach, resize and delete. They keep a delayed or repeated
-/// request from undoing another caller's change. Requests are idempotent: a change that has already
-/// been made succeeds again.
+/// Preconditions in the query of an operation that changes a volume. They keep a delayed or
+/// repeated request from undoing another caller's change. Requests are idempotent: a change that has
+/// already been made succeeds again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields, default)]
 #[into_params(parameter_in = Query)]

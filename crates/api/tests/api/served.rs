@@ -37,7 +37,7 @@ impl Daemon {
         let name = match call {
             Call::status(_) => return Ok(json!(status())),
             Call::volumes() => return Ok(json!(status().volumes)),
-            Call::move_volume(name, _) if name == "slow" => {
+            Call::move_volume(name, ..) if name == "slow" => {
                 self.gate.notified().await;
                 self.asked.lock().unwrap().push("done".to_owned());
                 name
@@ -46,8 +46,8 @@ impl Daemon {
             | Call::resize_volume(name, ..)
             | Call::attach_volume(name, ..)
             | Call::detach_volume(name, _)
-            | Call::set_replicas(name, _)
-            | Call::recover_volume(name, _) => name,
+            | Call::set_replicas(name, ..)
+            | Call::recover_volume(name, ..) => name,
             _ => return fake::default_answer(&call),
         };
         Ok(json!(Changed { volume: volume(&name), notice: Some("so".to_owned()) }))

@@ -142,6 +142,8 @@ pub(crate) struct PlaceVolumeArgs {
     #[arg(long, value_name = "true|false")]
     pub(crate) local: Option<bool>,
     #[command(flatten)]
+    pub(crate) expect: super::ExpectArgs,
+    #[command(flatten)]
     pub(crate) call: CallArgs,
 }
 

@@ -72,6 +72,8 @@ pub(crate) enum SnapshotCommand {
         #[arg(long)]
         accept_data_loss: bool,
         #[command(flatten)]
+        expect: super::ExpectArgs,
+        #[command(flatten)]
         call: CallArgs,
     },
     /// List the byte ranges that differ between two snapshots of a volume, without reading data.

@@ -43,6 +43,8 @@ pub(crate) struct LockArgs {
     /// Name of the volume whose deletion protection changes.
     name: VolumeName,
     #[command(flatten)]
+    expect: ExpectArgs,
+    #[command(flatten)]
     call: CallArgs,
 }
 
@@ -54,7 +56,7 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {
             let set =
                 SetDeletionProtection { enabled: matches!(command, DeletionCommand::Lock(_)) };
-            let client = args.call.client().await?;
+            let client = args.call.client().await?.expecting(args.expect.expect());
             changed(
                 client.set_deletion_protection(args.name.as_str(), &set).await?,
                 args.call.output,

@@ -11,7 +11,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> 
     match (&args.from, args.accept_data_loss) {
         (Some(from), true) => {
             let recover = RecoverVolume { accept_data_loss: true, from: from.clone() };
-            Ok(Some(client.recover_volume(name, &recover).await?))
+            Ok(Some(client.expecting(args.expect.expect()).recover_volume(name, &recover).await?))
         }
         _ => {
             show(&client.recovery(name).await?, args.call.output, table)?;

@@ -82,7 +82,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 unless_gone(client.delete_snapshot_group(group).await, GONE)?;
             }
         }
-        SnapshotCommand::Revert { snapshot, accept_data_loss, call } => {
+        SnapshotCommand::Revert { snapshot, accept_data_loss, expect, call } => {
             let client = call.client().await?;
             let found = client.snapshot(snapshot.as_str(), SnapshotDetail::default()).await?;
             if !accept_data_loss {
@@ -94,6 +94,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 )
                 .into());
             }
+            let client = client.expecting(expect.expect());
             changed(client.revert_snapshot(&found.id).await?, call.output)?;
         }
         SnapshotCommand::Diff { first, second, call } => {

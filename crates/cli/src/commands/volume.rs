@@ -103,21 +103,20 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let client = args.call.client().await?.expecting(args.expect.expect());
             changed(client.resize_volume(args.name.as_str(), &resize).await?, args.call.output)?;
         }
-        VolumeCommand::Replicas { name, replicas, min_replicas, call } => {
+        VolumeCommand::Replicas { name, replicas, min_replicas, expect, call } => {
             let set = SetReplicas { replicas: *replicas, min_replicas: *min_replicas };
-            changed(call.client().await?.set_replicas(name.as_str(), &set).await?, call.output)?;
+            let client = call.client().await?.expecting(expect.expect());
+            changed(client.set_replicas(name.as_str(), &set).await?, call.output)?;
         }
         VolumeCommand::Place(args) => {
             let tags = args.tags.as_ref().map(|tags| tags.0.clone());
             let set = SetPlacement { tags, zones: args.zones.map(Into::into), local: args.local };
-            let client = args.call.client().await?;
+            let client = args.call.client().await?.expecting(args.expect.expect());
             changed(client.set_placement(args.name.as_str(), &set).await?, args.call.output)?;
         }
-        VolumeCommand::Qos { name, qos, call } => {
-            changed(
-                call.client().await?.set_qos(name.as_str(), &(*qos).into()).await?,
-                call.output,
-            )?;
+        VolumeCommand::Qos { name, qos, expect, call } => {
+            let client = call.client().await?.expecting(expect.expect());
+            changed(client.set_qos(name.as_str(), &(*qos).into()).await?, call.output)?;
         }
         VolumeCommand::Rebalance(args) => {
             let volume = args.name.as_ref().map(ToString::to_string);
@@ -150,19 +149,22 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             changed(client.attach_volume(name.as_str(), &attach).await?, call.output)?;
         }
         VolumeCommand::Move(args) => {
-            let (client, wanted) = (args.call.client().await?, MoveVolume { node: args.node() });
+            let client = args.call.client().await?.expecting(args.expect.expect());
+            let wanted = MoveVolume { node: args.node() };
             changed(client.move_volume(args.name.as_str(), &wanted).await?, args.call.output)?;
         }
         VolumeCommand::Relay { args, .. } | VolumeCommand::Unrelay(args) => {
-            let VolumeOnNodeArgs { name, call, .. } = args;
+            let VolumeOnNodeArgs { name, expect, call, .. } = args;
+            let expect = expect.expect();
             let relays = matches!(command, VolumeCommand::Relay { end: false, .. });
             let wanted = RelayVolume { node: args.node(), relays };
             let gone: &[_] = if relays { &[] } else { &[Reason::NoVolume, Reason::NoNode] };
-            match call.client().await?.relay_volume(name.as_str(), &wanted).await {
-                // This call has no preconditions, so `AttachedElsewhere` means that the volume is
-                // detached.
+            // Without preconditions, `AttachedElsewhere` means that the volume is detached.
+            let may_be_detached = !relays && expect.is_empty();
+            match call.client().await?.expecting(expect).relay_volume(name.as_str(), &wanted).await
+            {
                 Err(ClientError::Refused(error))
-                    if !relays && error.reason == Reason::AttachedElsewhere =>
+                    if may_be_detached && error.reason == Reason::AttachedElsewhere =>
                 {
                     nothing_to_do(&format!("volume {name} is not attached, so it has no relays"));
                 }

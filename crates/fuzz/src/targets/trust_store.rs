@@ -11,13 +11,11 @@ use crate::peers::must;
 use crate::{Input, Labels, Target};
 use holdfast_meta::fuzzing::{FuzzStateMachine, ProposalResult};
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, LifecyclePhase, NodeSpec, PlacementRules, ReplicaMember,
-    ReplicaSet, SecurityChange, VolumeSummary,
+    Catalogue, Command, DiskSpec, LifecyclePhase, NewVolume, NodeSpec, PlacementRules,
+    ReplicaMember, SecurityChange,
 };
 use holdfast_trust::{Authority, Fingerprint, Grant, Right, RotationStep, TrustStoreChange};
-use holdfast_types::{
-    ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
-};
+use holdfast_types::{ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
 
 pub(super) const TARGET: Target = Target {
     name: "roll",
@@ -125,9 +123,12 @@ fn command(kind: Kind, input: &mut Input<'_>, catalogue: &Catalogue) -> Command 
         Kind::Create => {
             let member =
                 ReplicaMember { replica: ReplicaId::from_u128(id), node, disk, ready: false };
-            let (volume, rules) =
-                (Box::new(new_volume(volume, second, member)), PlacementRules::default());
-            SecurityChange::CreateEncrypted { volume, rules, wrapped: wrapped(first) }
+            return Command::CreateVolume {
+                volume: new_volume(volume, second, member),
+                rules: PlacementRules::default(),
+                wrapped_key: Some(wrapped(first)),
+                degraded: false,
+            };
         }
         Kind::Rewrap => {
             SecurityChange::Rewrap { volume, old: wrapped(first), new: wrapped(second) }
@@ -151,8 +152,8 @@ fn grant(bits: u8, volume: VolumeId) -> Grant {
     }
 }
 
-fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
-    VolumeSummary {
+fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> NewVolume {
+    NewVolume {
         id,
         name: must(format!("v{name}").parse()),
         size_bytes: 1 << 20,
@@ -160,14 +161,7 @@ fn new_volume(id: VolumeId, name: u8, member: ReplicaMember) -> VolumeSummary {
         history: HistoryId::from_u128(1),
         replicas: 1,
         min_replicas: 1,
-        set: ReplicaSet {
-            generation: Generation::new(1),
-            members: vec![member],
-            learners: Vec::new(),
-        },
-        epoch: Epoch::ZERO,
-        attached: None,
-        phase: LifecyclePhase::Active,
+        members: vec![member],
     }
 }
 

@@ -1,8 +1,8 @@
 //! Dispatches commands to their handlers, and provides helpers that read and update records.
 
-use super::{Attachment, Catalogue, Cluster, Disk, LifecyclePhase, Node, ReplicaSet, Volume};
-use crate::{Command, CommandOutcome, FeatureLevel, PlacementRules, Rejected, VolumeSummary};
-use holdfast_types::{DiskId, Epoch, NodeId, VolumeId};
+use super::{Catalogue, Cluster, Disk, LifecyclePhase, Node, Volume};
+use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
+use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::sync::Arc;
 
 impl Catalogue {
@@ -26,7 +26,7 @@ impl Catalogue {
         Ok(outcome)
     }
 
-    fn dispatch(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
+    pub(super) fn dispatch(&mut self, command: &Command) -> Result<CommandOutcome, Rejected> {
         match command {
             Command::InitCluster { cluster } => self.init_cluster(*cluster),
             Command::PutNode(node) => self.put_node(node, false),
@@ -34,41 +34,16 @@ impl Catalogue {
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
             Command::RemoveDisk { disk } => self.remove_disk(*disk),
-            Command::CreateVolume {
-                volume,
-                name,
-                size_bytes,
-                logical_block_bytes,
-                history,
-                members,
-                replicas,
-                min_replicas,
-            } => {
-                let wanted = VolumeSummary {
-                    id: *volume,
-                    name: name.clone(),
-                    size_bytes: *size_bytes,
-                    logical_block_bytes: *logical_block_bytes,
-                    history: *history,
-                    epoch: Epoch::ZERO,
-                    attached: None,
-                    set: ReplicaSet::first(members.clone()),
-                    replicas: *replicas,
-                    min_replicas: *min_replicas,
-                    phase: LifecyclePhase::Active,
-                };
-                self.create_volume(&wanted, &PlacementRules::default(), None)
+            Command::CreateVolume { volume, rules, wrapped_key, degraded } => {
+                let create = if *degraded { Self::create_degraded } else { Self::create_volume };
+                create(self, &volume.clone().into(), rules, wrapped_key.clone())
             }
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
             Command::ReplicaGone { volume, replica } => self.replica_gone(*volume, *replica),
-            Command::Attach { volume, node, read_only } => {
-                self.attach(*volume, Attachment { node: *node, read_only: *read_only }, false)
-            }
-            Command::AttachNumbered { volume, node, read_only } => {
-                self.attach(*volume, Attachment { node: *node, read_only: *read_only }, true)
-            }
-            Command::Change { volume, expected, change } => self.change(*volume, expected, *change),
+            Command::Attach { volume, node, access } => self.attach(*volume, *node, *access),
+            Command::Release { volume, node } => self.release(*volume, *node),
+            Command::If { volume, expected, command } => self.apply_if(*volume, expected, command),
             Command::Detach { volume } => self.detach(*volume),
             Command::GrantEpoch { volume, node, expected } => {
                 self.grant_epoch(*volume, *node, *expected)
@@ -108,12 +83,6 @@ impl Catalogue {
             Command::Adopt { report, member, floor } => self.adopt(report, *member, *floor),
             Command::DeclareTags { owner, tags } => self.declare_tags(*owner, tags),
             Command::ChangeTags { owner, add, remove } => self.change_tags(*owner, add, remove),
-            Command::CreateWithPlacement { volume, rules } => {
-                self.create_volume(volume, rules, None)
-            }
-            Command::CreateDegraded { volume, rules, wrapped } => {
-                self.create_degraded(volume, rules, wrapped.clone())
-            }
             Command::SetPlacementRules { volume, rules } => {
                 self.set_placement_rules(*volume, rules)
             }
@@ -133,9 +102,6 @@ impl Catalogue {
             }
             // `apply` raises the level to the command's minimum.
             Command::RaiseFeatureLevel { .. } => Ok(CommandOutcome::Done),
-            Command::AttachReader { volume, node, attachment } => {
-                self.attach_reader(*volume, *node, *attachment)
-            }
             Command::Snapshot(change) => self.change_snapshots(change),
             Command::Backup(change) => self.change_backups(change),
             Command::LabelVolume { volume, changes } => self.label_volume(*volume, changes),

@@ -6,7 +6,7 @@
 //! over, and never reaches a later volume of the same name.
 //!
 //! Earlier releases do not number attachments. Numbering starts with the first
-//! [`Command::AttachNumbered`](crate::Command::AttachNumbered), and older attachments have no
+//! [exclusive attachment](crate::Access::Exclusive), and older attachments have no
 //! number until they are attached again.
 
 use super::{Catalogue, Volume};

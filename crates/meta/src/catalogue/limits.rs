@@ -1,8 +1,8 @@
 //! The catalogue's limits. It is held in every node's memory and in every Raft snapshot, so each of
 //! its lists and strings is bounded.
 
-use super::{Catalogue, FillLimits, SecurityChange, SnapshotChange, VolumeChange};
-use crate::{Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
+use super::{Catalogue, FillLimits, SnapshotChange};
+use crate::{Access, Command, DiskSpec, FeatureLevel, NodeSpec, Rejected, Tags};
 
 /// The maximum number of storage nodes, and separately of compute nodes.
 pub(super) const NODES_MAX: usize = 1024;
@@ -41,13 +41,13 @@ impl Catalogue {
 
     /// Refuses a user's `command` if its result, `next`, has grown beyond [`STORED_BYTES_MAX`].
     pub(super) fn check_growth(&self, command: &Command, next: &Self) -> Result<(), Rejected> {
+        if let Command::If { command, .. } = command {
+            return self.check_growth(command, next);
+        }
         let can_be_refused = matches!(
             command,
             Command::PutDisk(_)
                 | Command::CreateVolume { .. }
-                | Command::CreateWithPlacement { .. }
-                | Command::CreateDegraded { .. }
-                | Command::Security(SecurityChange::CreateEncrypted { .. })
                 | Command::DeclareTags { .. }
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }
@@ -60,14 +60,15 @@ impl Catalogue {
                 | Command::Reserve { .. }
                 | Command::ReserveIfUnchanged { .. }
                 | Command::Relay { .. }
-                | Command::AttachReader { .. }
                 | Command::Snapshot(
                     SnapshotChange::Begin { .. }
                         | SnapshotChange::Clone(_)
                         | SnapshotChange::SetSchedule { .. }
                 )
-                | Command::Change { change: VolumeChange::Share { .. }, .. }
-                | Command::Change { change: VolumeChange::AddPath { .. }, .. }
+                | Command::Attach {
+                    access: Access::Shared { .. } | Access::Reader | Access::NvmePath,
+                    ..
+                }
         );
         // Enforce the limit only from level 3 on. Older releases lack it, and all nodes must apply
         // a command identically.

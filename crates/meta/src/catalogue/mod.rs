@@ -52,7 +52,7 @@ pub use model::{BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, V
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };
-pub use preconditions::{Precondition, VolumeChange};
+pub use preconditions::Precondition;
 pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};

@@ -4,8 +4,8 @@
 //! atomically with the change. Changes are idempotent: one that is already in effect succeeds
 //! regardless of its precondition.
 
-use super::{Attachment, Catalogue, LifecyclePhase, Volume};
-use crate::{CommandOutcome, Rejected};
+use super::{Catalogue, LifecyclePhase, Volume};
+use crate::{Access, Command, CommandOutcome, Rejected};
 use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
@@ -22,43 +22,12 @@ pub struct Precondition {
     pub epoch: Option<Epoch>,
 }
 
-/// An idempotent change of a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum VolumeChange {
-    /// Like [`Command::AttachNumbered`](crate::Command::AttachNumbered), except that an identical
-    /// existing attachment is left unchanged, including its engine's location and its relays.
-    Attach {
-        /// The node to attach the volume to.
-        node: NodeId,
-        /// Whether writes are refused.
-        read_only: bool,
-    },
-    /// As [`Command::Detach`](crate::Command::Detach).
-    Detach,
-    /// As [`Command::DeleteVolume`](crate::Command::DeleteVolume).
-    Delete,
-    /// As [`Command::Resize`](crate::Command::Resize).
-    Resize {
-        /// The new size.
-        size_bytes: u64,
-    },
-    /// Adds a node to those that share the volume. All must use the same access mode.
-    Share {
-        /// The node that starts sharing the volume.
-        node: NodeId,
-        /// Whether writes are refused on all sharing nodes.
-        read_only: bool,
-    },
-    /// Ends a node's use of the volume, if any. Releasing the last user detaches the volume.
-    Release {
-        /// The node that releases the volume.
-        node: NodeId,
-    },
-    /// Makes a node a relay, unless it already serves the volume. A reader stays a reader.
-    AddPath {
-        /// The node to which an NVMe host has connected.
-        node: NodeId,
-    },
+impl Precondition {
+    /// Requires only that the volume is attached with this attachment number.
+    #[must_use]
+    pub fn attachment(number: AttachmentNo) -> Self {
+        Self { attachment: Some(number), ..Self::default() }
+    }
 }
 
 impl Catalogue {
@@ -72,64 +41,63 @@ impl Catalogue {
         )
     }
 
-    pub(super) fn change(
+    /// Executes a [`Command::If`].
+    pub(super) fn apply_if(
         &mut self,
         volume: VolumeId,
         expected: &Precondition,
-        change: VolumeChange,
+        command: &Command,
     ) -> Result<CommandOutcome, Rejected> {
-        if change == VolumeChange::Delete
-            && self.volume(volume).is_none_or(|held| held.phase == LifecyclePhase::Deleting)
-        {
+        let is_gone = self.volume(volume).is_none_or(|it| it.phase == LifecyclePhase::Deleting);
+        if is_gone && *command == (Command::DeleteVolume { volume }) {
             return Ok(CommandOutcome::Gone);
         }
         let held = self.active(volume)?;
-        if self.is_done(&held, expected, change) {
+        if self.is_in_effect(&held, expected, command) {
             return Ok(CommandOutcome::Volume(held.summary()));
         }
-        self.compare(&held, expected)?;
-        match change {
-            VolumeChange::Attach { node, read_only } => {
-                self.attach(volume, Attachment { node, read_only }, true)
+        match self.compare(&held, expected) {
+            Ok(()) => self.dispatch(command),
+            // Released nodes refuse these even if they would change nothing, and all nodes must
+            // give the same answer.
+            Err(failed)
+                if matches!(command, Command::Attach { .. } | Command::DeleteVolume { .. }) =>
+            {
+                Err(failed)
             }
-            VolumeChange::Detach => self.detach(volume),
-            VolumeChange::Delete => self.delete_volume(volume),
-            VolumeChange::Resize { size_bytes } => self.resize(volume, size_bytes),
-            VolumeChange::Share { node, read_only } => {
-                self.attach_shared(&held, Attachment { node, read_only })
-            }
-            VolumeChange::Release { node } => self.release(&held, node),
-            VolumeChange::AddPath { node } => {
-                self.set_relay(volume, node, true)?;
-                self.update(volume, |it| _ = it.nvme_paths.insert(node))
+            // Any other command is in effect if executing it changes nothing.
+            Err(failed) => {
+                let mut trial = self.clone();
+                trial.dispatch(command).ok().filter(|_| trial == *self).ok_or(failed)
             }
         }
     }
 
-    fn is_done(&self, held: &Volume, expected: &Precondition, change: VolumeChange) -> bool {
+    /// Whether the volume is as `command` asks, although executing it again could change more. An
+    /// attach, for example, would move the engine back and end the relays.
+    fn is_in_effect(&self, held: &Volume, expected: &Precondition, command: &Command) -> bool {
         let is = |shared, read_only| {
             self.is_shared(held.id) == shared
                 && held.attached.is_some_and(|at| at.read_only == read_only)
         };
-        match change {
-            VolumeChange::Attach { node, read_only } => {
-                is(false, read_only)
-                    && self
-                        .attachment_generation(held.id)
-                        .is_some_and(|attachment_generation| attachment_generation.node == node)
+        match *command {
+            Command::Attach { node, access: Access::Exclusive { read_only }, .. } => {
+                is(false, read_only) && held.attachment_generation.is_some_and(|it| it.node == node)
             }
-            VolumeChange::Share { node, read_only } => {
+            Command::Attach { node, access: Access::Shared { read_only }, .. } => {
                 is(true, read_only) && self.users(held).contains_key(&node)
             }
-            VolumeChange::Release { node } => !self.users(held).contains_key(&node),
+            Command::Attach { node, access: Access::NvmePath, .. } => {
+                held.serving_nodes().any(|it| it == node)
+            }
+            Command::Release { node, .. } => !self.users(held).contains_key(&node),
             // An attachment with a lower number has ended permanently, so its detach is complete.
-            VolumeChange::Detach => {
+            Command::Detach { .. } => {
                 let now = self.attachment_no(held.id);
                 held.attached.is_none() || expected.attachment.is_some_and(|by| by < now)
             }
-            VolumeChange::AddPath { node } => held.serving_nodes().any(|it| it == node),
-            VolumeChange::Delete => false,
-            VolumeChange::Resize { size_bytes } => held.size_bytes == size_bytes,
+            Command::Resize { size_bytes, .. } => held.size_bytes == size_bytes,
+            _ => false,
         }
     }
 

@@ -6,8 +6,8 @@
 //! relay. A new attachment removes all relays.
 
 use super::{Attachment, Catalogue, IndexKey, Volume};
-use crate::{CommandOutcome, Precondition, Rejected};
-use holdfast_types::{AttachmentNo, Epoch, NodeId, VolumeId};
+use crate::{CommandOutcome, Rejected};
+use holdfast_types::{Epoch, NodeId, VolumeId};
 
 impl Volume {
     /// The nodes that accept the volume's clients: the engine's node, and then the relays.
@@ -120,10 +120,8 @@ impl Catalogue {
         &mut self,
         volume: VolumeId,
         node: NodeId,
-        attachment: AttachmentNo,
     ) -> Result<CommandOutcome, Rejected> {
         let held = self.active(volume)?;
-        self.compare(&held, &Precondition { attachment: Some(attachment), ..Default::default() })?;
         if self.users(&held).contains_key(&node) {
             return Err(Rejected::Attached(node));
         }

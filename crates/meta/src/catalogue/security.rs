@@ -1,17 +1,16 @@
 //! The trust store, access grants, and the wrapped keys of encrypted volumes. None of this is
 //! secret, and every catalogue export contains it.
 
-use super::{Catalogue, IndexKey, PlacementRules, Volume};
-use crate::{CommandOutcome, NodeSpec, Rejected, VolumeSummary};
+use super::{Catalogue, IndexKey, Volume};
+use crate::{CommandOutcome, NodeSpec, Rejected};
 use holdfast_trust::{Fingerprint, Grant, Grants, TrustError, TrustStore, TrustStoreChange};
 use holdfast_types::VolumeId;
-use serde::{Deserialize, Serialize};
 
 /// Longest wrapped key.
 const WRAPPED_BYTES_MAX: usize = 256;
 
-/// A change of the trust store, the grants or a volume key. Variants are appended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A change of the trust store, the grants or a volume key.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecurityChange {
     /// Changes the trusted node keys.
     TrustStore(TrustStoreChange),
@@ -21,15 +20,6 @@ pub enum SecurityChange {
     Grant(String, Grant),
     /// Revokes the grant with this name.
     Revoke(String),
-    /// As [`Command::CreateWithPlacement`](crate::Command::CreateWithPlacement), with a key.
-    CreateEncrypted {
-        /// The volume to create.
-        volume: Box<VolumeSummary>,
-        /// The placement rules for the volume's replicas.
-        rules: PlacementRules,
-        /// The volume's encryption key, in wrapped form.
-        wrapped: String,
-    },
     /// Stores a volume's key under another wrapping key.
     Rewrap {
         /// The encrypted volume.
@@ -107,10 +97,6 @@ impl Catalogue {
             }
             SecurityChange::Grant(name, grant) => self.cluster_mut().grants.add(name, grant)?,
             SecurityChange::Revoke(name) => self.cluster_mut().grants.revoke(name),
-            SecurityChange::CreateEncrypted { volume, rules, wrapped } => {
-                check_wrapped(wrapped)?;
-                return self.create_volume(volume, rules, Some(wrapped.clone()));
-            }
             SecurityChange::Rewrap { volume, old, new } => {
                 check_wrapped(new)?;
                 let held = self.wrapped_key(*volume).ok_or(Rejected::NoVolume(*volume))?;

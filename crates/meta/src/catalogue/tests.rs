@@ -18,6 +18,7 @@ mod unconfirmed;
 mod usage;
 
 use super::*;
+use crate::Access;
 use crate::{Command, CommandOutcome, DiskSpec, NodeSpec, Rejected, placement};
 use holdfast_types::{Epoch, Generation, HistoryId};
 use std::collections::BTreeSet;
@@ -56,8 +57,8 @@ fn member(n: u128) -> ReplicaMember {
 }
 
 pub(crate) fn create(name: &str, id: u128, members: Vec<ReplicaMember>) -> Command {
-    Command::CreateVolume {
-        volume: VolumeId::from_u128(id),
+    Command::create(crate::NewVolume {
+        id: VolumeId::from_u128(id),
         name: name.parse().unwrap(),
         size_bytes: 1 << 30,
         logical_block_bytes: 512,
@@ -65,7 +66,7 @@ pub(crate) fn create(name: &str, id: u128, members: Vec<ReplicaMember>) -> Comma
         replicas: members.len() as u8,
         members,
         min_replicas: 1,
-    }
+    })
 }
 
 /// Nodes 1 to 4 with a disk each; `demo` on 1, 2 and 3.
@@ -87,8 +88,25 @@ fn in_first_epoch() -> Catalogue {
     catalogue
 }
 
+/// `command` with an empty precondition, so that it succeeds if it is already in effect.
+fn idempotent(command: Command) -> Command {
+    command.only_if(VOLUME, Precondition::default())
+}
+
+fn attach_as(n: u128, access: Access) -> Command {
+    Command::Attach { volume: VOLUME, node: node_id(n), access }
+}
+
+fn attach_shared(n: u128) -> Command {
+    idempotent(attach_as(n, Access::Shared { read_only: false }))
+}
+
+fn release(n: u128) -> Command {
+    idempotent(Command::Release { volume: VOLUME, node: node_id(n) })
+}
+
 fn attach(n: u128) -> Command {
-    Command::Attach { volume: VOLUME, node: node_id(n), read_only: false }
+    Command::attach(VOLUME, node_id(n))
 }
 
 fn grant(n: u128, expected: u64) -> Command {
@@ -214,7 +232,9 @@ fn a_set_can_shrink_to_one_member_and_admits_only_ready_replicas() {
     let unready = ReplicaMember { ready: false, replica: replica(14), ..member(4) };
     let mut command =
         create("two", 2, vec![ReplicaMember { replica: replica(11), ..member(1) }, unready]);
-    if let Command::CreateVolume { min_replicas, .. } = &mut command {
+    if let Command::CreateVolume { volume: crate::NewVolume { min_replicas, .. }, .. } =
+        &mut command
+    {
         *min_replicas = 2;
     }
     catalogue.apply(&command).unwrap();
@@ -250,9 +270,8 @@ fn deletion_protection_rejects_plain_and_conditional_deletions() {
     let protect = |enabled| Command::SetDeletionProtection { volume: VOLUME, enabled };
     catalogue.apply(&protect(true)).unwrap();
     assert_eq!(catalogue.feature_level(), crate::FeatureLevel::V6);
-    let (expected, change) = (crate::Precondition::default(), crate::VolumeChange::Delete);
     let delete = Command::DeleteVolume { volume: VOLUME };
-    for command in [&delete, &Command::Change { volume: VOLUME, expected, change }] {
+    for command in [&delete, &idempotent(delete.clone())] {
         assert!(matches!(reject(&mut catalogue, command), Rejected::DeletionProtected(_)));
     }
     catalogue.apply(&protect(false)).unwrap();
@@ -427,7 +446,8 @@ fn invalid_volumes_are_rejected() {
     for case in 0..5 {
         let mut command = create("odd", 4, three());
         let Command::CreateVolume {
-            size_bytes, logical_block_bytes, min_replicas, replicas, ..
+            volume: crate::NewVolume { size_bytes, logical_block_bytes, min_replicas, replicas, .. },
+            ..
         } = &mut command
         else {
             unreachable!("the command is a CreateVolume")

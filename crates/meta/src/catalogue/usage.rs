@@ -43,11 +43,12 @@ impl Catalogue {
     /// Adds a user to a volume that is detached, or shared with the same access mode.
     pub(super) fn attach_shared(
         &mut self,
-        held: &Volume,
+        volume: VolumeId,
         by: Attachment,
     ) -> Result<CommandOutcome, Rejected> {
+        let held = self.active(volume)?;
         match held.attached {
-            None => self.attach(held.id, by, true)?,
+            None => self.attach_exclusive(held.id, by, true)?,
             Some(at) if !held.shared_attachments.is_empty() && at.read_only == by.read_only => {
                 self.set_relay(held.id, by.node, true)?
             }
@@ -60,11 +61,14 @@ impl Catalogue {
     /// Removes a user, and detaches the volume if it was the last one.
     pub(super) fn release(
         &mut self,
-        held: &Volume,
+        volume: VolumeId,
         node: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
-        let mut left = self.users(held);
-        left.remove(&node);
+        let held = self.active(volume)?;
+        let mut left = self.users(&held);
+        if left.remove(&node).is_none() {
+            return Ok(CommandOutcome::Volume(held.summary()));
+        }
         let (Some(&next), Some(at)) = (left.keys().next(), held.attached) else {
             return self.detach(held.id);
         };

@@ -3,7 +3,7 @@
 use super::limits::{VOLUMES_MAX, check_block, check_capacity, check_size, check_tags};
 use super::repair_state::check_numbers;
 use super::{Attachment, Catalogue, IndexKey, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
-use crate::{CommandOutcome, PlacementRules, Rejected, VolumeSummary};
+use crate::{Access, CommandOutcome, PlacementRules, Rejected, VolumeSummary};
 use holdfast_types::{
     AttachmentNo, Epoch, NodeId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -18,6 +18,7 @@ impl Catalogue {
         rules: &PlacementRules,
         wrapped_key: Option<String>,
     ) -> Result<CommandOutcome, Rejected> {
+        wrapped_key.as_deref().map(super::security::check_wrapped).transpose()?;
         let volume = Volume {
             epoch: Epoch::ZERO,
             attached: None,
@@ -48,7 +49,6 @@ impl Catalogue {
         rules: &PlacementRules,
         wrapped_key: Option<String>,
     ) -> Result<CommandOutcome, Rejected> {
-        wrapped_key.as_deref().map(super::security::check_wrapped).transpose()?;
         let replicas = wanted.set.members.len().min(usize::from(wanted.replicas)) as u8;
         let first = VolumeSummary { replicas, min_replicas: 1, ..wanted.clone() };
         self.create_volume(&first, rules, wrapped_key)?;
@@ -171,9 +171,28 @@ impl Catalogue {
         }
     }
 
-    /// Attaches a volume. The attachment is numbered if `numbered` is set or if any earlier one
-    /// was. It keeps its number if the same node already holds it alone.
     pub(super) fn attach(
+        &mut self,
+        volume: VolumeId,
+        node: NodeId,
+        access: Access,
+    ) -> Result<CommandOutcome, Rejected> {
+        let at = |read_only| Attachment { node, read_only };
+        match access {
+            Access::Exclusive { read_only } => self.attach_exclusive(volume, at(read_only), true),
+            Access::Unnumbered { read_only } => self.attach_exclusive(volume, at(read_only), false),
+            Access::Shared { read_only } => self.attach_shared(volume, at(read_only)),
+            Access::Reader => self.attach_reader(volume, node),
+            Access::NvmePath => {
+                self.set_relay(volume, node, true)?;
+                self.update(volume, |it| _ = it.nvme_paths.insert(node))
+            }
+        }
+    }
+
+    /// Replaces a volume's attachment. The new one is numbered if `numbered` is set or if any earlier one
+    /// was. It keeps its number if the same node already holds it alone.
+    pub(super) fn attach_exclusive(
         &mut self,
         volume: VolumeId,
         attachment: Attachment,

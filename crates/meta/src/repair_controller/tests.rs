@@ -435,7 +435,7 @@ fn engines_leave_nodes_that_are_drained_and_those_that_are_gone() {
         let mut world = RepairFixture::new(4);
         let nodes: Vec<NodeId> = world.up.keys().copied().collect();
         for volume in world.volumes() {
-            let attach = Command::Attach { volume: volume.id, node: nodes[0], read_only: false };
+            let attach = Command::attach(volume.id, nodes[0]);
             world.apply(&attach).unwrap();
         }
         (0..10).for_each(|_| world.tick(rng));
@@ -476,7 +476,7 @@ fn volumes_heal_automatically_and_then_nothing_moves() {
         for number in 0..VOLUMES / 2 {
             let node = nodes[rng.random_range(0..nodes.len())];
             let volume = VolumeId::from_u128(number + 1);
-            world.apply(&Command::Attach { volume, node, read_only: false }).unwrap();
+            world.apply(&Command::attach(volume, node)).unwrap();
         }
         for _ in 0..300 {
             world.tick(rng);

@@ -6,12 +6,12 @@ use super::{
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::{Cluster, name_of},
+    cluster::{Cluster, PROPOSE_MAX, name_of},
     peer::NodeReport,
 };
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_engine::{runtime::INBOUND_MAX, shard::ATTACHED_VOLUMES_MAX};
-use holdfast_meta::{Catalogue, CommandOutcome, Volume, VolumeChange};
+use holdfast_meta::{Access, Catalogue, Command, CommandOutcome, FeatureLevel, Volume};
 use holdfast_types::NodeId;
 use std::time::Duration;
 
@@ -31,7 +31,16 @@ pub(crate) async fn propose(
     let node = errors::node(cluster, attach.node.as_deref())?;
     check_engine_limit(&cluster.catalogue(), volume, node)?;
     errors::check_key(cluster, node, volume).await?;
-    let change = VolumeChange::Attach { node, read_only: attach.read_only };
+    let read_only = attach.read_only;
+    // Below level 2, attachments have no numbers, and commands have no preconditions.
+    let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();
+    let is_numbered =
+        has_conditions || cluster.meta.require_level(FeatureLevel::V2, PROPOSE_MAX).await.is_ok();
+    let access = match is_numbered {
+        true => Access::Exclusive { read_only },
+        false => Access::Unnumbered { read_only },
+    };
+    let change = Command::Attach { volume: volume.id, node, access };
     Ok((node, changed(cluster, volume, expect, change).await?))
 }
 
@@ -88,9 +97,9 @@ async fn changed(
     cluster: &Cluster,
     volume: &Volume,
     expect: &Expect,
-    change: VolumeChange,
+    change: Command,
 ) -> Result<Volume, ErrorBody> {
-    match preconditions::propose(cluster, volume.id, expect, change).await? {
+    match preconditions::propose(cluster, volume, expect, change.clone()).await? {
         CommandOutcome::Volume(changed) => Ok(changed.into()),
         other => {
             let message = format!("the metadata group answered {change:?} with {other:?}");
@@ -136,7 +145,8 @@ pub(super) async fn attach_shared(
         check_engine_limit(&cluster.catalogue(), &volume, node)?;
     }
     errors::check_key(cluster, node, &volume).await?;
-    let shared = changed(cluster, &volume, expect, VolumeChange::Share { node, read_only }).await?;
+    let share = Command::Attach { volume: volume.id, node, access: Access::Shared { read_only } };
+    let shared = changed(cluster, &volume, expect, share).await?;
     served(cluster, &shared, node, read_only).await
 }
 
@@ -155,7 +165,7 @@ pub(super) async fn release(
         preconditions::compare(cluster, &volume, expect)?;
         return read_only::end(cluster, &volume, node).await.map(|()| None);
     }
-    changed(cluster, &volume, expect, VolumeChange::Release { node }).await?;
+    changed(cluster, &volume, expect, Command::Release { volume: volume.id, node }).await?;
     let is_leaving = || {
         let catalogue = cluster.catalogue();
         let at = catalogue.volume(volume.id).and_then(|now| now.attached);
@@ -235,11 +245,11 @@ pub(super) async fn detach(
     expect: &Expect,
 ) -> Result<Option<String>, ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    let (now, epoch) =
-        match preconditions::propose(cluster, volume.id, expect, VolumeChange::Detach).await? {
-            CommandOutcome::Volume(now) => (now.attached, now.epoch),
-            _ => (None, volume.epoch),
-        };
+    let detach = Command::Detach { volume: volume.id };
+    let (now, epoch) = match preconditions::propose(cluster, &volume, expect, detach).await? {
+        CommandOutcome::Volume(now) => (now.attached, now.epoch),
+        _ => (None, volume.epoch),
+    };
     if let Some(now) = now {
         let node = name_of(cluster, now.node);
         let number = expect.if_attachment.unwrap_or_default();
@@ -282,8 +292,8 @@ mod tests {
     #[test]
     fn an_attach_is_refused_if_a_node_could_not_accept_its_stream() {
         let (mut catalogue, other) = (one_volume(), VolumeId::from_u128(2));
-        let create = Command::CreateVolume {
-            volume: other,
+        let create = Command::create(holdfast_meta::NewVolume {
+            id: other,
             name: "other".parse().unwrap(),
             size_bytes: 1 << 30,
             logical_block_bytes: 512,
@@ -291,13 +301,13 @@ mod tests {
             members: vec![ReplicaMember { replica: ReplicaId::from_u128(1), ..copy(2) }],
             replicas: 1,
             min_replicas: 1,
-        };
+        });
         catalogue.apply(&create).unwrap();
         let check = |catalogue: &Catalogue, volume, node, limit| {
             check_stream_limit(catalogue, catalogue.volume(volume).unwrap(), copy(node).node, limit)
         };
         assert!(check(&catalogue, VOLUME, 1, 1).is_ok(), "a detached volume has no stream");
-        let attach = Command::Attach { volume: other, node: copy(1).node, read_only: false };
+        let attach = Command::attach(other, copy(1).node);
         catalogue.apply(&attach).unwrap();
         let refused = check(&catalogue, VOLUME, 1, 1).unwrap_err();
         assert!(refused.message.starts_with("node n2 has a replica"), "{refused}");

@@ -18,7 +18,7 @@ use holdfast_api::{
     BackupApi, ServiceFuture,
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
-        Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, GarbageCollected,
+        Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, Expect, GarbageCollected,
         PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, PurgeStoredVolume, Reason,
         ResolveVolume, RestoreVolume, SetBackupSchedule, StoredVerified, StoredVolume, Transfer,
         VerifyStored, VolumeFilter,
@@ -126,17 +126,24 @@ impl BackupApi for ApiService {
     fn set_backup_schedule(
         &self,
         name: String,
+        expect: Expect,
         set: SetBackupSchedule,
     ) -> ServiceFuture<'_, BackupScheduleStatus> {
-        Box::pin(schedules::released::set_backups(&self.context.cluster, name, set))
+        Box::pin(schedules::released::set_backups(&self.context.cluster, name, expect, set))
     }
 
-    fn delete_backup_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
+    fn delete_backup_schedule(
+        &self,
+        name: String,
+        schedule: String,
+        expect: Expect,
+    ) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
             schedules::remove(
                 &self.context.cluster,
                 holdfast_meta::ScheduleAction::Backup,
                 Some(name),
+                &expect,
                 &schedule,
             )
             .await
@@ -146,10 +153,11 @@ impl BackupApi for ApiService {
     fn protect_volume(
         &self,
         name: String,
+        expect: Expect,
         protect: ProtectVolume,
     ) -> ServiceFuture<'_, ProtectionStatus> {
         Box::pin(async move {
-            protection::protect(&self.context, &name, Some(protect)).await?;
+            protection::protect(&self.context, &name, &expect, Some(protect)).await?;
             protection::status(&self.context, &name).await
         })
     }
@@ -158,20 +166,26 @@ impl BackupApi for ApiService {
         Box::pin(async move { protection::status(&self.context, &name).await })
     }
 
-    fn unprotect_volume(&self, name: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { protection::protect(&self.context, &name, None).await })
+    fn unprotect_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { protection::protect(&self.context, &name, &expect, None).await })
     }
 
     fn promote_standby(
         &self,
         name: String,
+        expect: Expect,
         promote: PromoteStandby,
     ) -> ServiceFuture<'_, Promotion> {
-        Box::pin(async move { promotion::promote(&self.context, &name, promote).await })
+        Box::pin(async move { promotion::promote(&self.context, &name, &expect, promote).await })
     }
 
-    fn resolve_volume(&self, name: String, resolve: ResolveVolume) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { promotion::resolve(&self.context, &name, resolve).await })
+    fn resolve_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        resolve: ResolveVolume,
+    ) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { promotion::resolve(&self.context, &name, &expect, resolve).await })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Labels volumes, and finds them by name or label.
 
-use super::{errors, preconditions, view::ClusterView};
+use super::{preconditions, view::ClusterView};
 use crate::{cluster::Cluster, context::NodeContext};
 use holdfast_api::types::{ChangeLabels, ErrorBody, Expect, VolumePage, VolumeSearch};
 use holdfast_meta::{Command, Volume};
@@ -16,9 +16,8 @@ pub(super) async fn change(
     change: ChangeLabels,
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    preconditions::compare(cluster, &volume, expect)?;
     let command = Command::LabelVolume { volume: volume.id, changes: change.labels };
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    preconditions::propose(cluster, &volume, expect, command).await?;
     Ok(())
 }
 

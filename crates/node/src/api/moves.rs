@@ -1,8 +1,8 @@
 //! Moves engines between nodes while clients stay connected, and starts and ends relays.
 
-use super::{errors, read_only, volumes};
+use super::{errors, preconditions, read_only};
 use crate::cluster::{Cluster, name_of};
-use holdfast_api::types::{ErrorBody, ErrorCode, MoveVolume, Reason, RelayVolume};
+use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
 use std::time::{Duration, Instant};
@@ -16,13 +16,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn move_engine(
     cluster: &Cluster,
     name: &str,
+    expect: &Expect,
     wanted: MoveVolume,
 ) -> Result<(), ErrorBody> {
-    let volume = volumes::current(cluster, name).await?;
+    let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
-    let moved = cluster.propose(Command::MoveEngine { volume: volume.id, to }).await;
-    moved.map_err(|error| errors::refused(cluster, error))?;
+    let command = Command::MoveEngine { volume: volume.id, to };
+    preconditions::propose(cluster, &volume, expect, command).await?;
     let began = Instant::now();
     loop {
         let attached = cluster.volume(volume.id).and_then(|now| now.attached);
@@ -57,14 +58,16 @@ pub(super) async fn move_engine(
 pub(super) async fn relay(
     cluster: &Cluster,
     name: &str,
+    expect: &Expect,
     wanted: RelayVolume,
 ) -> Result<Option<String>, ErrorBody> {
-    let volume = volumes::current(cluster, name).await?;
+    let volume = preconditions::volume(cluster, name, expect).await?;
     let node = errors::node(cluster, Some(&wanted.node))?;
     if !wanted.relays && volume.readers.contains(&node) {
+        preconditions::compare(cluster, &volume, expect)?;
         return read_only::end(cluster, &volume, node).await.map(|()| None);
     }
-    set_relay(cluster, &volume, node, wanted.relays).await?;
+    set_relay(cluster, &volume, expect, node, wanted.relays).await?;
     let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);
     Ok(had_none.then(|| format!("node {} was not relaying volume {name}", wanted.node)))
 }
@@ -72,9 +75,10 @@ pub(super) async fn relay(
 pub(super) async fn set_relay(
     cluster: &Cluster,
     volume: &Volume,
+    expect: &Expect,
     node: NodeId,
     relays: bool,
 ) -> Result<(), ErrorBody> {
     let command = Command::Relay { volume: volume.id, node, relays };
-    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
+    preconditions::propose(cluster, volume, expect, command).await.map(drop)
 }

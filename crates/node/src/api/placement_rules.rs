@@ -1,14 +1,14 @@
 //! Manages tags, placement rules and disk fill limits, and plans rebalances and drains.
 
-use super::{errors, volumes};
+use super::{errors, preconditions};
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, name_of},
     context::NodeContext,
     controllers::repair::{RepairController, sharing::cost_warning},
 };
 use holdfast_api::types::{
-    ChangeTags, ErrorBody, ErrorCode, MovePlan, PlannedMove, RebalanceCluster, SetDiskLimits,
-    SetPlacement, StuckReplica, ZoneRule,
+    ChangeTags, ErrorBody, ErrorCode, Expect, MovePlan, PlannedMove, RebalanceCluster,
+    SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
 };
 use holdfast_meta::{
     Catalogue, Command, Disk, FillLimits, PlacementRules, TagOwner, Tags, Volume, ZonePolicy,
@@ -108,9 +108,10 @@ pub(super) fn check_placement(
 pub(super) async fn set_placement(
     cluster: &Cluster,
     name: &str,
+    expect: &Expect,
     set: SetPlacement,
 ) -> Result<(), ErrorBody> {
-    let volume = volumes::current(cluster, name).await?;
+    let volume = preconditions::volume(cluster, name, expect).await?;
     let mut rules = cluster.catalogue().placement_rules(volume.id).clone();
     if let Some(words) = &set.tags {
         rules.tags = tags(words)?;
@@ -118,9 +119,11 @@ pub(super) async fn set_placement(
     rules.zones = set.zones.map_or(rules.zones, zones);
     check_placement(cluster, &volume, volume.replicas, &rules)?;
     if let Some(local) = set.local {
-        propose(cluster, Command::KeepLocal { volume: volume.id, local }).await?;
+        let command = Command::KeepLocal { volume: volume.id, local };
+        preconditions::propose(cluster, &volume, expect, command).await?;
     }
-    propose(cluster, Command::SetPlacementRules { volume: volume.id, rules }).await
+    let command = Command::SetPlacementRules { volume: volume.id, rules };
+    preconditions::propose(cluster, &volume, expect, command).await.map(drop)
 }
 
 /// Starts or previews a rebalance, and returns the planned moves.

@@ -2,12 +2,10 @@
 //! the precondition atomically with the change.
 
 use super::{errors, volumes::current};
-use crate::cluster::{Cluster, PROPOSE_MAX};
+use crate::cluster::Cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_meta::{
-    Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume, VolumeChange,
-};
-use holdfast_types::{AttachmentNo, Epoch, VolumeId};
+use holdfast_meta::{Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume};
+use holdfast_types::{AttachmentNo, Epoch};
 
 /// Looks up a volume in the current catalogue, and checks its id against `if_id`.
 pub(super) async fn volume(
@@ -15,15 +13,31 @@ pub(super) async fn volume(
     name: &str,
     expect: &Expect,
 ) -> Result<Volume, ErrorBody> {
-    let found = current(cluster, name).await;
-    let Some(id) = &expect.if_id else { return found };
-    match found {
-        Ok(volume) if shown_id(&volume) != *id => {
-            let message = format!("there is no volume {name} with the id {id}");
+    let found = current(cluster, name).await?;
+    check_id(&found, expect)?;
+    Ok(found)
+}
+
+/// Like [`volume`], and also checks the other conditions. This is for operations of several steps,
+/// which cannot check them atomically with the change.
+pub(super) async fn require(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+) -> Result<Volume, ErrorBody> {
+    let found = volume(cluster, name, expect).await?;
+    compare(cluster, &found, expect)?;
+    Ok(found)
+}
+
+pub(super) fn check_id(volume: &Volume, expect: &Expect) -> Result<(), ErrorBody> {
+    match &expect.if_id {
+        Some(id) if shown_id(volume) != *id => {
+            let message = format!("there is no volume {} with the id {id}", volume.name);
             let remedy = "the name now belongs to a different volume; see `holdfast volume show`";
             Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoVolume))
         }
-        found => found,
+        _ => Ok(()),
     }
 }
 
@@ -43,7 +57,7 @@ fn expected(cluster: &Cluster, expect: &Expect) -> Result<Precondition, ErrorBod
     })
 }
 
-/// Checks the conditions against the local catalogue, for changes whose commands cannot carry them.
+/// Checks the conditions other than `if_id` against the local catalogue.
 pub(super) fn compare(
     cluster: &Cluster,
     volume: &Volume,
@@ -53,41 +67,24 @@ pub(super) fn compare(
     compared.map_err(|rejected| errors::refused(cluster, ProposeError::Rejected(rejected)))
 }
 
-/// Proposes a change with the request's preconditions.
+/// Proposes a command that changes `volume`, with the request's preconditions.
 pub(super) async fn propose(
     cluster: &Cluster,
-    volume: VolumeId,
+    volume: &Volume,
     expect: &Expect,
-    change: VolumeChange,
+    command: Command,
 ) -> Result<CommandOutcome, ErrorBody> {
     let expected = expected(cluster, expect)?;
-    let plain = match expected == Precondition::default() {
-        true => legacy_command(cluster, volume, change).await,
-        false => None,
+    let conditional = command.clone().only_if(volume.id, expected);
+    let level = conditional.minimum_level();
+    let command = if expected == Precondition::default() && command.minimum_level() <= level {
+        command
+    } else if level >= FeatureLevel::V7 && cluster.meta.feature_level() < FeatureLevel::V7 {
+        // Older nodes cannot apply a condition to this command, so only this node checks it.
+        compare(cluster, volume, expect)?;
+        command
+    } else {
+        conditional
     };
-    let command = plain.unwrap_or(Command::Change { volume, expected, change });
     cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))
-}
-
-/// The command for an unconditional change, which works at every feature level.
-async fn legacy_command(
-    cluster: &Cluster,
-    volume: VolumeId,
-    change: VolumeChange,
-) -> Option<Command> {
-    Some(match change {
-        VolumeChange::Attach { node, read_only } => {
-            // Below level 2, attachments have no numbers.
-            match cluster.meta.require_level(FeatureLevel::V2, PROPOSE_MAX).await {
-                Ok(()) => Command::AttachNumbered { volume, node, read_only },
-                Err(_) => Command::Attach { volume, node, read_only },
-            }
-        }
-        VolumeChange::Detach => Command::Detach { volume },
-        VolumeChange::Delete => Command::DeleteVolume { volume },
-        VolumeChange::Resize { size_bytes } => Command::Resize { volume, size_bytes },
-        VolumeChange::Share { .. }
-        | VolumeChange::Release { .. }
-        | VolumeChange::AddPath { .. } => return None,
-    })
 }

@@ -37,11 +37,10 @@ pub(super) async fn set(
     set: SetQos,
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    preconditions::compare(cluster, &volume, expect)?;
     let qos = changed(volume.qos, set);
     if qos != volume.qos {
         let command = Command::SetQos { volume: volume.id, qos };
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        preconditions::propose(cluster, &volume, expect, command).await?;
     }
     Ok(())
 }

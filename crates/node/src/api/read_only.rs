@@ -12,7 +12,7 @@ use crate::{
     peer::PeerQuery,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
-use holdfast_meta::{Command, Volume};
+use holdfast_meta::{Access, Command, Precondition, Volume};
 use holdfast_types::{AttachmentNo, NodeId};
 use std::time::Duration;
 
@@ -110,7 +110,8 @@ async fn begin(
     let down = |error| format!("node {node_name} does not answer: {error}");
     let report = cluster.summary(node).await;
     report.map_err(|error| ErrorBody::new(ErrorCode::Unavailable, down(error), "start it"))?;
-    let command = Command::AttachReader { volume: volume.id, node, attachment };
+    let attach = Command::Attach { volume: volume.id, node, access: Access::Reader };
+    let command = attach.only_if(volume.id, Precondition::attachment(attachment));
     cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
 }
 
@@ -122,7 +123,7 @@ pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Res
         || catalogue.moves_to(volume.id) == Some(node);
     if let Some(holder) = catalogue.users(volume).keys().next().filter(|_| has_engine) {
         let home = MoveVolume { node: holder.to_string() };
-        move_engine(cluster, volume.name.as_str(), home).await?;
+        move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;
     }
-    set_relay(cluster, volume, node, false).await
+    set_relay(cluster, volume, &Expect::default(), node, false).await
 }

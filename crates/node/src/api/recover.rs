@@ -2,14 +2,16 @@
 
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
-    errors, snapshots,
+    errors, preconditions, snapshots,
 };
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     peer::ReplicaReport,
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, RecoverVolume, Recovery, RemainingReplica};
+use holdfast_api::types::{
+    ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
+};
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
 use holdfast_types::{HistoryId, NodeId};
 use std::time::{Duration, Instant};
@@ -58,6 +60,7 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
 pub(super) async fn recover(
     context: &NodeContext,
     name: &str,
+    expect: &Expect,
     recover: RecoverVolume,
 ) -> Result<String, ErrorBody> {
     if !recover.accept_data_loss || recover.from.is_empty() {
@@ -75,6 +78,8 @@ pub(super) async fn recover(
         // The commands are rejected if the volume changes after this version of the catalogue.
         let catalogue = context.cluster.catalogue();
         let volume = errors::volume(&context.cluster, name)?;
+        preconditions::check_id(&volume, expect)?;
+        preconditions::compare(&context.cluster, &volume, expect)?;
         let copies = survey_replicas(context, &volume).await;
         let engine = engine(&context.cluster, &volume).await;
         let verdict = assess_loss(&context.cluster, &volume, &copies);

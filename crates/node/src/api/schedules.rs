@@ -4,7 +4,7 @@ mod drills;
 pub(super) mod released;
 pub(super) mod restored;
 
-use super::{ApiService, errors, snapshots::latest, volumes};
+use super::{ApiService, errors, preconditions, snapshots::latest};
 use crate::{
     clock::{format_time, now_s},
     cluster::Cluster,
@@ -12,14 +12,16 @@ use crate::{
 };
 use holdfast_api::{
     ScheduleApi, ServiceFuture,
-    types::{DrillStatus, ErrorBody, ErrorCode, PutSchedule, Reason, ScheduleDetail, VolumeFilter},
+    types::{
+        DrillStatus, ErrorBody, ErrorCode, Expect, PutSchedule, Reason, ScheduleDetail,
+        VolumeFilter,
+    },
 };
 use holdfast_meta::{
     BackupChange, Catalogue, Command, FeatureLevel, Schedule,
     ScheduleAction::{self, Backup, Drill, Snapshot},
     ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange, Volume,
 };
-use holdfast_types::VolumeId;
 
 #[deny(clippy::missing_trait_methods)]
 impl ScheduleApi for ApiService {
@@ -28,7 +30,9 @@ impl ScheduleApi for ApiService {
     }
 
     fn put_schedule(&self, action: String, put: PutSchedule) -> ServiceFuture<'_, ScheduleDetail> {
-        Box::pin(async move { set(&self.context.cluster, parse_action(&action)?, put).await })
+        Box::pin(async move {
+            set(&self.context.cluster, parse_action(&action)?, &Expect::default(), put).await
+        })
     }
 
     fn remove_schedule(
@@ -38,7 +42,14 @@ impl ScheduleApi for ApiService {
         filter: VolumeFilter,
     ) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
-            remove(&self.context.cluster, parse_action(&action)?, filter.volume, &schedule).await
+            remove(
+                &self.context.cluster,
+                parse_action(&action)?,
+                filter.volume,
+                &Expect::default(),
+                &schedule,
+            )
+            .await
         })
     }
 
@@ -46,12 +57,17 @@ impl ScheduleApi for ApiService {
         Box::pin(drills::list(&self.context, filter.volume))
     }
 
-    fn start_drill(&self, name: String, target: String) -> ServiceFuture<'_, DrillStatus> {
-        Box::pin(async move { drills::start(&self.context, &name, &target).await })
+    fn start_drill(
+        &self,
+        name: String,
+        target: String,
+        expect: Expect,
+    ) -> ServiceFuture<'_, DrillStatus> {
+        Box::pin(async move { drills::start(&self.context, &name, &expect, &target).await })
     }
 
-    fn cancel_drill(&self, name: String, target: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { drills::cancel(&self.context, &name, &target).await })
+    fn cancel_drill(&self, name: String, target: String, expect: Expect) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { drills::cancel(&self.context, &name, &expect, &target).await })
     }
 }
 
@@ -76,9 +92,13 @@ fn list(catalogue: &Catalogue, action: ScheduleAction) -> Vec<ScheduleDetail> {
 }
 
 /// The current record of the named volume, if there is a name.
-async fn find(cluster: &Cluster, name: Option<String>) -> Result<Option<Volume>, ErrorBody> {
+async fn find(
+    cluster: &Cluster,
+    name: Option<String>,
+    expect: &Expect,
+) -> Result<Option<Volume>, ErrorBody> {
     match name {
-        Some(name) => volumes::current(cluster, &name).await.map(Some),
+        Some(name) => preconditions::volume(cluster, &name, expect).await.map(Some),
         None => errors::catch_up(cluster).await.map(|_| None),
     }
 }
@@ -86,13 +106,14 @@ async fn find(cluster: &Cluster, name: Option<String>) -> Result<Option<Volume>,
 async fn set(
     cluster: &Cluster,
     action: ScheduleAction,
+    expect: &Expect,
     put: PutSchedule,
 ) -> Result<ScheduleDetail, ErrorBody> {
     let (key, spec) = ((action, errors::parse(&put.name)?), build_spec(action, &put)?);
-    let id = find(cluster, put.volume).await?.map(|it| it.id);
-    store(cluster, id, key.clone(), Some(spec.clone())).await?;
+    let volume = find(cluster, put.volume, expect).await?;
+    store(cluster, volume.as_ref(), expect, key.clone(), Some(spec.clone())).await?;
     let catalogue = cluster.catalogue();
-    let volume = id.and_then(|id| catalogue.volume(id));
+    let volume = volume.and_then(|it| catalogue.volume(it.id));
     Ok(describe(&catalogue, volume, &key, &volume.and_then(|it| it.schedule(&key)).unwrap_or(spec)))
 }
 
@@ -134,9 +155,10 @@ pub(super) async fn remove(
     cluster: &Cluster,
     action: ScheduleAction,
     volume: Option<String>,
+    expect: &Expect,
     name: &str,
 ) -> Result<(), ErrorBody> {
-    let (volume, catalogue) = (find(cluster, volume).await?, cluster.catalogue());
+    let (volume, catalogue) = (find(cluster, volume, expect).await?, cluster.catalogue());
     let exists = |key: &ScheduleKey| match &volume {
         Some(volume) => volume.schedule(key).is_some(),
         None => catalogue.selecting_schedules().any(|(it, _)| it == key),
@@ -158,13 +180,14 @@ pub(super) async fn remove(
             "remove the label from the volume, or name the selector in place of the volume";
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
-    store(cluster, volume.map(|it| it.id), key, None).await
+    store(cluster, volume.as_ref(), expect, key, None).await
 }
 
 /// Below feature level 6, this uses the older commands for the schedules that they can express.
 async fn store(
     cluster: &Cluster,
-    volume: Option<VolumeId>,
+    owner: Option<&Volume>,
+    expect: &Expect,
     key: ScheduleKey,
     spec: Option<ScheduleSpec>,
 ) -> Result<(), ErrorBody> {
@@ -173,6 +196,7 @@ async fn store(
     };
     let is_older = cluster.catalogue().feature_level() < FeatureLevel::V6
         && spec.as_ref().is_none_or(is_plain);
+    let volume = owner.map(|it| it.id);
     let command = match (volume.filter(|_| is_older), key) {
         (Some(volume), (Snapshot, name)) => Command::Snapshot(SnapshotChange::SetSchedule {
             volume,
@@ -188,7 +212,11 @@ async fn store(
             Command::Backup(BackupChange::PutSchedule { volume, key, spec: spec.map(Box::new) })
         }
     };
-    cluster.propose(command).await.map(drop).map_err(|error| errors::refused(cluster, error))
+    match owner {
+        Some(owner) => preconditions::propose(cluster, owner, expect, command).await,
+        None => cluster.propose(command).await.map_err(|error| errors::refused(cluster, error)),
+    }
+    .map(drop)
 }
 
 fn describe(

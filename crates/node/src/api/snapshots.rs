@@ -63,8 +63,8 @@ impl SnapshotApi for ApiService {
         Box::pin(async move { listing::show(&self.context, &snapshot, detail).await })
     }
 
-    fn delete_snapshot(&self, snapshot: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { lifecycle::delete(&self.context, &snapshot).await })
+    fn delete_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { lifecycle::delete(&self.context, &snapshot, &expect).await })
     }
 
     fn preview_snapshot_deletion(
@@ -74,9 +74,9 @@ impl SnapshotApi for ApiService {
         Box::pin(async move { preview::preview(&self.context, &query.snapshots).await })
     }
 
-    fn revert_snapshot(&self, snapshot: String) -> ServiceFuture<'_, Changed> {
+    fn revert_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let name = lifecycle::revert(&self.context, &snapshot).await?;
+            let name = lifecycle::revert(&self.context, &snapshot, &expect).await?;
             self.changed(name.as_str(), None).await
         })
     }
@@ -127,16 +127,27 @@ impl SnapshotApi for ApiService {
         Box::pin(async { Ok(schedules::released::list_snapshots(&*latest(&self.context).await)) })
     }
 
-    fn set_schedule(&self, name: String, set: SetSchedule) -> ServiceFuture<'_, ScheduleStatus> {
-        Box::pin(schedules::released::set_snapshots(&self.context.cluster, name, set))
+    fn set_schedule(
+        &self,
+        name: String,
+        expect: Expect,
+        set: SetSchedule,
+    ) -> ServiceFuture<'_, ScheduleStatus> {
+        Box::pin(schedules::released::set_snapshots(&self.context.cluster, name, expect, set))
     }
 
-    fn delete_schedule(&self, name: String, schedule: String) -> ServiceFuture<'_, ()> {
+    fn delete_schedule(
+        &self,
+        name: String,
+        schedule: String,
+        expect: Expect,
+    ) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
             schedules::remove(
                 &self.context.cluster,
                 holdfast_meta::ScheduleAction::Snapshot,
                 Some(name),
+                &expect,
                 &schedule,
             )
             .await

@@ -1,8 +1,8 @@
 //! Dispatches the operations on volumes to their handlers.
 
 use super::{
-    ApiService, attach, errors, labels, moves, orphans, placement_rules, qos, rebuild_progress,
-    recover, snapshots, verify, view::ClusterView, volumes,
+    ApiService, attach, errors, labels, moves, orphans, placement_rules, preconditions, qos,
+    rebuild_progress, recover, snapshots, verify, view::ClusterView, volumes,
 };
 use crate::{
     clock::now_s,
@@ -143,23 +143,38 @@ impl VolumeApi for ApiService {
         })
     }
 
-    fn move_volume(&self, name: String, wanted: MoveVolume) -> ServiceFuture<'_, Changed> {
+    fn move_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        wanted: MoveVolume,
+    ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            moves::move_engine(&self.context.cluster, &name, wanted).await?;
+            moves::move_engine(&self.context.cluster, &name, &expect, wanted).await?;
             self.changed(&name, None).await
         })
     }
 
-    fn relay_volume(&self, name: String, wanted: RelayVolume) -> ServiceFuture<'_, Changed> {
+    fn relay_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        wanted: RelayVolume,
+    ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let notice = moves::relay(&self.context.cluster, &name, wanted).await?;
+            let notice = moves::relay(&self.context.cluster, &name, &expect, wanted).await?;
             self.changed(&name, notice).await
         })
     }
 
-    fn set_replicas(&self, name: String, set: SetReplicas) -> ServiceFuture<'_, Changed> {
+    fn set_replicas(
+        &self,
+        name: String,
+        expect: Expect,
+        set: SetReplicas,
+    ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            volumes::set_replicas(&self.context.cluster, &name, set).await?;
+            volumes::set_replicas(&self.context.cluster, &name, &expect, set).await?;
             self.changed(&name, None).await
         })
     }
@@ -168,9 +183,14 @@ impl VolumeApi for ApiService {
         Box::pin(async move { recover::show(&self.context, &name).await })
     }
 
-    fn recover_volume(&self, name: String, recover: RecoverVolume) -> ServiceFuture<'_, Changed> {
+    fn recover_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        recover: RecoverVolume,
+    ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let notice = recover::recover(&self.context, &name, recover).await?;
+            let notice = recover::recover(&self.context, &name, &expect, recover).await?;
             self.changed(&name, Some(notice)).await
         })
     }
@@ -186,9 +206,11 @@ impl VolumeApi for ApiService {
         })
     }
 
-    fn scrub_volume(&self, name: String) -> ServiceFuture<'_, Changed> {
+    fn scrub_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
             let volume = errors::volume(&self.context.cluster, &name)?;
+            preconditions::check_id(&volume, &expect)?;
+            preconditions::compare(&self.context.cluster, &volume, &expect)?;
             let Some(reader) = scrubbing_node(&self.context.cluster.catalogue(), &volume) else {
                 let message = format!("no replica of volume {name} has been created yet");
                 return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
@@ -212,9 +234,14 @@ impl VolumeApi for ApiService {
         })
     }
 
-    fn set_placement(&self, name: String, set: SetPlacement) -> ServiceFuture<'_, Changed> {
+    fn set_placement(
+        &self,
+        name: String,
+        expect: Expect,
+        set: SetPlacement,
+    ) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            placement_rules::set_placement(&self.context.cluster, &name, set).await?;
+            placement_rules::set_placement(&self.context.cluster, &name, &expect, set).await?;
             self.changed(&name, None).await
         })
     }

@@ -10,11 +10,10 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, LifecyclePhase, PlacementRules,
-    ProposeError, Rejected, ReplicaSet, SchedulingState, SecurityChange, Volume, VolumeChange,
-    VolumeName, VolumeSummary, placement,
+    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, NewVolume, PlacementRules,
+    ProposeError, Rejected, SchedulingState, Volume, VolumeName, placement,
 };
-use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, VolumeId, size};
+use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, VolumeId, size};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -124,58 +123,37 @@ pub(super) async fn create_from(
     let least = if may_degrade { min_replicas } else { least };
     let is_atomic = inflow.is_some()
         || replicas < wanted && context.cluster.meta.feature_level() >= FeatureLevel::V3;
-    let command = if rules == PlacementRules::default() && !create.encrypted && !is_atomic {
-        // This command works at every feature level.
-        Command::CreateVolume {
-            volume,
-            name,
-            size_bytes,
-            logical_block_bytes,
-            history,
-            members,
-            replicas,
-            min_replicas,
-        }
-    } else {
-        let new = VolumeSummary {
-            id: volume,
-            name,
-            size_bytes,
-            logical_block_bytes,
-            history,
-            epoch: Epoch::ZERO,
-            attached: None,
-            set: ReplicaSet { generation: Generation::new(1), members, learners: Vec::new() },
-            replicas,
-            min_replicas,
-            phase: LifecyclePhase::Active,
-        };
-        let wrapped = match create.encrypted {
-            true => volume_keys::generate(&context.security, volume).await.map(Some),
-            false => Ok(None),
-        };
-        let wrapped =
-            wrapped.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
-        let (mut volume, rules) = (Box::new(new), rules.clone());
-        match wrapped {
-            wrapped if is_atomic => {
-                (volume.replicas, volume.min_replicas) = (wanted, least);
-                match inflow.map(|(inflow, source)| (Box::new(inflow), source)) {
-                    Some((inflow, source)) => Command::Backup(BackupChange::CreateFrom {
-                        volume,
-                        rules,
-                        wrapped,
-                        inflow,
-                        source,
-                    }),
-                    None => Command::CreateDegraded { volume, rules, wrapped },
-                }
-            }
-            Some(wrapped) => {
-                Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped })
-            }
-            None => Command::CreateWithPlacement { volume, rules },
-        }
+    let wrapped_key = match create.encrypted {
+        true => volume_keys::generate(&context.security, volume).await.map(Some),
+        false => Ok(None),
+    };
+    let wrapped_key =
+        wrapped_key.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
+    let counts = if is_atomic { (wanted, least) } else { (replicas, min_replicas) };
+    let new = NewVolume {
+        id: volume,
+        name,
+        size_bytes,
+        logical_block_bytes,
+        history,
+        members,
+        replicas: counts.0,
+        min_replicas: counts.1,
+    };
+    let command = match inflow {
+        Some((inflow, source)) => Command::Backup(BackupChange::CreateFrom {
+            volume: Box::new(new.into()),
+            rules: rules.clone(),
+            wrapped: wrapped_key,
+            inflow: Box::new(inflow),
+            source,
+        }),
+        None => Command::CreateVolume {
+            volume: new,
+            rules: rules.clone(),
+            wrapped_key,
+            degraded: is_atomic,
+        },
     };
     match context.cluster.propose(command).await {
         // A concurrent request has taken the name, perhaps for an identical volume.
@@ -379,9 +357,10 @@ pub(super) async fn wait_ready(
 pub(crate) async fn set_replicas(
     cluster: &Cluster,
     name: &str,
+    expect: &Expect,
     set: SetReplicas,
 ) -> Result<(), ErrorBody> {
-    let volume = current(cluster, name).await?;
+    let volume = preconditions::volume(cluster, name, expect).await?;
     let replicas = set.replicas;
     let min_replicas = set.min_replicas.unwrap_or(volume.min_replicas.min(replicas));
     if replicas > volume.replicas {
@@ -389,7 +368,7 @@ pub(crate) async fn set_replicas(
         placement_rules::check_placement(cluster, &volume, replicas, &rules)?;
     }
     let command = Command::SetReplicas { volume: volume.id, replicas, min_replicas };
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    preconditions::propose(cluster, &volume, expect, command).await?;
     Ok(())
 }
 
@@ -411,7 +390,8 @@ pub(super) async fn delete(
         let remedy = "delete the snapshots instead (holdfast snapshot delete)";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     }
-    preconditions::propose(cluster, volume.id, expect, VolumeChange::Delete).await?;
+    let command = Command::DeleteVolume { volume: volume.id };
+    preconditions::propose(cluster, &volume, expect, command).await?;
     if cluster.volume(volume.id).is_some_and(|it| it.is_retained()) {
         cluster
             .events
@@ -427,10 +407,9 @@ pub(super) async fn set_deletion_protection(
     enabled: bool,
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
-    preconditions::compare(cluster, &volume, expect)?;
     if volume.deletion_protection != enabled {
         let command = Command::SetDeletionProtection { volume: volume.id, enabled };
-        cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+        preconditions::propose(cluster, &volume, expect, command).await?;
     }
     Ok(())
 }
@@ -451,8 +430,8 @@ pub(super) async fn resize(
 ) -> Result<Option<String>, ErrorBody> {
     check_size(resize.size_bytes)?;
     let volume = preconditions::volume(cluster, name, expect).await?;
-    let change = VolumeChange::Resize { size_bytes: resize.size_bytes };
-    preconditions::propose(cluster, volume.id, expect, change).await?;
+    let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
+    preconditions::propose(cluster, &volume, expect, command).await?;
     let overcommit = overcommit_warning(cluster, &volume.set.members, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }

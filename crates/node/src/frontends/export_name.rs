@@ -89,8 +89,8 @@ mod tests {
                 path: text("/d"),
                 capacity_bytes: 1 << 30,
             }),
-            Command::CreateVolume {
-                volume: VOLUME,
+            Command::create(holdfast_meta::NewVolume {
+                id: VOLUME,
                 name: "db".parse().unwrap(),
                 size_bytes: 4096,
                 logical_block_bytes: 512,
@@ -98,7 +98,7 @@ mod tests {
                 members: vec![copy],
                 replicas: 1,
                 min_replicas: 1,
-            },
+            }),
         ] {
             catalogue.apply(&command).unwrap();
         }
@@ -134,7 +134,11 @@ mod tests {
             "attachment number 0 is never valid"
         );
         assert_eq!(lookup(&catalogue, "db@1"), "AttachmentUnknown");
-        let take = Command::AttachNumbered { volume: VOLUME, node, read_only: false };
+        let take = Command::Attach {
+            volume: VOLUME,
+            node,
+            access: holdfast_meta::Access::Exclusive { read_only: false },
+        };
         catalogue.apply(&take).unwrap();
         assert_eq!(lookup(&catalogue, "db@1"), "db");
         assert_eq!(lookup(&catalogue, "db"), "db");

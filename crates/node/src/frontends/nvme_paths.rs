@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::types::{NvmePath, NvmeSubsystem};
 use holdfast_frontend::nvme::{DiscoveryRecord, Subsystem};
-use holdfast_meta::{Catalogue, Command, Precondition, SchedulingState, Volume, VolumeChange};
+use holdfast_meta::{Access, Catalogue, Command, Precondition, SchedulingState, Volume};
 use holdfast_types::{AttachmentNo, NodeId};
 
 /// The state of the path through one node, according to a catalogue that may be stale.
@@ -72,9 +72,8 @@ pub(super) async fn open(cluster: &Cluster, subsystem: &Subsystem) -> PathState 
         return PathState::Unavailable;
     }
     if let PathState::Possible(attachment) = state() {
-        let expected = Precondition { attachment: Some(attachment), ..Precondition::default() };
-        let change = VolumeChange::AddPath { node };
-        match cluster.propose(Command::Change { volume, expected, change }).await {
+        let attach = Command::Attach { volume, node, access: Access::NvmePath };
+        match cluster.propose(attach.only_if(volume, Precondition::attachment(attachment))).await {
             Ok(_) => _ = cluster.meta.read_barrier(PROPOSE_MAX).await,
             Err(error) => tracing::info!(%volume, %error, "cannot add a relay for an NVMe host"),
         }

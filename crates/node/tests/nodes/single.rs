@@ -4,8 +4,8 @@ use crate::common::{Running, config, create, with_volume};
 use holdfast_api::{
     client::ClientError,
     types::{
-        AttachVolume, ErrorCode, Expect, NodeRole, Reason, ResizeVolume, Verdict, VolumePhase,
-        VolumeState,
+        AttachVolume, ErrorCode, Expect, NodeRole, Reason, ResizeVolume, SetPlacement, SetReplicas,
+        Verdict, VolumePhase, VolumeState,
     },
 };
 use holdfast_node::NodeError;
@@ -205,6 +205,13 @@ async fn preconditions_make_late_duplicate_requests_harmless() {
     assert_eq!(late.volume.attachment, second, "a late detach does not end a newer attachment");
     assert!(late.volume.attached.is_some());
     assert_eq!(reason(by(second + 1).detach_volume("pg").await), Reason::OtherAttachment);
+    let local = SetPlacement { local: Some(true), ..SetPlacement::default() };
+    let late = by(first.attachment);
+    assert_eq!(reason(late.set_placement("pg", &local).await), Reason::OtherAttachment);
+    by(second).set_placement("pg", &local).await.unwrap();
+    late.set_placement("pg", &local).await.expect("the change is already in effect");
+    let two = SetReplicas { replicas: 2, min_replicas: None };
+    assert_eq!(reason(late.set_replicas("pg", &two).await), Reason::OtherAttachment);
     by(second).detach_volume("pg").await.unwrap();
 
     old.delete_volume("pg").await.unwrap();
@@ -216,6 +223,7 @@ async fn preconditions_make_late_duplicate_requests_harmless() {
         "a late delete does not remove a newer volume of the same name"
     );
     assert_eq!(reason(old.attach_volume("pg", &here).await), Reason::NoVolume);
+    assert_eq!(reason(old.set_replicas("pg", &two).await), Reason::NoVolume);
     assert_eq!(reason(client.detach_volume("nothing").await), Reason::NoVolume);
     node.stop().await;
 }

@@ -53,15 +53,15 @@ forward! {
         detach_volume(name: String, expect: Expect) -> Changed;
         share_volume(name: String, expect: Expect; body: AttachVolume) -> Changed;
         release(name: String, expect: Expect; body: ReleaseVolume) -> Changed;
-        move_volume(name: String; body: MoveVolume) -> Changed;
-        relay_volume(name: String; body: RelayVolume) -> Changed;
-        set_replicas(name: String; body: SetReplicas) -> Changed;
-        set_placement(name: String; body: SetPlacement) -> Changed;
+        move_volume(name: String, expect: Expect; body: MoveVolume) -> Changed;
+        relay_volume(name: String, expect: Expect; body: RelayVolume) -> Changed;
+        set_replicas(name: String, expect: Expect; body: SetReplicas) -> Changed;
+        set_placement(name: String, expect: Expect; body: SetPlacement) -> Changed;
         recovery(name: String) -> Recovery;
-        recover_volume(name: String; body: RecoverVolume) -> Changed;
+        recover_volume(name: String, expect: Expect; body: RecoverVolume) -> Changed;
         orphans() -> Vec<StrayVolume>;
         adopt_volume(name: String) -> Changed;
-        scrub_volume(name: String) -> Changed;
+        scrub_volume(name: String, expect: Expect) -> Changed;
         verify_volume(name: String) -> VerifyReport;
     }
     NodeApi {
@@ -105,7 +105,7 @@ pub(crate) fn default_answer(call: &Call) -> Result<Value, ErrorBody> {
         events(_) | orphans() | nodes() | join(_) | disks() => Ok(json!([])),
         rebalance(_) | preview_drain(_) | preview_disk_drain(_) => Ok(json!(MovePlan::default())),
         ready() => refuse(ErrorCode::Unavailable),
-        delete_volume(..) | scrub_volume(_) => refuse(ErrorCode::Conflict),
+        delete_volume(..) | scrub_volume(..) => refuse(ErrorCode::Conflict),
         verify_volume(_) => refuse(ErrorCode::Timeout),
         add_disk(_) => refuse(ErrorCode::Internal),
         remove_disk(_) => refuse(ErrorCode::Invalid),

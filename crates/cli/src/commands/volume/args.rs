@@ -112,6 +112,8 @@ pub(crate) enum VolumeCommand {
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         min_replicas: Option<u8>,
         #[command(flatten)]
+        expect: ExpectArgs,
+        #[command(flatten)]
         call: CallArgs,
     },
     /// Set a volume's placement rules: tags, zones and a local replica.
@@ -127,6 +129,8 @@ pub(crate) enum VolumeCommand {
         name: VolumeName,
         #[command(flatten)]
         qos: QosArgs,
+        #[command(flatten)]
+        expect: ExpectArgs,
         #[command(flatten)]
         call: CallArgs,
     },
@@ -223,6 +227,8 @@ pub(crate) struct VolumeOnNodeArgs {
     /// The released spelling of --node. The conflict lifts that flag's requirement.
     #[arg(hide = true, value_name = "NODE", conflicts_with = "node")]
     positional_node: Option<String>,
+    #[command(flatten)]
+    pub(super) expect: ExpectArgs,
     #[command(flatten)]
     pub(super) call: CallArgs,
 }
@@ -334,6 +340,8 @@ pub(crate) struct RecoverArgs {
     /// The replica to recover from: its id, or the name of its node.
     #[arg(long, value_name = "REPLICA", requires = "accept_data_loss")]
     pub(crate) from: Option<String>,
+    #[command(flatten)]
+    pub(crate) expect: ExpectArgs,
     #[command(flatten)]
     pub(crate) call: CallArgs,
 }

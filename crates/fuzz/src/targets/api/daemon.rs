@@ -71,7 +71,9 @@ impl Daemon {
             (Call::status(_), _) => json!(fake::status(volumes())),
             (Call::volumes(), _) => json!(volumes()),
             (Call::volume(name), _) => json!(shown(&self.named(name)?)),
-            (Call::adopt_volume(name) | Call::scrub_volume(name), _) => changed(self.named(name)?),
+            (Call::adopt_volume(name) | Call::scrub_volume(name, _), _) => {
+                changed(self.named(name)?)
+            }
             (Call::recovery(name), _) => {
                 let (volume, reason) = (self.named(name)?.name.to_string(), String::new());
                 json!(Recovery { volume, needed: false, reason, best: None, replicas: Vec::new() })
@@ -102,27 +104,31 @@ impl Daemon {
             }
             Call::attach_volume(name, _, to) | Call::share_volume(name, _, to) => {
                 let node = to.node.as_deref().map_or(NODE, node);
-                Command::Attach { volume: id(name)?, node, read_only: to.read_only }
+                Command::Attach {
+                    volume: id(name)?,
+                    node,
+                    access: holdfast_meta::Access::Unnumbered { read_only: to.read_only },
+                }
             }
             Call::detach_volume(name, _) | Call::release(name, ..) => {
                 Command::Detach { volume: id(name)? }
             }
-            Call::move_volume(name, to) => {
+            Call::move_volume(name, _, to) => {
                 Command::MoveEngine { volume: id(name)?, to: node(&to.node) }
             }
-            Call::relay_volume(name, at) => {
+            Call::relay_volume(name, _, at) => {
                 Command::Relay { volume: id(name)?, node: node(&at.node), relays: at.relays }
             }
-            Call::set_replicas(name, set) => {
+            Call::set_replicas(name, _, set) => {
                 let min_replicas = set.min_replicas.unwrap_or(1);
                 Command::SetReplicas { volume: id(name)?, replicas: set.replicas, min_replicas }
             }
-            Call::set_placement(name, set) => {
+            Call::set_placement(name, _, set) => {
                 let tags = tags(set.tags.as_deref().unwrap_or_default())?;
                 let rules = PlacementRules { tags, zones: ZonePolicy::Soft };
                 Command::SetPlacementRules { volume: id(name)?, rules }
             }
-            Call::recover_volume(name, recover) => {
+            Call::recover_volume(name, _, recover) => {
                 let held = self.named(name)?;
                 let (volume, epoch, generation) = (held.id, held.epoch, held.set.generation);
                 let replica = recover.from.parse().unwrap_or(ReplicaId::from_u128(3));
@@ -182,8 +188,8 @@ impl Daemon {
     fn create(&self, create: &CreateVolume) -> Result<Command, ErrorBody> {
         let name = create.name.parse().map_err(invalid)?;
         let count = self.catalogue().volumes().count() as u128;
-        Ok(Command::CreateVolume {
-            volume: VolumeId::from_u128(count + 1),
+        Ok(Command::create(holdfast_meta::NewVolume {
+            id: VolumeId::from_u128(count + 1),
             name,
             size_bytes: create.size_bytes,
             logical_block_bytes: create.logical_block_bytes.unwrap_or(512),
@@ -196,7 +202,7 @@ impl Daemon {
             }],
             replicas: create.replicas.unwrap_or(1),
             min_replicas: create.min_replicas.unwrap_or(1),
-        })
+        }))
     }
 }
 

@@ -2,8 +2,8 @@
 
 use crate::Input;
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, FeatureLevel, NodeSpec, Precondition, ReplicaMember,
-    SchedulingState, VolumeChange, VolumeName,
+    Access, Catalogue, Command, DiskSpec, FeatureLevel, NodeSpec, Precondition, ReplicaMember,
+    SchedulingState, VolumeName,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -99,8 +99,8 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
             let Ok(name) = name.parse::<VolumeName>() else {
                 unreachable!("the generated name is valid")
             };
-            Command::CreateVolume {
-                volume,
+            Command::create(holdfast_meta::NewVolume {
+                id: volume,
                 name,
                 size_bytes: if odd > 250 { input.u64() } else { 4096 * u64::from(odd) },
                 logical_block_bytes: if odd == 249 { 7 } else { 512 },
@@ -108,14 +108,18 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
                 members: (0..count as u8).map(|at| member(first.wrapping_add(at))).collect(),
                 replicas: if odd == 248 { 9 } else { count as u8 },
                 min_replicas: if odd == 247 { 9 } else { 1 },
-            }
+            })
         }
         6 => Command::DeleteVolume { volume },
         7 => Command::ReplicaReady { volume, replica: input.pick(&known.replicas) },
         8 => Command::ReplicaGone { volume, replica: input.pick(&known.replicas) },
         9 => {
             let node = input.pick(&known.nodes);
-            Command::Attach { volume, node, read_only: input.u8() % 2 == 1 }
+            Command::Attach {
+                volume,
+                node,
+                access: Access::Unnumbered { read_only: input.u8() % 2 == 1 },
+            }
         }
         10 => Command::Detach { volume },
         11 => Command::GrantEpoch {
@@ -177,7 +181,11 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
             (253, at) => {
                 let to = known.nodes[usize::from(at) % known.nodes.len()];
                 match generation.get() % 5 {
-                    4 => Command::AttachNumbered { volume, node: to, read_only: at > 127 },
+                    4 => Command::Attach {
+                        volume,
+                        node: to,
+                        access: Access::Exclusive { read_only: at > 127 },
+                    },
                     0 => Command::MoveEngine { volume, to },
                     1 => Command::HandOver { volume, epoch: Epoch::new(u64::from(at / 16)), to },
                     relays => Command::Relay { volume, node: to, relays: relays == 2 },
@@ -193,23 +201,28 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
                     epoch: (at & 128 != 0).then_some(Epoch::new(number)),
                 };
                 let change = match number % 5 {
-                    0 if at & 8 != 0 => VolumeChange::Release { node },
-                    4 if at & 8 != 0 => VolumeChange::Share { node, read_only: false },
-                    0 => VolumeChange::Detach,
-                    1 => VolumeChange::Delete,
-                    2 => VolumeChange::Resize { size_bytes: number * 4096 },
-                    read_only => VolumeChange::Attach { node, read_only: read_only == 3 },
+                    0 if at & 8 != 0 => Command::Release { volume, node },
+                    4 if at & 8 != 0 => Command::Attach {
+                        volume,
+                        node,
+                        access: Access::Shared { read_only: false },
+                    },
+                    0 => Command::Detach { volume },
+                    1 => Command::DeleteVolume { volume },
+                    2 => Command::Resize { volume, size_bytes: number * 4096 },
+                    read_only => Command::Attach {
+                        volume,
+                        node,
+                        access: Access::Exclusive { read_only: read_only == 3 },
+                    },
                 };
-                Command::Change { volume, expected, change }
+                change.only_if(volume, expected)
             }
             (251, 0) => Command::RaiseFeatureLevel { level: FeatureLevel::V3 },
             (251, at) => {
                 let node = known.nodes[usize::from(at) % known.nodes.len()];
-                Command::AttachReader {
-                    volume,
-                    node,
-                    attachment: AttachmentNo::new(generation.get()),
-                }
+                let expected = Precondition::attachment(AttachmentNo::new(generation.get()));
+                Command::Attach { volume, node, access: Access::Reader }.only_if(volume, expected)
             }
             (replicas, min_replicas) => {
                 let (replicas, min_replicas) = (replicas % 9, min_replicas % 4);

@@ -63,7 +63,7 @@ pub enum BackupChange {
     },
     /// Creates a volume together with its inflow, so that no client can see it empty.
     CreateFrom {
-        /// The volume, as for [`Command::CreateDegraded`](crate::Command::CreateDegraded).
+        /// The volume, which may have fewer members than replicas.
         volume: Box<VolumeSummary>,
         /// The placement rules for the volume's replicas.
         rules: PlacementRules,

@@ -5,7 +5,11 @@ use super::*;
 const OTHER: VolumeId = VolumeId::from_u128(2);
 
 fn take(n: u128) -> Command {
-    Command::AttachNumbered { volume: VOLUME, node: node_id(n), read_only: false }
+    Command::Attach {
+        volume: VOLUME,
+        node: node_id(n),
+        access: Access::Exclusive { read_only: false },
+    }
 }
 
 fn number(catalogue: &Catalogue) -> u64 {
@@ -39,7 +43,11 @@ fn a_takeover_gets_an_unused_attachment_number() {
     let mut copy = member(4);
     copy.replica = replica(9);
     catalogue.apply(&create("demo", 2, vec![copy])).unwrap();
-    let again = Command::AttachNumbered { volume: OTHER, node: node_id(4), read_only: false };
+    let again = Command::Attach {
+        volume: OTHER,
+        node: node_id(4),
+        access: Access::Exclusive { read_only: false },
+    };
     catalogue.apply(&again).unwrap();
     assert_eq!(catalogue.attachment_no(OTHER).get(), 5);
 }

@@ -102,7 +102,11 @@ fn indexes_and_changes_equal_their_recomputation() {
 fn creating_and_attaching_change_nothing_beyond_the_volume() {
     let earlier = sample();
     let mut catalogue = earlier.clone();
-    let attach = Command::AttachNumbered { volume: VOLUME, node: node_id(4), read_only: false };
+    let attach = Command::Attach {
+        volume: VOLUME,
+        node: node_id(4),
+        access: Access::Exclusive { read_only: false },
+    };
     for command in [create("two", 2, vec![member(4)]), attach] {
         catalogue.apply(&command).unwrap();
     }

@@ -56,8 +56,12 @@ fn placement_rules_are_set_at_creation_or_later_and_deleted_with_the_volume() {
     (volume.replicas, volume.epoch, volume.attached) =
         (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
     volume.set = ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };
-    let create =
-        Command::CreateWithPlacement { volume: Box::new(volume.summary()), rules: rules.clone() };
+    let create = Command::CreateVolume {
+        volume: volume.summary().into(),
+        rules: rules.clone(),
+        wrapped_key: None,
+        degraded: false,
+    };
     let Ok(CommandOutcome::Volume(created)) = catalogue.apply(&create) else {
         panic!("the volume was not created")
     };

@@ -14,12 +14,8 @@ fn at(node: u128) -> Precondition {
     Precondition { node: Some(node_id(node)), ..ANY }
 }
 
-fn change(expected: Precondition, change: VolumeChange) -> Command {
-    Command::Change { volume: VOLUME, expected, change }
-}
-
 fn attach_if(expected: Precondition, node: u128) -> Command {
-    change(expected, VolumeChange::Attach { node: node_id(node), read_only: false })
+    attach_as(node, Access::Exclusive { read_only: false }).only_if(VOLUME, expected)
 }
 
 fn moved(held: u64, expected: u64) -> Rejected {
@@ -40,8 +36,8 @@ fn a_free_volume_is_attached_once() {
     catalogue.apply(&attach_if(FREE, 1)).unwrap();
     assert_eq!(reject(&mut catalogue, &attach_if(FREE, 2)), Rejected::Attached(node_id(1)));
     accept_idly(&mut catalogue, &attach_if(FREE, 1));
-    let read_only = VolumeChange::Attach { node: node_id(1), read_only: true };
-    let other = reject(&mut catalogue, &change(FREE, read_only));
+    let read_only = attach_as(1, Access::Exclusive { read_only: true });
+    let other = reject(&mut catalogue, &read_only.only_if(VOLUME, FREE));
     assert_eq!(
         other,
         Rejected::Attached(node_id(1)),
@@ -69,7 +65,7 @@ fn a_late_retry_does_not_affect_other_attachments() {
         Rejected::NotAttached(Some(node_id(2)))
     );
 
-    let detach = |expected| change(expected, VolumeChange::Detach);
+    let detach = |expected| Command::Detach { volume: VOLUME }.only_if(VOLUME, expected);
     accept_idly(&mut catalogue, &detach(by(1)));
     assert_eq!(reject(&mut catalogue, &detach(by(3))), moved(2, 3));
     assert_eq!(reject(&mut catalogue, &detach(at(1))), Rejected::NotAttached(Some(node_id(2))));
@@ -87,7 +83,7 @@ fn an_epoch_precondition_detects_a_later_engine() {
     catalogue.apply(&grant(1, 0)).unwrap();
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     let (held, expected) = (Epoch::new(1), Epoch::ZERO);
-    let delete = |expected| change(expected, VolumeChange::Delete);
+    let delete = |expected| Command::DeleteVolume { volume: VOLUME }.only_if(VOLUME, expected);
     assert_eq!(reject(&mut catalogue, &delete(epoch(0))), Rejected::EpochMoved { held, expected });
     catalogue.apply(&delete(epoch(1))).unwrap();
     accept_idly(&mut catalogue, &delete(epoch(1)));
@@ -101,9 +97,31 @@ fn an_epoch_precondition_detects_a_later_engine() {
 #[test]
 fn a_conditional_resize_is_idempotent_and_cannot_shrink() {
     let mut catalogue = sample();
-    let resize = |size_bytes| change(FREE, VolumeChange::Resize { size_bytes });
+    let resize = |size_bytes| Command::Resize { volume: VOLUME, size_bytes }.only_if(VOLUME, FREE);
     catalogue.apply(&resize(2 << 30)).unwrap();
     accept_idly(&mut catalogue, &resize(2 << 30));
     let held_bytes = 2 << 30;
     assert_eq!(reject(&mut catalogue, &resize(1 << 30)), Rejected::Shrinks { held_bytes });
+}
+
+#[test]
+fn any_command_takes_a_precondition_and_can_be_repeated_after_that_has_ended() {
+    let volume = VOLUME;
+    let rules = PlacementRules { zones: ZonePolicy::Hard, ..PlacementRules::default() };
+    for command in [
+        Command::SetReplicas { volume, replicas: 2, min_replicas: 1 },
+        Command::SetPlacementRules { volume, rules },
+        Command::SetDeletionProtection { volume, enabled: true },
+        Command::MoveEngine { volume, to: node_id(3) },
+    ] {
+        let mut catalogue = sample();
+        catalogue.apply(&attach_if(FREE, 1)).unwrap();
+        let only_if = |expected| command.clone().only_if(volume, expected);
+        assert_eq!(only_if(by(1)).minimum_level(), crate::FeatureLevel::V7);
+        assert_eq!(reject(&mut catalogue, &only_if(by(2))), moved(1, 2), "{command:?}");
+        let before = catalogue.volume(volume).cloned();
+        catalogue.apply(&only_if(by(1))).unwrap();
+        assert_ne!(catalogue.volume(volume).cloned(), before, "{command:?}");
+        accept_idly(&mut catalogue, &only_if(by(2)));
+    }
 }

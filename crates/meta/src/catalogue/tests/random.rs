@@ -61,7 +61,8 @@ impl RandomCommands {
         let node = involved.filter(|_| rng.random()).copied().unwrap_or(member.node);
         let owner = if flag { TagOwner::Node(node) } else { TagOwner::Disk(disk) };
         let rules = PlacementRules { tags: tags.clone(), zones: ZonePolicy::Soft };
-        let change = |change| Command::Change { volume, expected: Precondition::default(), change };
+        let change = |command: Command| command.only_if(volume, Precondition::default());
+        let attach = |access| Command::Attach { volume, node, access };
         let report = |held: &Volume| LabelReport {
             volume: held.id,
             replica,
@@ -80,29 +81,27 @@ impl RandomCommands {
             }),
             4 => Command::RemoveDisk { disk },
             5 => create(new.name.as_str(), rng.random(), new.set.members),
-            6 | 7 => Command::CreateWithPlacement { volume: Box::new(new), rules },
-            8 => Command::Security(SecurityChange::CreateEncrypted {
-                volume: Box::new(new),
-                rules,
-                wrapped: "a".to_owned(),
-            }),
+            kind @ 6..=8 => {
+                let wrapped_key = (kind == 8).then(|| "a".to_owned());
+                Command::CreateVolume { volume: new.into(), rules, wrapped_key, degraded: false }
+            }
             9 => {
                 let (old, new) = ("a".to_owned(), "b".to_owned());
                 Command::Security(SecurityChange::Rewrap { volume, old, new })
             }
             10 => Command::DeleteVolume { volume },
-            11 => change(VolumeChange::Delete),
+            11 => change(Command::DeleteVolume { volume }),
             12 | 13 => Command::ReplicaReady { volume, replica },
             14 | 15 => Command::ReplicaGone { volume, replica },
             16 => match catalogue.dropped().choose(rng) {
                 Some(it) => Command::ReplicaGone { volume: it.volume, replica: it.copy.replica },
                 None => Command::Detach { volume },
             },
-            17 => Command::Attach { volume, node, read_only: flag },
-            18 => Command::AttachNumbered { volume, node, read_only: flag },
-            19 => change(VolumeChange::Attach { node, read_only: flag }),
-            20..=22 => change(VolumeChange::Share { node, read_only: false }),
-            23 => change(VolumeChange::Release { node }),
+            17 => attach(Access::Unnumbered { read_only: flag }),
+            18 => attach(Access::Exclusive { read_only: flag }),
+            19 => change(attach(Access::Exclusive { read_only: flag })),
+            20..=22 => change(attach(Access::Shared { read_only: false })),
+            23 => change(Command::Release { volume, node }),
             24 => Command::Detach { volume },
             25 => {
                 let node = catalogue.engine_node(&held).unwrap_or(node);
@@ -161,7 +160,8 @@ impl RandomCommands {
             51 => Command::DrainDisk { disk, draining: flag },
             52 => Command::MoveWithinNode { volume, generation, member },
             53 | 54 => {
-                Command::AttachReader { volume, node, attachment: catalogue.attachment_no(volume) }
+                let expected = Precondition::attachment(catalogue.attachment_no(volume));
+                attach(Access::Reader).only_if(volume, expected)
             }
             _ => {
                 Command::PutNode(NodeSpec { id: NodeId::from_u128(rng.random()), ..super::node(n) })

@@ -3,16 +3,8 @@
 use super::*;
 
 fn reader(n: u128, attachment: u64) -> Command {
-    let attachment = AttachmentNo::new(attachment);
-    Command::AttachReader { volume: VOLUME, node: node_id(n), attachment }
-}
-
-fn change(change: VolumeChange) -> Command {
-    Command::Change { volume: VOLUME, expected: Precondition::default(), change }
-}
-
-fn attach_shared(n: u128) -> Command {
-    change(VolumeChange::Share { node: node_id(n), read_only: false })
+    let expected = Precondition::attachment(AttachmentNo::new(attachment));
+    attach_as(n, Access::Reader).only_if(VOLUME, expected)
 }
 
 fn readers(catalogue: &Catalogue) -> Vec<NodeId> {
@@ -61,8 +53,7 @@ fn a_reader_stays_restricted_through_engine_moves_and_recovery() {
 fn a_reader_ends_with_its_relay_its_node_or_the_attachment() {
     let relay = |relays| Command::Relay { volume: VOLUME, node: node_id(4), relays };
     let remove = Command::RemoveNode { node: node_id(4), force: false };
-    let release = change(VolumeChange::Release { node: node_id(1) });
-    for end in [relay(false), relay(true), attach_shared(4), remove, release, attach(2)] {
+    for end in [relay(false), relay(true), attach_shared(4), remove, release(1), attach(2)] {
         let mut catalogue = with_reader();
         catalogue.apply(&end).unwrap();
         assert_eq!(readers(&catalogue), [], "{end:?}");
@@ -71,13 +62,9 @@ fn a_reader_ends_with_its_relay_its_node_or_the_attachment() {
 
 #[test]
 fn a_path_needs_the_current_attachment_and_leaves_a_reader_restricted() {
-    let add = |n, attachment| Command::Change {
-        volume: VOLUME,
-        expected: Precondition {
-            attachment: Some(AttachmentNo::new(attachment)),
-            ..Precondition::default()
-        },
-        change: VolumeChange::AddPath { node: node_id(n) },
+    let add = |n, attachment| {
+        let expected = Precondition::attachment(AttachmentNo::new(attachment));
+        attach_as(n, Access::NvmePath).only_if(VOLUME, expected)
     };
     let mut catalogue = with_reader();
     assert_eq!(add(3, 1).minimum_level(), crate::FeatureLevel::V6);

@@ -167,10 +167,11 @@ fn a_reappeared_replica_is_deleted_again_if_it_is_suspect_or_blocks_a_new_one() 
 fn a_degraded_volume_gets_its_full_count_in_one_command_or_is_not_created() {
     let outcome = sample().apply(&create("new", 2, vec![member(4)]));
     let Ok(CommandOutcome::Volume(one)) = outcome else { panic!("{outcome:?}") };
-    let degraded = |replicas, min_replicas| Command::CreateDegraded {
-        volume: Box::new(crate::VolumeSummary { replicas, min_replicas, ..one.clone() }),
+    let degraded = |replicas, min_replicas| Command::CreateVolume {
+        volume: crate::NewVolume { replicas, min_replicas, ..one.clone().into() },
         rules: crate::PlacementRules::default(),
-        wrapped: None,
+        wrapped_key: None,
+        degraded: true,
     };
     let mut catalogue = sample();
     for (replicas, min_replicas) in [(0, 1), (8, 1), (3, 4)] {

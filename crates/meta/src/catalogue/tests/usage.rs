@@ -2,18 +2,6 @@
 
 use super::*;
 
-fn change(change: VolumeChange) -> Command {
-    Command::Change { volume: VOLUME, expected: Precondition::default(), change }
-}
-
-fn attach_shared(node: u128) -> Command {
-    change(VolumeChange::Share { node: node_id(node), read_only: false })
-}
-
-fn release(node: u128) -> Command {
-    change(VolumeChange::Release { node: node_id(node) })
-}
-
 /// Applies a command twice, checks that it is idempotent, and returns the users' attachment
 /// numbers.
 fn twice(catalogue: &mut Catalogue, command: &Command) -> Vec<u64> {
@@ -57,11 +45,11 @@ fn exclusive_and_shared_attachments_exclude_each_other() {
     twice(&mut catalogue, &attach_shared(1));
     twice(&mut catalogue, &attach_shared(2));
     let taken = Rejected::Attached(node_id(1));
-    let read = change(VolumeChange::Share { node: node_id(2), read_only: true });
+    let read = idempotent(attach_as(2, Access::Shared { read_only: true }));
     assert_eq!(reject(&mut catalogue, &read), taken);
     let remove = Command::RemoveNode { node: node_id(2), force: true };
     assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsAttachment(_)));
-    let alone = change(VolumeChange::Attach { node: node_id(1), read_only: false });
+    let alone = idempotent(attach_as(1, Access::Exclusive { read_only: false }));
     assert_eq!(twice(&mut catalogue, &alone), [4]);
     assert_eq!(reject(&mut catalogue, &attach_shared(1)), taken);
     assert_eq!(twice(&mut catalogue, &release(2)), [4], "a late release has no effect");

@@ -41,11 +41,7 @@ async fn an_observer_passes_a_purged_log_and_follows_the_next_leader() {
 async fn an_absent_compute_node_does_not_count_for_the_next_level() {
     let (_world, hosts) = marked(1).await;
     let node = fixtures::node(9);
-    let attach = Command::Attach {
-        volume: holdfast_types::VolumeId::from_u128(1),
-        node: node.id,
-        read_only: false,
-    };
+    let attach = Command::attach(holdfast_types::VolumeId::from_u128(1), node.id);
     for command in [Command::Compute(ComputeChange::Register(node, None)), first_volume(), attach] {
         propose(&hosts[0], command).await.unwrap();
         assert_eq!(hosts[0].group().inner.blockers(FeatureLevel::NEWEST).await, []);

@@ -30,7 +30,7 @@ async fn create_volume(host: &Host) -> Epoch {
     let id = VolumeId::from_u128(1);
     let node = NodeId::from_u128(1);
     propose(host, first_volume()).await.unwrap();
-    propose(host, Command::Attach { volume: id, node, read_only: false }).await.unwrap();
+    propose(host, Command::attach(id, node)).await.unwrap();
     let grant = Command::GrantEpoch { volume: id, node, expected: Epoch::ZERO };
     let CommandOutcome::Volume(volume) = propose(host, grant).await.unwrap() else { panic!() };
     volume.epoch

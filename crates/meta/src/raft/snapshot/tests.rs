@@ -5,8 +5,8 @@ mod tagged;
 use super::*;
 use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, repr::EntryRepr};
 use crate::{
-    Command, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules, Precondition, ReplicaMember,
-    ReplicaSet, TagOwner, VolumeChange, VolumeSummary, ZonePolicy,
+    Access, Command, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules, Precondition,
+    ReplicaMember, ReplicaSet, TagOwner, VolumeSummary, ZonePolicy,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -35,15 +35,17 @@ fn commands() -> Vec<Command> {
     let disk_of = |node: NodeId, id: DiskId| {
         Command::PutDisk(DiskSpec { id, node, path: "/d".to_owned(), capacity_bytes: 1 << 40 })
     };
-    let create = |id: VolumeId, name: &str, members: Vec<ReplicaMember>| Command::CreateVolume {
-        volume: id,
-        name: name.parse().unwrap(),
-        size_bytes: 1 << 30,
-        logical_block_bytes: 512,
-        history: HistoryId::from_u128(0x22),
-        replicas: members.len() as u8,
-        members,
-        min_replicas: 1,
+    let create = |id: VolumeId, name: &str, members: Vec<ReplicaMember>| {
+        Command::create(crate::NewVolume {
+            id,
+            name: name.parse().unwrap(),
+            size_bytes: 1 << 30,
+            logical_block_bytes: 512,
+            history: HistoryId::from_u128(0x22),
+            replicas: members.len() as u8,
+            members,
+            min_replicas: 1,
+        })
     };
     let other = ReplicaMember { replica: ReplicaId::from_u128(0x35), ..member };
     vec![
@@ -59,7 +61,7 @@ fn commands() -> Vec<Command> {
         Command::DeleteVolume { volume: VolumeId::from_u128(0x12) },
         Command::ReplicaGone { volume: VolumeId::from_u128(0x12), replica: other.replica },
         Command::ReplicaReady { volume, replica },
-        Command::Attach { volume, node, read_only: true },
+        Command::Attach { volume, node, access: Access::Unnumbered { read_only: true } },
         Command::GrantEpoch { volume, node, expected: Epoch::ZERO },
         Command::ChangeSet {
             volume,
@@ -113,6 +115,11 @@ fn check_golden(name: &str, golden: &str, bytes: &[u8]) {
 
 fn check_commands(commands: &impl serde::Serialize, golden: &str) {
     check_golden("commands", golden, &codec::encode(commands));
+}
+
+/// For commands whose released form has fields that are ignored, and so are not written again.
+fn check_commands_are_read(commands: &[Command], golden: &str) {
+    assert_eq!(codec::decode::<Vec<Command>, { 1 << 20 }>(&unhex(golden)).unwrap(), commands);
 }
 
 fn check_state(state: &ReplicatedState, version: u8, golden: &str) {
@@ -213,7 +220,7 @@ fn placing() -> Vec<Command> {
     let copy = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let set = ReplicaSet { members: vec![copy], ..new.set.clone() };
     let (id, named) = (VolumeId::from_u128(0x13), "placed".parse().unwrap());
-    let new = Box::new(VolumeSummary { id, name: named, set, replicas: 1, ..new });
+    let new = VolumeSummary { id, name: named, set, replicas: 1, ..new }.into();
     let replica = ReplicaId::from_u128(0x33);
     vec![
         put_third(node),
@@ -224,7 +231,12 @@ fn placing() -> Vec<Command> {
             add: tags(&["ssd", "fast"]),
             remove: tags(&["fast"]),
         },
-        Command::CreateWithPlacement { volume: new, rules: rules.clone() },
+        Command::CreateVolume {
+            volume: new,
+            rules: rules.clone(),
+            wrapped_key: None,
+            degraded: false,
+        },
         Command::SetPlacementRules { volume, rules },
         Command::MoveReplica { volume, generation: Generation::new(2), replica, to: disk },
         Command::SetFillLimits { disk, limits: Some(FillLimits { nearly_full: 70, full: 80 }) },
@@ -237,13 +249,13 @@ fn placing() -> Vec<Command> {
 fn placement_state_is_stored_in_version_7() {
     let state = after(&placing());
     check_state(&state, 7, include_str!("../../../golden/catalogue-v7.hex"));
-    check_commands(&placing(), include_str!("../../../golden/places-v1.hex"));
+    check_commands_are_read(&placing(), include_str!("../../../golden/places-v1.hex"));
 }
 
 #[test]
 fn attachment_numbers_are_stored_in_version_8() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-    let take = Command::AttachNumbered { volume, node, read_only: false };
+    let take = Command::Attach { volume, node, access: Access::Exclusive { read_only: false } };
     let mut state = sample();
     Arc::make_mut(&mut state.catalogue).apply(&take).unwrap();
     check_state(&state, 8, include_str!("../../../golden/catalogue-v8.hex"));
@@ -253,10 +265,10 @@ fn attachment_numbers_are_stored_in_version_8() {
 #[test]
 fn shared_attachments_are_stored_in_version_9() {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x44));
-    let change = |change| Command::Change { volume, expected: Precondition::default(), change };
+    let change = |command: Command| command.only_if(volume, Precondition::default());
     let commands = [
-        change(VolumeChange::Release { node }),
-        change(VolumeChange::Share { node, read_only: true }),
+        change(Command::Release { volume, node }),
+        change(Command::Attach { volume, node, access: Access::Shared { read_only: true } }),
         Command::KeepLocal { volume, local: true },
     ];
     let state = after(&commands);
@@ -293,7 +305,7 @@ fn security_state_is_stored_in_version_10() {
         [Right::Join, Right::Admin, Right::Operator, Right::Viewer, Right::User(volume), open];
     let mut state = sample();
     let catalogue = Arc::make_mut(&mut state.catalogue);
-    let mut new = Box::new(catalogue.volumes().next().unwrap().summary());
+    let mut new = catalogue.volumes().next().unwrap().summary();
     (new.id, new.name, new.replicas) = (volume, "sealed".parse().unwrap(), 1);
     new.set.members[0].replica = ReplicaId::from_u128(0x70);
     let joins = NodeSpec {
@@ -312,20 +324,19 @@ fn security_state_is_stored_in_version_10() {
         Change::Enrol(joins, hash(3)),
         Change::TrustStore(TrustStoreChange::RemoveNode(NodeId::from_u128(0x45))),
         renew(1, hash(4)),
-        Change::CreateEncrypted {
-            volume: new,
-            rules: PlacementRules::default(),
-            wrapped: "a".to_owned(),
-        },
-        Change::Rewrap { volume, old: "a".to_owned(), new: "b".to_owned() },
     ]);
-    let commands: Vec<_> = changes.into_iter().map(Command::Security).collect();
+    let mut commands: Vec<_> = changes.into_iter().map(Command::Security).collect();
+    let (rules, wrapped_key) = (PlacementRules::default(), Some("a".to_owned()));
+    commands.extend([
+        Command::CreateVolume { volume: new.into(), rules, wrapped_key, degraded: false },
+        Command::Security(Change::Rewrap { volume, old: "a".to_owned(), new: "b".to_owned() }),
+    ]);
     for command in &commands {
         catalogue.apply(command).unwrap();
     }
     assert_eq!(catalogue.wrapped_key(volume), Some("b"));
     check_state(&state, 10, include_str!("../../../golden/catalogue-v10.hex"));
-    check_commands(&commands, include_str!("../../../golden/security-v1.hex"));
+    check_commands_are_read(&commands, include_str!("../../../golden/security-v1.hex"));
 }
 
 #[test]
@@ -337,12 +348,12 @@ fn the_encoding_of_preconditions_is_pinned() {
         attachment: Some(AttachmentNo::new(1)),
         epoch: Some(Epoch::new(2)),
     };
-    let change = |change| Command::Change { volume, expected: every, change };
+    let change = |command: Command| command.only_if(volume, every);
     let commands = codec::encode(&[
-        change(VolumeChange::Attach { node, read_only: true }),
-        change(VolumeChange::Detach),
-        change(VolumeChange::Delete),
-        change(VolumeChange::Resize { size_bytes: 4096 }),
+        change(Command::Attach { volume, node, access: Access::Exclusive { read_only: true } }),
+        change(Command::Detach { volume }),
+        change(Command::DeleteVolume { volume }),
+        change(Command::Resize { volume, size_bytes: 4096 }),
     ]);
     check_golden("commands", include_str!("../../../golden/expected-v1.hex"), &commands);
 }

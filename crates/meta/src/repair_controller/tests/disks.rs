@@ -12,7 +12,7 @@ fn three_nodes(rng: &mut ChaCha8Rng) -> RepairFixture {
     (0..4).for_each(|_| world.add_volume(3, 15 * GIB));
     for volume in &world.volumes()[..2] {
         let node = world.drives[0].node;
-        world.apply(&Command::Attach { volume: volume.id, node, read_only: false }).unwrap();
+        world.apply(&Command::attach(volume.id, node)).unwrap();
     }
     rest(&mut world, rng, 0);
     world

@@ -47,7 +47,7 @@ fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
         if rng.random_bool(0.5) {
             let nodes: Vec<NodeId> = world.up.keys().copied().collect();
             let node = nodes[rng.random_range(0..nodes.len())];
-            world.apply(&Command::Attach { volume, node, read_only: false }).unwrap();
+            world.apply(&Command::attach(volume, node)).unwrap();
         }
     }
     world

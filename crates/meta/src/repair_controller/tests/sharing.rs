@@ -14,7 +14,7 @@ fn crowded(volumes: usize) -> (RepairFixture, ObservedState, DiskId) {
     (0..volumes).for_each(|_| world.add_volume(1, GIB));
     let Drive { id: disk, node, .. } = world.drives[0];
     for volume in world.volumes() {
-        world.apply(&Command::Attach { volume: volume.id, node, read_only: false }).unwrap();
+        world.apply(&Command::attach(volume.id, node)).unwrap();
     }
     rest(&mut world, &mut ChaCha8Rng::seed_from_u64(1), 1);
     (0..2).for_each(|_| world.add_node());

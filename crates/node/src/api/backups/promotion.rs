@@ -3,13 +3,15 @@
 
 use super::{failed, open, propose, rejected, transfers};
 use crate::{
-    api::{errors, volumes},
+    api::{errors, preconditions},
     clock::{format_time, now_ms},
     context::NodeContext,
     controllers::backups::stored_settings,
     peer::{BackupQuery, TransferReport, TransferRole},
 };
-use holdfast_api::types::{ErrorBody, ErrorCode, PromoteStandby, Promotion, Reason, ResolveVolume};
+use holdfast_api::types::{
+    ErrorBody, ErrorCode, Expect, PromoteStandby, Promotion, Reason, ResolveVolume,
+};
 use holdfast_backup::{Held, Position, Timeline};
 use holdfast_meta::{
     BackupChange, BackupRejection, FeatureLevel, Inflow, InflowGuard, InflowStage, Volume,
@@ -24,9 +26,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn promote(
     node: &NodeContext,
     name: &str,
+    expect: &Expect,
     PromoteStandby { dry_run, accept_data_loss }: PromoteStandby,
 ) -> Result<Promotion, ErrorBody> {
-    let volume = volumes::current(&node.cluster, name).await?;
+    let volume = preconditions::require(&node.cluster, name, expect).await?;
     let Some(inflow @ Inflow { stage: InflowStage::Standby { promote: is_requested, .. }, .. }) =
         volume.inflow()
     else {
@@ -210,9 +213,11 @@ fn describe(promoted: bool, until_ms: u64, complete: bool) -> Promotion {
 pub(super) async fn resolve(
     node: &NodeContext,
     name: &str,
+    expect: &Expect,
     resolve: ResolveVolume,
 ) -> Result<(), ErrorBody> {
-    let (volume, from) = (volumes::current(&node.cluster, name).await?, InflowGuard::Doubtful);
+    let (volume, from) =
+        (preconditions::require(&node.cluster, name, expect).await?, InflowGuard::Doubtful);
     if volume.inflow_guard() != from {
         let message = format!("volume {name} has no restore or standby that waits for a decision");
         return Err(ErrorBody::new(ErrorCode::Conflict, message, "see `holdfast backup status`"));

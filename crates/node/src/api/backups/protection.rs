@@ -1,16 +1,17 @@
 //! Starts, ends and describes continuous protection.
 
-use super::{failed, open, propose, stored, transfers};
+use super::{failed, open, stored, transfers};
 use crate::{
-    api::{errors, snapshots::latest, volumes},
+    api::{errors, preconditions, snapshots::latest},
     context::NodeContext,
     controllers::backups::detached,
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
-    ErrorBody, ErrorCode, ProtectVolume, ProtectionState, ProtectionStatus, Reason, TimeSpan,
+    ErrorBody, ErrorCode, Expect, ProtectVolume, ProtectionState, ProtectionStatus, Reason,
+    TimeSpan,
 };
-use holdfast_meta::{BackupChange, TargetName, Volume};
+use holdfast_meta::{BackupChange, Command, TargetName, Volume};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -20,9 +21,10 @@ const READ_MAX: Duration = Duration::from_secs(6);
 pub(super) async fn protect(
     context: &NodeContext,
     name: &str,
+    expect: &Expect,
     wanted: Option<ProtectVolume>,
 ) -> Result<(), ErrorBody> {
-    let volume = volumes::current(&context.cluster, name).await?;
+    let volume = preconditions::volume(&context.cluster, name, expect).await?;
     let mut protection = None;
     if let Some(ProtectVolume { target, keep_s }) = wanted {
         let opened = open(context, &target).await?;
@@ -46,7 +48,8 @@ pub(super) async fn protect(
     };
     let is_abandoned = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
     let old_target = volume.backups.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
-    propose(context, BackupChange::Protect { volume: volume.id, protection }).await?;
+    let command = Command::Backup(BackupChange::Protect { volume: volume.id, protection });
+    preconditions::propose(&context.cluster, &volume, expect, command).await?;
     if let Some(target) = old_target {
         // If this fails, the leader stores the settings when the target is back.
         let _ = timeout(READ_MAX / 2, note_unprotected(context, &volume, target)).await;

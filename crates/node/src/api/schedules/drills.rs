@@ -1,12 +1,14 @@
 //! Requests, lists and cancels restore drills.
 
 use crate::{
-    api::{errors, snapshots::latest, volumes},
+    api::{errors, preconditions, snapshots::latest, volumes},
     clock::now_ms,
     context::NodeContext,
 };
-use holdfast_api::types::{DrillResult, DrillStatus, ErrorBody};
-use holdfast_meta::{BackupChange, DrillChange, DrillState, DrillSuccess, TargetName, Volume};
+use holdfast_api::types::{DrillResult, DrillStatus, ErrorBody, Expect};
+use holdfast_meta::{
+    BackupChange, Command, DrillChange, DrillState, DrillSuccess, TargetName, Volume,
+};
 
 pub(super) async fn list(
     context: &NodeContext,
@@ -26,23 +28,27 @@ pub(super) async fn list(
 pub(super) async fn start(
     context: &NodeContext,
     name: &str,
+    expect: &Expect,
     target: &str,
 ) -> Result<DrillStatus, ErrorBody> {
     let (target, volume) =
-        (errors::parse(target)?, volumes::current(&context.cluster, name).await?);
-    propose(context, &volume, &target, now_ms(), DrillChange::Request(None)).await?;
+        (errors::parse(target)?, preconditions::volume(&context.cluster, name, expect).await?);
+    propose(context, &volume, expect, &target, now_ms(), DrillChange::Request(None)).await?;
     Ok(describe(&context.cluster.volume(volume.id).unwrap_or(volume), &target))
 }
 
 pub(super) async fn cancel(
     context: &NodeContext,
     name: &str,
+    expect: &Expect,
     target: &str,
 ) -> Result<(), ErrorBody> {
     let (target, volume): (TargetName, _) =
-        (errors::parse(target)?, volumes::current(&context.cluster, name).await?);
+        (errors::parse(target)?, preconditions::volume(&context.cluster, name, expect).await?);
     match volume.drill(&target).and_then(|it| it.requested_ms) {
-        Some(at_ms) => propose(context, &volume, &target, at_ms, DrillChange::End(None)).await,
+        Some(at_ms) => {
+            propose(context, &volume, expect, &target, at_ms, DrillChange::End(None)).await
+        }
         None => Ok(()),
     }
 }
@@ -50,13 +56,16 @@ pub(super) async fn cancel(
 async fn propose(
     context: &NodeContext,
     volume: &Volume,
+    expect: &Expect,
     target: &TargetName,
     requested_ms: u64,
     change: DrillChange,
 ) -> Result<(), ErrorBody> {
     let change =
         BackupChange::Drill { volume: volume.id, target: target.clone(), requested_ms, change };
-    context.backups.propose(change).await.map_err(|error| errors::refused(&context.cluster, error))
+    preconditions::propose(&context.cluster, volume, expect, Command::Backup(change))
+        .await
+        .map(drop)
 }
 
 fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {

@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use holdfast_api::types::{
-    BackupScheduleStatus, ErrorBody, PutSchedule, ScheduleDetail, ScheduleStatus,
+    BackupScheduleStatus, ErrorBody, Expect, PutSchedule, ScheduleDetail, ScheduleStatus,
     SetBackupSchedule, SetSchedule,
 };
 use holdfast_meta::{
@@ -29,9 +29,10 @@ pub(in crate::api) fn list_backups(catalogue: &Catalogue) -> Vec<BackupScheduleS
 pub(in crate::api) async fn set_snapshots(
     cluster: &Cluster,
     volume: String,
+    expect: Expect,
     set: SetSchedule,
 ) -> Result<ScheduleStatus, ErrorBody> {
-    super::set(cluster, Snapshot, plain(volume, set.name, set.interval_s, set.keep))
+    super::set(cluster, Snapshot, &expect, plain(volume, set.name, set.interval_s, set.keep))
         .await
         .map(snapshot_status)
 }
@@ -39,13 +40,14 @@ pub(in crate::api) async fn set_snapshots(
 pub(in crate::api) async fn set_backups(
     cluster: &Cluster,
     volume: String,
+    expect: Expect,
     set: SetBackupSchedule,
 ) -> Result<BackupScheduleStatus, ErrorBody> {
     let put = PutSchedule {
         target: Some(set.target),
         ..plain(volume, set.name, set.interval_s, set.keep)
     };
-    super::set(cluster, Backup, put).await.map(backup_status)
+    super::set(cluster, Backup, &expect, put).await.map(backup_status)
 }
 
 fn plain(volume: String, name: String, interval_s: u64, keep: u32) -> PutSchedule {

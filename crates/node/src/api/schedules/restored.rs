@@ -42,7 +42,7 @@ pub(in crate::api) async fn apply(
                 keep_weekly: options.keep_weekly,
                 keep_monthly: options.keep_monthly,
             };
-            super::set(cluster, action, put).await?;
+            super::set(cluster, action, &holdfast_api::types::Expect::default(), put).await?;
         }
     }
     Ok(())

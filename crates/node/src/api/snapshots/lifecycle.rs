@@ -1,6 +1,6 @@
 //! Creates and deletes snapshots, and reverts volumes to them.
 
-use super::{current, failed, find, propose, status};
+use super::{current, failed, find, status};
 use crate::{
     api::{errors, preconditions},
     cluster::Cluster,
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use holdfast_api::types::{CreateSnapshot, ErrorBody, ErrorCode, Expect, SnapshotStatus};
-use holdfast_meta::{Catalogue, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
+use holdfast_meta::{Catalogue, Command, FeatureLevel, SnapshotChange, SnapshotLabel, VolumeName};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -25,8 +25,7 @@ pub(super) async fn create(
     create: CreateSnapshot,
 ) -> Result<SnapshotStatus, ErrorBody> {
     let snapshot_name = errors::parse(&create.name)?;
-    let volume = preconditions::volume(cluster, name, expect).await?;
-    preconditions::compare(cluster, &volume, expect)?;
+    let volume = preconditions::require(cluster, name, expect).await?;
     errors::require_level(cluster, FeatureLevel::V4).await?;
     let full_name = volume.name.at(&snapshot_name);
     let is_new = cluster.catalogue().snapshot_by_name(&full_name).is_none();
@@ -40,20 +39,32 @@ pub(super) async fn create(
     Ok(status::snapshot(&catalogue, &find(&catalogue, full_name.as_str())?.0))
 }
 
-pub(super) async fn delete(context: &NodeContext, text: &str) -> Result<(), ErrorBody> {
-    let (snapshot, _) = current(&context.cluster, text).await?;
-    propose(context, SnapshotChange::Delete(vec![snapshot.id])).await?;
+pub(super) async fn delete(
+    context: &NodeContext,
+    text: &str,
+    expect: &Expect,
+) -> Result<(), ErrorBody> {
+    let (snapshot, volume) = current(&context.cluster, text).await?;
+    preconditions::check_id(&volume, expect)?;
+    let command = Command::Snapshot(SnapshotChange::Delete(vec![snapshot.id]));
+    preconditions::propose(&context.cluster, &volume, expect, command).await?;
     context.cluster.events.record(format!("snapshot {}: deleted", status::full_name(&snapshot)));
     Ok(())
 }
 
 /// Returns the volume's name when the revert is committed.
-pub(super) async fn revert(context: &NodeContext, text: &str) -> Result<VolumeName, ErrorBody> {
+pub(super) async fn revert(
+    context: &NodeContext,
+    text: &str,
+    expect: &Expect,
+) -> Result<VolumeName, ErrorBody> {
     let (snapshot, volume) = current(&context.cluster, text).await?;
+    preconditions::check_id(&volume, expect)?;
     let checked = check_space(context.cluster.clone(), volume.clone()).await;
     checked.map_err(|error| failed(&context.cluster, error))?;
     let engine = engine_node(&context.cluster, &volume).await;
-    propose(context, SnapshotChange::Revert { snapshot: snapshot.id, engine }).await?;
+    let command = Command::Snapshot(SnapshotChange::Revert { snapshot: snapshot.id, engine });
+    preconditions::propose(&context.cluster, &volume, expect, command).await?;
     let has_ended = |catalogue: &Arc<Catalogue>| {
         catalogue.volume(volume.id).is_none_or(|it| it.revert != Some(snapshot.id))
     };

@@ -33,8 +33,8 @@ pub(crate) fn one_volume() -> Catalogue {
             capacity_bytes: 1 << 40,
         }));
     }
-    apply(Command::CreateVolume {
-        volume: VOLUME,
+    apply(Command::create(holdfast_meta::NewVolume {
+        id: VOLUME,
         name: "demo".parse().unwrap(),
         size_bytes: 1 << 30,
         logical_block_bytes: 512,
@@ -42,7 +42,7 @@ pub(crate) fn one_volume() -> Catalogue {
         members: (1..=3).map(copy).collect(),
         replicas: 3,
         min_replicas: 1,
-    });
+    }));
     catalogue
 }
 

@@ -183,7 +183,11 @@ mod tests {
         assert_eq!(after_the_wait(&catalogue), [Command::DeleteVolume { volume: VIEW }]);
 
         let mut attached = catalogue.clone();
-        let attach = Command::Attach { volume: VIEW, node: copy(1).node, read_only: true };
+        let attach = Command::Attach {
+            volume: VIEW,
+            node: copy(1).node,
+            access: holdfast_meta::Access::Unnumbered { read_only: true },
+        };
         attached.apply(&attach).unwrap();
         let (mut leftovers, start) = (Leftovers::default(), Instant::now());
         for (seconds, state) in [(0, &catalogue), (100, &attached), (200, &catalogue)] {

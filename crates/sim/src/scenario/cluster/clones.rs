@@ -138,8 +138,8 @@ impl World {
             (!held.suspect).then_some(member)
         };
         let source = self.metadata.catalogue().volume(self.volumes[clone.source].id)?;
-        let create = Command::CreateVolume {
-            volume,
+        let create = Command::create(holdfast_meta::NewVolume {
+            id: volume,
             name: format!("volume{index}").parse().ok()?,
             size_bytes: clone.blocks * BLOCK_BYTES as u64,
             logical_block_bytes: source.logical_block_bytes,
@@ -147,7 +147,7 @@ impl World {
             members: clone.replicas.iter().map(member).collect::<Option<_>>()?,
             replicas: self.params.replicas as u8,
             min_replicas: self.params.min_replicas,
-        };
+        });
         self.command(&create).then_some(())?;
         // Mark the replicas as ready, so that no node creates them empty. Then consume the first
         // epoch, which belongs to the inherited records.
@@ -156,7 +156,7 @@ impl World {
         }
         let home = self.any_node(rng);
         let node = self.machines[home].id;
-        let attached = self.command(&Command::Attach { volume, node, read_only: false });
+        let attached = self.command(&Command::attach(volume, node));
         let granted = self.command(&Command::GrantEpoch { volume, node, expected: Epoch::ZERO });
         assert!(attached && granted, "a new volume can be attached");
 

@@ -88,7 +88,7 @@ impl World {
         let catalogue = Rc::clone(self.metadata.catalogue());
         let attached = |volume: &&Volume| volume.attached.is_some_and(|at| at.node == old);
         for volume in catalogue.volumes().filter(attached) {
-            self.command(&Command::Attach { volume: volume.id, node: new, read_only: false });
+            self.command(&Command::attach(volume.id, new));
         }
         self.machines[node].id = new;
         // The catalogue drops the learner of a move within the node when its disks are taken over.

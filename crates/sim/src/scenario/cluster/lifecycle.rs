@@ -186,8 +186,8 @@ impl World {
             true => SECTOR_BYTES as u32,
             false => BLOCK_BYTES as u32,
         };
-        let created = self.command(&Command::CreateVolume {
-            volume: id,
+        let created = self.command(&Command::create(holdfast_meta::NewVolume {
+            id,
             name,
             size_bytes,
             logical_block_bytes,
@@ -195,10 +195,10 @@ impl World {
             members,
             replicas: self.params.replicas as u8,
             min_replicas: self.params.min_replicas,
-        });
+        }));
         let home = rng.within(0..self.machines.len() as u64) as usize;
         let node = self.machines[home].id;
-        let attached = self.command(&Command::Attach { volume: id, node, read_only: false });
+        let attached = self.command(&Command::attach(id, node));
         assert!(created && attached, "the catalogue rejected an initial volume");
         let secrets = self.params.encrypted.map(|seed| {
             crate::model::EncryptionModel::new(id, SimRng::nth(seed, "secrets", index))

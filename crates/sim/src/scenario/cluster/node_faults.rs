@@ -200,7 +200,7 @@ impl World {
             self.command(&Command::Detach { volume: id });
         }
         let to = self.machines[node].id;
-        if self.command(&Command::Attach { volume: id, node: to, read_only: false }) {
+        if self.command(&Command::attach(id, to)) {
             self.volumes[volume].home = node;
         }
     }

@@ -189,7 +189,7 @@ impl World {
             let node = self.machines[self.volumes[index].home].id;
             let volume = self.volumes[index].id;
             let relays: Vec<_> = self.metadata.catalogue().relays(volume).collect();
-            self.command(&Command::Attach { volume, node, read_only: false });
+            self.command(&Command::attach(volume, node));
             // Attaching removed the relays, but clients must be served through them too.
             for node in relays {
                 self.command(&Command::Relay { volume, node, relays: true });

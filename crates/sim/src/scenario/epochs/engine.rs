@@ -79,7 +79,7 @@ impl World {
         let number = self.engines.len();
         let node = Self::node_of_engine(number);
         self.accepted(&put_node(node, format!("engine{number}"), String::new()));
-        let attached = self.ask(&MetaCommand::Attach { volume: VOLUME, node, read_only: false });
+        let attached = self.ask(&MetaCommand::attach(VOLUME, node));
         let expected = match attached {
             Ok(CommandOutcome::Volume(volume)) => volume.epoch,
             answer => unreachable!("a volume is attached to any node: {answer:?}"),

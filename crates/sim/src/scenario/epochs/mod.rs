@@ -141,8 +141,8 @@ impl World {
             self.replicas.push(replica);
         }
         let Ok(name) = "volume".parse() else { unreachable!("the name is valid") };
-        self.accepted(&Command::CreateVolume {
-            volume: VOLUME,
+        self.accepted(&Command::create(holdfast_meta::NewVolume {
+            id: VOLUME,
             name,
             size_bytes: BLOCKS * BLOCK_BYTES as u64,
             logical_block_bytes: 4096,
@@ -150,7 +150,7 @@ impl World {
             members,
             replicas: count as u8,
             min_replicas: 1,
-        });
+        }));
         Ok(())
     }
 

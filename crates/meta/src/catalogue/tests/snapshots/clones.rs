@@ -1,7 +1,7 @@
 //! Clones and the views of snapshots.
 
 use super::*;
-use crate::{SecurityChange, VolumeName, VolumeSummary};
+use crate::{VolumeName, VolumeSummary};
 
 pub(super) const CLONE: VolumeId = VolumeId::from_u128(7);
 
@@ -71,7 +71,11 @@ fn a_view_is_read_only_and_keeps_its_snapshot_while_it_is_attached() {
         (catalogue.idle_snapshot_views().count(), catalogue.clones_of(id(1)).count()),
         (1, 0)
     );
-    let attach = |read_only| Command::Attach { volume: CLONE, node: node_id(1), read_only };
+    let attach = |read_only| Command::Attach {
+        volume: CLONE,
+        node: node_id(1),
+        access: Access::Unnumbered { read_only },
+    };
     let grow = Command::Resize { volume: CLONE, size_bytes: 2 << 30 };
     for change in [attach(false), grow, Command::Snapshot(begin(2, named("b"), &[7]))] {
         assert!(matches!(reject(&mut catalogue, &change), Rejected::Snapshot(Why::ReadOnly(_))));
@@ -102,11 +106,11 @@ fn the_view_of_a_lost_snapshot_keeps_its_name_from_a_new_snapshot() {
 #[test]
 fn a_clone_shares_the_key_and_erasing_a_copy_removes_it_despite_snapshots() {
     let mut catalogue = sample();
-    let volume = Box::new(demo(&catalogue).summary());
+    let volume = demo(&catalogue).summary().into();
     catalogue.volumes.remove(VOLUME);
-    let (rules, wrapped) = (PlacementRules::default(), "key".to_owned());
+    let (rules, wrapped_key) = (PlacementRules::default(), Some("key".to_owned()));
     catalogue
-        .apply(&Command::Security(SecurityChange::CreateEncrypted { volume, rules, wrapped }))
+        .apply(&Command::CreateVolume { volume, rules, wrapped_key, degraded: false })
         .unwrap();
     take(&mut catalogue, 1, named("a"));
     apply(&mut catalogue, clone_of(1, "copy", 1));

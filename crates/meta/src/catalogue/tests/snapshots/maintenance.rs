@@ -117,7 +117,7 @@ fn a_clone_without_a_quorum_of_first_members_starts_from_the_remaining_replicas(
 
         // A node of an earlier release takes an epoch at once, and its engine may commit writes.
         let (mut started, node) = (catalogue.clone(), node_id(2));
-        started.apply(&Command::Attach { volume: CLONE, node, read_only: false }).unwrap();
+        started.apply(&Command::attach(CLONE, node)).unwrap();
         started.apply(&Command::GrantEpoch { volume: CLONE, node, expected: CLONE_EPOCH }).unwrap();
         reject(&mut started, &next(&catalogue, 5000).unwrap());
 

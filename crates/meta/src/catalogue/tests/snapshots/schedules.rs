@@ -51,7 +51,13 @@ fn retention_skips_an_attached_snapshot_until_it_is_detached() {
     scheduled(&mut catalogue, 1, "hourly");
     apply(&mut catalogue, clones::clone_of(1, "demo@s1", 1));
     let volume = clones::CLONE;
-    catalogue.apply(&Command::Attach { volume, node: node_id(1), read_only: true }).unwrap();
+    catalogue
+        .apply(&Command::Attach {
+            volume,
+            node: node_id(1),
+            access: Access::Unnumbered { read_only: true },
+        })
+        .unwrap();
     scheduled(&mut catalogue, 2, "hourly");
     assert_eq!(listed(&catalogue), ["demo@s1", "demo@s2"]);
     catalogue.apply(&Command::Detach { volume }).unwrap();

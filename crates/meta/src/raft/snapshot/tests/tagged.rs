@@ -9,7 +9,8 @@ fn level_3_commands() -> Vec<Command> {
     let (volume, node) = (VolumeId::from_u128(0x11), NodeId::from_u128(0x47));
     vec![
         Command::RaiseFeatureLevel { level: FeatureLevel::V3 },
-        Command::AttachReader { volume, node, attachment: AttachmentNo::new(1) },
+        Command::Attach { volume, node, access: Access::Reader }
+            .only_if(volume, Precondition::attachment(AttachmentNo::new(1))),
     ]
 }
 
@@ -20,7 +21,7 @@ fn complete() -> ReplicatedState {
     let (home, node) = (NodeId::from_u128(0x44), NodeId::from_u128(0x47));
     let (disk, replica) = (DiskId::from_u128(0x58), ReplicaId::from_u128(0x71));
     let tags = || ["ssd".parse().unwrap()].into();
-    let change = |change| Command::Change { volume, expected: Precondition::default(), change };
+    let change = |command: Command| command.only_if(volume, Precondition::default());
     let by = InitiatorNexus { initiator: "iqn.a".to_owned(), isid: [1; 6], port: 2 };
     let register = ReservationChange::Register { key: None, new: 1, ports: vec![], persists: true };
     let (member, generation) =
@@ -47,8 +48,8 @@ fn complete() -> ReplicatedState {
         Command::Rebalance { volume: Some(volume), wanted: true },
         Command::KeepLocal { volume, local: true },
         Command::Reserve { volume, by, change: register },
-        change(VolumeChange::Detach),
-        change(VolumeChange::Share { node: home, read_only: false }),
+        change(Command::Detach { volume }),
+        change(Command::Attach { volume, node: home, access: Access::Shared { read_only: false } }),
         Command::MoveEngine { volume, to: node },
     ];
     for owner in [TagOwner::Node(node), TagOwner::Disk(disk)] {
