@@ -73,6 +73,14 @@ pub struct Encoding {
     pub compression: Option<Compression>,
 }
 
+impl Encoding {
+    /// Whether release 0.5 had these flags. It knew only raw and qcow2 images.
+    pub(crate) fn existed_in_0_5(self) -> bool {
+        self.compression.is_none()
+            && matches!(self.format, None | Some(Format::Raw | Format::Qcow2))
+    }
+}
+
 /// The extensions of archives, compressors and images that are neither read nor written.
 const UNSUPPORTED: &str = "7z age avhd avhdx box br bz bz2 bzip2 cab cpio e01 esd gpg luks lz lz4 \
     lzma lzo ova ovf pgp rar simg sparseimage sz tar tbz tbz2 tgz txz tzst vma wim xva z zip zz";

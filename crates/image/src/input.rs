@@ -6,7 +6,7 @@ use crate::{
     file::{SECTOR, append_sparse, length, open_device, read_chunk, scratch_dir},
     format::Name,
     qemu_img, raw, refuse,
-    signature::Kind,
+    signature::{Kind, LUKS},
     structure,
 };
 use std::{
@@ -22,6 +22,8 @@ use std::{
 pub(crate) const VERBATIM: &str = "or pass --format raw to import its bytes";
 /// Writers pad an image by at most this much. A longer file may be a disk that contains an image.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
+/// The size of every volume, and so of every raw export, is a multiple of this.
+const VOLUME_UNIT_BYTES: u64 = 4096;
 
 /// An open image, of which only the first chunk has been read.
 pub struct Input {
@@ -33,6 +35,8 @@ pub struct Input {
     expected: Option<Format>,
     /// The user has declared the image to be raw, whatever it looks like.
     is_verbatim: bool,
+    /// The reason why the file is taken as a raw disk, although it seems to be something else.
+    doubt: Option<&'static str>,
 }
 
 /// An image that is ready to be copied.
@@ -67,10 +71,16 @@ impl Input {
         let kind = file.metadata()?.file_type();
         let is_seekable =
             (kind.is_file() || kind.is_block_device()) && file.stream_position()? == 0;
-        let format = flags.format.or(kind.is_block_device().then_some(Format::Raw));
-        let (expected, is_verbatim) = (format.or(name.expected()), format == Some(Format::Raw));
         let (head, reader) = peek(Box::new(file.try_clone()?))?;
         let found = Kind::of(&head, &if is_seekable { tail(&file)? } else { Vec::new() });
+        let doubt = match is_seekable && flags.existed_in_0_5() {
+            true => raw_despite_appearance(&name, flags, found, &head, file.metadata()?.len()),
+            false => None,
+        };
+        let name = if doubt.is_some() { Name::default() } else { name };
+        let is_disk = kind.is_block_device() || doubt.is_some() && found == Some(LUKS);
+        let format = flags.format.or(is_disk.then_some(Format::Raw));
+        let (expected, is_verbatim) = (format.or(name.expected()), format == Some(Format::Raw));
         let compression = match (flags.compression.or(name.states.compression), found) {
             (Some(stated), _) if stated == Compression::None => stated,
             (Some(stated), Some(Kind::Compressed(found))) if stated == found => stated,
@@ -109,7 +119,7 @@ impl Input {
             _ => {}
         }
         let file = (is_seekable && !is_compressed).then_some(file);
-        Ok(Self { reader, file, head, expected, is_verbatim })
+        Ok(Self { reader, file, head, expected, is_verbatim, doubt })
     }
 
     /// Checks the image. A pipe or a compressed file is first copied to a temporary file, unless it
@@ -118,7 +128,7 @@ impl Input {
     /// # Errors
     /// The image is damaged, depends on another file, or is not what it claims to be.
     pub fn check(self, may_stream: bool, progress: &mut dyn FnMut(u64)) -> io::Result<Contents> {
-        let Self { reader, file, head, expected, is_verbatim } = self;
+        let Self { reader, file, head, expected, is_verbatim, doubt } = self;
         let format =
             |tail: &[u8]| identify(expected, Kind::of(&head, tail).filter(|_| !is_verbatim));
         let needs_footer = matches!(expected, Some(Format::Vhd | Format::Dmg));
@@ -145,7 +155,41 @@ impl Input {
         if size_bytes == 0 {
             return refuse("it is empty");
         }
+        let warning = doubt.map(str::to_owned).or(warning);
         Ok(Contents::File(Checked { file, format, size_bytes, warning }))
+    }
+}
+
+/// Recognises an exported volume whose name or contents suggest another kind of file, and returns
+/// the warning for it. An export is raw under any name that it cannot honour, and release 0.5 wrote
+/// and read raw images under every name but `.qcow2`.
+fn raw_despite_appearance(
+    name: &Name,
+    flags: Encoding,
+    found: Option<Kind>,
+    head: &[u8],
+    length: u64,
+) -> Option<&'static str> {
+    const MISNAMED: &str = "the file is imported as it is, although its name suggests otherwise";
+    let is_compressed_by_name = name.states.compression.is_some();
+    if flags.format.is_some() {
+        let is_compressed =
+            matches!(found, Some(Kind::Compressed(_) | Kind::Packed(_) | Kind::Text));
+        return (is_compressed_by_name && !is_compressed).then_some(MISNAMED);
+    }
+    let is_whole_volume = length.is_multiple_of(VOLUME_UNIT_BYTES);
+    let is_qcow2_by_name = name.states.format == Some(Format::Qcow2) && !is_compressed_by_name;
+    match found {
+        _ if is_qcow2_by_name => None,
+        Some(LUKS) => Some("the file is a LUKS container, so the volume's data stays encrypted"),
+        Some(_) => None,
+        None if !is_whole_volume => None,
+        None if is_compressed_by_name || name.is_unsupported() => Some(MISNAMED),
+        // An image whose header is damaged or cut off has no signature either.
+        None => {
+            let is_image_by_name = name.states.format.is_some_and(|it| it != Format::Raw);
+            (is_image_by_name && raw::is_recognised(head)).then_some(MISNAMED)
+        }
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Output {
     pub format: Format,
     /// The compression that [`Self::writer`] applies.
     pub compression: Compression,
+    /// A warning that the file will not be what its name suggests.
+    pub warning: Option<String>,
 }
 
 #[derive(Debug)]
@@ -50,11 +52,24 @@ impl Output {
     /// file beside `path` that only its owner can read.
     ///
     /// # Errors
-    /// The destination exists or cannot be written, or the image would not be what its name says.
+    /// The destination exists or cannot be written, or a flag contradicts its name.
     pub fn create(path: &Path, flags: Encoding, overwrite: bool) -> io::Result<Self> {
         let stdout = Path::new("/proc/self/fd/1");
         let path = if path == "-" { stdout } else { path };
-        let (format, compression) = choose(&Name::of(path), flags)?;
+        let is_device = fs::metadata(path).is_ok_and(|it| it.file_type().is_block_device());
+        let name = if is_device { Name::default() } else { Name::of(path) };
+        let (format, compression, warning) = match choose(&name, flags) {
+            Ok((format, compression)) => (format, compression, None),
+            // Release 0.5 accepted every name, and its scripts get the file that it wrote.
+            Err(_) if flags.existed_in_0_5() => {
+                let format = flags.format.unwrap_or(Format::Raw);
+                let warning = format!(
+                    "the file gets an uncompressed {format} image, although its name suggests otherwise"
+                );
+                (format, Compression::None, Some(warning))
+            }
+            Err(error) => return Err(error),
+        };
         let id = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
         let exists = fs::symlink_metadata(path).is_ok();
         let (file, destination) = match fs::metadata(path).map(|it| it.file_type()) {
@@ -86,7 +101,7 @@ impl Output {
                 (file, Destination::File { path, temporary, overwrite })
             }
         };
-        Ok(Self { file, destination, format, compression })
+        Ok(Self { file, destination, format, compression, warning })
     }
 
     /// Whether the image goes to standard output, where nothing else may then be printed.

@@ -24,6 +24,11 @@ pub(crate) fn check(head: &[u8], length: u64) -> io::Result<()> {
     }
 }
 
+/// Whether the data begins with a known partition table or file system.
+pub(crate) fn is_recognised(head: &[u8]) -> bool {
+    stated_size(head).is_some()
+}
+
 /// Returns the kind of content that the disk's header describes, and the size that it states as a
 /// count and a unit in bytes.
 fn stated_size(head: &[u8]) -> Option<(&'static str, u64, u64)> {

@@ -20,6 +20,9 @@ pub(crate) enum Kind {
     Text,
 }
 
+/// A LUKS container, which is also what an encrypted disk begins with.
+pub(crate) const LUKS: Kind = Foreign("an encrypted LUKS image");
+
 /// The known signatures. File systems are not listed, because they are normal contents of a raw
 /// disk.
 const SIGNATURES: &[(usize, &[u8], Kind)] = &[
@@ -74,7 +77,7 @@ const SIGNATURES: &[(usize, &[u8], Kind)] = &[
     (0, b"rbd image v", Foreign("an RBD export in format 2")),
     (0, b"btrfs-stream\0", Foreign("a btrfs send stream")),
     (8, b"\xac\xcb\xba\xf5\x02\0\0\0", Foreign("a ZFS send stream")),
-    (0, b"LUKS\xba\xbe", Foreign("an encrypted LUKS image")),
+    (0, b"LUKS\xba\xbe", LUKS),
     (0, b"age-encryption.org/", Foreign("a file encrypted with age")),
     (0, b"Salted__", Foreign("a file encrypted with OpenSSL")),
     (0, b"-----BEGIN ", Foreign("a PEM or OpenPGP file")),

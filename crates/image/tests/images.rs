@@ -162,13 +162,14 @@ fn mislabelled_unsupported_and_truncated_files_are_refused() {
         ("b.img", &format!("{convert} vpc -o subformat=fixed disk $f"), "--format vhd"),
         ("b.img.zst", "zstd b.img", "--format vhd"),
         ("c.img", "cp b.img.zst $f", "--compression zstd"),
-        ("c.gz", "cp disk $f", "not a gzip file"),
+        ("c.gz", "tail -c +2 disk > $f", "not a gzip file"),
         ("twice", "gzip < c.img > $f", "compressed twice"),
         ("tar", "tar cf $f disk", "archive"),
         ("v7", "tar czf $f --format v7 disk", "archive"),
         ("lzma", "xz -0 -F lzma < disk > $f", "lzma"),
-        ("luks", r"printf 'LUKS\272\276' | cat - disk > $f", "LUKS"),
-        ("a.br", "cp disk $f", "not supported"),
+        ("luks.qcow2", r"printf 'LUKS\272\276' | cat - disk > $f", "LUKS"),
+        ("blank.vmdk", "cp disk $f", "not a vmdk image"),
+        ("a.br", "tail -c +2 disk > $f", "not supported"),
         ("page.qcow2", "echo ' <!DOCTYPE html>' > $f", "error page"),
         ("page.img.xz", "echo '404: Not Found' > $f", "error page"),
         ("empty", "gzip < /dev/null > $f", "empty"),
@@ -189,6 +190,25 @@ fn mislabelled_unsupported_and_truncated_files_are_refused() {
         files.assert_refused(name, words);
         let verbatim = Encoding { compression: Some(Compression::None), ..RAW };
         assert!(files.read(name, verbatim, false).unwrap() == fs::read(files.path(name)).unwrap());
+    }
+}
+
+#[test]
+fn a_raw_export_is_imported_under_any_name_with_a_warning() {
+    let files = Files::new();
+    files.sh(r"/usr/sbin/mkfs.ext4 -q ext4 8M; printf 'LUKS\272\276' | cat - disk > luks");
+    for (name, source, flags) in [
+        ("a.tar", "disk", Encoding::default()),
+        ("a.img.gz", "disk", Encoding::default()),
+        ("a.qcow2.zst", "disk", RAW),
+        ("a.vmdk", "ext4", Encoding::default()),
+        ("a.img", "luks", Encoding::default()),
+    ] {
+        fs::copy(files.path(source), files.path(name)).unwrap();
+        let checked = Input::open(&files.path(name), flags).unwrap().check(true, &mut |_| {});
+        assert!(matches!(checked.unwrap(), Contents::File(it) if it.warning.is_some()), "{name}");
+        let (read, bytes) = (files.read(name, flags, true), fs::read(files.path(name)));
+        assert!(read.unwrap() == bytes.unwrap(), "{name}");
     }
 }
 
@@ -219,10 +239,13 @@ fn the_file_name_selects_the_export_format() {
     let create = |name: &str, flags| Output::create(&files.path(name), flags, false);
     let (none, gzip) =
         (Encoding::default(), Encoding { compression: Some(Compression::Gzip), ..RAW });
-    for name in ["a.tar.gz", "a.img.bz2", "a.zip", "a.ova", "a.dmg", "a.iso", "a.gz.xz"] {
-        assert!(create(name, none).is_err(), "{name}");
+    let names = ["a.tar.gz", "a.img.bz2", "a.zip", "a.ova", "a.dmg", "a.iso", "a.gz.xz"];
+    for (name, flags) in names.map(|name| (name, none)).into_iter().chain([("a.qcow2", RAW)]) {
+        let output = create(name, flags).unwrap();
+        assert_eq!((output.format, output.compression), (Format::Raw, Compression::None), "{name}");
+        assert!(output.warning.is_some(), "{name}");
     }
-    for (name, flags) in [("a.qcow2", RAW), ("a.xz", gzip), ("a.img", gzip)] {
+    for (name, flags) in [("a.qcow2", gzip), ("a.xz", gzip), ("a.img", gzip)] {
         assert!(create(name, flags).unwrap_err().to_string().contains("contradicts"), "{name}");
     }
     let encoding = |name| create(name, none).map(|it| (it.format, it.compression)).unwrap();

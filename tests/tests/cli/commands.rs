@@ -273,22 +273,18 @@ fn a_locked_volume_cannot_be_deleted_even_after_a_restart() {
 }
 
 #[test]
-fn a_deletion_asks_on_a_terminal() {
+fn a_script_deletes_a_volume_on_a_terminal_without_a_question() {
     let fixture = one();
-    let script = r#"echo "$1" | script -qec "\"\$BIN\" volume delete db $2" /dev/null"#;
-    for (answer, flag, code) in [("", "", 1), ("no", "", 1), ("Y", "", 0), ("no", "--yes", 0)] {
+    let script = r#"echo no | script -qec "\"\$BIN\" volume delete db $1" /dev/null"#;
+    for flag in ["", "--yes", "-y"] {
         json(&fixture, &["volume", "create", "db", "--size", "1MiB", "--replicas", "1"]);
-        let mut shell = command!("sh", "-c", script, "sh", answer, flag);
+        let mut shell = command!("sh", "-c", script, "sh", flag);
         shell.env("BIN", holdfast_tests::daemon::binary().unwrap());
         let output = tools::run(shell.env("HOLDFAST_DATA_DIR", fixture.data_dir())).unwrap();
-        assert_eq!(
-            (output.code, output.out.contains("db (1MiB)")),
-            (code, flag.is_empty()),
-            "{output:?}"
-        );
+        assert_eq!(output.code, 0, "{output:?}");
         let volumes = json(&fixture, &["volume", "list"]);
         let is_db = |it: &Value| it["name"] == "db" && it["phase"] == "active";
-        assert_eq!(volumes.as_array().unwrap().iter().any(is_db), code == 1, "{volumes}");
+        assert!(!volumes.as_array().unwrap().iter().any(is_db), "{volumes}");
     }
 }
 

@@ -118,8 +118,12 @@ fn an_import_reads_only_its_image_and_leaves_nothing_behind_when_it_fails() {
     let whole = fs::read(file("cut.img.gz")).unwrap();
     fs::write(file("cut.img.gz"), &whole[..whole.len() - 1]).unwrap();
     rig.refuses("volume import new cut.img.gz --size 16MiB", "truncated");
-    rig.refuses("volume export demo demo.tar.gz", "does not write .tar");
-    rig.refuses("support-bundle bundle.zip", "JSON");
+
+    // Scripts for release 0.5 use any name.
+    rig.run("volume export demo demo.tar.gz");
+    assert_eq!(fs::metadata(file("demo.tar.gz")).unwrap().len(), 16 << 20);
+    rig.run("support-bundle bundle.zip");
+    assert!(fs::read(file("bundle.zip")).unwrap().starts_with(b"{"));
 
     // An export fails when its reader leaves, and a signal ends it while its reader stalls.
     for is_stalled in [false, true] {

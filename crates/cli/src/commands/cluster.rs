@@ -21,14 +21,14 @@ pub(crate) async fn export(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCod
 
 /// Writes `text` to `file`, or to standard output if `file` is absent or `-`.
 pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, Failure> {
-    match file.filter(|file| *file != "-") {
-        Some(file) if !holdfast_image::is_plain_name(file) => {
-            let remedy = "use a name that ends in .json, or pipe the output into another program";
-            let file = file.display();
-            return Err(
-                format!("the name {file} promises another format than JSON; {remedy}").into()
-            );
-        }
+    let file = file.filter(|file| *file != "-");
+    if let Some(file) = file.filter(|file| !holdfast_image::is_plain_name(file)) {
+        remark(&format!(
+            "{} gets plain JSON, although its name suggests otherwise",
+            file.display()
+        ));
+    }
+    match file {
         None => print(|out| out.write_all(text.as_bytes()))?,
         // A pipe or a device is written to, and not replaced.
         Some(file) if file.exists() && !file.is_file() => std::fs::write(file, text)

@@ -145,6 +145,7 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     // Opening a named pipe blocks until it has a reader, so the signal handlers are installed
     // afterwards.
     let file = Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
+    file.warning.iter().for_each(|warning| remark(warning));
     let mut interrupts = Interrupts::new()?;
     let copy = async {
         let image = Image::open(&target.repository(id), point).await?;

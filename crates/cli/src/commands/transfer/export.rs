@@ -62,6 +62,7 @@ pub(crate) async fn export(args: &ImageExportArgs) -> Result<(), Failure> {
     // afterwards.
     let image =
         Output::create(&args.image, args.encoding.into(), args.overwrite).map_err(cannot)?;
+    image.warning.iter().for_each(|warning| remark(warning));
     let mut interrupts = Interrupts::new()?;
     let size_bytes = match &args.source {
         DataSource::Snapshot(name) => {

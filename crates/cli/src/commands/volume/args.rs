@@ -27,7 +27,7 @@ pub(crate) enum VolumeCommand {
     Clone(CloneArgs),
     /// Create a volume from a disk image, a block device or a pipe. Needs qemu-img.
     ///
-    /// The image may be compressed. A damaged image, or one that contradicts its name, is refused.
+    /// The image may be compressed. A damaged image is refused.
     /// Zeroes take no space. If the import fails or is interrupted, the volume is deleted.
     Import(ImportArgs),
     /// Write a volume or a snapshot to a disk image, a block device or a pipe. Needs qemu-img.
