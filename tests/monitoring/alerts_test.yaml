@@ -67,6 +67,16 @@ tests:
         eval_time: 137m
         exp_samples: [{labels: '{alertname="HoldfastBackupOverdue", volume="late"}', value: 1}]
 
+  - name: a backup that is dated in the future does not silence the alert
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_backup_last_success_timestamp_seconds{job="h", volume="ahead", target="t"}', values: 31536000x20}
+      - {series: 'holdfast_backup_schedule_interval_seconds{job="h", volume="ahead", target="t"}', values: 3600x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 17m
+        exp_samples: [{labels: '{alertname="HoldfastBackupOverdue", volume="ahead"}', value: 1}]
+
   - name: damage is reported until it is repaired
     interval: 1m
     input_series:

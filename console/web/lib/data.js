@@ -55,11 +55,15 @@ export function useLog(operation) {
   /** @type {(last?: Api.Responses[O][number][]) => Promise<Api.Responses[O][number][]>} */
   const load = async (last = []) => {
     // One node's clock may be far ahead, which must not hide the entries of the others.
-    const since_ms = last[0] && Math.max(1, Math.min(last[0].at_ms, Date.now()) - LOG_OVERLAP_MS);
-    const entries = [...last, ...(await call(operation, { query: { since_ms } }))];
-    const unique = new Map(entries.map((it) => [`${it.node} ${it.at_ms} ${it.number}`, it]));
-    const sorted = [...unique.values()].sort((a, b) => b.at_ms - a.at_ms || b.number - a.number);
-    return sorted.slice(0, LOG_ENTRIES_MAX);
+    const latestMs = Math.min(Math.max(...last.map((it) => it.at_ms)), Date.now());
+    const since_ms = last[0] && Math.max(1, latestMs - LOG_OVERLAP_MS);
+    /** @type {(entry: Api.Responses[O][number]) => string} */
+    const key = (it) => `${it.node} ${it.at_ms} ${it.number}`;
+    // The server's order stays, because it does not depend on wrong dates.
+    const fetched = new Map((await call(operation, { query: { since_ms } })).map((it) => [key(it), it]));
+    const known = new Set(last.map(key));
+    const added = [...fetched.values()].filter((it) => !known.has(key(it))).reverse();
+    return [...added, ...last.map((it) => fetched.get(key(it)) ?? it)].slice(0, LOG_ENTRIES_MAX);
   };
   return useLoader(may(operation) ? operation : null, 10_000, load);
 }

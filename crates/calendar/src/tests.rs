@@ -65,13 +65,53 @@ fn retention_keeps_the_newest_of_each_local_period() {
     for at_s in (utc("01-01 00:00")..=utc("04-08 10:00")).step_by(3600).chain([utc("05-13 10:00")])
     {
         kept.push(at_s);
-        let expired =
-            retention.expired(&berlin(), kept.iter().map(|it| (*it, it * 1000)).collect());
+        let expired = retention.expired(
+            &berlin(),
+            at_s * 1000,
+            |it| it,
+            kept.iter().map(|it| (*it, it * 1000)).collect(),
+        );
         kept.retain(|it| !expired.contains(it));
     }
     assert_eq!(
         kept,
         ["03-31 21:00", "04-05 21:00", "04-07 21:00", "04-08 10:00", "05-13 10:00"].map(utc)
     );
-    assert_eq!(Retention::default().expired(&berlin(), vec![("old", 9000), ("new", 0)]), ["old"]);
+    assert_eq!(
+        Retention::default().expired(&berlin(), 0, |it| it, vec![("old", 9000), ("new", 0)]),
+        ["old"]
+    );
+}
+
+#[test]
+fn runs_under_a_wrong_clock_displace_nothing_and_expire_in_their_turn() {
+    const DAY_MS: u64 = 86_400_000;
+    for retention in [
+        Retention { last: 3, ..Retention::default() },
+        Retention { daily: 3, ..Retention::default() },
+    ] {
+        for wrong_days in [[1365, 1365, 1365], [1005, 1006, 1007], [635, 635, 635], [1365, 635, 0]]
+        {
+            let (mut kept, mut number) = (Vec::new(), 0);
+            let mut run = |today: u64, dated: u64| {
+                number += 1;
+                kept.push((number, dated * DAY_MS + number));
+                let expired = retention.expired(
+                    &berlin(),
+                    today * DAY_MS + 1000,
+                    |it| it / 86_400,
+                    kept.clone(),
+                );
+                kept.retain(|(it, _)| !expired.contains(it));
+                kept.iter().map(|(_, at_ms)| at_ms / DAY_MS).collect::<Vec<_>>()
+            };
+            (995..=1000).for_each(|day| _ = run(day, day));
+            for dated in wrong_days.into_iter().flat_map(|wrong| [wrong, 1000]) {
+                let days = run(1000, dated);
+                assert_eq!(days[..3], [998, 999, 1000], "{retention:?} {wrong_days:?}");
+            }
+            (1001..1003).for_each(|day| _ = run(day, day));
+            assert_eq!(run(1003, 1003), [1001, 1002, 1003], "{retention:?} {wrong_days:?}");
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
+mod clocks;
 pub(crate) mod events;
 mod failures;
 mod queries;
@@ -36,6 +37,7 @@ pub(crate) struct Cluster {
     pub(crate) me: Arc<NodeSpec>,
     pub(crate) meta: MetaGroup,
     pub(crate) shard: ShardHandle,
+    pub(crate) clock: Arc<clocks::ClusterClock>,
     pub(crate) events: EventLog,
     pub(crate) work: Arc<work::WorkCounters>,
     pub(crate) failures: Arc<failures::Failures>,
@@ -57,6 +59,7 @@ impl Cluster {
             me: Arc::new(me),
             meta,
             shard,
+            clock: Arc::new(clocks::ClusterClock::start()),
             events,
             work: Arc::default(),
             failures: Arc::default(),

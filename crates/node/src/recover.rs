@@ -181,7 +181,12 @@ pub async fn survey(
     });
     uncertain.extend(unread);
     uncertain.extend(disks::uncertain(export, &disks));
-    let earliest = recover::earliest(disks.iter().map(|found| &found.disk));
+    // Retention spares what is dated before the recovery, so a clock that is behind must not date
+    // the recovery before the newest export.
+    let written = sources.iter().find_map(|it| it.found.as_ref().ok()?.written.parse().ok());
+    let written = written.and_then(|at: jiff::Timestamp| at.as_duration().try_into().ok());
+    let earliest =
+        recover::earliest(disks.iter().map(|found| &found.disk)).max(written.unwrap_or_default());
     let has_store = matches!(recover::load(&data.meta(), node), Ok(Some(_)));
     Ok(RecoverySurvey { node, has_store, sources, voters, uncertain, earliest })
 }

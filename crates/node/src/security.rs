@@ -49,7 +49,6 @@ pub(crate) struct Security {
     pub(crate) audit: AuditLog,
     pub(crate) exposure: Exposure,
     certified: CertifiedConnections,
-    steady: clocks::SteadyClock,
     keyring: Keyring,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
@@ -110,7 +109,6 @@ impl Security {
             audit: AuditLog::new(data.join(audit::DIR), cluster.me.name.clone()),
             exposure,
             certified: CertifiedConnections::default(),
-            steady: clocks::SteadyClock::start(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),
@@ -166,7 +164,8 @@ impl Security {
         token: Result<Token, TrustError>,
         from: IpAddr,
     ) -> Result<(String, Grant), TokenRejection> {
-        let found = token.and_then(|token| catalogue.grants().of_token(&token, now_s()));
+        let reached_s = self.cluster.clock.read().reached_s();
+        let found = token.and_then(|token| catalogue.grants().of_token(&token, reached_s));
         let good = found.as_ref().ok().map(|(_, grant)| grant.proof);
         if !self.tries.lock().count(from, good, now_s()) {
             return Err(TokenRejection::RateLimited);
@@ -204,7 +203,9 @@ pub(crate) async fn start(security: &Security, config: &Config) -> Result<(), No
 /// newer. It can be newer while a node that has just joined replays the Raft log from the start.
 pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
     let catalogue = security.cluster.catalogue();
-    security.certified.disconnect_revoked(catalogue.grants());
+    security
+        .certified
+        .disconnect_revoked(catalogue.grants(), security.cluster.clock.read().reached_s());
     let follow = |key_store: &mut KeyStore| {
         if catalogue.trust_store().version() > key_store.trust_store().version() {
             key_store.follow(security.cluster.me.id, catalogue.trust_store());

@@ -155,7 +155,7 @@ groups:
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastbackupdamaged
       - alert: HoldfastBackupOverdue
         expr: |-
-          time() - max by (job, namespace, volume, target) (holdfast_backup_last_success_timestamp_seconds)
+          abs(time() - max by (job, namespace, volume, target) (holdfast_backup_last_success_timestamp_seconds))
           > 2 * min by (job, namespace, volume, target) (holdfast_backup_schedule_interval_seconds)
         for: 15m
         labels: {severity: critical}
@@ -171,7 +171,7 @@ groups:
           runbook_url: file:///usr/share/doc/holdfast/runbook.md#holdfastdrillfailed
       - alert: HoldfastDrillOverdue
         expr: |-
-          time() - max by (job, namespace, volume, target) (holdfast_drill_last_success_timestamp_seconds)
+          abs(time() - max by (job, namespace, volume, target) (holdfast_drill_last_success_timestamp_seconds))
           > 2 * min by (job, namespace, volume, target) (holdfast_drill_schedule_interval_seconds)
         for: 15m
         labels: {severity: warning}

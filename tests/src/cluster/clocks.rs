@@ -28,8 +28,20 @@ impl Cluster {
         if self.clock_file(index).exists() { Ok(()) } else { self.write_offset(index, 0) }
     }
 
+    /// Starts a node of a cluster with `jumping_clocks` that sees each new offset at once, at the
+    /// cost of reading a file whenever it reads its clock.
+    ///
+    /// # Errors
+    /// When the process cannot be started.
+    pub fn start_with_clock(&self, index: usize) -> Result<()> {
+        self.start_as(index, |command| command.env("FAKETIME_NO_CACHE", "1"))
+    }
+
     /// Sets the offset of a running node's wall clock. The offset survives a restart.
-    pub(crate) fn set_clock(&self, index: usize, offset_s: i64) -> Result<()> {
+    ///
+    /// # Errors
+    /// The node runs without libfaketime, or the offset cannot be written.
+    pub fn set_clock(&self, index: usize, offset_s: i64) -> Result<()> {
         let id = self.with_daemon(index, |daemon| Ok(daemon.id()))?;
         if !fs::read_to_string(format!("/proc/{id}/maps")).is_ok_and(|it| it.contains("faketime")) {
             let cause = "a clock can jump only with libfaketime and a dynamically linked program";

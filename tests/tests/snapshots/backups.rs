@@ -16,6 +16,7 @@ mod restores;
 mod schedules;
 mod secrets;
 mod standby;
+mod stepped_schedules;
 mod stores;
 
 use super::rig::{BYTES, CliCluster, MIB, nodes};

@@ -199,6 +199,8 @@ pub enum Cause {
     Upgrade,
     /// Other requested work makes no progress.
     Stalled,
+    /// A node's clock is wrong, or a stored time lies in the future.
+    Clock,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

@@ -42,7 +42,9 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 client.volume(&volume).await?;
             }
             found.retain(|it| labels.iter().all(|(key, value)| it.labels.get(key) == Some(value)));
-            found.sort_by_cached_key(|it| (it.volume.clone(), it.created_ms, it.lsn));
+            found.sort_by_cached_key(|it| {
+                (it.volume.clone(), it.volume_id.clone(), it.lsn.is_none(), it.lsn)
+            });
             if *usage {
                 add_usage(&client, &mut found).await?;
             }

@@ -2,6 +2,7 @@
 
 use super::{ApiService, errors, grants};
 use crate::{
+    clock::merge_logs,
     cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, name_of},
     context::NodeContext,
     peer::{self, PeerQuery},
@@ -15,7 +16,7 @@ use holdfast_api::{
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
     },
 };
-use holdfast_trust::{Authority, Right, now_s};
+use holdfast_trust::{Authority, Right};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -97,11 +98,10 @@ impl SecurityApi for ApiService {
                 .into_values()
             {
                 if let Ok(peer::PeerResponse::Audit(entries)) = answer {
-                    all.extend(entries.into_iter().map(AuditEntry::from));
+                    all.push(entries.into_iter().map(AuditEntry::from).collect::<Vec<_>>());
                 }
             }
-            all.sort_by(|a, b| (a.at_ms, &a.node, a.number).cmp(&(b.at_ms, &b.node, b.number)));
-            Ok(all)
+            Ok(merge_logs(all, self.context.cluster.clock.read().now_s, |entry| entry.at_ms))
         })
     }
 
@@ -112,10 +112,9 @@ impl SecurityApi for ApiService {
                 renew(context, 0).await?;
             }
             let catalogue = context.cluster.catalogue();
-            let has_admin = catalogue
-                .grants()
-                .iter()
-                .any(|(_, it)| it.right == Right::Admin && it.until_s > now_s());
+            let has_admin = catalogue.grants().iter().any(|(_, it)| {
+                it.right == Right::Admin && it.until_s > context.cluster.clock.read().reached_s()
+            });
             let mut token = None;
             if origin.is_private() && !has_admin {
                 let admin = CreateToken { role: Role::Admin, ..CreateToken::default() };
@@ -158,15 +157,11 @@ impl SecurityApi for ApiService {
     }
 
     fn tokens(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        Box::pin(
-            async move { Ok(grants::list(&self.context.cluster.catalogue(), GrantKind::Token)) },
-        )
+        Box::pin(async move { Ok(grants::list(&self.context.cluster, GrantKind::Token)) })
     }
 
     fn clients(&self) -> ServiceFuture<'_, Vec<GrantStatus>> {
-        Box::pin(
-            async move { Ok(grants::list(&self.context.cluster.catalogue(), GrantKind::Client)) },
-        )
+        Box::pin(async move { Ok(grants::list(&self.context.cluster, GrantKind::Client)) })
     }
 
     fn create_token(&self, create: CreateToken) -> ServiceFuture<'_, NewToken> {
@@ -269,6 +264,9 @@ pub(super) async fn status(context: &NodeContext) -> SecurityStatus {
         authority: trust_store.authority().map(Authority::pem),
         waits_for: waits_for(&context.cluster),
         warnings,
-        expiry_warnings: expiry::warnings(context.cluster.catalogue().grants(), now_s()),
+        expiry_warnings: expiry::warnings(
+            context.cluster.catalogue().grants(),
+            context.cluster.clock.read().reached_s(),
+        ),
     }
 }

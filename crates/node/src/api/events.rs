@@ -1,7 +1,7 @@
 //! Merges the event logs of all reachable nodes.
 
 use crate::{
-    clock::format_time,
+    clock::{format_time, merge_logs},
     cluster::{Cluster, name_of},
     peer::{PeerQuery, PeerResponse},
 };
@@ -13,20 +13,18 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the events at or after `since_ms`, oldest first.
 pub(super) async fn since(cluster: &Cluster, since_ms: u64) -> Vec<Event> {
-    let mut all = Vec::new();
-    for (node, response) in
-        cluster.query_active(PeerQuery::Events { since_ms }, QUERY_TIMEOUT).await
-    {
+    let answers = cluster.query_active(PeerQuery::Events { since_ms }, QUERY_TIMEOUT).await;
+    let logs = answers.into_iter().filter_map(|(node, response)| {
         // A node may be unreachable, or run an earlier release without an event log.
-        let Ok(PeerResponse::Events(events)) = response else { continue };
-        all.extend(events.into_iter().map(|event| Event {
+        let Ok(PeerResponse::Events(events)) = response else { return None };
+        let events = events.into_iter().map(|event| Event {
             at: format_time(event.at_ms),
             at_ms: event.at_ms,
             node: name_of(cluster, node),
             number: event.number,
             what: event.what,
-        }));
-    }
-    all.sort_by(|a, b| (a.at_ms, &a.node, a.number).cmp(&(b.at_ms, &b.node, b.number)));
-    all
+        });
+        Some(events.collect::<Vec<_>>())
+    });
+    merge_logs(logs, cluster.clock.read().now_s, |event| event.at_ms)
 }

@@ -3,7 +3,7 @@
 use super::{auth, errors};
 use crate::clock::format_time;
 use crate::{
-    cluster::PROPOSE_MAX,
+    cluster::{Cluster, PROPOSE_MAX},
     context::NodeContext,
     security::{self, clocks},
 };
@@ -15,7 +15,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{Catalogue, Command, LifecyclePhase, SecurityChange};
-use holdfast_trust::{Clocks, Grant, Grants, Right, Token, TrustError, now_s};
+use holdfast_trust::{Clocks, Grant, Grants, Right, Token, TrustError};
 use holdfast_types::VolumeId;
 
 /// The default lifetime of a join token, which is long enough to start several nodes.
@@ -43,8 +43,9 @@ pub(super) fn volume_name(catalogue: &Catalogue, volume: VolumeId) -> Option<Str
         .map(|it| it.name.to_string())
 }
 
-fn to_api(catalogue: &Catalogue, name: &str, grant: &Grant) -> GrantStatus {
-    let named = |id: &VolumeId| volume_name(catalogue, *id).unwrap_or_else(|| id.to_string());
+fn to_api(cluster: &Cluster, name: &str, grant: &Grant) -> GrantStatus {
+    let catalogue = cluster.catalogue();
+    let named = |id: &VolumeId| volume_name(&catalogue, *id).unwrap_or_else(|| id.to_string());
     let (volumes, read_only) = match &grant.right {
         Right::User(volume) => (vec![named(volume)], false),
         Right::Open { volumes, read_only } => (volumes.iter().map(named).collect(), *read_only),
@@ -58,15 +59,16 @@ fn to_api(catalogue: &Catalogue, name: &str, grant: &Grant) -> GrantStatus {
         read_only,
         created: time(grant.made_s),
         expires: Some(time(grant.until_s)).filter(|text| !text.is_empty()),
-        expired: grant.until_s <= now_s(),
+        expired: grant.until_s <= cluster.clock.read().reached_s(),
         generation: grant.generation,
     }
 }
 
-pub(super) fn list(catalogue: &Catalogue, kind: GrantKind) -> Vec<GrantStatus> {
+pub(super) fn list(cluster: &Cluster, kind: GrantKind) -> Vec<GrantStatus> {
+    let catalogue = cluster.catalogue();
     let all =
         catalogue.grants().iter().filter(|(_, it)| it.is_client() == (kind == GrantKind::Client));
-    all.map(|(name, grant)| to_api(catalogue, name, grant)).collect()
+    all.map(|(name, grant)| to_api(cluster, name, grant)).collect()
 }
 
 fn invalid(cause: impl Into<String>) -> ErrorBody {
@@ -95,7 +97,7 @@ async fn change(context: &NodeContext, change: SecurityChange) -> Result<(), Err
 
 async fn add(context: &NodeContext, name: String, grant: Grant) -> Result<GrantStatus, ErrorBody> {
     Grants::check_name(&name).map_err(invalid)?;
-    let shown = to_api(&context.cluster.catalogue(), &name, &grant);
+    let shown = to_api(&context.cluster, &name, &grant);
     change(context, SecurityChange::Grant(name, grant)).await.map(|()| shown)
 }
 
@@ -179,7 +181,7 @@ pub(super) async fn revoke(
         .read_barrier(PROPOSE_MAX)
         .await
         .map_err(|error| errors::refused(&context.cluster, error))?;
-    if list(&context.cluster.catalogue(), kind).iter().all(|grant| grant.name != name) {
+    if list(&context.cluster, kind).iter().all(|grant| grant.name != name) {
         let kind = if kind == GrantKind::Client { "client" } else { "token" };
         return Err(ErrorBody::new(
             ErrorCode::NotFound,

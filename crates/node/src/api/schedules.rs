@@ -219,27 +219,39 @@ async fn store(
     .map(drop)
 }
 
+/// The Unix time of the newest snapshot, backup or successful drill that a schedule is shown with.
+pub(super) fn last_success_ms(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    (action, name): &ScheduleKey,
+    spec: &ScheduleSpec,
+) -> Option<u64> {
+    match &spec.target {
+        None => catalogue.scheduled_snapshots(volume.id, name).last().map(|it| it.label.created_ms),
+        Some(target) if *action == Drill => Some(volume.drill(target)?.success.as_ref()?.ended_ms),
+        Some(target) => volume.last_backup_ms(target),
+    }
+}
+
 fn describe(
     catalogue: &Catalogue,
     volume: Option<&Volume>,
-    (action, name): &ScheduleKey,
+    key @ (action, name): &ScheduleKey,
     spec: &ScheduleSpec,
 ) -> ScheduleDetail {
-    let (snapshots, last_ms, error) = match (volume, &spec.target) {
-        (None, _) => (None, None, None),
+    let (snapshots, error) = match (volume, &spec.target) {
+        (None, _) => (None, None),
         (Some(volume), None) => {
-            let own = catalogue.scheduled_snapshots(volume.id, name);
-            (Some(own.len() as u32), own.last().map(|it| it.label.created_ms), None)
+            (Some(catalogue.scheduled_snapshots(volume.id, name).len() as u32), None)
         }
         (Some(volume), Some(target)) if *action == Drill => {
-            let state = volume.drill(target).cloned().unwrap_or_default();
-            (None, state.success.map(|it| it.ended_ms), state.error)
+            (None, volume.drill(target).and_then(|it| it.error.clone()))
         }
-        (Some(volume), Some(target)) => {
-            (None, volume.last_backup_ms(target), volume.backup_failure(target).cloned())
-        }
+        (Some(volume), Some(target)) => (None, volume.backup_failure(target).cloned()),
     };
-    let next_s = schedules::next_s(spec, volume.map_or_else(now_s, |_| spec.schedule.last_s));
+    let last_ms = volume.and_then(|it| last_success_ms(catalogue, it, key, spec));
+    let next_s =
+        schedules::next_s(spec, volume.map_or_else(now_s, |_| spec.schedule.last_s), now_s());
     let next_ms = next_s.as_ref().ok().map(|at_s| at_s.saturating_mul(1000));
     ScheduleDetail {
         volume: volume.map(|it| it.name.to_string()).unwrap_or_default(),

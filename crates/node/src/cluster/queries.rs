@@ -67,7 +67,7 @@ impl Cluster {
         self.query_each(self.node_ids(), question, within).await
     }
 
-    async fn query_each(
+    pub(super) async fn query_each(
         &self,
         nodes: Vec<NodeId>,
         question: PeerQuery,

@@ -8,7 +8,7 @@ use super::{
     },
 };
 use crate::{
-    clock::{compact_time, now_ms, now_s},
+    clock::{TOLERANCE_S, compact_time, next_name, now_ms, now_s},
     cluster::{Cluster, PROPOSE_MAX},
 };
 use holdfast_api::types as api;
@@ -53,16 +53,28 @@ pub(crate) fn cron(options: &ScheduleOptions) -> Result<Option<Cron>, CalendarEr
 }
 
 /// The Unix time of the run that follows one at `last_s`.
-pub(crate) fn next_s(spec: &ScheduleSpec, last_s: u64) -> Result<u64, CalendarError> {
-    match cron(&spec.options)? {
+///
+/// If that run lies in the future, a clock is or was wrong, and the age of the run is unknown. The
+/// next one is then due at once, and replaces the stored time.
+pub(crate) fn next_s(spec: &ScheduleSpec, last_s: u64, now_s: u64) -> Result<u64, CalendarError> {
+    let cron = cron(&spec.options)?;
+    if last_s > now_s.saturating_add(spec.schedule.interval_s.min(TOLERANCE_S)) {
+        return Ok(now_s);
+    }
+    match cron {
         Some(cron) => cron.next_s(last_s).ok_or(CalendarError::OutOfRange),
         None => Ok(Schedule { last_s, ..spec.schedule }.due_s()),
     }
 }
 
+/// The latest time up to `at_s` at which a schedule was due. `cron` is its parsed expression.
+fn latest_s(spec: &ScheduleSpec, cron: Option<&Cron>, at_s: u64) -> Option<u64> {
+    cron.map_or_else(|| Some(spec.schedule.interval_start_s(at_s)), |cron| cron.latest_s(at_s))
+}
+
 /// A schedule that this node cannot evaluate is due at once, so that its run reports the error.
-pub(super) fn due_s(spec: &ScheduleSpec) -> u64 {
-    next_s(spec, spec.schedule.last_s).unwrap_or(0)
+pub(super) fn due_s(spec: &ScheduleSpec, now_s: u64) -> u64 {
+    next_s(spec, spec.schedule.last_s, now_s).unwrap_or(0)
 }
 
 pub(crate) fn to_api(options: &ScheduleOptions) -> api::ScheduleOptions {
@@ -79,25 +91,40 @@ pub(super) fn active(catalogue: &Catalogue, id: VolumeId) -> Vec<(ScheduleKey, S
 
 /// Selects the snapshots or backups of a schedule that a controller must delete. `items` are in
 /// creation order, each with its Unix time in milliseconds.
-pub(super) fn expired<T>(volume: &Volume, key: &ScheduleKey, mut items: Vec<(T, u64)>) -> Vec<T> {
+pub(super) fn expired<T>(
+    cluster: &Cluster,
+    volume: &Volume,
+    key: &ScheduleKey,
+    mut items: Vec<(T, u64)>,
+) -> Vec<T> {
     let Some(spec) = volume.schedule(key).filter(|_| !volume.expires_by_count(key)) else {
         return Vec::new();
     };
-    let Ok(zone) = Zone::named(spec.options.time_zone.as_deref()) else { return Vec::new() };
-    items.retain(|(_, at_ms)| Some(*at_ms) > volume.recovered_ms());
+    let (Ok(zone), Ok(cron)) =
+        (Zone::named(spec.options.time_zone.as_deref()), cron(&spec.options))
+    else {
+        return Vec::new();
+    };
+    let due_s = |at_s| latest_s(&spec, cron.as_ref(), at_s).unwrap_or(at_s);
+    // Whatever precedes an item from before a recovery is from before it too, whatever its date.
+    let recovered = items.iter().rposition(|(_, at_ms)| Some(*at_ms) <= volume.recovered_ms());
+    items.drain(..recovered.map_or(0, |at| at + 1));
+    let now_ms = cluster.clock.read().settled_s.saturating_add(TOLERANCE_S).saturating_mul(1000);
     let [daily, weekly, monthly] = spec.options.keep_periods;
-    Retention { last: spec.schedule.keep, daily, weekly, monthly }.expired(&zone, items)
+    Retention { last: spec.schedule.keep, daily, weekly, monthly }
+        .expired(&zone, now_ms, due_s, items)
 }
 
 /// Runs each of a volume's schedules that is due. One run stands for all that were missed.
 pub(super) async fn run_due(cluster: &Cluster, id: VolumeId) -> Result<(), ScheduleError> {
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
     let mut result = Ok(());
-    let schedules = active(&cluster.catalogue(), id);
-    for (key, spec) in schedules {
-        if due_s(&spec) <= now_s()
-            && let Some(volume) = cluster.volume(id)
-            && let Err(cause) = run(cluster, &volume, &key, &spec).await
+    let catalogue = cluster.catalogue();
+    for (key, spec) in active(&catalogue, id) {
+        let now_s = now_s();
+        if due_s(&spec, now_s) <= now_s
+            && let Some(volume) = catalogue.volume(id)
+            && let Err(cause) = run(cluster, &catalogue, volume, &key, &spec).await
         {
             result = result.and(Err(ScheduleError::Run(key.0, cause)));
         }
@@ -107,13 +134,14 @@ pub(super) async fn run_due(cluster: &Cluster, id: VolumeId) -> Result<(), Sched
 
 async fn run(
     cluster: &Cluster,
+    catalogue: &Catalogue,
     volume: &Volume,
     key: &ScheduleKey,
     spec: &ScheduleSpec,
 ) -> Result<(), RunError> {
     let name = timed_name(volume, &key.1, spec)?;
     match (key.clone(), spec.target.clone()) {
-        (_, None) => take_snapshot(cluster, volume, key, name).await,
+        (_, None) => take_snapshot(cluster, volume, key, free_name(catalogue, volume, name)).await,
         ((ScheduleAction::Drill, schedule), Some(target)) => {
             let change = DrillChange::Request(Some(schedule));
             let request =
@@ -151,7 +179,7 @@ async fn take_snapshot(
     }
     let own = catalogue.scheduled_snapshots(volume.id, &key.1);
     let own: Vec<_> = own.iter().map(|it| (it.id, it.label.created_ms)).collect();
-    for id in expired(volume, key, own) {
+    for id in expired(cluster, volume, key, own) {
         match snapshots::propose(cluster, SnapshotChange::Delete(vec![id])).await {
             // A snapshot that is in use stays until a later run.
             Ok(()) | Err(ProposeError::Rejected(_)) => {}
@@ -182,6 +210,17 @@ async fn start_backup(
     Err(error.into())
 }
 
+/// Skips the names of finished snapshots, which runs under another clock may have taken. The name of
+/// an unfinished snapshot stays, so that a new leader completes its predecessor's run.
+fn free_name(catalogue: &Catalogue, volume: &Volume, mut name: SnapshotName) -> SnapshotName {
+    while catalogue.snapshot_by_name(&volume.name.at(&name)).is_some_and(|it| it.lsn().is_some())
+        && let Some(next) = next_name(name.as_str()).and_then(|next| next.parse().ok())
+    {
+        name = next;
+    }
+    name
+}
+
 /// `SCHEDULE-YYYYMMDD-HHMMSS`, with the latest time at which the schedule was due, in UTC.
 fn timed_name(
     volume: &Volume,
@@ -189,10 +228,8 @@ fn timed_name(
     spec: &ScheduleSpec,
 ) -> Result<SnapshotName, CalendarError> {
     let now_s = now_s();
-    let due_s = match cron(&spec.options)? {
-        Some(cron) => cron.latest_s(now_s).ok_or(CalendarError::OutOfRange)?,
-        None => spec.schedule.interval_start_s(now_s),
-    };
+    let due_s =
+        latest_s(spec, cron(&spec.options)?.as_ref(), now_s).ok_or(CalendarError::OutOfRange)?;
     // A recovered catalogue may have forgotten a run with this name, so the name's timestamp is
     // never earlier than the recovery.
     let recovered_s = volume.recovered_ms().map_or(0, |at_ms| now_s.min(at_ms.div_ceil(1000)));

@@ -7,20 +7,26 @@ use std::collections::BTreeMap;
 
 /// The survey records an event when a condition with one of these causes starts or ends.
 /// Controllers record the events for other causes.
-const ANNOUNCED: [Cause; 5] = [
+const ANNOUNCED: [Cause; 6] = [
     Cause::NodeDown,
     Cause::NetworkPartition,
     Cause::DiskFailed,
     Cause::SlowDisk,
     Cause::DrainStuck,
+    Cause::Clock,
 ];
+/// A longer time between two surveys is a step of the clock.
+const SURVEY_GAP_MS_MAX: u64 = 3_600_000;
 
 /// The unfinished work that a survey has found.
 pub(crate) type Tasks = BTreeMap<(Subject, TaskKind), Task>;
 
 /// Adds a survey to the history in `evidence`. Returns its conditions and the events to record.
 pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions, Vec<String>) {
-    let (before, at_ms) = (evidence.history.clone(), evidence.now_ms);
+    let (mut before, at_ms) = (evidence.history.clone(), evidence.now_ms);
+    if at_ms.checked_sub(before.at_ms).is_none_or(|gap_ms| gap_ms > SURVEY_GAP_MS_MAX) {
+        follow_step(std::sync::Arc::make_mut(&mut before), at_ms);
+    }
     for (key, task) in &mut tasks {
         let earlier = before.tasks.get(key);
         task.total = task.total.max(earlier.map_or(0, |it| it.total));
@@ -60,4 +66,12 @@ pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions,
     }
     std::sync::Arc::make_mut(&mut evidence.history).onsets = onsets;
     (conditions, events)
+}
+
+/// Moves the history to a clock that reads `now_ms`, and keeps the age of everything in it.
+fn follow_step(history: &mut HealthHistory, now_ms: u64) {
+    let onsets = history.onsets.values_mut().map(|it| &mut it.since_ms);
+    for at_ms in history.tasks.values_mut().map(|it| &mut it.progressed_ms).chain(onsets) {
+        *at_ms = now_ms.saturating_sub(history.at_ms.saturating_sub(*at_ms));
+    }
 }

@@ -143,8 +143,11 @@ impl Admission {
 
     /// Builds an audit event for an action of this client.
     pub(crate) fn audit_event(&self, what: String) -> AuditEvent {
-        let who =
-            self.certificate.get().map(|it| it.owner(self.control.cluster.catalogue().grants()));
+        let cluster = &self.control.cluster;
+        let who = self
+            .certificate
+            .get()
+            .map(|it| it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s()));
         AuditEvent {
             who: who.unwrap_or_else(|| "anybody".to_owned()),
             from: self.peer.address.clone(),
@@ -160,7 +163,8 @@ impl Admission {
     ) -> Result<bool, TrustError> {
         let Some(certificate) = self.certificate.get() else { return Ok(false) };
         let source = volume.and_then(|id| catalogue.volume(id)?.view_origin()).map(|it| it.volume);
-        let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume);
+        let now_s = self.control.cluster.clock.read().reached_s();
+        let only_reads = |volume| certificate.only_reads(catalogue.grants(), volume, now_s);
         only_reads(volume).or_else(|_| only_reads(source))
     }
 

@@ -8,17 +8,19 @@ use std::collections::BTreeSet;
 pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
     let catalogue = context.cluster.catalogue();
     let leads = context.cluster.meta.status().leader == Some(context.cluster.me.id);
+    let clock = context.cluster.clock.read();
     type Value<'a> = &'a dyn Fn(&Volume, &TargetName) -> Option<u64>;
     let each: [(&str, &str, Value<'_>); 6] = [
         (
             "holdfast_backup_last_success_timestamp_seconds",
             "Time of the data in a volume's newest backup. Before the first one, the time at which \
-             its schedule was set.",
+             its schedule was set. 0 if that time lies in the future.",
             &|volume, target| {
                 let last_ms = volume.last_backup_ms(target);
                 last_ms
                     .map(|ms| ms / 1000)
                     .or(schedules(volume, target).map(|it| it.created_s).min())
+                    .map(|at_s| clock.success_s(at_s))
             },
         ),
         (

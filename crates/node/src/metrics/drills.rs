@@ -9,7 +9,7 @@ const METRICS: [(&str, &str); 4] = [
     (
         "holdfast_drill_last_success_timestamp_seconds",
         "End of a volume's last successful restore drill. Before the first one, the time at which \
-         its schedule was set.",
+         its schedule was set. 0 if that time lies in the future.",
     ),
     ("holdfast_drill_duration_seconds", "Duration of a volume's last successful restore drill."),
     (
@@ -21,6 +21,7 @@ const METRICS: [(&str, &str); 4] = [
 pub(super) fn write(cluster: &Cluster, page: &mut MetricsPage) {
     let (catalogue, mut rows) = (cluster.catalogue(), Vec::new());
     let leads = cluster.meta.status().leader == Some(cluster.me.id);
+    let clock = cluster.clock.read();
     for volume in catalogue.volumes_with_backups().filter(|it| leads && !it.is_standby()) {
         let scheduled = volume.schedules.drills.values().map(|it| &it.target);
         for target in
@@ -31,7 +32,9 @@ pub(super) fn write(cluster: &Cluster, page: &mut MetricsPage) {
             let last_s = state.success.as_ref().map(|it| it.ended_ms / 1000);
             let values = [
                 Some(f64::from(state.error.is_some())),
-                last_s.or(schedules().map(|it| it.created_s).min()).map(|it| it as f64),
+                last_s
+                    .or(schedules().map(|it| it.created_s).min())
+                    .map(|it| clock.success_s(it) as f64),
                 state.success.map(|it| it.duration_ms as f64 / 1e3),
                 schedules().map(|it| it.schedule.interval_s).min().map(|it| it as f64),
             ];

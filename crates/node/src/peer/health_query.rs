@@ -69,6 +69,8 @@ pub(crate) enum TaskKind {
     TargetCheck,
     KeyChange,
     Upgrade,
+    ClockSkew,
+    FutureTime,
 }
 
 /// Work that was requested and has not finished.

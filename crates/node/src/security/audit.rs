@@ -4,7 +4,7 @@
 //! A change is written to disk before it is made, and again with its outcome. Each kind of entry
 //! has its own files, so that a flood of refused requests cannot displace the record of changes.
 
-use crate::clock::{format_time, now};
+use crate::clock::{format_time, merge_logs, now};
 use futures_util::FutureExt as _;
 use holdfast_api::{AuditEvent, types::AuditEntry};
 use holdfast_io::crashsafe;
@@ -140,7 +140,7 @@ impl AuditLog {
                 .map(|kind| read(&dir, kind, at_ms))
                 .collect::<io::Result<Vec<_>>>()
         };
-        Ok(spawn_blocking(all).await??.concat())
+        Ok(merge_logs(spawn_blocking(all).await??, now().as_secs(), |entry| entry.at_ms))
     }
 }
 
@@ -202,27 +202,31 @@ fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
     file.sync_data()
 }
 
+/// Returns the selected entries in the order in which they were first written.
 fn read(dir: &Path, kind: &str, since_ms: u64) -> io::Result<Vec<AuditEntry>> {
-    let mut found = BTreeMap::new();
-    for age in 0..FILES_MAX {
+    let (mut found, mut lines_back) = (BTreeMap::new(), 0_u64);
+    'files: for age in 0..FILES_MAX {
         let text = match fs::read(file(dir, kind, age)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             text => text?,
         };
-        // Reading backwards finds a change's outcome before its `begun` entry, which is then
-        // ignored.
+        // Reading backwards finds a change's outcome before its `begun` entry, which then only
+        // gives the position.
         let entries = text.rsplit(|byte| *byte == b'\n').flat_map(serde_json::from_slice);
         for entry in entries.filter(|entry: &AuditEntry| entry.at_ms >= since_ms) {
             if since_ms == 0 && found.len() == RESPONSE_ENTRIES_MAX {
-                return Ok(found.into_values().collect());
+                break 'files;
             }
-            found.entry((entry.at_ms, entry.number)).or_insert(entry);
+            lines_back += 1;
+            found.entry((entry.at_ms, entry.number)).or_insert((0, entry)).0 = lines_back;
             if found.len() > RESPONSE_ENTRIES_MAX {
                 found.pop_last();
             }
         }
     }
-    Ok(found.into_values().collect())
+    let mut found: Vec<_> = found.into_values().collect();
+    found.sort_by_key(|(lines_back, _)| std::cmp::Reverse(*lines_back));
+    Ok(found.into_iter().map(|(_, entry)| entry).collect())
 }
 
 #[cfg(test)]
@@ -245,10 +249,8 @@ mod tests {
         let _ = audit.persist(CHANGES, AuditEntry { outcome: "done".to_owned(), ..second }).await;
         let all = audit.since(0).await.unwrap();
         let lines: Vec<_> = all.iter().map(|it| (&*it.what, &*it.outcome)).collect();
-        assert_eq!(
-            lines[..3],
-            [("cut [2J off", "begun"), ("second", "done"), ("try", "refused: no")]
-        );
+        assert_eq!(lines[..2], [("cut [2J off", "begun"), ("try", "refused: no")]);
+        assert!(lines.contains(&("second", "done")) && !lines.contains(&("second", "begun")));
         assert!(
             all.len() <= 2 + 2 * REFUSALS_MAX as usize,
             "refusals are limited per minute, and the test may span two minutes"

@@ -2,7 +2,7 @@
 
 use super::Security;
 use holdfast_io::net::{Address, ShutdownHandle, Stream};
-use holdfast_trust::{Fingerprint, Grants, Right, TrustError, key_of, now_s};
+use holdfast_trust::{Fingerprint, Grants, Right, TrustError, key_of};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 
@@ -20,14 +20,18 @@ impl ClientCertificate {
         Self(key_of(stream.peer_certificates()))
     }
 
-    fn grant<'a>(&self, grants: &'a Grants) -> Result<(&'a str, &'a Right), TrustError> {
-        let (name, grant) = grants.of_client(self.0.clone()?, now_s())?;
+    fn grant<'a>(
+        &self,
+        grants: &'a Grants,
+        now_s: u64,
+    ) -> Result<(&'a str, &'a Right), TrustError> {
+        let (name, grant) = grants.of_client(self.0.clone()?, now_s)?;
         Ok((name, &grant.right))
     }
 
     /// The client's name for the audit log.
-    pub(crate) fn owner(&self, grants: &Grants) -> String {
-        self.grant(grants)
+    pub(crate) fn owner(&self, grants: &Grants, now_s: u64) -> String {
+        self.grant(grants, now_s)
             .map_or_else(|_| "anybody".to_owned(), |(name, _)| format!("client {name}"))
     }
 
@@ -37,8 +41,9 @@ impl ClientCertificate {
         &self,
         grants: &Grants,
         volume: Option<VolumeId>,
+        now_s: u64,
     ) -> Result<bool, TrustError> {
-        match self.grant(grants)? {
+        match self.grant(grants, now_s)? {
             (_, Right::Open { volumes, read_only })
                 if volume.is_some_and(|it| volumes.contains(&it)) =>
             {
@@ -57,10 +62,11 @@ pub(super) struct CertifiedConnections(Mutex<Vec<(ClientCertificate, ShutdownHan
 
 impl CertifiedConnections {
     /// Closes the connections whose grant has expired or was revoked.
-    pub(super) fn disconnect_revoked(&self, grants: &Grants) {
+    pub(super) fn disconnect_revoked(&self, grants: &Grants, now_s: u64) {
         let mut all = self.0.lock();
-        let over =
-            all.extract_if(.., |(shown, cutter)| cutter.is_gone() || shown.grant(grants).is_err());
+        let over = all.extract_if(.., |(shown, cutter)| {
+            cutter.is_gone() || shown.grant(grants, now_s).is_err()
+        });
         over.for_each(|(_, cutter)| cutter.cut());
     }
 }

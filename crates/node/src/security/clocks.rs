@@ -2,33 +2,12 @@
 //! must not come from one node's wall clock (ADR 0042).
 
 use super::Security;
-use crate::{
-    clock::now,
-    cluster::REPORT_MAX,
-    peer::{PeerQuery, PeerResponse},
-};
+use crate::clock::now_s;
 use holdfast_trust::Clocks;
-use std::time::{Duration, Instant};
-
-/// The wall clock at the start of the process, advanced by the monotonic clock. It ignores later jumps.
-pub(crate) struct SteadyClock(Duration, Instant);
-
-impl SteadyClock {
-    pub(super) fn start() -> Self {
-        Self(now(), Instant::now())
-    }
-
-    fn now_s(&self) -> u64 {
-        (self.0 + self.1.elapsed()).as_secs()
-    }
-}
 
 /// Reads the clock of every node that answers. Nodes of earlier releases do not.
 pub(crate) async fn read(security: &Security) -> Clocks {
-    let answers = security.cluster.query_active(PeerQuery::Clock, REPORT_MAX).await.into_iter();
-    let others = answers.filter_map(|(node, answer)| match answer {
-        Ok(PeerResponse::Clock(now_s)) if node != security.cluster.me.id => Some(now_s),
-        _ => None,
-    });
-    Clocks::new(now().as_secs(), security.steady.now_s(), others.collect())
+    let cluster = &security.cluster;
+    let others_s = cluster.read_clocks(cluster.node_ids()).await.into_values().collect();
+    Clocks::new(now_s(), cluster.clock.read().settled_s, others_s)
 }

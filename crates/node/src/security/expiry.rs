@@ -1,9 +1,6 @@
 //! Warns of tokens and client certificates that are about to expire, or have just expired.
 
-use crate::{
-    clock::{format_time, now_s},
-    cluster::Cluster,
-};
+use crate::{clock::format_time, cluster::Cluster};
 use holdfast_trust::{Grant, Grants, Right};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -51,7 +48,7 @@ pub(crate) async fn announce(cluster: Cluster) {
         if cluster.meta.status().leader != Some(cluster.me.id) {
             continue;
         }
-        let current = warnings(cluster.catalogue().grants(), now_s());
+        let current = warnings(cluster.catalogue().grants(), cluster.clock.read().reached_s());
         for warning in current.iter().filter(|warning| !announced.contains(*warning)) {
             tracing::warn!("{warning}");
             cluster.events.record(warning);

@@ -52,6 +52,7 @@ pub(super) fn spawn(
         fault: node.data_dir_fault.clone(),
     };
     tasks.spawn(data_dir_monitor.run(data));
+    tasks.spawn(cluster().follow_clocks());
     tasks.spawn(expiry::announce(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
     tasks.spawn(backups::checks::run(node.backups.clone()));

@@ -53,7 +53,7 @@ fn one_wrong_clock_neither_prunes_nor_replaces_a_grant() {
         grants.iter().any(|(_, grant)| *grant == old)
     };
     for name in ["new", "old"] {
-        for others in [vec![], vec![NOW], vec![NOW, NOW], vec![ahead, NOW, NOW]] {
+        for others in [vec![], vec![NOW], vec![NOW, NOW], vec![ahead, NOW, NOW], vec![ahead; 2]] {
             assert!(survives(name, Clocks::new(ahead, NOW, others)));
         }
         assert!(survives(name, Clocks::new(NOW, NOW, vec![ahead])));

@@ -6,6 +6,8 @@ use std::{collections::BTreeMap, fmt};
 
 /// The size limit for all text fields of a schedule combined. Each selected volume stores a copy.
 const TEXT_BYTES_MAX: usize = 512;
+/// A schedule that runs at least this often would have run during a step of the clock anyway.
+const FREQUENT_S_MAX: u64 = 60;
 
 /// What a schedule does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -133,10 +135,16 @@ impl Volume {
         Some(ScheduleSpec { target, schedule, options })
     }
 
-    /// Whether the schedule keeps only a number of newest items. The commit that adds an item then
-    /// also deletes the oldest. Otherwise a controller decides afterwards what has expired.
+    /// Whether the commit that adds an item also deletes the oldest. Otherwise a controller decides
+    /// afterwards what has expired, because that depends on dates, or because a wrong clock may
+    /// have caused the run (ADR 0092).
     #[must_use]
     pub fn expires_by_count(&self, key: &ScheduleKey) -> bool {
+        self.keeps_only_a_count(key)
+            && self.schedule(key).is_none_or(|it| it.schedule.interval_s <= FREQUENT_S_MAX)
+    }
+
+    pub(in crate::catalogue) fn keeps_only_a_count(&self, key: &ScheduleKey) -> bool {
         self.recovered_ms().is_none()
             && self.schedules.options.get(key).is_none_or(|it| it.keep_periods == [0; 3])
     }

@@ -12,6 +12,9 @@ const INTERVAL_S_MAX: u64 = 366 * 86_400;
 /// The maximum number of snapshots that a volume's schedules retain. This leaves room below the
 /// volume's limit for the next snapshot and for deletions in progress.
 pub(in crate::catalogue) const KEEP_MAX: u64 = 1000;
+/// With this many snapshots, a volume has no room to keep more than a schedule's count because of
+/// wrong dates. At its limit the schedule could not run, and would then never delete any.
+const CROWDED_SNAPSHOTS: usize = super::SNAPSHOTS_PER_VOLUME_MAX - SCHEDULES_PER_VOLUME_MAX;
 
 impl Catalogue {
     /// The ready snapshots that a schedule has created, oldest first.
@@ -65,9 +68,14 @@ impl Catalogue {
         schedule.last_s = snapshot.label.created_ms / 1000;
         let mut own = self.scheduled_snapshots(snapshot.volume, name);
         own.truncate(own.len().saturating_sub(schedule.keep as usize));
-        if self.feature_level() >= FeatureLevel::V6
-            && !volume.expires_by_count(&(ScheduleAction::Snapshot, name.clone()))
-        {
+        let (key, level) = ((ScheduleAction::Snapshot, name.clone()), self.feature_level());
+        let has_room = self.snapshots_of(volume.id).count() < CROWDED_SNAPSHOTS;
+        let controller_expires = if level >= FeatureLevel::V7 && has_room {
+            !volume.expires_by_count(&key)
+        } else {
+            level >= FeatureLevel::V6 && !volume.keeps_only_a_count(&key)
+        };
+        if controller_expires {
             own.clear();
         }
         let expired = own.into_iter().filter(|it| self.check_deletable(it).is_ok());

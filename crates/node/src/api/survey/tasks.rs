@@ -4,16 +4,19 @@
 
 use crate::{
     api::{
-        auth,
+        auth, schedules,
         view::{ClusterView, has_health},
     },
+    clock::format_time,
     cluster::name_of,
     context::NodeContext,
     diagnostics::{diagnosis::Evidence, history::Tasks},
     peer::{Subject, Task, TaskKind},
 };
 use holdfast_api::types::TransferKind;
-use holdfast_meta::{Catalogue, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement};
+use holdfast_meta::{
+    Catalogue, FeatureLevel, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement,
+};
 use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
@@ -55,6 +58,11 @@ pub(super) async fn unfinished(context: &NodeContext, view: &ClusterView) -> Tas
     finder.transfers();
     finder.snapshots();
     catalogue.volumes().filter(|it| !it.is_internal()).for_each(|volume| finder.steps(volume));
+    finder.future_times();
+    // Nodes of earlier releases copy the tasks, and cannot decode these kinds.
+    if catalogue.feature_level() < FeatureLevel::V7 {
+        finder.tasks.retain(|(_, kind), _| *kind <= TaskKind::Upgrade);
+    }
     finder.tasks
 }
 
@@ -186,6 +194,28 @@ impl Finder<'_> {
             } else if let Some(id) = deleted {
                 self.add(subject, TaskKind::Snapshot, "a snapshot is being deleted", id);
             }
+        }
+    }
+
+    /// The stored times that lie in the future, and that a schedule, an alert or an expiry uses.
+    fn future_times(&mut self) {
+        let (catalogue, clock) = (self.catalogue, self.context.cluster.clock.read());
+        let mut check = |subject, what: std::fmt::Arguments<'_>, at_s: u64| {
+            if clock.is_future(at_s) {
+                let state = format!("{what} is dated {}", format_time(at_s.saturating_mul(1000)));
+                self.add(subject, TaskKind::FutureTime, state, ());
+            }
+        };
+        for volume in catalogue.volumes().filter(|it| has_health(it) && it.inflow().is_none()) {
+            for (key, spec) in volume.all_schedules() {
+                let success_ms = schedules::last_success_ms(catalogue, volume, &key, &spec);
+                let at_s = spec.schedule.last_s.max(success_ms.unwrap_or(0) / 1000);
+                let what = format_args!("the last {} of volume {}", key.0, volume.name);
+                check(Subject::Volume(volume.id), what, at_s);
+            }
+        }
+        for (name, grant) in catalogue.grants().iter().filter(|(_, it)| it.until_s != u64::MAX) {
+            check(Subject::Cluster, format_args!("the credential {name}"), grant.made_s);
         }
     }
 

@@ -10,7 +10,7 @@ use holdfast_backup::{Check, Checked, READ_PERIOD_CHECKS, Reading, Result, Timel
 use holdfast_meta::{BackupChange, BackupCheck, FeatureLevel, TargetName};
 use holdfast_types::VolumeId;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How often the leader looks for checks that are due, and a node forgets the objects that it
 /// suspected of damage.
@@ -60,11 +60,11 @@ async fn check_wanted(backups: &Backups) {
 }
 
 async fn check_due(backups: &Backups) {
-    let (cluster, mut not_before_ms) = (&backups.cluster, BTreeMap::<Key, u64>::new());
+    let (cluster, mut not_before) = (&backups.cluster, BTreeMap::<Key, Instant>::new());
     loop {
         sleep(TICK).await;
         backups.targets.observations.suspected.lock().clear();
-        not_before_ms.retain(|_, at_ms| (1..=DAY_MS).contains(&at_ms.saturating_sub(now_ms())));
+        not_before.retain(|_, at| *at > Instant::now());
         let catalogue = cluster.catalogue();
         let volumes: Vec<_> =
             catalogue.volumes_with_backups().filter(|it| !it.is_standby()).collect();
@@ -72,14 +72,15 @@ async fn check_due(backups: &Backups) {
             for target in volume.backups.targets.keys() {
                 let key = (target.clone(), volume.repository(target));
                 if cluster.meta.status().leader != Some(cluster.me.id)
-                    || not_before_ms.contains_key(&key)
+                    || not_before.contains_key(&key)
                 {
                     continue;
                 }
                 let record = volume.backup_check(target);
                 let Some(reading) = due(record, now_ms()) else { continue };
                 backups.check_or_log(target, key.1, Check { reading, ..Check::default() }).await;
-                not_before_ms.insert(key, now_ms() + record.map_or(DAY_MS, |_| REPEAT_MS));
+                let pause = Duration::from_millis(record.map_or(DAY_MS, |_| REPEAT_MS));
+                not_before.insert(key, Instant::now() + pause);
             }
         }
     }

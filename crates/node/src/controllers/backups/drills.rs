@@ -70,7 +70,10 @@ fn startable(
             waiting.extend(requests.min());
         }
     }
-    waiting.sort();
+    // A request that is dated in the future must not wait for all later ones.
+    let now_ms = now_ms();
+    waiting
+        .sort_by_key(|(requested_ms, volume, _)| (*requested_ms <= now_ms, *requested_ms, *volume));
     waiting.truncate(RUNNING_MAX.saturating_sub(begun));
     waiting
 }

@@ -41,7 +41,12 @@ pub(super) async fn expire(
         let own = root
             .complete()
             .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
-        schedules::expired(&volume, &key, own.map(|it| (it, it.taken_ms)).collect())
+        schedules::expired(
+            &backups.cluster,
+            &volume,
+            &key,
+            own.map(|it| (it, it.taken_ms)).collect(),
+        )
     };
     // Apply retention to the intact backups separately, so that a damaged backup never causes an
     // intact one to expire.

@@ -99,8 +99,10 @@ impl Upload<'_> {
         match result {
             Ok(_) if *kind == BackupKind::Base => {}
             Ok(backup) => {
-                let size = size::show(backup.contents.uploaded_bytes);
-                events.record(format!("{what}: complete in {target}, {size} uploaded"));
+                let (name, size) = (&backup.name, size::show(backup.contents.uploaded_bytes));
+                events.record(format!(
+                    "backup {volume}@{name}: complete in {target}, {size} uploaded"
+                ));
             }
             Err(error) => {
                 tracing::warn!(volume = %self.origin.volume, backup = %name, %error, "a backup failed");
@@ -149,7 +151,7 @@ impl Upload<'_> {
             size_bytes: snapshot.size_bytes,
             contents: Contents::default(),
         };
-        let new = NewBackup {
+        let mut new = NewBackup {
             backup,
             owner: backups.owner(volume.id),
             epoch: self.engine.epoch.get(),
@@ -159,7 +161,16 @@ impl Upload<'_> {
         let target = backups.targets.open(&job.target).await?;
         let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
-        let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
+        let result = loop {
+            let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
+            // A run under another clock may have taken the name of a scheduled backup.
+            match (&result, &job.kind, crate::clock::next_name(&new.backup.name)) {
+                (Err(Error::NameTaken(_)), BackupKind::Scheduled(_), Some(next)) => {
+                    new.backup.name = next;
+                }
+                _ => break result,
+            }
+        };
         if matches!(result, Err(Error::Superseded)) {
             // A garbage collection has closed this writer, and packs uploaded since then still use
             // space. Only another collection can prove that they are unreferenced.

@@ -45,6 +45,7 @@ pub(crate) async fn run(cluster: Cluster) {
             continue;
         }
         let catalogue = cluster.catalogue();
+        leader.set_time(now_s());
         let seen = std::mem::replace(&mut leader.seen, catalogue.clone());
         catalogue.changed_volumes(&seen).for_each(|volume| leader.plan(volume));
         match ended {
@@ -58,6 +59,8 @@ pub(crate) async fn run(cluster: Cluster) {
 #[derive(Default)]
 struct Leader {
     seen: Arc<Catalogue>,
+    /// The Unix time for which the queue is planned.
+    now_s: u64,
     /// The Unix time at which each volume with a schedule is due. `queue` has the same entries,
     /// ordered by time.
     due: BTreeMap<VolumeId, u64>,
@@ -70,15 +73,28 @@ struct Leader {
 }
 
 impl Leader {
+    /// Plans every volume again if the clock was set back, because its times may now lie far ahead.
+    fn set_time(&mut self, now_s: u64) {
+        if now_s < std::mem::replace(&mut self.now_s, now_s) {
+            self.failing.values_mut().for_each(|(retry_s, _)| *retry_s = now_s);
+            let planned: Vec<_> = self.due.keys().copied().collect();
+            planned.into_iter().for_each(|volume| self.plan(volume));
+        }
+    }
+
     /// Updates a volume's position in the queue.
     fn plan(&mut self, id: VolumeId) {
         if let Some(due_s) = self.due.remove(&id) {
             self.queue.remove(&(due_s, id));
         }
-        match schedules::active(&self.seen, id).iter().map(|(_, it)| schedules::due_s(it)).min() {
+        match schedules::active(&self.seen, id)
+            .iter()
+            .map(|(_, it)| schedules::due_s(it, self.now_s))
+            .min()
+        {
             Some(due_s) if !self.running.contains(&id) => {
                 // The failing schedule may have been changed or removed.
-                if due_s > now_s() {
+                if due_s > self.now_s {
                     self.failing.remove(&id);
                 }
                 let due_s = due_s.max(self.failing.get(&id).map_or(0, |(retry_s, _)| *retry_s));
@@ -92,7 +108,7 @@ impl Leader {
 
     fn start_due(&mut self, cluster: &Cluster) {
         while self.running.len() < RUNNING_MAX
-            && let Some(&(_, volume)) = self.queue.first().filter(|(due_s, _)| *due_s <= now_s())
+            && let Some(&(_, volume)) = self.queue.first().filter(|(due_s, _)| *due_s <= self.now_s)
         {
             self.queue.pop_first();
             self.running.insert(volume);
@@ -119,8 +135,10 @@ impl Leader {
                 Err(error) => {
                     let cause = error.to_string();
                     let intervals = volume.all_schedules().map(|(_, it)| it.schedule.interval_s);
-                    self.failing
-                        .insert(id, (now_s() + intervals.fold(RETRY_S, u64::min), cause.clone()));
+                    self.failing.insert(
+                        id,
+                        (self.now_s + intervals.fold(RETRY_S, u64::min), cause.clone()),
+                    );
                     if !was_failing {
                         tracing::warn!(volume = %id, %name, cause, "a schedule failed");
                         cluster.events.record(format!("volume {name}: {cause}"));

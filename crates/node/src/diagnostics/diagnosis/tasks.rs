@@ -142,6 +142,21 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             remedy: "Upgrade and start every node. With `--feature-level manual`, then run \
                  `holdfast cluster raise-level`.",
         },
+        TaskKind::ClockSkew => Rule {
+            cause: Cause::Clock,
+            after_s: 0,
+            category: "wrong clocks",
+            summary: "The clock of node {} differs from those of the other nodes.",
+            remedy: "Synchronise the clocks, for example with `timedatectl set-ntp true`.",
+        },
+        TaskKind::FutureTime => Rule {
+            cause: Cause::Clock,
+            after_s: 0,
+            category: "times in the future",
+            summary: "A stored time lies in the future, so a clock is behind or has been ahead.",
+            remedy: "Check the nodes' clocks. The next backup or drill replaces the time of the \
+                 last one. Revoke and replace a token or client, which would expire too late.",
+        },
     })
 }
 
@@ -173,6 +188,9 @@ pub(super) fn stalled(report: &mut Report<'_>) {
             }
             (Subject::Disk(id), _) if evidence.concerns(Component::Disk(*id)) => {
                 report.add(draft(Component::Disk(*id), &evidence.disk_name(*id)));
+            }
+            (Subject::Node(id), _) if evidence.concerns(Component::Node(*id)) => {
+                report.add(draft(Component::Node(*id), &evidence.name(*id)));
             }
             (Subject::Cluster, _) if evidence.concerns(Component::Cluster) => {
                 report.add(draft(Component::Cluster, ""))

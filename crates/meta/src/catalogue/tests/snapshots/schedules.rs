@@ -66,6 +66,18 @@ fn retention_skips_an_attached_snapshot_until_it_is_detached() {
 }
 
 #[test]
+fn from_level_7_only_a_frequent_schedule_expires_without_a_controller() {
+    use crate::FeatureLevel::{V6, V7};
+    for (level, interval_s, kept) in [(V6, 3600, 1), (V7, 60, 1), (V7, 3600, 2)] {
+        let mut catalogue = sample();
+        catalogue.apply(&Command::RaiseFeatureLevel { level }).unwrap();
+        apply(&mut catalogue, set("some", interval_s, 1));
+        (1..=2).for_each(|n| scheduled(&mut catalogue, n, "some"));
+        assert_eq!(listed(&catalogue).len(), kept, "{level:?}, every {interval_s} s");
+    }
+}
+
+#[test]
 fn a_schedule_that_could_not_work_is_refused() {
     let mut catalogue = sample();
     for invalid in

@@ -93,6 +93,27 @@ fn a_stalled_task_is_a_condition_dated_from_its_last_progress() {
 }
 
 #[test]
+fn a_step_of_the_clock_neither_stalls_a_task_nor_hides_its_stall() {
+    const YEAR_S: u64 = 365 * 86_400;
+    let mut evidence = unprobed();
+    evidence.task_names.insert(Subject::Volume(DB), "db".to_owned());
+    for (years, second, age_s) in [
+        (2, 0, None),
+        (3, 0, None),
+        (1, 0, None),
+        (2, 0, None),
+        (2, 70, Some(70)),
+        (1, 0, Some(70)),
+    ] {
+        evidence.now_ms = (years * YEAR_S + second) * 1000;
+        let task = ((Subject::Volume(DB), TaskKind::Rebuild), Task::default());
+        let (conditions, _) = advance(&mut evidence, [task].into());
+        let since_ms = conditions.iter().next().map(|it| it.since_ms);
+        assert_eq!(since_ms, age_s.map(|age_s| evidence.now_ms - age_s * 1000));
+    }
+}
+
+#[test]
 fn a_disk_failure_is_one_event_even_if_its_node_restarts() {
     let (mut evidence, mut events) = (unprobed(), Vec::new());
     for (has_failed, is_down) in [(true, false), (false, true), (true, false), (false, false)] {
