@@ -9,6 +9,7 @@ pub(crate) mod trees;
 
 use crate::{
     Repository, Result, Root, Timeline,
+    clock::Now,
     damage::{Damage, Fault, PROBLEMS_MAX},
     pack::PackId,
 };
@@ -209,7 +210,8 @@ async fn record(
     is_last: bool,
 ) -> Result<bool> {
     let (repository, before) = (&examined.repository, &examined.root);
-    let (newest, now_ms) = (repository.numbered_root().await?.0, repository.target.host.now_ms());
+    let (newest, now_ms) =
+        (repository.numbered_root().await?.0, Now::of(&*repository.target.host).latest_ms);
     let commit = |root: &mut Root| {
         let may_inherit = !found.damage.packs.is_empty()
             && root.live().any(|new| before.backups.iter().all(|it| it.id != new.id));

@@ -5,19 +5,21 @@
 //! of that root's trees and of writers that were open then or registered later, and a writer
 //! registers before it uploads anything.
 
+mod expiry;
+
 use crate::{
-    Backup, Purpose, Repository, Result, Root, Timeline,
+    Repository, Result, Root, Timeline,
+    clock::Now,
     pack::{ChunkRef, PackId},
     repository::EMPTIED,
     root::Run,
     tree::{LEAF, TOP},
 };
+use expiry::expire;
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_types::mutant::{Mutant, active};
 use std::collections::BTreeSet;
 
-/// A writer is closed after this long without a checkpoint. If it still runs, it starts again.
-const ABANDONED_MS: u64 = 86_400_000;
 /// The number of recent roots that are kept readable, so that readers can fall back to them.
 const ROOTS_KEPT: usize = 8;
 /// The maximum number of concurrent requests to read tree nodes or to empty old roots.
@@ -42,6 +44,9 @@ pub struct Collected {
     pub objects: u64,
     /// The total size of the deleted objects, in bytes.
     pub bytes: u64,
+    /// If the other clocks have kept something from expiring, how far the wall clock is ahead of
+    /// them. Otherwise 0.
+    pub unconfirmed_ms: u64,
 }
 
 /// Collects one repository's garbage. Any cluster may do so at any time.
@@ -51,20 +56,31 @@ pub struct Collected {
 /// because what that object refers to is needed again when it is put back.
 pub async fn collect(repository: &Repository, collection: Collection) -> Result<Collected> {
     // The clock is read first, so that a slow response cannot make the log look older than it is.
-    let (target, now_ms) = (&repository.target, repository.target.host.now_ms());
+    let (target, mut now) = (&repository.target, Now::of(&*repository.target.host));
     let mut timeline = repository.timeline().await?;
     // Skip a repository without an owner, unless an operator has accepted the loss of all its
     // roots, which turns its objects into garbage.
     if timeline.root.owner.is_none() && timeline.root.garbage == 0 {
         return Ok(Collected::default());
     }
+    repository.check_no_lost_root(&timeline.root)?;
+    let preview = |now: Now| {
+        let mut root = Root::clone(&timeline.root);
+        expire(&mut root, &timeline.runs, collection, now);
+        (root.live().count(), root.backups.len(), root.writers.len(), root.runs.len())
+    };
+    // Reading the store's clock takes four requests, so skip it if no age is at stake. Anything
+    // that a concurrent commit adds then waits for the next collection.
+    let (by_wall, ageless) = (preview(now.unchecked()), now.ageless());
+    now = if by_wall == preview(ageless) { ageless } else { target.confirm(now).await? };
+    let unconfirmed_ms = if preview(now) == by_wall { 0 } else { now.unconfirmed_ms() };
     let expired = |root: &mut Root| {
         repository.check_no_lost_root(root)?;
-        expire(root, &timeline.runs, collection, now_ms);
+        expire(root, &timeline.runs, collection, now);
         Ok(root.garbage)
     };
     if repository.update(expired).await? == 0 && !collection.force {
-        return Ok(Collected::default());
+        return Ok(Collected { unconfirmed_ms, ..Collected::default() });
     }
     timeline = repository.timeline().await?;
     let trimmed = trim(repository, &timeline).await?;
@@ -121,7 +137,8 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     let dead_log = log.iter().filter(|(number, _)| !is_needed(*number));
     let dead_log = dead_log.map(|(number, bytes)| (repository.log_name(*number), *bytes));
     let (names, sizes): (Vec<_>, Vec<u64>) = dead_packs.chain(dead_log).unzip();
-    let collected = Collected { objects: names.len() as u64, bytes: sizes.iter().sum() };
+    let collected =
+        Collected { objects: names.len() as u64, bytes: sizes.iter().sum(), unconfirmed_ms };
     target.delete(names).await?;
 
     let swept = |now: &mut Root| {
@@ -130,53 +147,6 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     };
     repository.update(swept).await?;
     empty_old_roots(repository).await.map(|()| collected)
-}
-
-/// Deletes expired bases, and removes what has been deleted for the grace period. `runs` have their
-/// current heads.
-fn expire(root: &mut Root, runs: &[Run], collection: Collection, now_ms: u64) {
-    let cutoff_ms = now_ms.saturating_sub(root.keep_ms);
-    let is_base = |backup: &&Backup| backup.purpose == Purpose::Base;
-    let newest = root.intact().rev().find(is_base).map(|base| base.id);
-    let has_expired = |base: &&Backup| {
-        // Include the root's runs. A shipper may have started one since `runs` was read, and its
-        // bases would otherwise seem to belong to no run.
-        let run = runs.iter().chain(&root.runs).find(|run| run.has_base(base));
-        let is_replaced = |run: &Run| {
-            root.intact().any(|it| {
-                run.has_base(it)
-                    && base.lsn < it.lsn
-                    && it.lsn <= run.head.lsn
-                    && it.taken_ms <= cutoff_ms
-            })
-        };
-        let end_ms = run.map_or(0, |run| run.head.time_ms).max(base.taken_ms);
-        // Treat the bases of an open run as current, because the run can resume however long it has
-        // been idle.
-        let is_current = Some(base.id) == newest || run.is_some_and(|run| !run.closed);
-        run.is_some_and(is_replaced) || end_ms < cutoff_ms && !(collection.protected && is_current)
-    };
-    let expired: BTreeSet<_> =
-        root.live().filter(is_base).filter(has_expired).map(|it| it.id).collect();
-    for base in root.backups.iter_mut().filter(|backup| expired.contains(&backup.id)) {
-        base.deleted_ms = Some(now_ms);
-    }
-    let is_over = |at_ms: u64| at_ms.saturating_add(collection.grace_ms) <= now_ms;
-    root.garbage +=
-        root.backups.extract_if(.., |it| it.deleted_ms.is_some_and(is_over)).count() as u64;
-    root.close_writers(|writer| writer.updated_ms.saturating_add(ABANDONED_MS) <= now_ms);
-    root.close_orphaned_writers();
-    let is_useless = |stored: &mut Run| {
-        let Some(run) = runs.iter().find(|run| run.id == stored.id) else { return false };
-        (stored.closed || !collection.protected)
-            && run.head.time_ms < cutoff_ms
-            && !root.backups.iter().any(|backup| stored.has_base(backup))
-    };
-    let removed: Vec<_> = root.runs.extract_if(.., is_useless).collect();
-    for run in runs.iter().filter(|run| removed.iter().any(|it| it.id == run.id)) {
-        root.log_floor = root.log_floor.max(run.head.next);
-        root.garbage += 1;
-    }
 }
 
 /// Returns the runs with their starts moved up to their oldest base, deleted or not.

@@ -241,12 +241,12 @@ impl Timeline {
         let intact = self.latest().await?;
         let damaged = || self.root.live().filter(|backup| self.root.is_damaged(backup));
         let has_lost_tail = |run: &Run| {
-            run.head.time_ms > intact.time_ms
+            self.root.is_beyond(run, &intact)
                 && (self.harmful_holes(run).next().is_some()
                     || damaged().any(|it| run.has_base(it)))
         };
-        if !self.runs.iter().any(has_lost_tail) && damaged().all(|it| it.taken_ms <= intact.time_ms)
-        {
+        let is_newer = |backup: &Backup| self.root.is_newer(backup, &intact);
+        if !self.runs.iter().any(has_lost_tail) && !damaged().any(is_newer) {
             return Ok(intact);
         }
         let mut unaware = self.clone();

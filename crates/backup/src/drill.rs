@@ -11,7 +11,7 @@ const STATUS_BYTES: u64 = 1 << 30;
 const PIECE_BYTES: u64 = PIECE_SLOTS * SLOT;
 
 impl Root {
-    /// The undeleted backups and bases, in the order of their completion.
+    /// The undeleted backups and bases, oldest state first.
     pub fn complete(&self) -> impl Iterator<Item = &Backup> {
         self.live()
     }

@@ -11,6 +11,7 @@ use crate::{
     Repository, Result, SLOT, Timeline,
     blocks::{PIECE_SLOTS, allocated_slots, byte_range, read_slots, run_all, runs},
     image::PIECES_MAX,
+    is_future,
     log::{self, Summary},
     overlay::Overlay,
     tree::LEAF,
@@ -58,8 +59,11 @@ pub struct Follower<'a> {
     /// The run that was still open when this follower was promoted.
     fenced: Option<u64>,
     stored: Held,
-    root_ms: u64,
-    stored_ms: u64,
+    /// The monotonic times of the last read of the root, the last stored position, and the last
+    /// applied log object.
+    root_ms: Option<u64>,
+    stored_ms: Option<u64>,
+    applied_ms: u64,
 }
 
 impl<'a> Follower<'a> {
@@ -82,8 +86,9 @@ impl<'a> Follower<'a> {
             is_ahead,
             fenced,
             stored: held,
-            root_ms: 0,
-            stored_ms: 0,
+            root_ms: None,
+            stored_ms: None,
+            applied_ms: 0,
         }
     }
 
@@ -107,9 +112,10 @@ impl<'a> Follower<'a> {
     /// # Errors
     /// The store or the volume fails, or an object is missing or damaged.
     pub async fn poll(&mut self, me: Owner) -> Result<bool> {
-        let now_ms = self.repository.target.host.now_ms();
+        let now_ms = self.repository.target.host.monotonic_ms();
         let polled: Result<bool> = async {
-            if now_ms.abs_diff(self.root_ms) < ROOT_INTERVAL_MS && self.replay().await? {
+            let is_fresh = self.root_ms.is_some_and(|at_ms| now_ms < at_ms + ROOT_INTERVAL_MS);
+            if is_fresh && self.replay().await? {
                 return Ok(true);
             }
             let timeline = self.repository.timeline().await?;
@@ -117,13 +123,13 @@ impl<'a> Follower<'a> {
                 return Ok(false);
             }
             self.catch_up(&timeline, false).await?;
-            self.root_ms = now_ms;
+            self.root_ms = Some(now_ms);
             Ok(true)
         }
         .await;
         // Persist the position if the log is idle or unreadable. The repository may have been lost,
         // in which case a new engine could not replay these changes.
-        if polled.is_err() || now_ms.saturating_sub(self.held.time_ms) >= QUIET_MS {
+        if polled.is_err() || now_ms >= self.applied_ms + QUIET_MS {
             self.store().await?;
         }
         polled
@@ -133,7 +139,8 @@ impl<'a> Follower<'a> {
     async fn store(&mut self) -> Result<()> {
         if let Some(held) = self.state().filter(|held| *held != self.stored) {
             self.standby.store(held).await?;
-            (self.stored, self.stored_ms) = (held, self.repository.target.host.now_ms());
+            (self.stored, self.stored_ms) =
+                (held, Some(self.repository.target.host.monotonic_ms()));
         }
         Ok(())
     }
@@ -204,20 +211,22 @@ impl<'a> Follower<'a> {
             || !matches!(self.held.position, Position::Log { .. });
         let latest = timeline.latest().await?;
         let goal = Held::of(&latest, timeline);
-        self.is_ahead = before.is_newer_than(&goal);
-        if self.held.is_newer_than(&goal) {
+        self.held.rebase(&goal);
+        self.is_ahead = before.is_newer_than(&goal, timeline);
+        if self.held.is_newer_than(&goal, timeline) {
             let lost = "the target has lost the state that the standby was copying; make a backup \
                         in the other cluster, or promote the standby with --accept-data-loss";
             return self.state().map(drop).ok_or_else(|| Error::NotRestorable(lost.to_owned()));
         }
         let open_run = timeline.runs.last().filter(|run| !run.closed && !is_final);
-        let is_at_goal = self.held.position == goal.position && !goal.is_newer_than(&self.held);
+        let is_at_goal =
+            self.held.position == goal.position && !goal.is_newer_than(&self.held, timeline);
         let is_current = match (self.held.position, open_run) {
             // If a backup is newer than the open run, wait for the log to catch up. Copy the backup
             // once the run has been idle for 30 s.
             (Position::Log { run, next }, Some(open)) if run == open.id => {
                 let now_ms = self.repository.target.host.now_ms();
-                let may_continue = now_ms.saturating_sub(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
+                let may_continue = now_ms.abs_diff(open.head.time_ms) <= 2 * ROOT_INTERVAL_MS;
                 next >= open.head.next
                     && self.held.version.is_none_or(|(_, lsn)| lsn >= open.head.lsn)
                     && (matches!(goal.position, Position::Log { .. }) || may_continue)
@@ -310,11 +319,15 @@ impl<'a> Follower<'a> {
             applied.collect::<Vec<_>>().await.into_iter().collect::<Result<()>>()?;
             self.is_partly_applied = false;
             self.held.position = Position::Log { run, next: next + 1 };
-            self.held.time_ms = summary.until_ms;
+            let host = &repository.target.host;
+            // A date in the future proves nothing, whereas the previous one still holds.
+            if !is_future(summary.until_ms, host.now_ms()) {
+                self.held.time_ms = summary.until_ms;
+            }
+            self.applied_ms = host.monotonic_ms();
             self.held.version.iter_mut().for_each(|(_, lsn)| *lsn = summary.last_lsn);
-            if summary.stopped
-                || repository.target.host.now_ms() >= self.stored_ms + POSITION_INTERVAL_MS
-            {
+            let is_due = |at_ms| self.applied_ms >= at_ms + POSITION_INTERVAL_MS;
+            if summary.stopped || self.stored_ms.is_none_or(is_due) {
                 self.store().await?;
             }
         }

@@ -1,6 +1,6 @@
 //! The state that a standby holds.
 
-use crate::{Point, Timeline};
+use crate::{Point, Timeline, is_future};
 use holdfast_types::HistoryId;
 use serde::{Deserialize, Serialize};
 
@@ -59,12 +59,27 @@ impl Held {
         Self { position, time_ms: point.time_ms, backup: point.backup, version }
     }
 
-    /// Compares by LSN within one history, so that clock skew does not matter, and by time across
-    /// histories.
-    pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
+    /// Adopts the base of `other` if both are in one run, because the run's older bases expire.
+    pub(crate) fn rebase(&mut self, other: &Self) {
+        if let (Position::Log { run, next }, Position::Log { run: same, next: reached }) =
+            (self.position, other.position)
+            && run == same
+            && next >= reached
+        {
+            self.backup = other.backup;
+        }
+    }
+
+    /// Compares by LSN within one history, and by the order of the backups across histories. Dates
+    /// are the only evidence once the repository has no trace of one of the states.
+    pub(crate) fn is_newer_than(&self, other: &Self, timeline: &Timeline) -> bool {
+        let (root, now_ms) = (&timeline.root, timeline.repository.target.host.now_ms());
         match self.version.zip(other.version) {
             Some((own, other)) if own.0 == other.0 => own.1 > other.1,
-            Some(_) => self.time_ms > other.time_ms,
+            Some(_) => match root.age_rank(self.backup).zip(root.age_rank(other.backup)) {
+                Some((own, other)) => own > other,
+                None => self.time_ms > other.time_ms && !is_future(self.time_ms, now_ms),
+            },
             None => false,
         }
     }

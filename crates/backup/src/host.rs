@@ -1,16 +1,24 @@
 //! The clock, randomness and threads, and two helpers that are built on them.
 
+use crate::clock::SteadyClock;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, SystemTime},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant, SystemTime},
 };
 
 /// The clock, random source and executor, which the simulator replaces.
 pub trait Host: Send + Sync {
-    /// The wall clock, in milliseconds since the Unix epoch.
+    /// The wall clock, in milliseconds since the Unix epoch. It only dates things.
     fn now_ms(&self) -> u64;
+    /// A clock that is never stepped, in milliseconds from any origin. It measures all intervals.
+    fn monotonic_ms(&self) -> u64;
+    /// The time that the wall clock would show without its recent steps.
+    fn steady_ms(&self) -> u64;
     /// Completes after `time`.
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;
     /// Returns unpredictable bytes. Encryption keys are derived from them, so they must not repeat.
@@ -46,6 +54,17 @@ pub struct SystemHost;
 impl Host for SystemHost {
     fn now_ms(&self) -> u64 {
         SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        ORIGIN.elapsed().as_millis() as u64
+    }
+
+    /// Only the steps since the process first called this are known.
+    fn steady_ms(&self) -> u64 {
+        static CLOCK: LazyLock<Mutex<SteadyClock>> = LazyLock::new(Mutex::default);
+        CLOCK.lock().read(self.now_ms(), self.monotonic_ms())
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
@@ -87,7 +106,7 @@ impl Throttle {
         let Some(cost_us) = (bytes * 1_000_000).checked_div(self.rate.load(Relaxed)) else {
             return;
         };
-        let now_us = host.now_ms() * 1000;
+        let now_us = host.monotonic_ms() * 1000;
         let paid_us = {
             let mut paid_us = self.paid_us.lock();
             *paid_us = now_us.saturating_sub(CREDIT_US).max(*paid_us) + cost_us;

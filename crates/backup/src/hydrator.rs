@@ -103,7 +103,7 @@ impl Hydrator {
     /// The same as for [`Self::ensure`], or the cursor cannot be stored.
     pub async fn run(&self, cursor: &dyn RestoreCursor, progress: &Progress) -> Result<()> {
         let host = &*self.image.repository.target.host;
-        let (mut done_bytes, mut stored_ms) = (self.done_bytes.load(SeqCst), host.now_ms());
+        let (mut done_bytes, mut stored_ms) = (self.done_bytes.load(SeqCst), host.monotonic_ms());
         progress.start(done_bytes, self.image.data_bytes());
         let copy = |piece: Result<Fetched>| async move {
             let piece = piece?;
@@ -135,8 +135,8 @@ impl Hydrator {
                     Ok(Some((end, bytes))) => {
                         done_bytes += bytes;
                         progress.add(bytes);
-                        if host.now_ms() >= stored_ms + CURSOR_INTERVAL_MS {
-                            stored_ms = host.now_ms();
+                        if host.monotonic_ms() >= stored_ms + CURSOR_INTERVAL_MS {
+                            stored_ms = host.monotonic_ms();
                             reached.send_replace((end, done_bytes));
                         }
                     }

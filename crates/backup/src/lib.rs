@@ -12,9 +12,11 @@
 
 mod blocks;
 mod check;
+mod clock;
 mod collector;
 mod crypto;
 mod damage;
+mod dates;
 mod drill;
 mod error;
 mod follower;
@@ -25,6 +27,7 @@ mod hydrator;
 mod image;
 mod locks;
 mod log;
+mod order;
 mod overlay;
 mod pack;
 mod purge;
@@ -43,6 +46,7 @@ mod writer;
 
 pub use blocks::Blocks;
 pub use check::{Check, Checked, READ_PERIOD_CHECKS, Reading, check};
+pub use clock::is_future;
 pub use collector::{Collected, Collection, collect};
 pub use crypto::Key;
 pub use drill::drill;

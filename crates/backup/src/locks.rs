@@ -32,7 +32,8 @@ impl Repository {
     /// The store fails or refuses.
     pub async fn extend_locks(&self, lock: ObjectLock) -> Result<()> {
         let (target, days) = (&self.target, u64::from(lock.days));
-        let least_ms = target.host.now_ms() + (days + 1) * DAY_MS;
+        // A lock cannot be shortened, so a clock that is ahead must not set its end.
+        let least_ms = target.confirmed_ms().await? + (days + 1) * DAY_MS;
         // Locking for longer than required avoids most of the daily writes.
         let until_ms = &(least_ms..least_ms + days.div_ceil(4) * DAY_MS);
         let extend = |name: String| async move {

@@ -29,6 +29,9 @@ pub(crate) const BLOCKS_MAX: u64 = 1 << 34;
 const INDEX_GUESS_BYTES: u64 = 64 << 10;
 /// The position of a discard, which has no data.
 const NO_DATA: u32 = u32::MAX;
+/// The flags of a summary.
+const STOPPED: u32 = 1;
+const STEADY: u32 = 2;
 
 type Decoded<T> = std::result::Result<T, Invalid>;
 
@@ -69,6 +72,8 @@ pub(crate) struct Summary {
     pub(crate) data_blocks: u32,
     /// See [`Mark::stopped`].
     pub(crate) stopped: bool,
+    /// Whether a step of the shipper's clock would have ended the run. Release 0.6 continued it.
+    pub(crate) is_steady: bool,
 }
 
 impl Summary {
@@ -84,14 +89,14 @@ impl Summary {
             .into_iter()
             .for_each(|it| out.put_u64_le(it));
         out.put_slice(&self.salt);
-        [self.index_bytes, self.data_blocks, self.stopped.into()]
-            .into_iter()
-            .for_each(|it| out.put_u32_le(it));
+        let flag = |is_set: bool, flag: u32| if is_set { flag } else { 0 };
+        let flags = flag(self.stopped, STOPPED) | flag(self.is_steady, STEADY);
+        [self.index_bytes, self.data_blocks, flags].into_iter().for_each(|it| out.put_u32_le(it));
         out
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Decoded<Self> {
-        let summary = Self {
+        let mut summary = Self {
             run: bytes.try_get_u64_le()?,
             epoch: bytes.try_get_u64_le()?,
             after_lsn: bytes.try_get_u64_le()?,
@@ -101,8 +106,10 @@ impl Summary {
             salt: bytes.try_get_u128_le()?.to_le_bytes(),
             index_bytes: bytes.try_get_u32_le()?,
             data_blocks: bytes.try_get_u32_le()?,
-            stopped: bytes.try_get_u32_le()? & 1 != 0,
+            ..Self::default()
         };
+        let flags = bytes.try_get_u32_le()?;
+        (summary.stopped, summary.is_steady) = (flags & STOPPED != 0, flags & STEADY != 0);
         let is_valid = summary.after_lsn <= summary.last_lsn
             && summary.size_bytes <= BLOCKS_MAX * BLOCK
             && summary.data_blocks as usize <= CHANGES_MAX

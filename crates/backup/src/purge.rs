@@ -2,6 +2,7 @@
 
 use crate::{
     Error, Repository, Result, Root, Timeline,
+    clock::Now,
     log::{self, Summary},
 };
 
@@ -27,7 +28,7 @@ impl Repository {
     /// # Errors
     /// The store fails, or the repository has changed since `seen` was read.
     pub async fn purge(&self, seen: &Timeline) -> Result<()> {
-        let (target, now_ms) = (&self.target, self.target.host.now_ms());
+        let (target, now_ms) = (&self.target, Now::of(&*self.target.host).latest_ms);
         let purge = |root: &mut Root| {
             if *root != *seen.root {
                 let changed =

@@ -6,7 +6,7 @@
 
 mod fallback;
 
-use crate::{Error, Owner, Result, Root, Seen, Target, crypto, error::Invalid};
+use crate::{Error, Owner, Result, Root, Seen, Target, clock::Now, crypto, error::Invalid};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -177,7 +177,7 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub async fn delete_backup(&self, id: u64) -> Result<()> {
-        let now_ms = self.target.host.now_ms();
+        let now_ms = Now::of(&*self.target.host).latest_ms;
         self.update(|root| {
             root.close_writers(|writer| writer.backup == id);
             for backup in root.backups.iter_mut().filter(|backup| backup.id == id) {
@@ -218,5 +218,8 @@ fn encode_within(root: &Root, json_bytes_max: usize) -> Result<Vec<u8>> {
 pub(crate) fn decode(frame: &[u8]) -> std::result::Result<Root, Invalid> {
     let mut json = Vec::new();
     crypto::decompress(frame, ROOT_BYTES_MAX, &mut json)?;
-    serde_json::from_slice(&json).ok().filter(Root::is_valid).ok_or(Invalid::MALFORMED)
+    let root = serde_json::from_slice(&json).ok().filter(Root::is_valid);
+    let mut root = root.ok_or(Invalid::MALFORMED)?;
+    root.sort_backups();
+    Ok(root)
 }

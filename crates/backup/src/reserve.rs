@@ -93,4 +93,8 @@ impl Store for Releasing {
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         self.store.delete(names)
     }
+
+    fn modified_ms(&self, name: String) -> StoreFuture<'_, Option<u64>> {
+        self.store.modified_ms(name)
+    }
 }

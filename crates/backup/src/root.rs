@@ -24,8 +24,8 @@ pub struct Root {
     pub(crate) log_floor: u64,
     /// Counts the changes that may have left unneeded objects, since the last sweep.
     pub(crate) garbage: u64,
-    /// The backups in order of completion, except that a backup never follows a newer state of the
-    /// same history. Deleted backups stay for the grace period.
+    /// The backups in the order of their states, oldest first. Deleted backups stay for the grace
+    /// period.
     pub(crate) backups: Vec<Backup>,
     pub(crate) writers: Vec<Writer>,
     /// The runs of the log, oldest first. Only the last run can be open.
@@ -48,7 +48,7 @@ pub struct Root {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Promotion>,
     /// The backups and bases that earlier owners had made when a lost promotion was reinstated.
-    /// They rank as older than the current owner's backups, regardless of their timestamps.
+    /// They rank as older than the current owner's backups.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) superseded: BTreeSet<u64>,
     /// Whether the reader has reinstated a promotion, which the next update must commit.
@@ -101,7 +101,9 @@ pub struct Backup {
     pub history: HistoryId,
     /// The snapshot's position in the volume's log.
     pub lsn: u64,
-    /// The time of the snapshot. For a base, this is not earlier than its record.
+    /// One bound on the time of the snapshot. A base is dated after its snapshot, because the log
+    /// restores from it only from then on. Any other backup is dated before its snapshot, so it has
+    /// every write that was acknowledged by then.
     pub taken_ms: u64,
     /// The time at which the upload ended.
     pub completed_ms: u64,
@@ -180,6 +182,14 @@ pub(crate) struct Run {
     /// A position that the run is known to have reached. For a closed run, this is its end.
     pub(crate) head: Mark,
     pub(crate) closed: bool,
+    /// The sum of the steps that the engines' clocks have made before this run. Only the difference
+    /// between two runs has a meaning.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) clock_offset_ms: i64,
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 /// The position between two log objects.
@@ -209,9 +219,7 @@ impl Root {
     /// The backups that users see, oldest first.
     #[must_use]
     pub fn listed(&self) -> Vec<&Backup> {
-        let mut listed: Vec<_> = self.live().filter(|it| it.purpose != Purpose::Base).collect();
-        listed.sort_by_key(|backup| backup.taken_ms);
-        listed
+        self.live().filter(|it| it.purpose != Purpose::Base).collect()
     }
 
     /// The backup that users know by this name.

@@ -3,12 +3,13 @@
 //! Three loops run side by side. `gather` seals batches into segments, and drops them when its buffer
 //! is full, so that the engine never waits. `upload` appends each segment to the open run if its LSNs
 //! continue that run, and otherwise starts a new one. A lost change therefore always ends a run (I16).
+//! So does a step of the wall clock, because the times within a run must ascend.
 //! `bases` asks for a base backup when a run has none, or its log has grown long.
 
 mod gather;
 mod upload;
 
-use crate::{Change, Error, Owner, Repository, Result};
+use crate::{Change, Error, Owner, Repository, Result, Root, is_future, root::Run};
 use futures_util::future::{self, BoxFuture, Either};
 use holdfast_types::HistoryId;
 use parking_lot::Mutex;
@@ -47,6 +48,9 @@ pub struct Batch {
     /// No engine has acknowledged any further write before this time. It is 0 if that is not known,
     /// because the engine has lost its lease.
     pub until_ms: u64,
+    /// The wall clock minus a monotonic clock, when the batch was dated. A change of this difference
+    /// reveals a step of the wall clock.
+    pub clock_offset_ms: i64,
     /// The volume's size.
     pub size_bytes: u64,
     /// Whether the engine has stopped with nothing in flight.
@@ -133,6 +137,16 @@ struct State {
     superseded: bool,
     upload_error: Option<String>,
     base_error: Option<String>,
+}
+
+impl State {
+    /// Moves the dates of the waiting changes by a step of the clock, which keeps the lag correct.
+    fn follow_step(&mut self, step_ms: i64) {
+        let others = [&mut self.lost_since_ms, &mut self.baseless_since_ms];
+        for since_ms in self.queued_since_ms.iter_mut().chain(others).flatten() {
+            *since_ms = since_ms.saturating_add_signed(step_ms);
+        }
+    }
 }
 
 /// What the uploader tells the loop that asks for bases.
@@ -240,7 +254,7 @@ async fn bases(
     let mut last: Option<(Appended, u64)> = None;
     while runs.changed().await.is_ok() {
         let Some(now) = *runs.borrow_and_update() else { continue };
-        let now_ms = shipment.host.now_ms();
+        let now_ms = shipment.host.monotonic_ms();
         let known = last.filter(|(base, _)| (base.run, base.rechecks) == (now.run, now.rechecks));
         let is_due = |(base, at_ms): (Appended, u64)| {
             now.head.next >= base.head.next + BASE_OBJECTS
@@ -292,9 +306,15 @@ async fn ensure_base(
     timeline.root.check_owner(shipment.owner)?;
     let parts = timeline.parts();
     let run = parts.last().filter(|run| run.id == now.run).ok_or(Error::Superseded)?;
-    let base = timeline.root.base_of(run, u64::MAX);
-    if let Some(base) = base.filter(|_| !is_due) {
-        let next = timeline.first_object_after(run, base.lsn).await?;
+    // The log is restorable only from the date of a base on, so a base from the future is useless.
+    let usable = |root: &Root, run: &Run| {
+        let now_ms = shipment.host.now_ms().max(now.head.time_ms);
+        let bases = root.intact().filter(|it| run.has_base(it) && !is_future(it.taken_ms, now_ms));
+        bases.map(|base| base.lsn).max()
+    };
+    let base = usable(&timeline.root, run);
+    if let Some(lsn) = base.filter(|_| !is_due) {
+        let next = timeline.first_object_after(run, lsn).await?;
         volume.set_needs_base(false).await?;
         return Ok(Appended { head: crate::root::Mark { next, ..now.head }, ..now });
     }
@@ -303,19 +323,21 @@ async fn ensure_base(
         shipment.state.lock().baseless_since_ms.get_or_insert(run.start.time_ms);
         volume.set_needs_base(true).await?;
     }
-    let lsn = base.map_or(run.start.lsn, |base| base.lsn + 1);
+    let lsn = base.map_or(run.start.lsn, |lsn| lsn + 1);
     volume.make_base(lsn).await?;
     // Readers list the log from the stored head to find its end, so storing the head keeps their
     // listing short.
-    let store_head = |root: &mut crate::Root| {
+    let store_head = |root: &mut Root| {
         root.check_owner(shipment.owner)?;
         root.set_keep_ms(volume.keep_ms(), volume.is_keep_outdated());
         let open = root.runs.iter_mut().filter(|it| it.id == run.id && !it.closed);
         open.filter(|it| it.head.next < run.head.next).for_each(|it| it.head = run.head);
-        Ok(root.base_of(run, u64::MAX).is_some_and(|base| base.lsn >= lsn))
+        Ok(usable(root, run) >= Some(lsn))
     };
     if !repository.update(store_head).await? {
-        return Err(Error::Volume("the base backup was cancelled".to_owned()));
+        return Err(Error::Volume(
+            "the base backup was cancelled, or is dated in the future".to_owned(),
+        ));
     }
     volume.set_needs_base(false).await.map(|()| now)
 }

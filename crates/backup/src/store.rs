@@ -27,6 +27,10 @@ pub trait Store: Send + Sync {
     fn directories(&self, directory: String) -> StoreFuture<'_, Vec<String>>;
     /// Deletes the objects, and ignores any that do not exist.
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()>;
+    /// The time at which an object was written, by the store's own clock, if it has one.
+    fn modified_ms(&self, _name: String) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async { Ok(None) })
+    }
     /// The lock that the store gives to new objects, if there is one that can be extended.
     fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
         Box::pin(async { Ok(None) })

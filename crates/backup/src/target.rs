@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 
 /// The object that marks a location as a target, and by which a key is checked.
 pub(crate) const MARKER: &str = "holdfast-target";
-/// The directory of the test objects that are written before the marker.
+/// The directory of the temporary objects that test a store or read its clock.
 pub(crate) const PROBES: &str = "probes";
 /// The length of the prefix that identifies which write created an object. It includes an
 /// envelope's random salt.

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod checks;
+mod clocks;
 mod damage;
 mod drill;
 mod golden;

@@ -1,7 +1,7 @@
 //! The states that a repository can restore, and the objects that each one needs.
 
 use crate::{
-    Backup, Error, Repository, Result, Root,
+    Backup, Error, Purpose, Repository, Result, Root,
     damage::Hole,
     overlay::LogRange,
     root::{Contents, Mark, Run},
@@ -13,7 +13,8 @@ use std::{ops::RangeInclusive, sync::Arc};
 /// needs no root, so it stays readable during the grace period after its backup's deletion.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Point {
-    /// The state has every write that was acknowledged before this time.
+    /// The state has every write that was acknowledged before this time, which is 0 if it is not
+    /// known.
     pub time_ms: u64,
     /// The volume's size.
     pub size_bytes: u64,
@@ -35,7 +36,9 @@ impl Point {
 impl From<&Backup> for Point {
     fn from(backup: &Backup) -> Self {
         let Backup { id, taken_ms, size_bytes, contents, .. } = *backup;
-        Self { time_ms: taken_ms, size_bytes, stopped: false, backup: id, contents, log: None }
+        // A base is dated after its snapshot, so it may lack writes from before that date.
+        let time_ms = if backup.purpose == Purpose::Base { 0 } else { taken_ms };
+        Self { time_ms, size_bytes, stopped: false, backup: id, contents, log: None }
     }
 }
 
@@ -127,7 +130,18 @@ impl Timeline {
     /// The times that the log can restore, oldest first (I16).
     #[must_use]
     pub fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        self.parts().iter().filter_map(|run| self.span(run)).collect()
+        self.dated_parts().into_iter().map(|(_, span)| span).collect()
+    }
+
+    /// The parts of the log that can restore a time, each with those times.
+    fn dated_parts(&self) -> Vec<(Run, RangeInclusive<u64>)> {
+        let limits = self.limits();
+        let dated = |run: Run| {
+            let (from_ms, until_ms) = self.span(&run)?.into_inner();
+            let span = from_ms..=until_ms.min(*limits.get(&run.id)?);
+            (!span.is_empty()).then_some((run, span))
+        };
+        self.parts().into_iter().filter_map(dated).collect()
     }
 
     /// Whether the log of the newest run has reached a base that does not come from a superseded
@@ -159,18 +173,17 @@ impl Timeline {
     /// The time that the log has reached, if it has changes after `latest` that cannot be restored.
     #[must_use]
     pub fn unrestorable_after(&self, latest: &Point) -> Option<u64> {
-        self.runs.last().map(|run| run.head.time_ms).filter(|head_ms| *head_ms > latest.time_ms)
+        self.runs.last().filter(|run| self.root.is_beyond(run, latest)).map(|run| run.head.time_ms)
     }
 
     /// The state at `time_ms`.
     ///
     /// # Errors
-    /// No span contains that time, or the log cannot be read.
+    /// No span contains that time, its date is in doubt, or the log cannot be read.
     pub async fn at(&self, time_ms: u64) -> Result<Point> {
-        let covers = |run: &&Run| self.span(run).is_some_and(|span| span.contains(&time_ms));
         let refused = || Error::NotRestorable("the log does not cover that time".to_owned());
-        let parts = self.parts();
-        let run = parts.iter().rev().find(covers).ok_or_else(refused)?;
+        let parts = self.dated_parts();
+        let (run, _) = parts.iter().rfind(|(_, it)| it.contains(&time_ms)).ok_or_else(refused)?;
         // A base and the log are dated by different clocks, so a base's LSN can be ahead of the
         // log's position at the base's time. All writes in the base were sent before that time, so
         // the replay may end at the base's LSN instead.
@@ -181,7 +194,8 @@ impl Timeline {
         let is_past = |mark: &Mark| mark.time_ms >= time_ms && mark.lsn >= base_lsn;
         let mut end = self.repository.search(run, is_past).await?;
         if end.next > run.start.next {
-            let (_, changes) = self.repository.log_object(end.next - 1).await?;
+            let (object, changes) = self.repository.log_object(end.next - 1).await?;
+            self.check_date(run, (end.next - 1, &object.summary, &changes), time_ms).await?;
             if let Some(later) = changes.iter().find(|it| it.time_ms > time_ms && it.lsn > base_lsn)
             {
                 (end.lsn, end.stopped) = (later.lsn - 1, false);
@@ -198,20 +212,21 @@ impl Timeline {
     pub async fn latest(&self) -> Result<Point> {
         let (root, parts) = (&self.root, self.parts());
         let rank = |it: &Backup| (!root.is_damaged(it), root.is_current(it));
-        let backup = root.live().max_by_key(|it| (rank(it), it.taken_ms));
+        let backup = root.live().max_by_key(|it| rank(it));
         let can_compete = |base: &Backup| Some(rank(base)) >= backup.map(rank);
         let run =
             parts.iter().rev().find(|run| root.base_of(run, run.head.lsn).is_some_and(can_compete));
         let is_in = |backup: &Backup, run: &Run| match backup.history == run.history {
             true => backup.lsn <= run.head.lsn,
-            false => backup.taken_ms <= run.head.time_ms,
+            false => backup.was_overtaken_at(run.head.time_ms),
         };
         let logged = match run.filter(|run| backup.is_none_or(|backup| is_in(backup, run))) {
             Some(run) => self.replay(run, run.head).await?,
             None => None,
         };
         let empty = || Error::NotRestorable("the volume has no complete backup yet".to_owned());
-        logged.or(backup.map(Point::from)).ok_or_else(empty)
+        let point = logged.or(backup.map(Point::from)).ok_or_else(empty)?;
+        Ok(Point { time_ms: self.covered_ms(&point), ..point })
     }
 
     /// The state at `end`, unless `run` has no base before it.

@@ -14,6 +14,7 @@ use crate::{
     Backup, Blocks, Error, Owner, Progress, Purpose, Repository, Result, Root, SLOT, Throttle,
     blocks::read_slots,
     check::trees::Inventory,
+    clock::Now,
     pack::{ChunkRef, Frames, Pack},
     repository::check_space_for_backup,
     root::{Contents, Writer},
@@ -93,7 +94,7 @@ pub async fn back_up(
     progress: &Progress,
 ) -> Result<Backup> {
     let host = &repository.target.host;
-    let (attempt, now_ms) = (host.random_id(), host.now_ms());
+    let (attempt, now_ms) = (host.random_id(), Now::of(&**host).latest_ms);
     // Remove the inventory from the root, so that if this attempt fails, the next attempt verifies
     // its tree.
     let register = |root: &mut Root| {
@@ -186,15 +187,7 @@ fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> R
     if root.live().any(|other| other.name == backup.name) {
         return Err(Error::NameTaken(backup.name.clone()));
     }
-    // A backup that finishes after a newer backup must not count as the newest, for retention or as
-    // a parent.
-    let is_newer = |other: &Backup| {
-        other.history == backup.history
-            && other.lsn > backup.lsn
-            && other.taken_ms > backup.taken_ms
-    };
-    let at = root.backups.iter().position(is_newer).unwrap_or(root.backups.len());
-    root.backups.insert(at, backup.clone());
+    root.insert(backup.clone());
     root.settings = new.settings.clone();
     if let Purpose::Scheduled { schedule: own, keep } = &backup.purpose {
         let same_schedule = root.backups.iter_mut().rev().filter(|other| {
@@ -246,7 +239,7 @@ impl Job<'_> {
         let mut builder = TreeBuilder::new(repository, writer, trees[0]).await?;
         let sealed = plan::pieces(self, trees).map_ok(|piece| self.seal(piece));
         let mut sealed = sealed.try_buffered(PIECES_MAX).boxed();
-        let (mut interval_ms, mut checkpoint_ms) = (CHECKPOINT_FIRST_MS, host.now_ms());
+        let (mut interval_ms, mut checkpoint_ms) = (CHECKPOINT_FIRST_MS, host.monotonic_ms());
         let uploads = &uploads;
         // Ignore a closed channel. The uploader only stops early with an error, which ends this
         // future too.
@@ -255,7 +248,7 @@ impl Job<'_> {
             throttle.charge(host, frames.bytes()).await;
             builder.add(&piece, slots, frames).await?;
             progress.add(piece.changed * SLOT);
-            let is_due = piece.ends_leaf && host.now_ms() >= checkpoint_ms + interval_ms;
+            let is_due = piece.ends_leaf && host.monotonic_ms() >= checkpoint_ms + interval_ms;
             let checkpoint = is_due.then(|| builder.flush());
             if let Some(pack) = builder.take_pack(is_due) {
                 send(Upload::Pack(pack)).await;
@@ -263,7 +256,7 @@ impl Job<'_> {
             if let Some(contents) = checkpoint {
                 send(Upload::Checkpoint(contents, piece.leaf.end_slot())).await;
                 (interval_ms, checkpoint_ms) =
-                    (CHECKPOINT_MAX_MS.min(2 * interval_ms), host.now_ms());
+                    (CHECKPOINT_MAX_MS.min(2 * interval_ms), host.monotonic_ms());
             }
         }
         let contents = builder.flush();
@@ -310,7 +303,7 @@ impl Job<'_> {
         let mut uploaded = uploaded.buffered(UPLOADS_MAX).boxed();
         while let Some(step) = uploaded.try_next().await? {
             let Some((contents, next_slot)) = step else { continue };
-            let updated_ms = self.repository.target.host.now_ms();
+            let updated_ms = Now::of(&*self.repository.target.host).latest_ms;
             let checkpoint = |root: &mut Root| {
                 root.check_owner(self.new.owner)?;
                 let own = root.writers.iter_mut().find(|it| it.attempt == self.writer.attempt);

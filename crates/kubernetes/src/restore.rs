@@ -139,7 +139,7 @@ impl Restore {
             });
         }
         candidates.sort_by_key(|it| {
-            Reverse((it.state.as_ref().map(|state| state.time_ms), it.stored.newest_ms()))
+            Reverse((it.state.as_ref().map(|state| state.time_ms), it.stored.newest_ms(now_ms())))
         });
         let key = |it: &Candidate| (it.record.namespace.clone(), it.record.claim.clone());
         let all = candidates.clone();
@@ -212,10 +212,14 @@ impl Restore {
     }
 }
 
+fn now_ms() -> u64 {
+    k8s_openapi::jiff::Timestamp::now().as_millisecond().try_into().unwrap_or(0)
+}
+
 /// The state at `at_ms`, or else the last one before it. Returns `None` for a time in a gap of the
 /// log, because the user expects the exact state of a protected volume.
 fn state(stored: &StoredVolume, at_ms: Option<u64>) -> Option<State> {
-    let newest_ms = stored.newest_ms()?;
+    let newest_ms = stored.newest_ms(at_ms.map_or_else(now_ms, |_| u64::MAX))?;
     match at_ms {
         Some(time_ms) if stored.has(None, at_ms) => Some(State { time_ms, at_ms, backup: None }),
         Some(at_ms) if at_ms < newest_ms => {
@@ -281,6 +285,13 @@ mod tests {
             [found(Some(99)), found(None)],
             [Some((90, None, None)), Some((90, None, None))]
         );
+    }
+
+    #[test]
+    fn a_date_in_the_future_does_not_make_an_older_volume_the_newest() {
+        let old = stored("old", "shop/data", &[10, u64::MAX], &[]);
+        let chosen = Restore::default().choose(vec![old, stored("new", "shop/data", &[20], &[])]).0;
+        assert_eq!(chosen[0].stored.settings.name, "new");
     }
 
     #[test]

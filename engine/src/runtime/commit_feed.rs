@@ -12,8 +12,6 @@ pub struct CommitBatch {
     pub commits: Commits,
     /// The volume's size in blocks.
     pub blocks: u64,
-    /// The current time.
-    pub now_ms: u64,
     /// No engine acknowledged a write beyond this batch before this time. `None` if that is unknown
     /// because the engine has no lease.
     pub until_ms: Option<u64>,
@@ -73,6 +71,6 @@ impl CommitFeed {
             core.engine(number).filter(|engine| engine.has_lease(now_ms)).map(|_| now_ms)
         };
         let blocks = self.attached.request_queue.blocks();
-        CommitBatch { commits: tap.take(), blocks, now_ms, until_ms, is_last }
+        CommitBatch { commits: tap.take(), blocks, until_ms, is_last }
     }
 }

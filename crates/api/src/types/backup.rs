@@ -194,11 +194,13 @@ pub struct StoredVolume {
 }
 
 impl StoredVolume {
-    /// The time of the stored volume's newest backup, or of the end of its log if that is later.
+    /// The latest date of the stored volume's backups and log. Dates that are more than a minute
+    /// after `now_ms` come from a wrong clock, and count only if there is no other.
     #[must_use]
-    pub fn newest_ms(&self) -> Option<u64> {
-        let backups = self.backups.iter().map(|backup| backup.taken_ms);
-        backups.chain(self.restorable.iter().map(|span| span.until_ms)).max()
+    pub fn newest_ms(&self, now_ms: u64) -> Option<u64> {
+        let logged = self.restorable.iter().flat_map(|span| [span.from_ms, span.until_ms]);
+        let dates = self.backups.iter().map(|backup| backup.taken_ms).chain(logged);
+        dates.max_by_key(|at_ms| (*at_ms <= now_ms.saturating_add(60_000), *at_ms))
     }
 
     /// Whether the stored volume has the given backup and can restore the given time. `None`
@@ -260,9 +262,10 @@ impl StoredVolume {
         mut all: Vec<Self>,
         backup: Option<&str>,
         at_ms: Option<u64>,
+        now_ms: u64,
     ) -> Vec<Self> {
         all.sort_by_cached_key(|it| {
-            (it.settings.name.clone(), Reverse((it.has(backup, at_ms), it.newest_ms())))
+            (it.settings.name.clone(), Reverse((it.has(backup, at_ms), it.newest_ms(now_ms))))
         });
         all.dedup_by(|a, b| {
             a.error.is_none() && b.error.is_none() && a.settings.name == b.settings.name

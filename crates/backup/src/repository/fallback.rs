@@ -88,8 +88,12 @@ fn merge(root: &mut Root, returned: Root) {
     if root.settings.is_null() {
         root.settings = returned.settings;
     }
+    // Whatever was committed since the loss is newer than the backups of the returned root.
+    let mut next = 0;
     for mut backup in returned.backups {
-        if let Some(known) = root.backups.iter_mut().find(|it| it.id == backup.id) {
+        if let Some(at) = root.backups.iter().position(|it| it.id == backup.id) {
+            let known = &mut root.backups[at];
+            next = at + 1;
             known.deleted_ms = known.deleted_ms.or(backup.deleted_ms);
             continue;
         }
@@ -97,9 +101,10 @@ fn merge(root: &mut Root, returned: Root) {
             backup.name = format!("recovered-{:016x}", backup.id);
         }
         root.close_writers(|writer| writer.backup == backup.id);
-        let at = root.backups.partition_point(|it| it.completed_ms <= backup.completed_ms);
-        root.backups.insert(at, backup);
+        root.backups.insert(next, backup);
+        next += 1;
     }
+    root.sort_backups();
     if root.runs.is_empty() {
         root.runs = returned.runs;
         return;

@@ -1,7 +1,7 @@
 //! Collects batches into segments, within a bounded buffer.
 
 use super::{Batch, Shipment};
-use crate::{BLOCK, log::CHANGES_MAX};
+use crate::{BLOCK, clock::STEP_MS, log::CHANGES_MAX};
 use holdfast_types::mutant::{Mutant, active};
 use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
@@ -19,6 +19,8 @@ pub(super) struct Segment {
     pub(super) batch: Batch,
     /// The bytes that the segment takes from the volume's buffer budget.
     pub(super) bytes: u64,
+    /// The sum of the steps that the wall clock has made since the shipper started.
+    pub(super) stepped_ms: i64,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -29,6 +31,7 @@ struct Gatherer<'a> {
     /// Whether segments are dropped until the backlog is uploaded. Keeping some would only make runs
     /// that are too short for a base.
     dropping: bool,
+    stepped_ms: i64,
 }
 
 pub(super) async fn run(
@@ -36,13 +39,22 @@ pub(super) async fn run(
     mut feed: mpsc::Receiver<Batch>,
     segments: mpsc::UnboundedSender<Segment>,
 ) {
-    let mut gatherer = Gatherer { shipment, segments, dropping: false };
+    let mut gatherer = Gatherer { shipment, segments, dropping: false, stepped_ms: 0 };
     let mut open: Option<Batch> = None;
-    let (mut closed_ms, mut changed_ms, mut time_ms) = (0, None, 0);
+    let (mut closed_ms, mut changed_ms, mut time_ms) = (None, None, 0);
+    let mut clock_offset_ms = None;
     while let Some(mut batch) = feed.recv().await {
-        let now_ms = shipment.host.now_ms();
+        let now_ms = shipment.host.monotonic_ms();
+        let previous_ms = clock_offset_ms.replace(batch.clock_offset_ms);
+        let step_ms = previous_ms.map_or(0, |it| batch.clock_offset_ms - it);
+        if step_ms.unsigned_abs() > STEP_MS {
+            open.take().into_iter().for_each(|segment| gatherer.queue(segment));
+            shipment.state.lock().follow_step(step_ms);
+            gatherer.stepped_ms += step_ms;
+            (closed_ms, changed_ms, time_ms) = (None, None, 0);
+        }
         batch.changes.retain(|it| it.data.is_some() || !active(Mutant::DiscardNotShipped));
-        // Times must ascend with the LSNs, even if the clock is set back.
+        // Times must ascend with the LSNs, even if the clock is set back by less than a step.
         for change in &mut batch.changes {
             time_ms = time_ms.max(change.time_ms);
             change.time_ms = time_ms;
@@ -60,9 +72,10 @@ pub(super) async fn run(
         changed_ms = changed_ms.or(Some(now_ms)).filter(|_| has_records);
         let is_due = segment.data.len() >= SEGMENT_BYTES
             || segment.changes.len() >= CHANGES_MAX / 16
-            || changed_ms.is_some_and(|since_ms| now_ms.abs_diff(since_ms) >= SEGMENT_MS)
+            || changed_ms.is_some_and(|since_ms| now_ms >= since_ms + SEGMENT_MS)
             || segment.stopped;
-        let is_wanted = now_ms.abs_diff(closed_ms) >= IDLE_MS || gatherer.dropping;
+        let is_wanted =
+            closed_ms.is_none_or(|at_ms| now_ms >= at_ms + IDLE_MS) || gatherer.dropping;
         // Defer flushes and idle segments during a backlog, or they would pile up while the store
         // is unreachable.
         let has_backlog = shipment.state.lock().queued_bytes > 0;
@@ -77,7 +90,7 @@ pub(super) async fn run(
             }
             segment =
                 Batch { after_lsn: last_lsn, last_lsn, until_ms, size_bytes, ..Batch::default() };
-            (closed_ms, changed_ms) = (now_ms, None);
+            (closed_ms, changed_ms) = (Some(now_ms), None);
         }
         shipment.state.lock().open_since_ms = segment.changes.first().map(|it| it.time_ms);
         open = Some(segment);
@@ -113,6 +126,7 @@ impl Gatherer<'_> {
         state.queued_since_ms.push_back(since_ms);
         // Ignore a closed channel. The uploader only ends early with an error, which ends this loop
         // too.
-        let _ = self.segments.send(Segment { batch, bytes, _permit: permit });
+        let stepped_ms = self.stepped_ms;
+        let _ = self.segments.send(Segment { batch, bytes, stepped_ms, _permit: permit });
     }
 }

@@ -3,7 +3,7 @@
 
 use super::{Appended, Protected, Shipment, gather::Segment};
 use crate::{
-    Error, LogEnd, Repository, Result, Root,
+    Error, LogEnd, Repository, Result, Root, Timeline,
     log::{self, Summary},
     root::{Mark, Run},
 };
@@ -29,6 +29,11 @@ struct Uploader<'a> {
     open: Option<(u64, Mark)>,
     /// The run that this shipper appended to last.
     last_run: Option<u64>,
+    /// [`Segment::stepped_ms`] of the segment that is being appended.
+    stepped_ms: i64,
+    /// The [`Run::clock_offset_ms`] that this shipper's clock had before its first step.
+    clock_offset_ms: Option<i64>,
+    /// The monotonic time at which the root was last read.
     root_ms: u64,
     keep_ms: u64,
     /// The shipment's count of rechecks when the root was last read.
@@ -46,6 +51,8 @@ pub(super) async fn run(
         volume,
         open: None,
         last_run: None,
+        stepped_ms: 0,
+        clock_offset_ms: None,
         root_ms: 0,
         keep_ms: 0,
         rechecks: 0,
@@ -53,6 +60,9 @@ pub(super) async fn run(
     let mut written_bytes = 0;
     while let Some(mut segment) = queue.recv().await {
         let batch = std::mem::take(&mut segment.batch);
+        if std::mem::replace(&mut uploader.stepped_ms, segment.stepped_ms) != segment.stepped_ms {
+            uploader.open = None;
+        }
         written_bytes += batch.data.len() as u64;
         let key = uploader.repository().await.target.key;
         let mut summary = Summary {
@@ -63,6 +73,7 @@ pub(super) async fn run(
             size_bytes: batch.size_bytes,
             salt: shipment.host.random(),
             stopped: batch.stopped,
+            is_steady: true,
             ..Summary::default()
         };
         let start_ms = batch.changes.first().map_or(batch.until_ms, |change| change.time_ms);
@@ -140,8 +151,7 @@ impl Uploader<'_> {
                 unknown
             }
             None => {
-                let is_fresh = self.shipment.host.now_ms().abs_diff(self.root_ms)
-                    < ROOT_INTERVAL_MS
+                let is_fresh = self.shipment.host.monotonic_ms() < self.root_ms + ROOT_INTERVAL_MS
                     && self.keep_ms == self.volume.keep_ms()
                     && self.rechecks == self.shipment.rechecks.load(SeqCst);
                 let (run, head) = match self.open.take() {
@@ -177,6 +187,10 @@ impl Uploader<'_> {
         };
         self.rechecks = self.shipment.rechecks.load(SeqCst);
         let (mut waited_for, mut deadline_ms) = (None, 0);
+        let offset_in = |timeline: &Timeline| match self.clock_offset_ms {
+            Some(offset_ms) => offset_ms.saturating_add(self.stepped_ms),
+            None => timeline.clock_offset_at(start_ms),
+        };
         let (timeline, continued) = loop {
             let timeline = repository.timeline().await?;
             check(&timeline.root)?;
@@ -186,18 +200,19 @@ impl Uploader<'_> {
             let open = timeline.runs.last().filter(|run| {
                 !run.closed && run.history == *history && run.head.next == timeline.next_free
             });
-            let Some((run, head)) = open.map(|run| (run.id, run.head)) else {
+            let Some(&Run { id: run, head, clock_offset_ms, .. }) = open else {
                 break (timeline, None);
             };
             if continues(&head, summary) {
-                break (timeline, Some((run, head)));
+                let has_same_clock = clock_offset_ms == offset_in(&timeline);
+                break (timeline, has_same_clock.then_some((run, head)));
             }
             if waited_for.replace(head.next) != Some(head.next) {
-                deadline_ms = host.now_ms() + HANDOVER_MS;
+                deadline_ms = host.monotonic_ms() + HANDOVER_MS;
             }
             if self.last_run.is_some()
                 || head.lsn > summary.after_lsn
-                || host.now_ms() >= deadline_ms
+                || host.monotonic_ms() >= deadline_ms
             {
                 break (timeline, None);
             }
@@ -209,6 +224,7 @@ impl Uploader<'_> {
             }
             host.sleep(HANDOVER_POLL).await;
         };
+        let clock_offset_ms = offset_in(&timeline);
         // Trigger a new base if damage has made the run unrestorable. A check in another cluster
         // cannot notify this shipper, and reports damage only through the root.
         if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {
@@ -253,14 +269,22 @@ impl Uploader<'_> {
                     .position(|run| !root.backups.iter().any(|it| run.has_base(it)));
                 root.garbage += useless.map(|at| root.runs.remove(at)).iter().count() as u64;
             }
-            root.runs.push(Run { id, history: *history, start, head: start, closed: false });
+            root.runs.push(Run {
+                id,
+                history: *history,
+                start,
+                head: start,
+                closed: false,
+                clock_offset_ms,
+            });
             root.log_floor = start.next;
             Ok(true)
         };
         if !repository.update(commit).await? {
             return Err(Error::Volume("another engine has started a run of the log".to_owned()));
         }
-        (self.root_ms, self.keep_ms) = (host.now_ms(), keep_ms);
+        (self.root_ms, self.keep_ms) = (host.monotonic_ms(), keep_ms);
+        self.clock_offset_ms = Some(clock_offset_ms.saturating_sub(self.stepped_ms));
         Ok(continued.unwrap_or((id, start)))
     }
 }

@@ -221,6 +221,14 @@ impl Store for Adapter {
         })
     }
 
+    fn modified_ms(&self, name: String) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async move {
+            let object = self.within(0, self.store.head(&self.path(&name))).await?;
+            // The library reports the Unix epoch for a store that sends no date.
+            Ok(u64::try_from(object.last_modified.timestamp_millis()).ok().filter(|ms| *ms > 0))
+        })
+    }
+
     fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
         Box::pin(async move {
             let Some(locks) = &self.locks else { return Ok(None) };

@@ -71,7 +71,7 @@ async fn restore_offered(directory: &Path) -> Timeline {
         points.push(timeline.at(time_ms).await.unwrap());
     }
     for point in points {
-        let expected = state_at(point.time_ms / 1000);
+        let expected = golden::state_of(&point);
         assert!(restore(&repository, point).await.unwrap() == expected);
     }
     timeline

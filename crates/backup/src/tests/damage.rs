@@ -1,7 +1,7 @@
 //! A missing, truncated or altered object gives an error that names it, and never wrong data.
 
 use super::{
-    golden::{self, LAST_LSN, state_at},
+    golden::{self, LAST_LSN},
     rig::{TestStore, restore},
 };
 use crate::{Error, Point, Result};
@@ -41,7 +41,7 @@ pub(super) async fn restore_everything(directory: &Path) -> Result<Vec<Error>> {
     for point in points {
         let restored = async {
             let point = point?;
-            let expected = state_at(point.time_ms / 1000);
+            let expected = golden::state_of(&point);
             assert!(restore(&repository, point).await? == expected, "the data is wrong");
             Ok(())
         };

@@ -4,7 +4,7 @@
 
 use super::rig::{HISTORY, OWNER, Slots, Snapshot, TestStore, filled, restore};
 use crate::{
-    BLOCK, Batch, Change, Error, Protected, Purpose, Repository, Result, SLOT, Shipment,
+    BLOCK, Batch, Change, Error, Point, Protected, Purpose, Repository, Result, SLOT, Shipment,
     ShippingBudget, ship,
 };
 use futures_util::future::{self, BoxFuture};
@@ -43,11 +43,16 @@ pub(super) fn state_at(lsn: u64) -> Slots {
     slots
 }
 
+/// The state of a backup, whose id is its LSN, or the state at the time that the log has reached.
+pub(super) fn state_of(point: &Point) -> Slots {
+    state_at(if point.log.is_some() { point.time_ms / 1000 } else { point.backup })
+}
+
 pub(super) fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
-struct Volume(Repository);
+pub(super) struct Volume(pub(super) Repository);
 
 impl Protected for Volume {
     fn repository(&self) -> BoxFuture<'_, Result<Repository>> {

@@ -26,13 +26,16 @@ pub(super) const OWNER: Owner =
     Owner { cluster: ClusterId::from_u128(1), volume: VolumeId::from_u128(2) };
 pub(super) const HISTORY: HistoryId = HistoryId::from_u128(3);
 
-/// The store, and a host whose clock stands still, so that no checkpoint depends on the load.
+/// The store, and a host whose clocks stand still, so that no checkpoint depends on the load.
 pub(super) struct TestStore {
     store: Arc<dyn Store>,
     pub(super) requests: AtomicU64,
     pub(super) downloaded_bytes: AtomicU64,
     /// Uploads of packs never complete.
     pub(super) is_stuck: AtomicBool,
+    pub(super) wall_ms: AtomicU64,
+    pub(super) steady_ms: AtomicU64,
+    pub(super) store_ms: AtomicU64,
 }
 
 impl TestStore {
@@ -40,7 +43,14 @@ impl TestStore {
         let url = format!("file://{}", directory.display());
         let store = Location { url, ..Location::default() }.open(&Credentials::None).unwrap();
         let (requests, downloaded_bytes, is_stuck) = Default::default();
-        Arc::new(Self { store, requests, downloaded_bytes, is_stuck })
+        let [wall_ms, steady_ms, store_ms] = [1_000; 3].map(AtomicU64::new);
+        Arc::new(Self { store, requests, downloaded_bytes, is_stuck, wall_ms, steady_ms, store_ms })
+    }
+
+    pub(super) fn set_clocks(&self, now_ms: u64) {
+        for clock in [&self.wall_ms, &self.steady_ms, &self.store_ms] {
+            clock.store(now_ms, Relaxed);
+        }
     }
 
     pub(super) fn target(self: &Arc<Self>, key: u8) -> Target {
@@ -87,11 +97,26 @@ impl Store for TestStore {
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         self.counted().delete(names)
     }
+
+    fn modified_ms(&self, name: String) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async move {
+            let set_ms = name.starts_with("probes/").then(|| self.store_ms.load(Relaxed));
+            Ok(self.counted().modified_ms(name).await?.map(|real_ms| set_ms.unwrap_or(real_ms)))
+        })
+    }
 }
 
 impl Host for TestStore {
     fn now_ms(&self) -> u64 {
-        1_000
+        self.wall_ms.load(Relaxed)
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        0
+    }
+
+    fn steady_ms(&self) -> u64 {
+        self.steady_ms.load(Relaxed)
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
@@ -142,23 +167,35 @@ impl Snapshot {
         purpose: Purpose,
         lsn: u64,
     ) -> Result<Backup> {
-        let backup = Backup {
-            id: lsn,
-            name: format!("at-{lsn}"),
-            purpose,
-            group: Vec::new(),
-            snapshot: SnapshotId::from_u128(lsn.into()),
-            history: HISTORY,
-            lsn,
-            taken_ms: lsn * 1000,
-            completed_ms: 0,
-            deleted_ms: None,
-            size_bytes: 1 << 40,
-            contents: Contents::default(),
-        };
+        self.upload(owner, repository, entry(purpose, lsn)).await
+    }
+
+    pub(super) async fn upload(
+        &self,
+        owner: Owner,
+        repository: &Repository,
+        backup: Backup,
+    ) -> Result<Backup> {
         let settings = serde_json::json!({ "replicas": 3 });
         let new = NewBackup { backup, owner, epoch: 1, settings, full: false };
         back_up(repository, &new, self, &Throttle::default(), &Progress::default()).await
+    }
+}
+
+pub(super) fn entry(purpose: Purpose, lsn: u64) -> Backup {
+    Backup {
+        id: lsn,
+        name: format!("at-{lsn}"),
+        purpose,
+        group: Vec::new(),
+        snapshot: SnapshotId::from_u128(lsn.into()),
+        history: HISTORY,
+        lsn,
+        taken_ms: lsn * 1000,
+        completed_ms: 0,
+        deleted_ms: None,
+        size_bytes: 1 << 40,
+        contents: Contents::default(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `holdfast backup restore`
 
-use super::{connect, report, wait};
+use super::{connect, report, summary::now_ms, wait};
 use crate::{
     args::{AtArgs, BackupRef, RestoreArgs, VolumeSize, time},
     commands::{show, volume::changed},
@@ -91,7 +91,7 @@ async fn restore_all(
     let existing = client.volumes().await?;
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
     let all = stored.clone();
-    for stored in StoredVolume::one_of_each_name(stored, backup, at_ms) {
+    for stored in StoredVolume::one_of_each_name(stored, backup, at_ms, now_ms()) {
         let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
         let namesakes = all.iter().filter(|it| it.settings.name == *name);
         let ambiguity = StoredVolume::ambiguity(namesakes, backup, at_ms);
@@ -120,7 +120,7 @@ async fn restore_all(
             problems.push(format!("volume {name}: {reason}"));
         }
         let taken = stored.backups.iter().find(|it| Some(&*it.name) == backup);
-        let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms());
+        let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms(now_ms()));
         let time_ms = time_ms.filter(|_| reason.is_none());
         outcomes.push(Outcome { volume: name.clone(), id: stored.id, result, time_ms, reason });
     }

@@ -12,7 +12,7 @@ use crate::{
 use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, PromoteStandby, Promotion, Reason, ResolveVolume,
 };
-use holdfast_backup::{Held, Position, Timeline};
+use holdfast_backup::{Held, Position, Timeline, is_future};
 use holdfast_meta::{
     BackupChange, BackupRejection, FeatureLevel, Inflow, InflowGuard, InflowStage, Volume,
 };
@@ -92,8 +92,8 @@ impl Standby<'_> {
         let volume = self.node.cluster.volume(self.volume.id)?;
         let InflowStage::Standby { position, .. } = &volume.inflow()?.stage else { return None };
         let held = Held::parse(position);
-        (held.position != Position::Unknown || reported_ms > 0)
-            .then_some(held.time_ms.max(reported_ms))
+        let held_ms = if reported_ms > 0 { reported_ms } else { unless_future(held.time_ms) };
+        (held.position != Position::Unknown || reported_ms > 0).then_some(held_ms)
     }
 
     async fn timeline(&self) -> Result<Timeline, ErrorBody> {
@@ -191,7 +191,13 @@ fn target_has_every_write(timeline: &Timeline) -> bool {
     stored_settings(&timeline.root).protection_keep_s.is_some() && timeline.uncertainty().is_none()
 }
 
+/// Replaces a date in the future by 0, which stands for an unknown time.
+fn unless_future(time_ms: u64) -> u64 {
+    if is_future(time_ms, now_ms()) { 0 } else { time_ms }
+}
+
 fn describe(promoted: bool, until_ms: u64, complete: bool) -> Promotion {
+    let until_ms = unless_future(until_ms);
     let (time, age_s) = (format_time(until_ms), now_ms().saturating_sub(until_ms) / 1000);
     let summary = match (complete, promoted) {
         _ if until_ms == 0 => {

@@ -1,7 +1,6 @@
 //! Deletes a whole stored volume, unless something suggests that it is in use (ADR 0068).
 
 use super::{Opened, failed, invalid, stored};
-use crate::clock::now_ms;
 use holdfast_api::types::{ErrorBody, ErrorCode, PurgeStoredVolume, Reason, StoredVolume};
 use holdfast_meta::Volume;
 use holdfast_types::VolumeId;
@@ -53,7 +52,8 @@ pub(super) async fn purge(
         if let Some(volume) = catalogue.volume(owner.volume).filter(|_| is_ours) {
             return refuse(format!("belongs to volume {}, which exists", volume.name), remedy);
         }
-        if now_ms().saturating_sub(timeline.last_written_ms()) < ALIVE_DAYS * 86_400_000 {
+        let now_ms = target.with_half_reserve().confirmed_ms().await.map_err(failed)?;
+        if now_ms.saturating_sub(timeline.last_written_ms()) < ALIVE_DAYS * 86_400_000 {
             return refuse(
                 format!("was written in the last {ALIVE_DAYS} days, and may be in use"),
                 remedy,

@@ -17,7 +17,7 @@ use crate::{
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume, VolumeSettings,
 };
-use holdfast_backup::{Point, Timeline};
+use holdfast_backup::{Point, Timeline, is_future};
 use holdfast_meta::{
     BackupChange, Command, CopiedState, Inflow, InflowGuard, InflowStage, Rejected, SnapshotLabel,
     Volume,
@@ -211,7 +211,7 @@ async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
         let mut query = BackupQuery::Flush(volume.id);
         while let Some(report) =
             transfers::report(&opened.context.cluster, &volume, TransferRole::Shipper, query).await
-            && report.until_ms < at_ms
+            && (report.until_ms < at_ms || is_future(report.until_ms, now_ms()))
             && report.error.is_none()
         {
             sleep(POLL_INTERVAL).await;
@@ -229,7 +229,8 @@ fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Optio
     let epoch = owner
         .and_then(|owner| opened.context.cluster.volume(owner.volume))
         .map(|it| it.epoch.get());
-    let stopped = timeline.stopped().filter(|(_, last)| Some(*last) == epoch);
+    let stopped =
+        timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
     let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
     timeline.spans().iter().any(|span| span.contains(&at_ms)).then_some(at_ms)
 }

@@ -3,7 +3,9 @@
 use super::{Backups, checks::sample_of_day, witness::writer_of};
 use crate::clock::now_ms;
 use holdfast_api::types::GarbageCollected;
-use holdfast_backup::{Check, Collection, Error, Repository, Result, collect};
+use holdfast_backup::{
+    Check, Collection, Error, Host as _, Repository, Result, SystemHost, collect,
+};
 use holdfast_meta::TargetName;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -17,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(86_400);
 pub(crate) async fn run(backups: Backups) {
     let (cluster, mut last) = (&backups.cluster, None::<Instant>);
     loop {
+        // These readings show whether the wall clock was stepped, and for how long.
+        SystemHost.steady_ms();
         sleep(CHECK_INTERVAL).await;
         let leads = cluster.meta.status().leader == Some(cluster.me.id);
         if !leads || last.is_some_and(|last| last.elapsed() < INTERVAL) {
@@ -49,7 +53,7 @@ pub(crate) async fn collect_target(
 ) -> Result<GarbageCollected> {
     let target = backups.targets.open(name).await?;
     target.check().await?;
-    let mut total = GarbageCollected::default();
+    let (mut total, mut unconfirmed_ms) = (GarbageCollected::default(), 0);
     for id in backups.repositories(name).await? {
         let repository = target.with_reserve().repository(id);
         let collected = async {
@@ -60,7 +64,8 @@ pub(crate) async fn collect_target(
         };
         match collected.await {
             Ok(it) => {
-                (total.objects, total.bytes) = (total.objects + it.objects, total.bytes + it.bytes)
+                (total.objects, total.bytes) = (total.objects + it.objects, total.bytes + it.bytes);
+                unconfirmed_ms = it.unconfirmed_ms.max(unconfirmed_ms);
             }
             Err(error) => total.problems.push(format!("volume {id}: {error}")),
         }
@@ -70,6 +75,14 @@ pub(crate) async fn collect_target(
             let daily = Check { reading: sample_of_day(now_ms()), ..Check::default() };
             backups.check_or_log(name, id, daily).await;
         }
+    }
+    if unconfirmed_ms > 0 {
+        backups.cluster.events.record(format!(
+            "backup target {name}: expiry is postponed, because the clock of node {} is {} s ahead \
+             of the store's clock, or was recently stepped forward by that much",
+            backups.cluster.me.name,
+            unconfirmed_ms / 1000
+        ));
     }
     target.refill_reserve().await;
     total.problems.extend(super::locks::extend(backups, &target).await);

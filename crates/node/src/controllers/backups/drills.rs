@@ -142,7 +142,7 @@ impl Drill {
     async fn start(&self) -> Result<Option<DrillChange>> {
         let cluster = &self.backups.cluster;
         let root = self.open().await?.root().await?;
-        let backup = root.complete().max_by_key(|it| it.taken_ms).ok_or_else(|| {
+        let backup = root.newest_backup().ok_or_else(|| {
             Error::NotRestorable(
                 "the target has no backup of the volume; run `holdfast backup create`".into(),
             )
@@ -160,7 +160,8 @@ impl Drill {
             .filter(|it| it.is_listed() && it.volume == self.volume);
         let Some((snapshot, volume)) = snapshot.zip(catalogue.volume(self.volume)) else {
             // A newer backup may just have replaced the snapshot.
-            if self.open().await?.root().await?.complete().any(|it| it.taken_ms > backup.taken_ms) {
+            if self.open().await?.root().await?.newest_backup().is_some_and(|it| it.id != backup.id)
+            {
                 return Ok(None);
             }
             return self.restore(backup.id, None).await;

@@ -11,6 +11,7 @@ use holdfast_backup::{
     Batch, Change, Error, Protected, Repository, Result, Shipment, SystemHost, ship,
 };
 use holdfast_engine::runtime::CommitBatch;
+use holdfast_io::{BootClock, Clock as _};
 use holdfast_meta::{BackupChange, BackupKind, Catalogue, TargetName, Volume};
 use holdfast_types::{BLOCK_BYTES, VolumeId};
 use std::{
@@ -65,10 +66,22 @@ pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receive
     receiver
 }
 
+/// The wall clock minus the boot clock.
+fn clock_offset_ms() -> i64 {
+    let boot = BootClock::default();
+    loop {
+        // Repeat the readings if the thread was preempted between them.
+        let (before_ms, wall_ms) = (boot.now_ms(), now_ms());
+        if boot.now_ms() == before_ms {
+            return wall_ms as i64 - before_ms as i64;
+        }
+    }
+}
+
 fn batch(taken: CommitBatch) -> Batch {
-    let CommitBatch { commits, blocks, now_ms: taken_ms, until_ms, is_last } = taken;
-    let now_ms = now_ms();
-    let wall_ms = |boot_ms: u64| now_ms.saturating_sub(taken_ms.saturating_sub(boot_ms));
+    let CommitBatch { commits, blocks, until_ms, is_last } = taken;
+    let clock_offset_ms = clock_offset_ms();
+    let wall_ms = |boot_ms: u64| boot_ms.saturating_add_signed(clock_offset_ms);
     let changes = commits.changes.iter().map(|change| Change {
         lsn: change.lsn.get(),
         time_ms: wall_ms(change.boot_ms),
@@ -80,7 +93,9 @@ fn batch(taken: CommitBatch) -> Batch {
         last_lsn: commits.last.get(),
         changes: changes.collect(),
         data: commits.data,
-        until_ms: until_ms.map_or(0, wall_ms),
+        // Both clocks are truncated to milliseconds, so a date can be one too late.
+        until_ms: until_ms.map_or(0, |boot_ms| wall_ms(boot_ms).saturating_sub(1)),
+        clock_offset_ms,
         size_bytes: blocks * BLOCK_BYTES as u64,
         stopped: is_last && until_ms.is_some(),
     }

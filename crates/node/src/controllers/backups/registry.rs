@@ -4,7 +4,7 @@ use crate::{
     clock::now_ms,
     peer::{TransferReport, TransferRole},
 };
-use holdfast_backup::{Error, Progress, Shipment};
+use holdfast_backup::{Error, Progress, Shipment, is_future};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{
@@ -43,7 +43,8 @@ impl Transfer {
         let (done_bytes, total_bytes) = self.progress.get();
         let status = self.shipment.as_ref().map(Shipment::status);
         let shipping_ms = status.as_ref().map(|it| it.behind_since_ms.unwrap_or(u64::MAX));
-        let time_ms = *self.time_ms.lock();
+        // A date in the future says nothing about the lag.
+        let time_ms = self.time_ms.lock().filter(|time_ms| !is_future(*time_ms, now_ms()));
         let since_ms = time_ms.into_iter().chain(shipping_ms).min();
         let status = status.unwrap_or_default();
         // Progress beyond the failed attempt supersedes its error.

@@ -5,16 +5,22 @@
 //! final state.
 
 use super::{Backups, stored_settings};
-use holdfast_backup::{Error, Result};
+use crate::clock::now_ms;
+use holdfast_backup::{Error, Result, Root, is_future};
 use holdfast_meta::{BackupChange, FeatureLevel, Incarnation, TargetName, Volume, VolumeRole};
 use holdfast_types::VolumeId;
 use std::{
+    cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 /// How often the leader of a recovered cluster looks for volumes that it has not handled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A stored volume that a volume of this cluster owns.
+type Owned = (VolumeId, Arc<Root>);
 
 /// Handles each recovered or adopted volume once for each target. Runs until it is dropped.
 pub(crate) async fn run(backups: Backups) {
@@ -48,6 +54,21 @@ pub(crate) async fn run(backups: Backups) {
     }
 }
 
+/// Orders two stored volumes by when `volume` last wrote to them, because it remains the owner of
+/// those that it has left. The `current` one is the most recent until its first backup is complete.
+fn compare(volume: &Volume, current: VolumeId, a: &Owned, b: &Owned) -> Ordering {
+    let lsn = |(_, root): &Owned| {
+        root.newest_backup().filter(|it| it.history == volume.history).map(|it| it.lsn)
+    };
+    // A promoted standby may have no backup of its own yet, in which case only dates are left.
+    let date = |(id, root): &Owned| {
+        let (since_ms, is_current) = (root.owned_since_ms(), *id == current);
+        let valid_ms = since_ms.filter(|since_ms| !is_future(*since_ms, now_ms()));
+        (is_current && valid_ms.is_none(), valid_ms, is_current)
+    };
+    lsn(a).zip(lsn(b)).map_or(Ordering::Equal, |(a, b)| a.cmp(&b)).then(date(a).cmp(&date(b)))
+}
+
 async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) -> Result<()> {
     let opened = backups.targets.open(target).await?;
     opened.check().await?;
@@ -58,22 +79,15 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
             root => root?,
         };
         if let Some(owner) = root.owner.filter(|it| *it == backups.owner(it.volume)) {
-            owned.entry(owner.volume).or_default().push((
-                root.owned_since_ms(),
-                id,
-                stored_settings(&root).protection_keep_s,
-            ));
+            owned.entry(owner.volume).or_default().push((id, root));
         }
     }
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
         let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
-        // A volume remains the owner of stored volumes that it no longer writes to, so choose the
-        // most recent one. The current one counts as most recent until its first backup is
-        // complete.
-        let chosen = candidates.into_iter().flatten().max_by_key(|(since_ms, id, _)| {
-            (*id == current && since_ms.is_none(), *since_ms, *id == current)
-        });
-        let Some((_, repository, keep_s)) = chosen else { continue };
+        let candidates = candidates.into_iter().flatten();
+        let chosen = candidates.max_by(|a, b| compare(&volume, current, a, b));
+        let Some((repository, root)) = chosen else { continue };
+        let keep_s = stored_settings(&root).protection_keep_s;
         let keep_s = keep_s.filter(|_| volume.backups.protection.is_none());
         if repository != current || keep_s.is_some() || !volume.backups.targets.contains_key(target)
         {

@@ -1,8 +1,8 @@
 //! Applies a schedule's retention to its backups, and protects the log from an outdated catalogue.
 
 use super::{Backups, stored_settings};
-use crate::controllers::schedules;
-use holdfast_backup::{Purpose, Repository, Result};
+use crate::{clock::now_ms, controllers::schedules};
+use holdfast_backup::{Purpose, Repository, Result, is_future};
 use holdfast_meta::{BackupJob, BackupKind, ScheduleAction, ScheduleKey, Volume};
 use holdfast_types::VolumeId;
 
@@ -73,6 +73,8 @@ pub(super) async fn may_be_protected(
     };
     let Some(recovered_ms) = recovered_ms else { return Ok(false) };
     let root = repository.root().await?;
+    let newest = root.complete().filter(|it| it.purpose == Purpose::Base).last();
+    let may_be_older = |taken_ms| taken_ms <= recovered_ms || is_future(taken_ms, now_ms());
     Ok(stored_settings(&root).protection_keep_s.is_some()
-        && root.complete().all(|it| it.purpose != Purpose::Base || it.taken_ms <= recovered_ms))
+        && newest.is_none_or(|base| may_be_older(base.taken_ms)))
 }

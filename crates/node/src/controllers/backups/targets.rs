@@ -198,6 +198,10 @@ impl Store for CurrentStore {
         self.write(async move { self.store().await?.delete(names).await })
     }
 
+    fn modified_ms(&self, name: String) -> StoreFuture<'_, Option<u64>> {
+        Box::pin(async move { self.store().await?.modified_ms(name).await })
+    }
+
     fn default_lock(&self) -> StoreFuture<'_, Option<ObjectLock>> {
         Box::pin(async move { self.store().await?.default_lock().await })
     }

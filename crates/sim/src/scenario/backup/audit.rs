@@ -47,6 +47,7 @@ fn origin(point: &Point) -> u64 {
 impl<'a> Audit<'a> {
     fn new(sim: &'a Sim) -> Checked<Self> {
         let view = View::new(sim.with(|world| world.objects.clone()));
+        *lock(&view.now_ms) = sim.now_ms();
         let repository = view.repository();
         let timeline = run_now(repository.timeline());
         let timeline = timeline.map_err(|it| unreadable(I17BackupsAreComplete, "the root", &it))?;

@@ -46,14 +46,15 @@ pub struct View {
     pub(super) objects: Mutex<Objects>,
     pub(super) read: Mutex<BTreeSet<String>>,
     reads_left: Mutex<u64>,
+    pub(super) now_ms: Mutex<u64>,
 }
 
 impl View {
     /// Creates a view of `objects` whose requests complete immediately.
     #[must_use]
     pub fn new(objects: Objects) -> Arc<Self> {
-        let reads_left = Mutex::new(u64::MAX);
-        Arc::new(Self { objects: Mutex::new(objects), read: Mutex::default(), reads_left })
+        let (reads_left, now_ms) = (Mutex::new(u64::MAX), Mutex::new(START_MS));
+        Arc::new(Self { objects: Mutex::new(objects), read: Mutex::default(), reads_left, now_ms })
     }
 
     /// Lets only `reads` further reads succeed.
@@ -112,7 +113,15 @@ impl Store for View {
 
 impl Host for View {
     fn now_ms(&self) -> u64 {
-        START_MS
+        *lock(&self.now_ms)
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        0
+    }
+
+    fn steady_ms(&self) -> u64 {
+        self.now_ms()
     }
 
     fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {

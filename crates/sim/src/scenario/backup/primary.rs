@@ -234,6 +234,7 @@ async fn feed(engine: &Engine, batches: mpsc::Sender<Batch>) {
             let mut batch = tap.batch.clone();
             tap.drop_buffer();
             batch.changes.iter_mut().for_each(|change| change.time_ms = on_wall(change.time_ms));
+            batch.clock_offset_ms = wall_ms as i64 - now_ms as i64;
             let until_ms =
                 if tap.stopped { tap.drained_ms } else { tap.has_lease.then_some(now_ms) };
             (batch.until_ms, batch.stopped) =

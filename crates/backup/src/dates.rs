@@ -1,0 +1,152 @@
+//! Decides which dates in a repository can be relied on (ADR 0088).
+//!
+//! A step of the engine's clock ends a run, so times ascend within each run. The dates of different
+//! runs can contradict the order of those runs, and a contradicted date is never restored to.
+
+use crate::{
+    Change, Error, Point, Purpose, Result, Timeline,
+    clock::{SKEW_MS, is_future},
+    damage::unless_lost,
+    log::Summary,
+    root::Run,
+};
+use std::collections::BTreeMap;
+
+/// An engine leaves a date in the log once a minute. In a log of release 0.6, a longer silence may
+/// be a step of its clock.
+const SILENCE_MAX_MS: u64 = 90_000;
+
+impl Timeline {
+    /// The time up to which the dates of each run are valid, by its id. That is the earliest start
+    /// of a later run. A run has no entry if the clock was stepped away before it and back after it.
+    pub(crate) fn limits(&self) -> BTreeMap<u64, u64> {
+        let current_ms = self.runs.last().map_or(0, |run| run.clock_offset_ms);
+        let mut least_error_ms = u64::MAX;
+        let is_dated = |run: &&Run| {
+            let error_ms = run.clock_offset_ms.abs_diff(current_ms);
+            least_error_ms = least_error_ms.min(error_ms);
+            error_ms - least_error_ms <= SKEW_MS
+        };
+        let dated: Vec<_> = self.runs.iter().filter(is_dated).collect();
+        let (mut limits, mut limit_ms) = (BTreeMap::new(), u64::MAX);
+        for run in dated.into_iter().rev() {
+            limits.insert(run.id, limit_ms);
+            // An engine that had no lease starts its run without a time.
+            if run.start.time_ms > 0 {
+                limit_ms = limit_ms.min(run.start.time_ms);
+            }
+        }
+        limits
+    }
+
+    /// Estimates [`Run::clock_offset_ms`] for a new shipper whose first change has the date
+    /// `start_ms`. No monotonic clock connects that shipper with its predecessor.
+    pub(crate) fn clock_offset_at(&self, start_ms: u64) -> i64 {
+        let Some(last) = self.runs.last() else { return 0 };
+        if start_ms > 0 && is_future(last.head.time_ms, start_ms) {
+            let step_ms = last.head.time_ms - start_ms;
+            return last.clock_offset_ms.saturating_sub_unsigned(step_ms);
+        }
+        // The last run's clock was behind that of an earlier run, and has made up the difference.
+        let (limits, leap_ms) = (self.limits(), start_ms.saturating_sub(last.head.time_ms));
+        let is_resumed = |run: &&Run| {
+            limits.contains_key(&run.id)
+                && run.head.time_ms > last.head.time_ms
+                && !is_future(run.clock_offset_ms.abs_diff(last.clock_offset_ms), leap_ms)
+        };
+        self.runs.iter().rfind(is_resumed).unwrap_or(last).clock_offset_ms
+    }
+
+    /// Whether the log has no later date than `time_ms`, apart from dates in the future.
+    #[must_use]
+    pub fn ends_by(&self, time_ms: u64) -> bool {
+        let now_ms = self.repository.target.host.now_ms();
+        let mut ends = self.limits().into_keys().filter_map(|id| self.head_ms(id));
+        ends.all(|end_ms| end_ms <= time_ms || is_future(end_ms, now_ms))
+    }
+
+    fn head_ms(&self, run: u64) -> Option<u64> {
+        self.runs.iter().find(|it| it.id == run).map(|it| it.head.time_ms)
+    }
+
+    /// The time before which `point` is known to have every acknowledged write, or 0. If the point's
+    /// own date does not prove that, the date of an older state does.
+    pub(crate) fn covered_ms(&self, point: &Point) -> u64 {
+        let Some(base) = self.root.stored(point.backup) else { return 0 };
+        let (now_ms, limits) = (self.repository.target.host.now_ms(), self.limits());
+        let is_valid = |run: u64, time_ms: u64| {
+            limits.get(&run).is_some_and(|limit_ms| !is_future(time_ms, now_ms.min(*limit_ms)))
+        };
+        let (lsn, is_dated) = match &point.log {
+            Some(log) => (log.last_lsn, is_valid(log.run, point.time_ms)),
+            None => (base.lsn, base.purpose != Purpose::Base && !is_future(point.time_ms, now_ms)),
+        };
+        if is_dated {
+            return point.time_ms;
+        }
+        let parts = self.parts();
+        let runs = parts.iter().filter(|run| run.history == base.history);
+        let logged = runs.flat_map(|run| [(run.id, run.start), (run.id, run.head)]);
+        let logged = logged.filter(|(run, mark)| mark.lsn <= lsn && is_valid(*run, mark.time_ms));
+        let backups = self.root.backups.iter().filter(|it| {
+            it.purpose != Purpose::Base
+                && it.history == base.history
+                && it.lsn <= lsn
+                && !is_future(it.taken_ms, now_ms)
+        });
+        let times = logged.map(|(_, mark)| mark.time_ms).chain(backups.map(|it| it.taken_ms));
+        times.max().unwrap_or(0)
+    }
+
+    /// Refuses `time_ms` if the log object that covers it may have been dated by a clock that was
+    /// ahead. Writes that were acknowledged before `time_ms` would then carry later dates.
+    pub(crate) async fn check_date(
+        &self,
+        part: &Run,
+        (number, summary, changes): (u64, &Summary, &[Change]),
+        time_ms: u64,
+    ) -> Result<()> {
+        let previous = match number > part.start.next {
+            true => unless_lost(self.repository.summary(number - 1).await)?.ok(),
+            false => None,
+        };
+        let before_ms = previous.map_or(part.start.time_ms, |it| it.until_ms);
+        let dates = || changes.iter().map(|it| it.time_ms).chain([before_ms, summary.until_ms]);
+        let from_ms = dates().filter(|it| *it <= time_ms).max().unwrap_or(time_ms);
+        let to_ms = dates().filter(|it| *it >= time_ms).min().unwrap_or(time_ms);
+        let (head_ms, now_ms) =
+            (self.head_ms(part.id).unwrap_or(0), self.repository.target.host.now_ms());
+        let limit_ms = self.limits().get(&part.id).map_or(now_ms, |it| now_ms.min(*it));
+        let is_other_engine = previous.is_some_and(|it| it.epoch != summary.epoch);
+        let has_leapt = match is_other_engine {
+            true => is_future(head_ms, limit_ms) && to_ms - from_ms >= head_ms - limit_ms,
+            false => !summary.is_steady && to_ms - from_ms > SILENCE_MAX_MS,
+        };
+        let is_ahead = summary.is_steady
+            && self.runs.last().is_some_and(|run| run.id == part.id)
+            && summary.epoch == self.head_epoch
+            && is_future(head_ms, now_ms);
+        let cause = if is_ahead {
+            format!(
+                "the log ends at {}, which is in the future, so the clock of this machine or of the \
+                 volume's engine is wrong; correct that clock, or restore the newest state",
+                show(head_ms)
+            )
+        } else if has_leapt {
+            format!(
+                "the dates in the log leap from {} to {}, so the engine's clock may have been wrong; \
+                 restore the first of these times, or the newest state",
+                show(from_ms),
+                show(to_ms)
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::NotRestorable(cause))
+    }
+}
+
+fn show(time_ms: u64) -> String {
+    let at = i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    at.map_or_else(|| time_ms.to_string(), |at| format!("{at:.3}"))
+}
