@@ -3,6 +3,7 @@
 use super::backups::intact_backups;
 use super::failure::{Checked, eventually, require};
 use super::model::now_ms;
+use super::scenario::EVENT_TENANT;
 use super::site::{NONE, Site, items, number};
 use super::tenant::Tenant;
 use super::volume::serial;
@@ -74,7 +75,7 @@ impl World<'_> {
     /// Makes clocks jump ahead and behind, in a random order.
     pub(super) async fn jump_clocks(&self) -> Checked {
         let first = if self.random.one_in(2) { 1 } else { -1 };
-        let mut tenant = [Tenant::new(self, 0, serial().into())];
+        let mut tenant = [Tenant::new(self, EVENT_TENANT, serial().into())];
         self.each(&mut tenant, async |tenant| {
             tenant.prepare_for_jumps().await?;
             for sign in [first, -first] {

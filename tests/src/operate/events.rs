@@ -18,7 +18,8 @@ impl World<'_> {
         println!("  event: {event:?}");
         match event {
             Event::Nothing => Ok(()),
-            Event::Recover(site) => self.recover(&self.sites[site], tenants).await,
+            Event::RecoverEast => self.recover(&self.sites[0], tenants).await,
+            Event::RecoverWest => self.recover(&self.sites[1], tenants).await,
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
             Event::BorrowDisk => self.operate_during(tenants, 0, self.borrow_disk()).await,
             Event::LoseQuorum => self.lose_quorum().await,

@@ -1,6 +1,7 @@
 //! The record of a campaign: its commands, its failures and its counts.
 
 use super::failure::Failure;
+use super::scenario::EVENT_TENANT;
 use super::{DAY_S, Scenario, coverage};
 use crate::{Error, Result};
 use std::cell::RefCell;
@@ -111,7 +112,8 @@ impl Journal {
         let (lines, volume) = (self.lines.borrow(), tenant.map(|it| it.1));
         let summary = format!("{}: {failure}", volume.unwrap_or("campaign"));
         self.trace(volume, &format!("FAILED {summary}"));
-        let only = tenant.map(|it| format!(" --tenant {}", it.0)).unwrap_or_default();
+        let only = tenant.filter(|it| it.0 != EVENT_TENANT);
+        let only = only.map(|it| format!(" --tenant {}", it.0)).unwrap_or_default();
         eprintln!("FAILED {summary}\nrepeat it with: {}{only}", self.rerun);
         self.failures.borrow_mut().push(summary);
         if tenant.is_some() {

@@ -124,7 +124,7 @@ async fn phases(
         let faults = async {
             // The stress client takes no snapshots before a recovery of its cluster, because its
             // model does not cover a rollback of the catalogue.
-            let nodes = async { Ok(stress.inject(&phase, event != Event::Recover(0)).await?) };
+            let nodes = async { Ok(stress.inject(&phase, event != Event::RecoverEast).await?) };
             tokio::try_join!(
                 nodes,
                 world.inject(&phase),

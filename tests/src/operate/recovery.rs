@@ -22,7 +22,11 @@ const VACATE_PAUSE: Duration = Duration::from_secs(2);
 impl World<'_> {
     /// Exports the catalogue at a random time of the phase, if `event` will need that.
     pub(super) async fn export(&self, event: Event, phase: &Phase) -> Checked {
-        let Event::Recover(site) = event else { return Ok(()) };
+        let site = match event {
+            Event::RecoverEast => 0,
+            Event::RecoverWest => 1,
+            _ => return Ok(()),
+        };
         tokio::time::sleep(Duration::from_millis(self.random.within(0..phase.lasts_ms))).await;
         let export = eventually(async || {
             let export = self.sites[site].call("export_cluster", &[], NONE).await?;

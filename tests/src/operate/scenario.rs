@@ -9,6 +9,8 @@ use std::path::PathBuf;
 
 /// Enough tenants for their operations to overlap most of the time.
 const TENANTS: u64 = 4;
+/// The number of a tenant that an event creates for itself.
+pub(super) const EVENT_TENANT: u64 = 0;
 /// Enough steps for a promotion in most phases.
 const STEPS_MIN: u64 = 14;
 
@@ -17,9 +19,10 @@ const STEPS_MIN: u64 = 14;
 pub enum Event {
     /// The audit follows at once.
     Nothing,
-    /// Cluster 0 or 1 loses its metadata, and is recovered from an export made during the phase.
-    #[value(skip)]
-    Recover(usize),
+    /// The first cluster loses its metadata, and is recovered from an export made during the phase.
+    RecoverEast,
+    /// The same happens to the second cluster.
+    RecoverWest,
     /// A node is replaced, gets an empty disk, or is drained and restarted.
     Upkeep,
     /// A disk is added, drained and removed.
@@ -89,8 +92,8 @@ impl Scenario {
         let campaign =
             Campaign { paced: true, tight: false, secure: random.one_in(4), ..chaos.campaign };
         let weights = [
-            (3, Event::Recover(0)),
-            (3, Event::Recover(1)),
+            (3, Event::RecoverEast),
+            (3, Event::RecoverWest),
             (2, Event::Upkeep),
             (1, Event::BorrowDisk),
             (1, Event::LoseQuorum),
@@ -118,7 +121,7 @@ impl Scenario {
             _ if phase == 1 && self.previous.is_some() => Event::Upgrade,
             // Recover the unencrypted cluster instead. An old export lacks the keys of newer
             // encrypted volumes, which is a documented loss.
-            Event::Recover(0) if self.campaign.secure => Event::Recover(1),
+            Event::RecoverEast if self.campaign.secure => Event::RecoverWest,
             event => event,
         }
     }

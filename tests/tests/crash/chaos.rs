@@ -62,7 +62,7 @@ fn three_nodes_survive_overlapping_faults() {
 
 #[test]
 fn two_clusters_and_a_bucket_match_the_model() {
-    let events = vec![Event::Recover(1), Event::Nothing];
+    let events = vec![Event::RecoverWest, Event::Nothing];
     let totals = survive(&Scenario {
         campaign: on_five(),
         events,
