@@ -63,7 +63,10 @@ pub fn left_on(disk: &mut dyn Disk) -> Result<InventoriedDisk, InspectError> {
             promised: state.promised,
             last_epoch: state.applied_epoch,
             last: state.applied,
-            doubtful: state.suspect || state.fetched > state.applied || is_damaged,
+            doubtful: state.suspect
+                || state.fetched > state.applied
+                || state.torn != crate::store::Torn::No
+                || is_damaged,
             replica_label: state.replica_label,
             snapshots,
         };

@@ -148,6 +148,8 @@ kinds! {
     Load = 30, FIXED_BODY_MAX, 0;
     /// A frame that carries [`FromReplica::Share`].
     Share = 44, FIXED_BODY_MAX, 0;
+    /// [`catchup::CatchUpResponse::Opened`] with lists of snapshots and reverts.
+    OpenedWithReverts = 54, MAPS_BODY_MAX, 0;
 }
 
 /// The frame kinds that one side of a connection accepts.
@@ -197,8 +199,14 @@ impl KindSet {
     /// The frames that a catch-up source accepts.
     pub const QUESTION: Self = Self::of(&[Kind::Question]);
     /// The frames that a catch-up sink accepts.
-    pub const ANSWER: Self =
-        Self::of(&[Kind::Opened, Kind::OpenedWithMaps, Kind::Slots, Kind::Records, Kind::Failed]);
+    pub const ANSWER: Self = Self::of(&[
+        Kind::Opened,
+        Kind::OpenedWithMaps,
+        Kind::OpenedWithReverts,
+        Kind::Slots,
+        Kind::Records,
+        Kind::Failed,
+    ]);
 
     /// Creates a set of exactly these kinds.
     #[must_use]
@@ -329,7 +337,10 @@ impl Frame {
             Self::Question(_) => Kind::Question,
             Self::Answer(answer) => match answer {
                 CatchUpResponse::Opened(opened) if opened.maps.is_empty() => Kind::Opened,
-                CatchUpResponse::Opened(_) => Kind::OpenedWithMaps,
+                CatchUpResponse::Opened(opened) if opened.maps.reverts.is_empty() => {
+                    Kind::OpenedWithMaps
+                }
+                CatchUpResponse::Opened(_) => Kind::OpenedWithReverts,
                 CatchUpResponse::Slots { .. } => Kind::Slots,
                 CatchUpResponse::Records { .. } => Kind::Records,
                 CatchUpResponse::Failed(_) => Kind::Failed,

@@ -31,7 +31,7 @@ use crate::{
     frame::{Frame, Kind},
     payload::{PIECE_BLOCKS_MAX, PayloadReceiver},
     records,
-    snapshot::SourceMaps,
+    snapshot::{Revert, SourceMaps},
 };
 use holdfast_io::Buf;
 use holdfast_types::{
@@ -66,7 +66,12 @@ pub(crate) fn put(frame: &Frame, into: &mut Vec<u8>, mut payload: impl FnMut(&Bu
         Frame::Answer(CatchUpResponse::Opened(opened)) if opened.maps.is_empty() => {
             serde(opened, into)
         }
-        Frame::Answer(CatchUpResponse::Opened(opened)) => serde(&(opened, &*opened.maps), into),
+        Frame::Answer(CatchUpResponse::Opened(opened)) if opened.maps.reverts.is_empty() => {
+            serde(&(opened, &*opened.maps), into)
+        }
+        Frame::Answer(CatchUpResponse::Opened(opened)) => {
+            serde(&(opened, &*opened.maps, &opened.maps.reverts), into)
+        }
         Frame::Answer(CatchUpResponse::Failed(why)) => serde(why, into),
         Frame::Answer(CatchUpResponse::Slots { slots, next, applied }) => {
             into.number(applied.get());
@@ -269,6 +274,14 @@ pub(crate) fn take(
                 return Err("an empty list of snapshots".to_owned());
             }
             let opened = SourceState { maps: maps.into(), ..opened };
+            return Ok(Frame::Answer(CatchUpResponse::Opened(opened)));
+        }
+        Kind::OpenedWithReverts => {
+            let (opened, maps, reverts): (SourceState, SourceMaps, Vec<Revert>) = value(body)?;
+            if reverts.is_empty() {
+                return Err("an empty list of reverts".to_owned());
+            }
+            let opened = SourceState { maps: SourceMaps { reverts, ..maps }.into(), ..opened };
             return Ok(Frame::Answer(CatchUpResponse::Opened(opened)));
         }
         Kind::Opened => return Ok(Frame::Answer(CatchUpResponse::Opened(value(body)?))),

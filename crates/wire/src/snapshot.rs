@@ -10,6 +10,12 @@ use std::sync::Arc;
 /// The maximum size of a snapshot's label, which fits a WAL frame header and a volume page.
 pub const SNAPSHOT_LABEL_BYTES_MAX: usize = 1024;
 
+/// The number of reverts that a replica remembers, which is what fits its volume page.
+pub const REVERTS_MAX: usize = 16;
+
+/// The first protocol version in which a sink accepts [`SourceMaps::reverts`].
+pub const REVERTS_SINCE: u16 = 7;
+
 /// The epoch of the records that a clone inherits. The clone's first engine has a higher epoch.
 pub const CLONE_EPOCH: Epoch = Epoch::new(1);
 
@@ -146,6 +152,33 @@ pub struct SourceMaps {
     /// The volume's snapshots, and every ancestor of a snapshot or of the head. Parents precede
     /// their children.
     pub frozen: Vec<FrozenMap>,
+    /// The volume's recent reverts, oldest first. If there are any, the frame has a kind of its own.
+    #[serde(skip)]
+    pub reverts: Vec<Revert>,
+}
+
+/// A revert, which is remembered after its snapshot is deleted (ADR 0087).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revert {
+    /// The LSN of the revert's record.
+    pub at: Lsn,
+    /// The LSN of the snapshot that the volume was reverted to.
+    pub to: Lsn,
+    /// That snapshot's [`FrozenMap::since`].
+    pub since: Lsn,
+}
+
+impl Revert {
+    /// Iterates over the revert at `at` and the earlier ones that led to its snapshot, newest first.
+    pub fn chain(reverts: &[Self], mut at: Lsn) -> impl Iterator<Item = Self> {
+        reverts.iter().rev().copied().filter(move |revert| {
+            let is_next = revert.at == at;
+            if is_next {
+                at = revert.since;
+            }
+            is_next
+        })
+    }
 }
 
 /// A frozen map of a catch-up source.
@@ -200,6 +233,12 @@ impl SourceMaps {
             })
         };
         self.since <= applied
+            && self.reverts.len() <= REVERTS_MAX
+            && self.reverts.is_sorted_by(|a, b| a.at < b.at)
+            && self
+                .reverts
+                .iter()
+                .all(|it| it.since < it.to && it.to < it.at && it.at <= self.since)
             && follows(self.parent, self.frozen.len(), applied.next())
             && self.frozen.iter().enumerate().all(|(at, map)| {
                 map.since < map.lsn

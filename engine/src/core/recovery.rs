@@ -104,9 +104,11 @@ impl LogRecovery<'_> {
             });
         let Some((id, best)) = best else { unreachable!("a quorum has a member") };
         // Every applied record is committed (invariant I7), so the commit LSN can start at the
-        // highest applied LSN.
+        // highest LSN that a member or its catch-up source has applied. A member that is crossing a
+        // revert relies on this, because it needs a source that applies the revert.
         let applied = self.members.iter().filter_map(|member| member.promise.as_ref());
-        let applied = applied.map(|promise| promise.applied_lsn).max().unwrap_or(Lsn::ZERO);
+        let applied =
+            applied.map(|it| it.applied_lsn.max(it.fetched_lsn)).max().unwrap_or(Lsn::ZERO);
         if best.last_lsn < best.fetched_lsn || best.last_lsn < self.log.commit() {
             let held = best.fetched_lsn.max(self.log.commit());
             let last = best.last_lsn;

@@ -210,6 +210,7 @@ impl Puller {
                 self.whole_slot_sources.push(self.filling_from);
                 self.fail_source(&error.to_string(), now_ms);
             }
+            FillError::AwaitsOrigin => self.fail_source(&error.to_string(), now_ms),
             FillError::Malformed(cause) => self.fail_source(cause, now_ms),
             FillError::Refused(refusal @ (Refusal::Full | Refusal::Mismatch { .. })) => {
                 self.fail_source(&refusal.to_string(), now_ms);

@@ -399,8 +399,8 @@ pub struct VolumeReport {
     pub commit_lsn: Lsn,
     /// The highest LSN applied to the slot store.
     pub applied_lsn: Lsn,
-    /// The slot store may hold slots fetched from a peer that are as new as this LSN. It exceeds
-    /// `applied_lsn` while a catch-up is unfinished.
+    /// The replica is incomplete until its log reaches this LSN. It exceeds `applied_lsn` while a
+    /// catch-up is unfinished, and from a reset until the replica has its lost records again.
     pub fetched_lsn: Lsn,
     /// First LSN of each epoch.
     pub epochs: Vec<EpochSpan>,

@@ -21,7 +21,7 @@ use super::{
     write::space::SlotReservations,
     write::wal_queue::{OutboxItem, WalQueue},
 };
-use crate::store::VolumeState;
+use crate::store::{Torn, VolumeState};
 use holdfast_types::{
     Epoch, HistoryId, Lsn, VolumeId,
     mutant::{self, Mutant},
@@ -401,7 +401,7 @@ fn promise(replicas: &ReplicaTable, at: VolIx, epoch: Epoch) -> Result<Promise, 
         last_lsn,
         epochs: log.epochs().iter().filter(|span| span.first <= last_lsn).copied().collect(),
         applied_lsn: log.applied(),
-        fetched_lsn: volume.fetched,
+        fetched_lsn: volume.fetched.max(volume.skips_to),
         blocks: log.blocks_at(last_lsn),
         // The replica server tracks the leases and fills this in.
         lease_owed_ms: 0,
@@ -423,6 +423,9 @@ pub(super) fn blank_state(new: &NewVolume) -> VolumeState {
         encrypted: new.encrypted,
         applied: Lsn::ZERO,
         fetched: Lsn::ZERO,
+        base: None,
+        reverts: Vec::new(),
+        torn: Torn::No,
         applied_epoch: Epoch::ZERO,
         promised: Epoch::ZERO,
         suspect: false,

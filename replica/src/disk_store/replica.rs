@@ -4,10 +4,11 @@ use super::{
     cache::VolumeTotals,
     index::SlotIndex,
     log::{LogTransition, VolumeLog},
-    rebuild::pass::SinkPass,
+    rebuild::pass::{SinkPass, SinkTimes},
     record::LogRecord,
     snapshot::pending::PendingOps,
 };
+use crate::store::Torn;
 use holdfast_types::{
     Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -34,6 +35,7 @@ pub(super) struct Replica {
     pub(super) snapshot_ops: PendingOps,
     /// The map that a catch-up from a source with snapshots is filling.
     pub(super) pass: SinkPass,
+    pub(super) sink_times: SinkTimes,
     pub(super) suspect: bool,
     /// Whether the replica was abandoned because of a damaged map page (see `lost_map`).
     pub(super) map_lost: bool,
@@ -53,6 +55,10 @@ pub(super) struct Replica {
     pub(super) fetched: Lsn,
     /// A lower bound on the value of `fetched` in the last durable checkpoint.
     pub(super) fetched_stored: Lsn,
+    /// The LSN of the last revert that a catch-up has taken the head across. The log accepts no
+    /// record until it has jumped that far.
+    pub(super) skips_to: Lsn,
+    pub(super) torn: Torn,
     /// The replica's label ([`super::DiskStore::set_replica_label`]).
     pub(super) replica_label: Arc<[u8]>,
     /// The charge of the replica's unapplied records.
@@ -82,6 +88,7 @@ impl Replica {
             index: SlotIndex::default(),
             snapshot_ops: PendingOps::default(),
             pass: SinkPass::None,
+            sink_times: SinkTimes::default(),
             suspect: false,
             map_lost: false,
             floored: true,
@@ -91,6 +98,8 @@ impl Replica {
             deleted: None,
             fetched: Lsn::ZERO,
             fetched_stored: Lsn::ZERO,
+            skips_to: Lsn::ZERO,
+            torn: Torn::No,
             replica_label: Arc::default(),
             totals: VolumeTotals::default(),
             held_until_ms: None,
@@ -103,6 +112,21 @@ impl Replica {
     /// fetched slot is newer than `at`, because the slot then contains later writes.
     pub(super) fn is_exact_at(&self, at: Lsn) -> bool {
         self.fetched <= at || self.fetched <= self.log.applied()
+    }
+
+    /// Whether the head is past a revert that the log has not reached.
+    pub(super) fn is_crossing(&self) -> bool {
+        self.skips_to > self.log.applied()
+    }
+
+    /// Returns the LSN that the log must reach before the slots are known to agree with it.
+    pub(super) fn complete_at(&self) -> Lsn {
+        let torn = match self.torn {
+            Torn::No => Lsn::ZERO,
+            Torn::Unknown => self.log.last().next(),
+            Torn::Upto(lsn) => lsn,
+        };
+        self.fetched.max(self.skips_to).max(torn)
     }
 
     /// Returns the newest LSN that a read at `at` sees.
@@ -130,7 +154,7 @@ impl Replica {
             durable_lsn: self.log.durable(),
             commit_lsn: self.log.commit().min(self.log.last()),
             applied_lsn: self.log.applied(),
-            fetched_lsn: self.fetched,
+            fetched_lsn: self.complete_at(),
             epochs: self.log.epochs().to_vec(),
             suspect: self.suspect,
             map_lost: self.map_lost,

@@ -84,6 +84,7 @@ impl DiskStore {
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);
         self.replicas.end_old_holds(now_ms);
+        self.controller().review_torn();
         self.peers.awaited.end_old_tracking(&mut self.replicas, now_ms);
         for id in self.creditor().blocking_holds() {
             self.replicas.end_hold(id);

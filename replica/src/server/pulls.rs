@@ -364,6 +364,10 @@ impl ReplicaServer {
                 PullerAction::Done(result) => {
                     let by = self.pulls.pulls.get(&replica_key).and_then(|pull| pull.by);
                     let level = result.as_ref().ok().copied();
+                    if let (Err(CatchUpError::Full), Some(disk_store)) = (&result, &mut disk_store)
+                    {
+                        disk_store.release_fetched(replica_key.1);
+                    }
                     self.end_pull(replica_key, result, now_ms);
                     if let (Some(conn), Some(level), Some(disk_store)) =
                         (by, level, &mut disk_store)

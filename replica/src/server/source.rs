@@ -7,7 +7,9 @@ use holdfast_types::{DiskId, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::{
     Refusal,
     catchup::{CatchUpRequest, CatchUpResponse, PARTIAL_SLOTS_SINCE},
+    snapshot::REVERTS_SINCE,
 };
+use std::sync::Arc;
 
 /// Maximum number of remote replicas that one disk serves at a time. Each reply holds up to 4 MiB.
 pub(super) const SOURCES_MAX: usize = 16;
@@ -20,8 +22,8 @@ pub(super) struct SourceConn {
     pub(super) volume: VolumeId,
     pub(super) disk: DiskId,
     from: NodeId,
-    /// Whether the sink runs a release that needs whole slots and fetches until no record is left.
-    is_legacy: bool,
+    /// The protocol version that both nodes speak.
+    protocol: u16,
     /// The LSN that the sink was told to reach.
     settle: Lsn,
     /// Whether a request is outstanding.
@@ -30,14 +32,7 @@ pub(super) struct SourceConn {
 
 impl SourceConn {
     pub(super) fn new(volume: VolumeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
-        Self {
-            volume,
-            disk,
-            from,
-            is_legacy: protocol < PARTIAL_SLOTS_SINCE,
-            settle: LSN_MAX,
-            asked: false,
-        }
+        Self { volume, disk, from, protocol, settle: LSN_MAX, asked: false }
     }
 }
 
@@ -73,7 +68,9 @@ impl ReplicaServer {
         if let CatchUpRequest::Open { settle, .. } = question {
             source.settle = settle;
         }
-        let SourceConn { volume, is_legacy, settle, .. } = *source;
+        let SourceConn { volume, protocol, settle, .. } = *source;
+        // A legacy sink needs whole slots.
+        let is_legacy = protocol < PARTIAL_SLOTS_SINCE;
         assert_eq!(source.disk, disk_store.disk_id(), "the connection belongs to another disk");
         if std::mem::replace(&mut source.asked, true) {
             return self.violation(
@@ -146,7 +143,12 @@ impl ReplicaServer {
         let Some(AcceptedConn::Source(source)) = self.conns.get_mut(&conn) else { return };
         source.asked = false;
         let answer = match answer {
-            Event::SourceOpened { result, .. } => result.map(CatchUpResponse::Opened),
+            Event::SourceOpened { result, .. } => result.map(|mut opened| {
+                if source.protocol < REVERTS_SINCE {
+                    Arc::make_mut(&mut opened.maps).reverts.clear();
+                }
+                CatchUpResponse::Opened(opened)
+            }),
             Event::SourceSlots { result, .. } => {
                 result.map(|(slots, next, applied)| CatchUpResponse::Slots { slots, next, applied })
             }

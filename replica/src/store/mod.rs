@@ -67,7 +67,7 @@ pub(crate) use redirect::{PhysBlock, REDIRECTS_MAX, Redirect, Redirects};
 pub(crate) use space::PhysRun;
 pub use volume::REPLICA_LABEL_BYTES_MAX;
 pub use volume::VOLUMES_MAX as REPLICAS_PER_DISK_MAX;
-pub(crate) use volume::VolumeState;
+pub(crate) use volume::{Torn, VolumeState};
 
 use self::{
     block_pool::BlockPool,

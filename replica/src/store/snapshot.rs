@@ -4,12 +4,12 @@
 //! except hiding a map.
 
 use super::{
-    NotReady, SlotStore, VolumeState,
+    NotReady, SlotStore, Torn, VolumeState,
     forest::{Frozen, Lineage, MapId, Residency, Retention},
     volume::StoredReplica,
 };
 use holdfast_types::{HistoryId, Lsn, SnapshotId, VolumeId};
-use holdfast_wire::snapshot::{FrozenMap, SnapshotReport, SourceMaps};
+use holdfast_wire::snapshot::{FrozenMap, Revert, SnapshotReport, SourceMaps};
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 /// How long a catch-up's use of a frozen map keeps the collector away. It exceeds the time that a
@@ -33,7 +33,8 @@ impl SlotStore {
         entry.lineage.family
     }
 
-    /// Returns the LSN of a head's last revert, or of the snapshot that it was cloned from.
+    /// Returns the LSN of a head's last revert, or of the snapshot that it was cloned from. It is
+    /// above the applied LSN while a catch-up takes the head across that revert.
     pub(crate) fn since(&self, volume: VolumeId) -> Lsn {
         self.volumes.named(volume).map_or(Lsn::ZERO, |head| head.lineage.since)
     }
@@ -85,6 +86,11 @@ impl SlotStore {
         self.volumes.has_index(true)
     }
 
+    /// Whether the disk's current format has room for another head.
+    pub(crate) fn can_add_head(&self) -> bool {
+        self.volumes.has_index(self.has_snapshots)
+    }
+
     /// Freezes a head as `map`, whose `parent` is ignored. A replica's head continues below the
     /// frozen map, and a staging head becomes it. The map is listed as a snapshot if it belongs to
     /// the head's volume, and is kept as an origin otherwise.
@@ -117,6 +123,9 @@ impl SlotStore {
             blocks: map.blocks,
             applied: map.lsn,
             fetched: Lsn::ZERO,
+            base: None,
+            reverts: Vec::new(),
+            torn: Torn::No,
             epochs: Vec::new(),
             replica_label: map.label.as_deref().unwrap_or_default().into(),
             ..entry.state.clone()
@@ -237,6 +246,58 @@ impl SlotStore {
         self.volumes.register(index);
         self.volumes.dirty.insert(index);
         self.scan_for_folds(index);
+    }
+
+    /// Replaces a replica's head with a new one, below a prepared frozen map or empty.
+    ///
+    /// # Panics
+    /// Unless the replica is here and [`Self::can_add_map`] holds.
+    pub(crate) fn replace_head(
+        &mut self,
+        volume: VolumeId,
+        origin: Option<SnapshotId>,
+        since: Lsn,
+    ) {
+        self.add_staging(volume, origin);
+        self.switch_to_staging(volume, since);
+    }
+
+    /// Empties the head of a replica that has applied no record, and forgets what it has fetched.
+    /// Unlike a fork, this does not change the disk's format.
+    ///
+    /// # Panics
+    /// During a checkpoint, or unless [`Self::can_add_head`] holds.
+    pub(crate) fn clear_head(&mut self, volume: VolumeId) {
+        let Some(state) = self.volume(volume).cloned() else { return };
+        assert!(self.checkpoint.is_none(), "a head cannot be replaced during a checkpoint");
+        self.remove_head(MapId::Head(volume));
+        self.volumes.add(StoredReplica::new(VolumeState {
+            fetched: Lsn::ZERO,
+            base: None,
+            ..state
+        }));
+    }
+
+    /// Performs the revert at `at` to a prepared snapshot, and remembers it.
+    pub(crate) fn revert(&mut self, volume: VolumeId, id: SnapshotId, at: Lsn) {
+        self.replace_head(volume, Some(id), at);
+        let snapshot = self.volumes.named(MapId::Frozen(id));
+        let revert =
+            snapshot.map(|it| Revert { at, to: it.state.applied, since: it.lineage.since });
+        if let Some((state, revert)) = self.volume_mut(volume).zip(revert) {
+            state.add_revert(revert);
+        }
+    }
+
+    /// Records that a catch-up takes a head, which has every change up to `base`, across the revert
+    /// at `since`.
+    pub(crate) fn cross_revert(&mut self, volume: VolumeId, base: Lsn, since: Lsn) {
+        let Some(index) = self.volumes.index(volume) else { return };
+        self.enable_snapshots();
+        self.volumes.dirty.insert(index);
+        if let Some(head) = self.volumes.get_mut(index) {
+            (head.state.base, head.lineage.since) = (Some(base), since);
+        }
     }
 
     /// Keeps a frozen map from being collected for a while, even if it is deleted. Otherwise a
@@ -426,9 +487,11 @@ impl SlotStore {
             })
         };
         SourceMaps {
-            since: self.since(volume),
+            // A head that is crossing a revert serves no slots, and its LSN would be out of range.
+            since: self.since(volume).min(applied),
             parent: parent(head).and_then(position),
             frozen: positions.keys().filter_map(describe).collect(),
+            reverts: self.volume(volume).map(|it| it.reverts.clone()).unwrap_or_default(),
         }
     }
 }

@@ -20,6 +20,9 @@
 //!  168 pages                 8
 //!  176 collector's cursor    8   plus one; zero before the collector begins
 //!  184 retention             1   0 listed, 1 origin, 2 hidden
+//! 2240 reverts         16 × 24   LSN, snapshot's LSN, snapshot's since; oldest first, then zeroes
+//! 2624 head's base           8   plus one; zero: there is none
+//! 2632 torn LSN              8   zero: none; 2^64 − 1: unknown. These three only with at most 131 spans
 //! 2640 redirected blocks     8   only with flag 64, which leaves room for 156 spans
 //! 2656 block counts         16   owned 8, dropped 8, each plus 2^48; only with at most 157 spans
 //! 2672 family               16   this and the next two fields only with a lineage, which leaves
@@ -39,6 +42,7 @@ use super::{
     tree::{HEIGHT_MAX, PageTree},
 };
 use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::{REVERTS_MAX, Revert};
 use std::sync::Arc;
 
 /// Number of epoch spans in a volume page. Older ones are dropped (see [`VolumeState::epochs`]).
@@ -57,6 +61,11 @@ const LINEAGE_AT: usize = FETCHED_AT - LINEAGE_SPANS * SPAN_BYTES;
 const SPANS_WITH_COUNTS_MAX: usize = EPOCH_SPANS_MAX - LINEAGE_SPANS - 1;
 const COUNTS_AT: usize = LINEAGE_AT - SPAN_BYTES;
 const REDIRECTED_AT: usize = COUNTS_AT - SPAN_BYTES;
+const TORN_AT: usize = REDIRECTED_AT - 8;
+const BASE_AT: usize = TORN_AT - 8;
+const REVERT_BYTES: usize = 24;
+const REVERTS_AT: usize = BASE_AT - REVERTS_MAX * REVERT_BYTES;
+const SPANS_WITH_REVERTS_MAX: usize = (REVERTS_AT - SPANS_AT) / SPAN_BYTES;
 const REPLICA_LABEL_AT: usize = FETCHED_AT + 8;
 const REPLICA_LABEL_TEXT_AT: usize = REPLICA_LABEL_AT + 2;
 /// Maximum size of a replica label, which takes the rest of the volume page.
@@ -70,6 +79,18 @@ const FLAG_FROZEN: u32 = 32;
 const FLAG_REDIRECTED: u32 = 64;
 const FLAGS_END: u32 = 128;
 const _: () = assert!(holdfast_wire::snapshot::SNAPSHOT_LABEL_BYTES_MAX <= REPLICA_LABEL_BYTES_MAX);
+
+/// How far the slots of a replica that was reset may be ahead of its log. An interrupted apply pass
+/// may have overwritten them with records that the log then lost (ADR 0087).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Torn {
+    #[default]
+    No,
+    /// The replica has not learned how far the lost records may reach.
+    Unknown,
+    /// The records up to this LSN rewrite every such block.
+    Upto(Lsn),
+}
 
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +110,11 @@ pub(crate) struct VolumeState {
     /// Slots that a catch-up fetched may be as new as this LSN. It is persisted no later than the
     /// first such slot.
     pub(crate) fetched: Lsn,
+    /// While a catch-up takes the head across a revert, the head has every change up to this LSN.
+    pub(crate) base: Option<Lsn>,
+    /// The newest reverts up to `applied`, oldest first, and at most [`REVERTS_MAX`].
+    pub(crate) reverts: Vec<Revert>,
+    pub(crate) torn: Torn,
     /// Epoch of the record at `applied`.
     pub(crate) applied_epoch: Epoch,
     /// Highest epoch promised.
@@ -110,6 +136,33 @@ impl VolumeState {
     fn stored_epochs(&self, max: usize) -> &[EpochSpan] {
         let end = self.epochs.partition_point(|span| span.first <= self.applied);
         &self.epochs[end.saturating_sub(max)..end]
+    }
+
+    /// Remembers a revert. A full list first forgets those that the head does not descend from.
+    pub(super) fn add_revert(&mut self, revert: Revert) {
+        if self.reverts.len() == REVERTS_MAX {
+            let is_dead =
+                |old: &Revert| Revert::chain(&self.reverts, revert.since).all(|it| it != *old);
+            let forgotten = self.reverts.iter().position(is_dead).unwrap_or(0);
+            self.reverts.remove(forgotten);
+        }
+        self.reverts.push(revert);
+    }
+
+    /// Encodes the fields that only a catch-up needs. Returns whether any is set.
+    fn encode_catch_up(&self, page: &mut [u8]) -> bool {
+        let lsns = self.reverts.iter().flat_map(|it| [it.at, it.to, it.since]);
+        for (at, lsn) in (REVERTS_AT..BASE_AT).step_by(8).zip(lsns) {
+            put(page, at, &lsn.get().to_le_bytes());
+        }
+        put(page, BASE_AT, &self.base.map_or(0, |lsn| lsn.get() + 1).to_le_bytes());
+        let torn = match self.torn {
+            Torn::No => 0,
+            Torn::Unknown => u64::MAX,
+            Torn::Upto(lsn) => lsn.get(),
+        };
+        put(page, TORN_AT, &torn.to_le_bytes());
+        !self.reverts.is_empty() || self.base.is_some() || torn != 0
     }
 }
 
@@ -207,6 +260,9 @@ impl StoredReplica {
             spans_max = SPANS_WITH_COUNTS_MAX - 1;
             put(page, REDIRECTED_AT, &self.redirected.to_le_bytes());
         }
+        if state.encode_catch_up(page) {
+            spans_max = SPANS_WITH_REVERTS_MAX;
+        }
         if let Some(frozen) = &self.frozen {
             flags |= FLAG_FROZEN;
             spans_max = 0;
@@ -243,7 +299,9 @@ impl StoredReplica {
         let spans = u32_at(page, 140) as usize;
         let replica_label = usize::from(u16_at(page, REPLICA_LABEL_AT));
         let redirected = if flags & FLAG_REDIRECTED == 0 { 0 } else { u64_at(page, REDIRECTED_AT) };
+        let catch_up = |at| if spans <= SPANS_WITH_REVERTS_MAX { u64_at(page, at) } else { 0 };
         if spans > EPOCH_SPANS_MAX
+            || (REVERTS_AT..TORN_AT).step_by(8).any(|at| catch_up(at) >= COUNTER_MAX)
             || redirected >> NUMBER_BITS != 0
             || replica_label > REPLICA_LABEL_BYTES_MAX
             || !(1..=HEIGHT_MAX).contains(&height)
@@ -271,6 +329,10 @@ impl StoredReplica {
                 first: Lsn::new(u64_at(at, 8)),
             })
             .collect();
+        let revert = |first: usize| {
+            let [at, to, since] = [0, 8, 16].map(|offset| Lsn::new(catch_up(first + offset)));
+            (at > Lsn::ZERO).then_some(Revert { at, to, since })
+        };
         let root = PageRef::decode(&page[120..140]);
         let lineage = match flags & FLAG_LINEAGE {
             0 => Lineage::root(volume),
@@ -296,6 +358,13 @@ impl StoredReplica {
                 encrypted: flags & FLAG_ENCRYPTED != 0,
                 applied: Lsn::new(u64_at(page, 88)),
                 fetched: Lsn::new(u64_at(page, FETCHED_AT)),
+                base: catch_up(BASE_AT).checked_sub(1).map(Lsn::new),
+                reverts: (REVERTS_AT..BASE_AT).step_by(REVERT_BYTES).map_while(revert).collect(),
+                torn: match catch_up(TORN_AT) {
+                    0 => Torn::No,
+                    COUNTER_MAX.. => Torn::Unknown,
+                    lsn => Torn::Upto(Lsn::new(lsn)),
+                },
                 applied_epoch: Epoch::new(u64_at(page, 96)),
                 promised: Epoch::new(u64_at(page, 104)),
                 suspect: flags & FLAG_SUSPECT != 0,

@@ -7,17 +7,17 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// The pattern that the test writes and then searches for on the disk.
-const MARK: [u8; 16] = *b"one byte differs";
+pub(super) const MARK: [u8; 16] = *b"one byte differs";
 const LEN: usize = 4096;
 
 /// Returns the offsets of the pattern in a file.
-fn find(file: &Path) -> Vec<u64> {
+pub(super) fn find(file: &Path) -> Vec<u64> {
     let bytes = std::fs::read(file).unwrap();
     let at = bytes.windows(MARK.len()).enumerate().filter(|(_, window)| *window == MARK);
     at.map(|(at, _)| at as u64).collect()
 }
 
-fn flip(file: &Path, at: u64) {
+pub(super) fn flip(file: &Path, at: u64) {
     let file = OpenOptions::new().read(true).write(true).open(file).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();

@@ -1,8 +1,9 @@
 //! A volume permanently loses a majority of its replicas, and is recovered from a survivor. Old
 //! replicas that return later must not affect it.
 
+use super::corrupt::{MARK, find, flip};
 use super::volume::{accept_loss, read, replica_ids, replicas, wait_healthy, write};
-use crate::support::{block_on, demo_cluster};
+use crate::support::{block_on, demo_cluster, nbd};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use holdfast_tests::verify::{Client, Load};
 use serde_json::Value;
@@ -140,6 +141,31 @@ fn writes_lost_in_a_recovery_do_not_return_with_their_nodes() {
     assert!(code == 0 && report["verdict"] == "identical", "{report:#}");
     cluster.attach(lost).unwrap();
     assert_eq!(read(cluster, lost, 0..12), [1, 1, 1, 1, 1, 1, 3, 3, 3, 3, 0, 0]);
+}
+
+/// Release 0.6 could reset a replica with blocks that differ from their checksums, and left no mark.
+#[test]
+fn a_replica_outside_the_set_is_recovered_from_only_if_its_blocks_are_intact() {
+    let cluster = &demo_cluster(Setup::three().with(["--shrink-after-ms", "1000"]));
+    cluster.attach(1).unwrap();
+    let mut data = vec![0; LEN];
+    data[..MARK.len()].copy_from_slice(&MARK);
+    assert_eq!(nbd(cluster, 1, VOLUME).write(9 * LEN as u64, &data), 0);
+    cluster.wait_healthy(1).unwrap();
+    cluster.wait_applied(1, COME_UP_MAX).unwrap();
+    cluster.stop(0).unwrap();
+    let has_left = |replica: &Value| replica["node"] == "node1" && replica["voter"] == false;
+    cluster.until_volume(1, |volume| replicas(volume).iter().any(has_left));
+    lose_disks(cluster, cluster.root());
+    cluster.start(0).unwrap();
+    cluster.until_at(0, "volume recover demo", |it| it["needed"] == true && it["best"].is_string());
+
+    let file = cluster.dir(0).join("disk/data");
+    let [at] = find(&file)[..] else { panic!("expected one copy of the block") };
+    flip(&file, at);
+    accept_loss(cluster, 0, "node1").exits(1, "its block 9 fails its checksum");
+    flip(&file, at);
+    accept_loss(cluster, 0, "node1").exits(0, "continues from the replica on node1");
 }
 
 /// A volume's only replica has a damaged log. Recovery keeps the intact part.

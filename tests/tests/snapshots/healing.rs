@@ -71,6 +71,39 @@ fn a_rebuild_and_a_drain_carry_snapshots_and_clones_and_keep_their_sharing() {
 }
 
 #[test]
+fn a_replica_that_missed_a_revert_catches_up_without_room_for_a_second_copy() {
+    let rig =
+        CliCluster::prepare(nodes(3).with(["--capacity", "40MiB", "--shrink-after-ms", "1000"]));
+    rig.serve(24 * MIB);
+    let mut live = pattern(1, 24 * MIB);
+    for (nth, data) in live.chunks(MIB).enumerate() {
+        assert_eq!(rig.connect(0, VOLUME).write((nth * MIB) as u64, data), 0);
+    }
+    for (round, deletes) in [true, false].into_iter().enumerate() {
+        rig.wait_healthy(0).unwrap();
+        rig.wait_applied(0, COME_UP_MAX).unwrap();
+        rig.stop(2).unwrap();
+        rig.run("snapshot create demo before");
+        rig.change(0, VOLUME, &mut live.clone(), 3);
+        rig.run("volume detach demo");
+        rig.run("snapshot revert demo@before --accept-data-loss");
+        if deletes {
+            rig.run("snapshot delete demo@before");
+        }
+        rig.attach(0).unwrap();
+        rig.change(0, VOLUME, &mut live, round);
+        let has_applied = |it: &&Value| it["lag"] == 0 && it["applied_lsn"] == it["last_lsn"];
+        rig.until("volume show demo", |it| {
+            it["replicas"].as_array().unwrap().iter().filter(has_applied).count() == 2
+        });
+        rig.start_with(2, &[]).unwrap();
+        rig.identical(0).unwrap();
+    }
+    rig.check(0, VOLUME, &live);
+    rig.inspect();
+}
+
+#[test]
 fn a_clone_starts_although_half_of_its_first_members_are_never_created() {
     let rig = CliCluster::start(nodes(3));
     rig.run("node cordon node3");

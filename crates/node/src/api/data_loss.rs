@@ -19,9 +19,11 @@ pub(super) struct SurvivingReplica {
 
 impl SurvivingReplica {
     /// The last record that a recovery from this replica would keep, or `None` if it is unusable.
-    fn recoverable(&self) -> Option<LogEnd> {
-        let usable = self.found.as_ref().ok().filter(|found| !found.mixed);
-        usable.map(|found| found.recoverable)
+    pub(super) fn recoverable(&self) -> Option<LogEnd> {
+        let found = self.found.as_ref().ok()?;
+        // A rebuild that has not stored any record yet leaves an empty replica, even of a clone.
+        let is_blank = !self.voter && found.recoverable.lsn == Lsn::ZERO;
+        (!found.mixed && !is_blank).then_some(found.recoverable)
     }
 
     /// Whether the replica's log is reliable evidence of which records were committed.
@@ -87,6 +89,9 @@ pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Opti
             "the writes that the replica on {} holds up to record {} of epoch {}",
             better.node, end.lsn, end.epoch
         ));
+    }
+    if copy.found.as_ref().is_ok_and(|found| found.damaged) {
+        lost.push("any block that the lost part of its log had begun to overwrite".to_owned());
     }
     // No survivor knows how many writes the others acknowledged while this replica was offline.
     let unknown = "an unknown number of writes, at worst all since this replica last had contact with the others";
@@ -187,6 +192,12 @@ mod tests {
         assert_eq!(best(&equal).unwrap().node, "node6", "the first replica wins a tie");
         assert!(best(&[mixed.clone(), away.clone()]).is_none());
         assert!(loss(&mixed, &all).is_none() && loss(&away, &all).is_none());
+    }
+
+    #[test]
+    fn a_rebuild_that_has_stored_no_record_cannot_be_recovered_from() {
+        assert!(best(&[copy(1, false, Some(remains(0, 0, 0)))]).is_none());
+        assert!(best(&[copy(1, true, Some(remains(0, 0, 0)))]).is_some());
     }
 
     #[test]

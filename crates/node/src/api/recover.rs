@@ -7,20 +7,23 @@ use super::{
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
-    peer::ReplicaReport,
+    peer::{PeerQuery, PeerResponse, ReplicaReport},
 };
 use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
 };
+use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
-use holdfast_types::{HistoryId, NodeId};
+use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo};
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::timeout_at};
 
 /// The maximum number of attempts if the volume changes between the survey and the proposal.
 const ATTEMPTS_MAX: usize = 5;
 /// The timeout for the replica to persist the new history, which takes one write.
 const BEGIN_MAX: Duration = Duration::from_secs(20);
+/// How long a recovery may read a replica, which leaves time for the rest of the request.
+const CHECK_MAX: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reports a volume's surviving replicas, and what a recovery from each would lose.
@@ -71,7 +74,7 @@ pub(super) async fn recover(
     }
     errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
     let history = HistoryId::random();
-    let mut attempts = 0;
+    let (mut attempts, check_until) = (0, Instant::now() + CHECK_MAX);
     loop {
         let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
         barrier.map_err(|error| errors::refused(&context.cluster, error))?;
@@ -84,6 +87,7 @@ pub(super) async fn recover(
         let engine = engine(&context.cluster, &volume).await;
         let verdict = assess_loss(&context.cluster, &volume, &copies);
         let kept = choose(&context.cluster, engine, (&verdict, &copies), &recover.from)?;
+        let is_checked = check_blocks(&context.cluster, &volume, kept, check_until).await?;
         let steps = catalogue.recovery_steps(volume.id, kept.at, history);
         let steps = steps.map_err(|rejected| impossible(&context.cluster, kept, rejected))?;
         attempts += 1;
@@ -101,6 +105,9 @@ pub(super) async fn recover(
                 snapshots::check_after_recovery(context, volume.id, &kept.at).await;
                 if catalogue.snapshots_of(volume.id).next().is_some() {
                     notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
+                }
+                if !is_checked {
+                    notice += "; not all of its blocks could be checked, so run `holdfast replica verify`";
                 }
                 if !begun {
                     notice += "; its node has not applied the recovery yet";
@@ -120,6 +127,39 @@ pub(super) async fn recover(
             Err(error) => return Err(errors::refused(&context.cluster, error)),
         }
     }
+}
+
+/// Reads a replica that has left the replica set, and rejects it if a block fails its checksum.
+/// Releases before 0.7 reset a replica without marking it as incomplete, so only its blocks can tell.
+/// Returns `false` if the check could not be completed by `until`.
+async fn check_blocks(
+    cluster: &Cluster,
+    volume: &Volume,
+    kept: &SurvivingReplica,
+    until: Instant,
+) -> Result<bool, ErrorBody> {
+    // A replica that was reset votes again only after it has caught up.
+    let Some(found) = kept.found.as_ref().ok().filter(|_| !kept.voter) else { return Ok(true) };
+    let slots = volume.size_bytes.div_ceil(SLOT_BYTES as u64);
+    for from in (0..slots).step_by(DIGEST_SLOTS as usize).map(SlotNo::new) {
+        let (replica, at, count) = (kept.at.replica, found.commit, DIGEST_SLOTS);
+        let query = PeerQuery::Digest { volume: volume.id, replica, at, from, count };
+        match timeout_at(until.into(), cluster.query(kept.at.node, query, CHECK_MAX)).await {
+            Ok(Ok(PeerResponse::Digest(_))) => {}
+            Ok(Ok(PeerResponse::Corrupt(block))) => {
+                return Err(ErrorBody::new(
+                    ErrorCode::Conflict,
+                    format!(
+                        "the replica on {} had not caught up, and its block {block} fails its checksum",
+                        kept.node
+                    ),
+                    "recover from another replica, or restore a backup",
+                ));
+            }
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
@@ -249,7 +289,7 @@ fn choose<'a>(
             format!("the state of the replica on {} is unknown: {error}", kept.node),
             "start its node, or recover from another replica",
         ),
-        Ok(found) if found.mixed => conflict(
+        Ok(_) if kept.recoverable().is_none() => conflict(
             format!(
                 "the replica on {} was being rebuilt, so its blocks are not consistent with each other",
                 kept.node

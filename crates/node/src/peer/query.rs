@@ -355,7 +355,7 @@ pub(crate) struct SurvivingState {
     pub(crate) commit: Lsn,
     /// Whether the log may have lost acknowledged records.
     pub(crate) damaged: bool,
-    /// Whether an unfinished rebuild has left some blocks newer than the log.
+    /// Whether an unfinished rebuild or a reset may have left blocks newer than `recoverable`.
     pub(crate) mixed: bool,
 }
 
@@ -370,13 +370,14 @@ impl SurvivingState {
             let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
             LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }
         };
+        let recoverable = if held.suspect { held.commit_lsn } else { held.last_lsn };
         Self {
             history: held.history,
             last: end(held.last_lsn),
-            recoverable: end(if held.suspect { held.commit_lsn } else { held.last_lsn }),
+            recoverable: end(recoverable),
             commit: held.commit_lsn,
             damaged: held.suspect,
-            mixed: held.fetched_lsn > held.last_lsn || held.map_lost,
+            mixed: held.fetched_lsn > recoverable || held.map_lost,
         }
     }
 }

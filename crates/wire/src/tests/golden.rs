@@ -88,4 +88,5 @@ ReadDone 6b2bcf31
 Slots 05858f8c
 Load a533c7c0
 Share df9a6905
+OpenedWithReverts 161fd39d
 ";

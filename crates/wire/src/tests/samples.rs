@@ -176,7 +176,12 @@ pub(super) fn samples() -> Vec<Frame> {
         label: Some(vec![1]),
     }];
     let with_maps = SourceState {
-        maps: SourceMaps { since: at, parent: Some(0), frozen }.into(),
+        maps: SourceMaps { since: at, parent: Some(0), frozen, reverts: Vec::new() }.into(),
+        ..opened.clone()
+    };
+    let reverts = vec![crate::snapshot::Revert { at, to: lsn(2), since: lsn(1) }];
+    let with_reverts = SourceState {
+        maps: SourceMaps { since: at, reverts, ..SourceMaps::default() }.into(),
         ..opened.clone()
     };
     let ops = [
@@ -221,6 +226,7 @@ pub(super) fn samples() -> Vec<Frame> {
     let share = DiskShare { depth: Some(800), background_bytes_per_s: Some(16 << 20) };
     all.push(Frame::ToReplica(ToReplica::Load(load)));
     all.push(Frame::FromReplica(FromReplica::Share(share)));
+    all.push(Frame::Answer(CatchUpResponse::Opened(with_reverts)));
     all
 }
 

@@ -402,6 +402,7 @@ impl Checkpointer<'_> {
             if state.applied == log.applied()
                 && state.promised == log.promised()
                 && state.fetched == volume.fetched
+                && state.torn == volume.torn
                 && state.suspect == volume.suspect
                 && state.map_lost == volume.map_lost
                 && state.history == volume.history
@@ -416,6 +417,7 @@ impl Checkpointer<'_> {
                 state.promised = log.promised();
             }
             state.fetched = volume.fetched;
+            state.torn = volume.torn;
             state.suspect = volume.suspect;
             state.map_lost = volume.map_lost;
             state.history = volume.history;

@@ -4,7 +4,9 @@
 //! calls are the two ends of the protocol in `holdfast_wire::catchup`. The layer above the disk
 //! store decides which replica to ask, and in what order.
 
-use crate::disk_store::{DiskStore, ReadError, Tag, snapshot::tasks::SnapshotWork};
+use crate::disk_store::{
+    DiskStore, ReadError, Tag, rebuild::full::Release, snapshot::tasks::SnapshotWork,
+};
 use holdfast_types::{BlockMask, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
 use holdfast_wire::{
     Credits, Refusal,
@@ -47,6 +49,9 @@ pub enum FillError {
     /// The source omitted blocks that are missing or unreadable here.
     #[error("the replica needs whole slots")]
     NoBase,
+    /// The replica is a clone, and can share its origin's data once that has caught up.
+    #[error("the clone waits for the replica of its origin on the same disk")]
+    AwaitsOrigin,
     /// A page of the replica's own map cannot be read.
     #[error("the replica's map cannot be read: {0}")]
     Map(#[from] ReadError),
@@ -129,7 +134,14 @@ impl DiskStore {
     /// its own log.
     pub(crate) fn drop_deleted_snapshots(&mut self, volume: VolumeId, opened: SourceState) {
         if let Ok(at) = self.filler().may_fill(volume) {
-            self.peers.passes.deletions.push((at, opened));
+            self.peers.passes.releases.push((at, Release::Deleted(opened)));
+        }
+    }
+
+    /// On a sink whose catch-up has ended for lack of space, frees the data that it cannot use.
+    pub(crate) fn release_fetched(&mut self, volume: VolumeId) {
+        if let Ok(at) = self.filler().may_fill(volume) {
+            self.peers.passes.releases.push((at, Release::Fetched));
         }
     }
 

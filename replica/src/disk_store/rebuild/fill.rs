@@ -176,6 +176,7 @@ impl FillHandler<'_> {
         let has_patches = slots.iter().any(|copy| copy.kept != 0);
         let taken = self.may_fill(id).and_then(|at| {
             self.check_exclusive(at, has_patches)?;
+            self.note_fetching(at)?;
             match slots
                 .iter()
                 .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(at)))

@@ -74,6 +74,8 @@ impl Jumps {
             (state.applied, state.applied_epoch) = (applied, applied_epoch);
             state.blocks = state.blocks.max(blocks);
             state.epochs.clone_from(&jump.to.epochs);
+            state.base = None;
+            state.reverts.clone_from(&jump.to.maps.reverts);
             jump.staged = true;
         }
     }
@@ -152,6 +154,9 @@ impl FillHandler<'_> {
         }
         if opened.applied <= log.applied() {
             return Ok(None);
+        }
+        if opened.applied < volume.skips_to {
+            return Err(log.mismatch().into());
         }
         if !volume.pass.is_for(opened) {
             return Err(Refusal::Full.into());

@@ -3,17 +3,23 @@
 //!
 //! The log does not move until the last pass. The frozen maps of an abandoned catch-up are therefore
 //! ahead of the log, and stay valid. Its staging head is discarded.
+//!
+//! A head that is filled from a source with a newer revert is *crossing* that revert (ADR 0087).
+//! The records in between no longer fit the head, and may name snapshots that the catch-up skips.
+//! The replica therefore rejects records, and sources that have not applied the revert, until its
+//! log has jumped. The checkpoint that stores the first change to the head also stores this state.
 
 use crate::disk_store::{
     Event, ReadError, Tag,
     apply::pass::ApplyPhase,
     rebuild::calls::{FillError, FillPass},
     rebuild::fill::FillHandler,
-    rebuild::plan::{Base, needed, plan},
+    rebuild::full::Release,
+    rebuild::plan::{Base, Planner, needed},
     replica::{Replica, VolIx},
 };
 use crate::store::{MapId, NotReady, SlotStore, Unreadable};
-use holdfast_types::{IdMap, Lsn, VolumeId};
+use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
 use holdfast_wire::{
     Refusal,
     catchup::SourceState,
@@ -63,6 +69,17 @@ impl SinkPass {
     }
 }
 
+/// The times that pace a replica's catch-ups, on the clock of the disk store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SinkTimes {
+    /// When the replica received its first and its latest slots.
+    pub(super) fetched_ms: Option<(u64, u64)>,
+    /// A rebuild that did not fit starts again at this time.
+    pub(super) paused_until_ms: u64,
+    /// When the replica of a clone began to wait for its origin.
+    pub(super) awaits_origin_ms: Option<u64>,
+}
+
 /// The map that fetched slots go to. A call fails if this changes while it is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FillTarget {
@@ -83,15 +100,14 @@ enum PassStep {
 #[derive(Debug, Default)]
 pub(crate) struct Passes {
     waiting: Vec<(Tag, VolIx, PassStep)>,
-    /// The replicas that ran out of space, and must drop the snapshots that their source has
-    /// deleted.
-    pub(super) deletions: Vec<(VolIx, SourceState)>,
+    /// The replicas that ran out of space, and what each of them must free.
+    pub(super) releases: Vec<(VolIx, Release)>,
     begun: u64,
 }
 
 impl Passes {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.deletions.is_empty()
+        self.waiting.is_empty() && self.releases.is_empty()
     }
 
     pub(crate) fn await_checkpoint(&self) -> bool {
@@ -133,15 +149,21 @@ pub(crate) fn adopt_source_state(
         // head does not hold.
         volume.raise_fetched(newest.max(opened.applied), store);
     }
-    drop_deleted(volume, opened, store);
+    drop_deleted(volume, opened, &[], store);
 }
 
-/// Deletes the snapshots that the source no longer lists.
-fn drop_deleted(volume: &Replica, opened: &SourceState, store: &mut SlotStore) {
+/// Deletes the snapshots that the source no longer lists, except for `kept`.
+pub(super) fn drop_deleted(
+    volume: &Replica,
+    opened: &SourceState,
+    kept: &[SnapshotId],
+    store: &mut SlotStore,
+) {
     let is_listed: IdMap<_, _> =
         opened.maps.frozen.iter().map(|map| (map.id, map.label.is_some())).collect();
     for snapshot in store.snapshots(volume.id, opened.applied) {
         match is_listed.get(&snapshot.id) {
+            _ if kept.contains(&snapshot.id) => {}
             Some(true) => {}
             Some(false) => store.keep_as_origin(volume.id, snapshot.id),
             None => store.delete_snapshot(volume.id, snapshot.id),
@@ -160,6 +182,7 @@ impl FillHandler<'_> {
             since: self.storage.store.since(volume.id),
         };
         let pass = match &volume.pass {
+            SinkPass::None if volume.is_crossing() => return Err(volume.log.mismatch().into()),
             SinkPass::None => return Ok(head),
             SinkPass::Running(pass) => pass,
             SinkPass::Ended => return Err(Refusal::Full.into()),
@@ -196,15 +219,7 @@ impl FillHandler<'_> {
         {
             return;
         }
-        for (at, opened) in self.passes.deletions.drain(..) {
-            // Keep the snapshots if the replica has missed a revert, which may still arrive as a
-            // record and need one of them.
-            if let Some(volume) = self.replicas.get(at).filter(|_| !self.health.has_failed())
-                && opened.maps.since <= volume.log.applied()
-            {
-                drop_deleted(volume, &opened, &mut self.storage.store);
-            }
-        }
+        self.turn_releases();
         for (tag, at, step) in std::mem::take(&mut self.passes.waiting) {
             let event = match &step {
                 PassStep::Begin(opened) => self
@@ -236,16 +251,18 @@ impl FillHandler<'_> {
     /// Returns `None` while the base's map is being loaded.
     fn begin(&mut self, at: VolIx, opened: &SourceState) -> Result<Option<FillPass>, FillError> {
         self.check_settled(at)?;
+        self.check_not_paused(at)?;
+        self.share_origin(at, opened)?;
         let (Some(volume), store) = (self.replicas.get_mut(at), &mut self.storage.store) else {
             unreachable!("`check_settled` found the replica")
         };
-        if opened.applied <= volume.log.applied() {
+        if opened.applied <= volume.log.applied()
+            || opened.maps.since < volume.skips_to && volume.is_crossing()
+        {
             return Err(volume.log.mismatch().into());
         }
         volume.abandon_pass(store);
-        for (_, map) in
-            needed(volume, opened, store).into_iter().filter(|(_, map)| map.volume == volume.id)
-        {
+        for map in needed(volume, opened, store).into_iter().filter(|map| map.volume == volume.id) {
             if store
                 .frozen_state(map.id)
                 .is_some_and(|it| (it.volume, it.applied) != (map.volume, map.lsn))
@@ -254,10 +271,10 @@ impl FillHandler<'_> {
             }
             store.adopt_snapshot(map);
         }
-        let plan = plan(volume, opened, store);
-        if let Base::Staging(base) = plan.base {
-            match base.map_or(Ok(()), |base| store.prepare_fork(base)) {
-                Ok(()) => store.add_staging(volume.id, base),
+        let plan = Planner::new(volume, opened, store).plan();
+        if let Base::Rewound(Some(base)) | Base::Staging(Some(base)) = plan.base {
+            match store.prepare_fork(base) {
+                Ok(()) => {}
                 Err(NotReady::Loading) => return Ok(None),
                 Err(NotReady::Unreadable(Unreadable::Disk(error))) => {
                     return Err(ReadError::Disk(error).into());
@@ -267,11 +284,23 @@ impl FillHandler<'_> {
                 }
             }
         }
+        let since = opened.maps.since;
+        match plan.base {
+            Base::Head => {}
+            Base::Rewound(base) => store.replace_head(volume.id, base, since),
+            Base::Staging(base) => store.add_staging(volume.id, base),
+        }
+        if since > volume.log.applied() && !matches!(plan.base, Base::Staging(_)) {
+            store.cross_revert(volume.id, plan.above, since);
+            volume.raise_fetched(plan.frozen.map_or(opened.applied, |map| map.lsn), store);
+            volume.skips_to = since;
+            self.fills.note_unsaved();
+        }
         self.passes.begun += 1;
         volume.pass = SinkPass::Running(Box::new(RunningPass {
             serial: self.passes.begun,
             frozen: plan.frozen.cloned(),
-            staged: (plan.base != Base::Head).then_some(Lsn::ZERO),
+            staged: matches!(plan.base, Base::Staging(_)).then_some(Lsn::ZERO),
             opened: opened.applied,
         }));
         let head = SourceMap::Head { since: opened.maps.since };

@@ -11,7 +11,10 @@ use holdfast_types::{
     HistoryId, Lsn, SnapshotId, VolumeId,
     mutant::{self, Mutant},
 };
-use holdfast_wire::{catchup::SourceState, snapshot::FrozenMap};
+use holdfast_wire::{
+    catchup::SourceState,
+    snapshot::{FrozenMap, Revert},
+};
 
 /// The next pass.
 #[derive(Debug)]
@@ -28,16 +31,19 @@ pub(super) struct Plan<'a> {
 pub(super) enum Base {
     /// The replica's own head, which is an earlier state of the map.
     Head,
+    /// A new head below this frozen map, or an empty one. The old head is on a branch that a revert
+    /// has abandoned.
+    Rewound(Option<SnapshotId>),
     /// A staging head below this frozen map, or an empty one.
     Staging(Option<SnapshotId>),
 }
 
-/// Returns the source's frozen maps that the sink needs, with their positions in the list.
+/// Returns the source's frozen maps that the sink needs.
 pub(super) fn needed<'a>(
     volume: &Replica,
     opened: &'a SourceState,
     store: &SlotStore,
-) -> Vec<(usize, &'a FrozenMap)> {
+) -> Vec<&'a FrozenMap> {
     let (maps, applied) = (&opened.maps, volume.log.applied());
     // The number of children that belong to this volume.
     let mut children = vec![0; maps.frozen.len()];
@@ -56,56 +62,14 @@ pub(super) fn needed<'a>(
         false => is_new_fork(map),
     };
     let skipped = usize::from(mutant::active(Mutant::RebuildSkipsSnapshot));
-    maps.frozen.iter().enumerate().filter(is_needed).skip(skipped).collect()
+    maps.frozen.iter().enumerate().filter(is_needed).skip(skipped).map(|(_, map)| map).collect()
 }
 
-pub(super) fn plan<'a>(volume: &Replica, opened: &'a SourceState, store: &SlotStore) -> Plan<'a> {
-    let maps = &opened.maps;
-    let is_missing = |map: &FrozenMap| !store.has_map(MapId::Frozen(map.id));
-    let needed = needed(volume, opened, store);
-    // The sink's head holds every change up to here.
-    let complete = volume.log.applied().max(store.parent_lsn(volume.id));
-    let mut is_ahead = vec![false; maps.frozen.len()];
-    for (at, map) in ancestors(opened, maps.parent) {
-        is_ahead[at] = map.lsn > complete;
-    }
-    // The existing head can be filled and frozen as each missing ancestor in turn. That is
-    // impossible if the head is on another branch, has slots newer than an ancestor, or would
-    // duplicate a map on this disk.
-    let in_place = (maps.since <= volume.log.applied() || mutant::active(Mutant::RevertMissed))
-        && needed.iter().filter(|(at, _)| is_ahead[*at]).all(|(_, map)| {
-            is_missing(map) && map.volume == volume.id && map.lsn >= volume.fetched
-        });
-    let next = needed.into_iter().find(|(_, map)| is_missing(map));
-    let frozen = next.map(|(_, map)| map);
-    if in_place && next.is_none_or(|(at, _)| is_ahead[at]) {
-        return Plan { frozen, base: Base::Head, above: complete };
-    }
-    let (branch, parent) = match frozen {
-        Some(map) => (Branch::of(map), map.parent),
-        None => (
-            Branch {
-                volume: volume.id,
-                history: volume.history,
-                since: maps.since,
-                lsn: opened.applied,
-            },
-            maps.parent,
-        ),
-    };
-    let base = newest_ancestor(branch, ancestors(opened, parent), volume.encrypted, store);
-    Plan {
-        frozen,
-        base: Base::Staging(base.map(|(_, id)| id)),
-        above: base.map_or(Lsn::ZERO, |(lsn, _)| lsn),
-    }
-}
-
-/// A range of LSNs without a revert. Every snapshot in it is an ancestor of the state at its end.
+/// A range of LSNs without a revert. Every state in it is an ancestor of the state at its end.
 #[derive(Clone, Copy)]
-struct Branch {
-    volume: VolumeId,
-    history: HistoryId,
+pub(super) struct Branch {
+    pub(super) volume: VolumeId,
+    pub(super) history: HistoryId,
     since: Lsn,
     lsn: Lsn,
 }
@@ -114,40 +78,140 @@ impl Branch {
     fn of(map: &FrozenMap) -> Self {
         Self { volume: map.volume, history: map.history, since: map.since, lsn: map.lsn }
     }
-}
 
-/// Iterates over the source's maps from `parent` upwards.
-fn ancestors(
-    opened: &SourceState,
-    parent: Option<u32>,
-) -> impl Iterator<Item = (usize, &FrozenMap)> {
-    let at =
-        |position: Option<u32>| position.map(|at| (at as usize, &opened.maps.frozen[at as usize]));
-    std::iter::successors(at(parent), move |(_, map)| at(map.parent))
-}
-
-/// Returns the newest frozen map on this disk that the end of `branch` descends from. The source
-/// may have deleted it already.
-fn newest_ancestor<'a>(
-    branch: Branch,
-    ancestors: impl Iterator<Item = (usize, &'a FrozenMap)>,
-    encrypted: bool,
-    store: &SlotStore,
-) -> Option<(Lsn, SnapshotId)> {
-    let usable = |id: SnapshotId| {
-        store
-            .frozen_state(id)
-            .filter(|it| it.encrypted == encrypted && it.applied <= branch.lsn)
-            .map(|it| (it.applied, id))
-    };
-    let within =
-        |it: Branch| store.newest_frozen(it.volume, it.history, it.since..=it.lsn).and_then(usable);
-    let mut best = within(branch);
-    for (_, map) in ancestors {
-        if best.is_some_and(|(lsn, _)| lsn >= map.lsn) {
-            break;
-        }
-        best = best.max(usable(map.id)).max(within(Branch::of(map)));
+    pub(super) fn contains(self, lsn: Lsn) -> bool {
+        (self.since..=self.lsn).contains(&lsn)
     }
-    best
+}
+
+/// A map to fetch: one of the source's frozen maps, or `None` for its head.
+type Target<'a> = Option<&'a FrozenMap>;
+
+/// Compares a sink's maps with those of its source.
+pub(super) struct Planner<'a, 'b> {
+    volume: &'b Replica,
+    opened: &'a SourceState,
+    store: &'b SlotStore,
+}
+
+impl<'a, 'b> Planner<'a, 'b> {
+    pub(super) fn new(volume: &'b Replica, opened: &'a SourceState, store: &'b SlotStore) -> Self {
+        Self { volume, opened, store }
+    }
+
+    pub(super) fn plan(&self) -> Plan<'a> {
+        let mut targets = self.targets();
+        let frozen = targets.next().flatten();
+        if let Some(above) = self.head_as_base(frozen) {
+            return Plan { frozen, base: Base::Head, above };
+        }
+        // The head is kept while a later map descends from it, or while records may still reach it.
+        let Replica { log, fetched, .. } = self.volume;
+        let is_abandoned = self.opened.maps.since > log.applied()
+            && frozen.is_none_or(|map| {
+                self.is_own(map) && map.lsn > log.applied() && map.lsn >= *fetched
+            })
+            && targets.all(|later| self.head_as_base(later).is_none());
+        let ancestor = self.newest_ancestor(frozen);
+        let id = ancestor.map(|(_, id)| id);
+        Plan {
+            frozen,
+            base: if is_abandoned { Base::Rewound(id) } else { Base::Staging(id) },
+            above: ancestor.map_or(Lsn::ZERO, |(lsn, _)| lsn),
+        }
+    }
+
+    /// Lists the local frozen maps that the remaining passes need as their bases.
+    pub(super) fn bases(&self) -> Vec<SnapshotId> {
+        let forked = self.targets().filter(|target| self.head_as_base(*target).is_none());
+        forked.filter_map(|target| Some(self.newest_ancestor(target)?.1)).collect()
+    }
+
+    /// Iterates over the maps that remain to be fetched, in order.
+    fn targets(&self) -> impl Iterator<Item = Target<'a>> {
+        let needed = needed(self.volume, self.opened, self.store).into_iter();
+        let missing = needed.filter(|map| !self.store.has_map(MapId::Frozen(map.id)));
+        missing.map(Some).chain([None])
+    }
+
+    /// Whether a map's LSNs are those of the replica's log. A snapshot from before a `volume recover`
+    /// may lie beyond the point at which the new history began.
+    fn is_own(&self, map: &FrozenMap) -> bool {
+        map.volume == self.volume.id
+            && (map.history == self.volume.history
+                || self.ancestors(None).any(|it| it.id == map.id))
+    }
+
+    /// Returns the LSN up to which the head has every change, if `target` descends from all that the
+    /// head holds and no frozen map is closer.
+    fn head_as_base(&self, target: Target<'a>) -> Option<Lsn> {
+        let (volume, store) = (self.volume, self.store);
+        let base = match volume.is_crossing() {
+            true => store.volume(volume.id)?.base?,
+            false => volume.log.applied(),
+        };
+        let complete = base.max(store.parent_lsn(volume.id));
+        let newest = complete.max(volume.fetched);
+        // Another source may have applied more of the head's branch than this one.
+        let is_ahead = |lsn: Lsn| target.is_none() && lsn > self.opened.applied;
+        let is_ancestor = |lsn: Lsn| {
+            lsn == Lsn::ZERO
+                || is_ahead(lsn)
+                || self.branches(target).any(|it| it.contains(lsn))
+                || target.is_none() && mutant::active(Mutant::RevertMissed)
+        };
+        let fits = target.is_none_or(|map| self.is_own(map) && complete < map.lsn)
+            && is_ancestor(complete)
+            && is_ancestor(newest)
+            && self.newest_ancestor(target).is_none_or(|(lsn, _)| lsn <= complete);
+        fits.then_some(complete)
+    }
+
+    /// Iterates over the source's frozen maps above `target`, nearest first.
+    fn ancestors(&self, target: Target<'a>) -> impl Iterator<Item = &'a FrozenMap> {
+        let maps = &*self.opened.maps;
+        let at = move |position: Option<u32>| position.map(|at| &maps.frozen[at as usize]);
+        std::iter::successors(at(target.map_or(maps.parent, |it| it.parent)), move |it| {
+            at(it.parent)
+        })
+    }
+
+    /// Iterates over the branches that `target` is known to descend from. They may overlap.
+    pub(super) fn branches(&self, target: Target<'a>) -> impl Iterator<Item = Branch> {
+        let (volume, maps) = (self.volume.id, &*self.opened.maps);
+        let head = Branch {
+            volume,
+            history: self.volume.history,
+            since: maps.since,
+            lsn: self.opened.applied,
+        };
+        let listed = [target.map_or(head, Branch::of)].into_iter();
+        listed.chain(self.ancestors(target).map(Branch::of)).flat_map(move |branch| {
+            let reverts = if branch.volume == volume { &maps.reverts[..] } else { &[] };
+            let earlier = Revert::chain(reverts, branch.since).map(move |it| Branch {
+                since: it.since,
+                lsn: it.to,
+                ..branch
+            });
+            [branch].into_iter().chain(earlier)
+        })
+    }
+
+    /// Returns the newest frozen map on this disk that `target` descends from, with its LSN. The
+    /// source may have deleted it already.
+    fn newest_ancestor(&self, target: Target<'a>) -> Option<(Lsn, SnapshotId)> {
+        let (store, end) = (self.store, target.map_or(self.opened.applied, |map| map.lsn));
+        let usable = |id: SnapshotId| {
+            let state = store.frozen_state(id)?;
+            (state.encrypted == self.volume.encrypted && state.applied <= end)
+                .then_some((state.applied, id))
+        };
+        let mut best = self.ancestors(target).find_map(|map| usable(map.id));
+        for Branch { volume, history, since, lsn } in self.branches(target) {
+            if best.is_none_or(|(best, _)| best < lsn) {
+                best = best.max(store.newest_frozen(volume, history, since..=lsn).and_then(usable));
+            }
+        }
+        best
+    }
 }

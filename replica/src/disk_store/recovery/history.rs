@@ -13,6 +13,7 @@ use crate::disk_store::{
     control::{ControlHandler, ControlKind, ControlOp, damaged_log},
     log::LogTransition,
 };
+use crate::store::Torn;
 use holdfast_types::{
     Epoch, HistoryId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -50,7 +51,8 @@ impl ControlHandler<'_> {
             // The old history's engine is rejected from now on. A repeated call is logged again,
             // because its first entry may not be durable yet.
             volume.log.step(LogTransition::Begin(epoch));
-            volume.history = history;
+            // The records that a reset has lost belong to the old history, and will not come back.
+            (volume.history, volume.torn) = (history, Torn::No);
             self.storage.space.drop_grants(self.replicas, at);
             self.send(ControlOp {
                 tag,

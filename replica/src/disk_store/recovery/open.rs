@@ -138,6 +138,10 @@ fn replica_of(
         encrypted: state.encrypted,
         floored: !state.suspect,
         fetched: state.fetched,
+        skips_to: Some(storage.store.since(state.volume))
+            .filter(|it| *it > state.applied)
+            .unwrap_or_default(),
+        torn: state.torn,
         replica_label: state.replica_label,
         ..Replica::new(state.volume, state.replica, state.history, log, true)
     })

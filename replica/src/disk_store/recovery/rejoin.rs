@@ -18,7 +18,8 @@
 //!
 //! An interrupted apply pass may have left in-place writes of committed records above the applied
 //! LSN. Catch-up fetches every record or changed slot above that LSN, so they are all rewritten
-//! before the replica votes again.
+//! before the replica votes again. Until then, the replica is durably marked as incomplete
+//! ([`Torn`]), so that no operator recovers the volume from it.
 //!
 //! All replicas on a disk share the damaged WAL, which accepts no entries. The first reset abandons
 //! it. Its committed records are applied for all replicas, and one checkpoint then persists the
@@ -38,7 +39,7 @@ use crate::disk_store::{
     replicas::ReplicaTable,
     write::space::SlotReservations,
 };
-use crate::store::SlotStore;
+use crate::store::{SlotStore, Torn};
 use holdfast_io::DiskError;
 use holdfast_types::{Epoch, ReplicaId, VolumeId};
 use holdfast_wal::EntryId;
@@ -117,6 +118,25 @@ impl ControlHandler<'_> {
         self.controls.resets.0.push(Reset { tag, volume: at, cut: false, staged: false });
     }
 
+    /// Ends the incompleteness of the replicas that have their lost records again.
+    ///
+    /// Every lost record that was applied had been committed. An engine's first append after the
+    /// reset carries its commit LSN, which covers those records once it lies in the engine's epoch.
+    pub(crate) fn review_torn(&mut self) {
+        for volume in self.replicas.iter_mut().filter(|it| it.torn != Torn::No && !it.suspect) {
+            let log = &volume.log;
+            let has_commit = log.stream().is_some()
+                && log.settled() >= log.commit()
+                && log.epoch_at(log.settled()) == Some(log.promised());
+            volume.torn = match volume.torn {
+                Torn::Unknown if has_commit => Torn::Upto(log.settled()),
+                Torn::Upto(lsn) if lsn <= log.applied() => Torn::No,
+                _ => continue,
+            };
+            self.controls.replica_labels.changed(self.clock.now_ms());
+        }
+    }
+
     /// Finds this exact replica of the volume, if it exists and the disk has not failed.
     pub(crate) fn copy_of(
         &self,
@@ -150,7 +170,7 @@ impl Resets {
         }
     }
 
-    /// Clears the stored suspect flag of those replicas for the next checkpoint.
+    /// Stores those replicas as torn instead of suspect with the next checkpoint.
     pub(crate) fn stage(&mut self, replicas: &ReplicaTable, store: &mut SlotStore) {
         for reset in self.0.iter_mut().filter(|reset| reset.cut) {
             reset.staged = true;
@@ -158,7 +178,7 @@ impl Resets {
             let volume = replicas.get(reset.volume);
             let state = volume.and_then(|volume| store.volume_mut(volume.id));
             if let Some(state) = state {
-                state.suspect = false;
+                (state.suspect, state.torn) = (false, Torn::Unknown);
             }
         }
     }
@@ -169,7 +189,7 @@ impl Resets {
             let volume = replicas.get_mut(reset.volume);
             let result = match volume.filter(|volume| !volume.closing) {
                 Some(volume) => {
-                    volume.suspect = false;
+                    (volume.suspect, volume.torn) = (false, Torn::Unknown);
                     Ok(())
                 }
                 None => {

@@ -12,7 +12,7 @@ use crate::disk_store::{
     meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, MetaOp},
     record::{LogOp, LogRecord, WalLocation},
 };
-use crate::store::{PhysSlot, SlotStore, VolumeState};
+use crate::store::{PhysSlot, SlotStore, Torn, VolumeState};
 use holdfast_io::{BufPool, Disk, DiskError, Op, OpResult};
 use holdfast_types::{
     BLOCK_BYTES, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, VolumeId, block_crc,
@@ -140,7 +140,7 @@ impl<'a> Replay<'a> {
             EntryBody::Create { .. } => {}
             EntryBody::History { epoch, history } => {
                 replica.state.promised = replica.state.promised.max(epoch);
-                replica.state.history = history;
+                (replica.state.history, replica.state.torn) = (history, Torn::No);
             }
             EntryBody::Delete { .. } => {
                 replica.deleted = true;

@@ -96,8 +96,7 @@ fn revert(volume: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> 
     }
     match store.prepare_fork(id) {
         Ok(()) => {
-            store.add_staging(volume.id, Some(id));
-            store.switch_to_staging(volume.id, lsn);
+            store.revert(volume.id, id, lsn);
             None
         }
         Err(NotReady::Loading) => Some(Leading::Waits),

@@ -15,6 +15,7 @@ mod failing;
 mod history;
 mod log_migration;
 mod lost_map;
+mod missed;
 mod model;
 mod out_of_space;
 mod pace;

@@ -105,13 +105,24 @@ fn a_replica_with_a_damaged_log_is_reset_and_catches_up() {
         assert!(!promise.suspect);
         assert_eq!(promise.last_lsn, promise.applied_lsn);
         assert!(promise.applied_lsn >= applied, "a reset keeps the applied records");
+        let is_incomplete = |rig: &TestStore| {
+            let (_, last, fetched) = rig.marks();
+            fetched > last
+        };
+        reopen(&mut pair.sink);
+        pair.sink.disk_store.tick(1);
+        assert!(is_incomplete(&pair.sink), "the slots may hold blocks of the lost records");
+        pair.reattach();
         if pair.rng.one_in(2) {
             pair.apply_some(10);
         }
         pair.pull(&mut None, |_| ()).unwrap();
         pair.compare();
+        pair.sink.disk_store.tick(2);
+        pair.sink.drain();
         pair.sink.crash();
-        pair.sink.fence(VOLUME, 2).unwrap();
+        assert!(!is_incomplete(&pair.sink));
+        pair.sink.fence(VOLUME, pair.writer.epoch).unwrap();
         pair.compare();
     }
     assert!(damaged >= 8, "{damaged} of 16");

@@ -174,8 +174,15 @@ impl TestStore {
 
     /// Applies and checkpoints all settled records.
     pub(super) fn drain(&mut self) {
-        self.disk_store.drain();
-        self.turn_until("drained", |it| it.disk_store.is_drained());
+        // The last checkpoint of a drain can give the collector new work, and the clock stands still.
+        for _ in 0..100_000 {
+            self.disk_store.drain();
+            self.turn();
+            if self.disk_store.is_drained() {
+                return;
+            }
+        }
+        panic!("timed out waiting for: drained");
     }
 
     /// Runs turns until `pick` accepts an event, and removes that event.

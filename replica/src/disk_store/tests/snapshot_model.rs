@@ -24,6 +24,10 @@ fn step(subject: &mut Subject, source: &mut TestStore, rng: &mut Rng, reverts: b
         (0..4, _) => drop(subject.snapshot(source)),
         (4..7, Some(id)) => subject.delete(source, id),
         (7, Some(id)) if reverts => subject.revert(source, id),
+        (23, Some(id)) if reverts => {
+            subject.revert(source, id);
+            subject.delete(source, id);
+        }
         (8..10, _) => subject.discard(source, start + rng.below(16), 1 + rng.below(40)),
         (10..13, _) => subject.write(source, start, 16),
         _ => subject.write(source, start + rng.below(16), 1 + rng.below(3)),
@@ -48,6 +52,7 @@ fn run(seed: u64) {
         }
         let nth = rng.below(subjects.len() as u64) as usize;
         let (count, subject) = (subjects.len(), &mut subjects[nth]);
+        subject.hides_reverts |= seed % 8 == 1;
         match (rng.below(20), any_snapshot(subject, &mut rng)) {
             (0, Some(id)) if count < 3 => {
                 volumes += 1;
@@ -98,6 +103,7 @@ fn run(seed: u64) {
     }
     for subject in &mut subjects {
         if rng.one_in(2) || !subject.stream(&mut sink, usize::MAX) {
+            subject.hides_reverts |= seed % 8 == 1;
             subject.fetch(&mut source, &mut sink, |_, _, _| true).unwrap();
         }
         subject.check(&mut source);

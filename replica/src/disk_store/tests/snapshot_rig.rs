@@ -9,10 +9,10 @@ use crate::store::{FsckOptions, FsckReport, fsck};
 use holdfast_io::BufPool;
 use holdfast_types::{Epoch, Generation, Lsn, ReplicaId, SlotNo, SnapshotId, VolumeId, block_crc};
 use holdfast_wire::{
-    Append, Record, RecordOp, StreamSession,
+    Append, Record, RecordOp, Refusal, StreamSession,
     snapshot::{SnapshotOp, SnapshotReply, SnapshotRequest, SourceMap},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The size of the test volumes: 260 map leaves, so that the tree has two levels.
 pub(super) const BLOCKS: u64 = 260 * 46 * 16;
@@ -26,6 +26,8 @@ pub(super) struct Subject {
     pub(super) writer: Writer,
     pub(super) head: Content,
     pub(super) snapshots: BTreeMap<SnapshotId, Content>,
+    /// Whether the source runs release 0.6, which does not report its reverts.
+    pub(super) hides_reverts: bool,
     /// Every record that the volume's engine has made.
     log: Vec<Record>,
 }
@@ -38,7 +40,8 @@ impl Subject {
 
     fn attach(rig: &mut TestStore, id: VolumeId, head: Content) -> Self {
         let writer = Writer::attach(rig, id, 2);
-        let mut subject = Self { id, writer, head, snapshots: BTreeMap::new(), log: Vec::new() };
+        let (snapshots, log) = Default::default();
+        let mut subject = Self { id, writer, head, snapshots, hides_reverts: false, log };
         subject.commit(rig, RecordOp::EpochStart);
         subject
     }
@@ -95,12 +98,14 @@ impl Subject {
     }
 
     /// Sends a replica up to `count` of the records that it lacks, as an engine does. Returns
-    /// `false` if the engine does not have the first of them.
+    /// `false` if the engine does not have the first of them, or the replica is crossing a revert.
     pub(super) fn stream(&self, sink: &mut TestStore, count: usize) -> bool {
         let report = sink.disk_store.volume_report(self.id).unwrap();
         let Some(from) = report.last_lsn.next().get().checked_sub(self.log[0].lsn.get()) else {
             return false;
         };
+        let is_crossing =
+            sink.disk_store.replicas.iter().any(|it| it.id == self.id && it.is_crossing());
         let mut prev =
             (report.last_lsn, report.epochs.last().map_or(Epoch::ZERO, |span| span.epoch));
         let records =
@@ -119,6 +124,10 @@ impl Subject {
                 records,
                 commit_lsn: prev.0,
             });
+            if is_crossing && prev.0 > prev_lsn {
+                assert!(matches!(sink.refused(), Refusal::Mismatch { .. }));
+                return false;
+            }
             sink.acked(self.id, prev.0.get());
         }
         true
@@ -126,6 +135,8 @@ impl Subject {
 
     /// Fetches maps from `source` until the sink's log has moved. `between` runs after every step,
     /// and abandons the catch-up by returning `false`. Returns the number of slots fetched.
+    ///
+    /// Every catch-up must be proportional: it may fetch only slots that the missed records changed.
     pub(super) fn fetch(
         &mut self,
         source: &mut TestStore,
@@ -143,13 +154,16 @@ impl Subject {
         );
         let settle = Lsn::new(self.writer.commit);
         source.drain();
-        let opened = source.call(
+        let mut opened = source.call(
             |store, tag| store.source_open(tag, volume, above, settle),
             |event| match event {
                 Event::SourceOpened { result, .. } => result.clone().ok(),
                 _ => None,
             },
         );
+        if self.hides_reverts {
+            Arc::make_mut(&mut opened.maps).reverts.clear();
+        }
         let mut fetched = 0;
         if opened.applied <= above {
             return Some(fetched);
@@ -159,11 +173,15 @@ impl Subject {
                 sink.call(
                     |store, tag| store.begin_pass(tag, volume, opened.clone()),
                     |event| match event {
-                        Event::PassBegun { result, .. } => Some(result.clone().unwrap()),
+                        Event::PassBegun { result, .. } => Some(result.clone()),
                         _ => None,
                     },
                 )
             });
+            let pass = match pass.transpose() {
+                Err(FillError::AwaitsOrigin | FillError::Full) => return None,
+                pass => pass.unwrap(),
+            };
             let mut next = Some(SlotNo::new(0));
             while let Some(from) = next {
                 between(self, source, sink).then_some(())?;
@@ -180,7 +198,16 @@ impl Subject {
                     _ => None,
                 })?;
                 (fetched, next) = (fetched + slots.len(), rest);
-                sink.call(|store, tag| store.fill(tag, volume, slots, applied), filled).unwrap();
+                let is_missed = slots.iter().all(|slot| slot.lsn > above);
+                assert!(is_missed || self.hides_reverts, "{pass:?} fetches what LSN {above} has");
+                match sink.call(|store, tag| store.fill(tag, volume, slots, applied), filled) {
+                    Err(FillError::Full) => {
+                        sink.disk_store.drop_deleted_snapshots(volume, opened);
+                        sink.disk_store.release_fetched(volume);
+                        return None;
+                    }
+                    result => result.unwrap(),
+                }
             }
             between(self, source, sink).then_some(())?;
             sink.call(|store, tag| store.fill_done(tag, volume, opened.clone()), filled).unwrap();

@@ -42,7 +42,7 @@ impl Appender<'_> {
         if !new.iter().all(|record| matches_encryption(record, volume.encrypted)) {
             return Err(Refusal::Encryption);
         }
-        if self.peers.excludes_records(at) {
+        if volume.is_crossing() || self.peers.excludes_records(at) {
             return Err(volume.log.mismatch());
         }
         // An epoch start settles all earlier records, so it is exempt from the limits. It occurs

@@ -190,6 +190,29 @@ fn a_volume(fetched: u64) -> (StoredReplica, Box<Page>) {
     (volume, page)
 }
 
+/// Releases before 0.7 ignore these fields, and write zeroes or epoch spans in their place.
+#[test]
+fn volume_page_with_catch_up_state() {
+    let (mut volume, mut page) = a_volume(0);
+    let [at, to, since] = [0x33, 0x22, 0x11].map(Lsn::new);
+    volume.state.reverts = vec![holdfast_wire::snapshot::Revert { at, to, since }];
+    (volume.state.base, volume.state.torn) = (Some(Lsn::new(4)), volume::Torn::Unknown);
+    let header = page[..48].to_vec();
+    let mut read_back = |volume: &StoredReplica| {
+        volume.encode(&mut page[..]);
+        volume.encode_root(&mut page[..]);
+        page[..48].copy_from_slice(&header);
+        assert_eq!(StoredReplica::decode(&page[..]).unwrap().state, volume.state);
+        [2240, 2248, 2256, 2624, 2632].map(|at| codec::u64_at(&page[..], at))
+    };
+    assert_eq!(read_back(&volume), [0x33, 0x22, 0x11, 5, u64::MAX]);
+    let span = |n| EpochSpan { epoch: Epoch::new(n), first: Lsn::new(n) };
+    let (base, reverts, torn) = Default::default();
+    let epochs = (1..=160).map(span).collect();
+    volume.state = VolumeState { base, reverts, torn, epochs, ..volume.state };
+    read_back(&volume);
+}
+
 #[test]
 fn volume_page() {
     let (volume, page) = a_volume(0x3456);

@@ -112,7 +112,6 @@ impl World {
             trace,
             in_fault_phase: true,
             space_returned_ns: None,
-            reset_below: BTreeMap::new(),
             outage_counter: 0,
             outages: BTreeMap::new(),
             turns: 0,

@@ -224,10 +224,6 @@ pub struct World {
     in_fault_phase: bool,
     /// The time at which other users freed their disk space, after the faults.
     space_returned_ns: Option<u64>,
-    /// For each replica that was reset, its volume's commit LSN at that time. Until the replica
-    /// reaches that LSN, it can hold blocks that an interrupted apply pass wrote from the lost part
-    /// of its log (ADR 0017).
-    reset_below: BTreeMap<holdfast_types::ReplicaId, holdfast_types::Lsn>,
     outage_counter: u64,
     outages: BTreeMap<u64, Outage>,
     /// The total number of turns, which is limited to detect a livelock.

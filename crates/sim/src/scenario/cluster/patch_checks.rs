@@ -31,9 +31,7 @@ impl World {
                 DiskStore::open(&mut disk, self.pool.clone(), self.params.disk_store.clone());
             let Ok((mut store, _)) = opened else { continue };
             for held in store.volumes() {
-                let lacks_lost_records =
-                    self.reset_below.get(&held.replica) > Some(&held.commit_lsn);
-                if held.suspect || lacks_lost_records || held.fetched_lsn > held.commit_lsn {
+                if held.suspect || held.fetched_lsn > held.commit_lsn {
                     continue;
                 }
                 let slots = held.blocks.div_ceil(SLOT_BLOCKS as u64);

@@ -56,9 +56,6 @@ impl World {
             Ok(CommandOutcome::Volume(volume)) if may_reset(volume.epoch, &volume.set, &report) => {
                 let epoch = volume.epoch;
                 self.counters.rejoins += 1;
-                let model = self.volumes.iter().find(|it| it.id == id);
-                self.reset_below
-                    .extend(model.map(|it| (replica, it.reference_log.committed().lsn)));
                 self.trace.note(&[64, node as u64, epoch.get()], || {
                     format!("{node}: replica of {id} starts over above {}", report.applied_lsn)
                 });

@@ -1,0 +1,81 @@
+//! Lets the new replica of a clone share data with a lagging replica of its origin (ADR 0087).
+//!
+//! That replica lacks the snapshot that the clone starts from, but its head is an earlier state of
+//! it. The head is therefore frozen as a hidden map, and only the rest of the snapshot is fetched.
+
+use crate::disk_store::{
+    rebuild::calls::FillError,
+    rebuild::fill::FillHandler,
+    rebuild::plan::Planner,
+    replica::{Replica, VolIx},
+};
+use crate::store::SlotStore;
+use holdfast_types::SnapshotId;
+use holdfast_wire::{catchup::SourceState, snapshot::FrozenMap};
+
+/// How long a clone waits for an origin's replica that receives no slots, before it fetches a copy
+/// of its own. It is several times the interval at which an engine retries a catch-up.
+const ORIGIN_WAIT_MS: u64 = 30_000;
+
+impl FillHandler<'_> {
+    /// Freezes the head of another local replica if that is the best base for the next pass of `at`.
+    /// Fails while that replica is changing, because it is about to fetch the snapshot itself.
+    pub(super) fn share_origin(
+        &mut self,
+        at: VolIx,
+        opened: &SourceState,
+    ) -> Result<(), FillError> {
+        let Some(clone) = self.replicas.get(at) else { return Ok(()) };
+        let planner = Planner::new(clone, opened, &self.storage.store);
+        let plan = planner.plan();
+        let found = planner.branches(plan.frozen).find_map(|branch| {
+            let number = self.replicas.find_trusted(self.health, branch.volume).ok()?;
+            let origin = self.replicas.get(number)?;
+            let is_base = number != at
+                && (origin.history, origin.encrypted) == (branch.history, clone.encrypted)
+                && origin.log.applied() > plan.above.max(self.storage.store.since(origin.id))
+                && branch.contains(origin.log.applied())
+                && plan.frozen.is_none_or(|map| origin.log.applied() < map.lsn);
+            is_base.then_some((number, origin))
+        });
+        let Some((number, origin)) = found else { return Ok(()) };
+        let store = &self.storage.store;
+        // Records and grants rely on overwriting the head's slots, so there must be none.
+        let is_still = origin.log.last() == origin.log.applied()
+            && origin.complete_at() <= origin.log.applied()
+            && origin.index.slots().next().is_none()
+            && !self.fills.is_filling(number)
+            && !self.jumps.is_jumping(number)
+            && store.is_stored(origin.id)
+            && store.parent_lsn(origin.id) < origin.log.applied()
+            && store.volume(origin.id).is_some_and(|it| it.applied == origin.log.applied());
+        let pages = store.page_count(origin.id);
+        if is_still && self.storage.has_space_to_share(pages) {
+            freeze_hidden(origin, &mut self.storage.store);
+            return if self.storage.store.can_add_map() { Ok(()) } else { Err(FillError::Full) };
+        }
+        let fetched_ms = origin.sink_times.fetched_ms.map_or(0, |(_, latest)| latest);
+        let now_ms = self.clock.now_ms();
+        let Some(clone) = self.replicas.get_mut(at) else { return Ok(()) };
+        let since_ms = *clone.sink_times.awaits_origin_ms.get_or_insert(now_ms);
+        match now_ms < since_ms.max(fetched_ms) + ORIGIN_WAIT_MS {
+            true => Err(FillError::AwaitsOrigin),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Freezes a replica's head as a deleted snapshot, which stays while it has several children.
+fn freeze_hidden(origin: &Replica, store: &mut SlotStore) {
+    let (volume, history, lsn) = (origin.id, origin.history, origin.log.applied());
+    // Other disks may fetch the map, so its id must stand for the same contents everywhere.
+    let id = SnapshotId::from_u128(
+        u128::from_be_bytes(volume.to_bytes())
+            ^ u128::from_le_bytes(history.to_bytes())
+            ^ u128::from(lsn.get()) << 32,
+    );
+    let (since, blocks) = (store.since(volume), origin.log.blocks());
+    let map = FrozenMap { id, volume, history, lsn, since, blocks, parent: None, label: None };
+    store.freeze(volume.into(), &map);
+    store.delete_snapshot(volume, id);
+}
