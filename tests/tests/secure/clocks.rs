@@ -44,7 +44,7 @@ fn a_clock_that_jumps_deletes_no_token_and_no_client() {
 #[test]
 fn a_short_jump_expires_no_token_and_what_it_misdated_is_reported() {
     let rig = with_clocks(1);
-    rig.until_at(0, "status", |status| status["feature_level"]["current"].as_u64() >= Some(7));
+    rig.until_at(0, "status", |it| it["feature_level"]["current"] == it["feature_level"]["newest"]);
     rig.run_ok("cluster secure");
     rig.run_ok("token create grafana --role viewer");
     rig.set_clock(0, 730 * DAY_S).unwrap();

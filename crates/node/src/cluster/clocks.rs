@@ -121,13 +121,21 @@ impl Cluster {
     }
 
     /// Follows the voters' clocks until it is dropped. The leader reads those of all active nodes,
-    /// and reports the ones that are wrong.
+    /// and reports the ones that are wrong. An idle compute node reads none, because there may be
+    /// hundreds of them.
     pub(crate) async fn follow_clocks(self) {
         loop {
             let (group, asked) = (self.meta.status(), Instant::now());
             let leads = group.leader == Some(self.me.id);
-            let nodes =
-                if leads { self.node_ids() } else { group.voters.iter().copied().collect() };
+            let is_idle = {
+                let catalogue = self.catalogue();
+                catalogue.node(self.me.id).is_some_and(|me| catalogue.is_idle(me))
+            };
+            let nodes = match (leads, is_idle) {
+                (true, _) => self.node_ids(),
+                (false, false) => group.voters,
+                (false, true) => Vec::new(),
+            };
             let mut clocks = self.read_clocks(nodes).await;
             // The answers are outdated if this process was paused meanwhile.
             if asked.elapsed() > READ_INTERVAL {

@@ -1,8 +1,8 @@
 //! Schedules while the wall clock steps.
 
-use super::KEY;
+use super::{KEY, cluster_with_directory};
 use crate::snapshots::rig::{CliCluster, nodes};
-use holdfast_tests::cluster::Setup;
+use holdfast_tests::{cluster::Setup, tools};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::fs;
@@ -25,7 +25,7 @@ fn wait_for_runs(rig: &CliCluster, kinds: &[&str], days: i64) {
 fn schedules_resume_after_a_step_of_the_clock_and_keep_what_they_had() {
     let rig = CliCluster::prepare(Setup { jumping_clocks: true, ..nodes(1) });
     rig.bootstrap(|node| rig.start_with_clock(node)).unwrap();
-    rig.until("status", |status| status["feature_level"]["current"].as_u64() >= Some(7));
+    rig.until("status", |it| it["feature_level"]["current"] == it["feature_level"]["newest"]);
     fs::write(rig.root().join("key"), KEY).unwrap();
     fs::create_dir(rig.root().join("vault")).unwrap();
     rig.run(&format!(
@@ -61,4 +61,23 @@ fn schedules_resume_after_a_step_of_the_clock_and_keep_what_they_had() {
     }
     let is_well = |it: &Value| it["cause"] != "clock" && it["cause"] != "schedule";
     rig.until("status", |status| status["conditions"].as_array().unwrap().iter().all(is_well));
+}
+
+/// Retention spares only what is dated before the recovery.
+#[test]
+fn a_clock_that_is_behind_does_not_date_a_recovery_before_its_export() {
+    let (rig, _) = cluster_with_directory();
+    let exported_s = Timestamp::now().as_second();
+    rig.run("cluster export export");
+    rig.kill(0).unwrap();
+    rig.lose_metadata(0);
+    let mut recover = rig.command("cluster recover --majority-is-lost --from export");
+    recover.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
+    recover.envs([("FAKETIME", "-730d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
+    tools::succeed(&mut recover).unwrap();
+    rig.start_with(0, &[]).unwrap();
+    rig.wait_formed().unwrap();
+    let labels = &rig.show("volume show demo")["labels"];
+    let at_ms: i64 = labels["holdfast.io/recovered-ms"].as_str().unwrap().parse().unwrap();
+    assert!(at_ms / 1000 >= exported_s, "{labels}");
 }
