@@ -67,8 +67,8 @@ fn retention_skips_an_attached_snapshot_until_it_is_detached() {
 
 #[test]
 fn from_level_7_only_a_frequent_schedule_expires_without_a_controller() {
-    use crate::FeatureLevel::{V6, V7};
-    for (level, interval_s, kept) in [(V6, 3600, 1), (V7, 60, 1), (V7, 3600, 2)] {
+    let [v6, v7] = [crate::FeatureLevel::V6, crate::FeatureLevel::V7];
+    for (level, interval_s, kept) in [(v6, 3600, 1), (v7, 60, 1), (v7, 3600, 2)] {
         let mut catalogue = sample();
         catalogue.apply(&Command::RaiseFeatureLevel { level }).unwrap();
         apply(&mut catalogue, set("some", interval_s, 1));
