@@ -192,6 +192,8 @@ mutants! {
     GapNotReported,
     /// An engine keeps uncommitted records that no quorum has space for.
     TailWaitsForSpace,
+    /// A committed write is acknowledged, even if fewer replicas hold it than the volume's minimum.
+    AckBelowMinimum,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.

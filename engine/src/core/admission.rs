@@ -91,6 +91,7 @@ impl Admission<'_> {
             self.responder().refuse(session, tag, error);
             return;
         }
+        let identifies = matches!(request.op, BlockOp::Identify(_));
         let kind = match request.op {
             BlockOp::Read { len: 0, .. } => {
                 self.responder().answer(session, tag, Reply::Data(Segments::new()));
@@ -103,7 +104,10 @@ impl Admission<'_> {
             }
             // For `Identify`, the older connection's session is already closed, and the records
             // that it had sequenced must commit before the reply.
-            BlockOp::Flush | BlockOp::Identify(_) if self.log.commit() >= self.log.last() => {
+            BlockOp::Flush | BlockOp::Identify(_)
+                if self.log.all_is_committed()
+                    && (identifies || self.requests.queues.committing.is_empty()) =>
+            {
                 self.requests.stats.flushed(wait.until(self.time.now));
                 self.responder().answer(session, tag, Reply::Done);
                 return;
@@ -139,8 +143,10 @@ impl Admission<'_> {
         match self.requests.ops.get(id).map(|op| &op.kind) {
             Some(InFlightKind::Write(_)) => self.admit_write(id),
             Some(InFlightKind::Flush(lsn)) => {
-                let lsn = *lsn;
-                self.requests.queues.committing.push_back((lsn, id));
+                let (lsn, queues) = (*lsn, &mut self.requests.queues);
+                let queue =
+                    if identifies { &mut queues.identifying } else { &mut queues.committing };
+                queue.push_back((lsn, id));
             }
             _ => self.reader().fetch(id, OpPart::Whole),
         }

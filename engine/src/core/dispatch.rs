@@ -182,11 +182,14 @@ impl EngineCore {
     }
 
     fn advance_commit(&mut self) {
-        let Some(from) = self.committer().advance_commit() else { return };
+        let Some(from) = self.committer().advance_commit() else {
+            return self.responder().answer_writes();
+        };
         self.encryption.committed(self.log.window().between(from, self.log.commit()));
         self.tap_committed(from);
         self.requests.timeout_timer.note_progress(self.time.now);
-        self.responder().answer_committed();
+        self.responder().answer_writes();
+        self.responder().answer_identifications();
         self.log.announce_sizes(&mut self.out);
     }
 
@@ -339,6 +342,8 @@ impl EngineCore {
         let Some(now) = self.time.now else { return };
         update.apply(&mut self.members, &mut self.set, now);
         self.remove_dropped_members();
+        // A lower minimum may release the replies that waited for more copies.
+        self.advance_commit();
     }
 
     /// Removes dropped members once no replica set includes them.

@@ -157,7 +157,7 @@ impl Members {
         let suspect = self.suspects();
         let lost = self.which(|member| member.lost.is_some());
         let alive = self.which(|_| true).without(lost).without(suspect);
-        if set.may_commit_with(alive, suspect) {
+        if set.may_commit_with(alive) {
             return Ok(());
         }
         let refusal = self.get(last_failed).and_then(|member| member.lost);

@@ -6,7 +6,7 @@
 //! is longer.
 
 use super::{
-    CommandBuffer, LinkState, Log, Members, ReplicaSet, Requests, Responder, Time,
+    CommandBuffer, LinkState, Log, MemberSet, Members, ReplicaSet, Requests, Responder, Time,
     ops::{InFlightKind, OpId},
 };
 use holdfast_block::{BlockError, Context, Op as BlockOp};
@@ -24,7 +24,7 @@ const ALWAYS: Duration = Duration::MAX;
 enum NeededResource {
     /// Leases, and a member that holds every committed record.
     Read,
-    /// A quorum of streaming members.
+    /// A quorum of streaming members that is at least as large as the volume's minimum.
     Write,
 }
 
@@ -58,6 +58,8 @@ struct BlockingConditions {
     now: Instant,
     /// The time since a quorum was last streaming, or `None` if one is.
     without_quorum: Option<Duration>,
+    /// The time since enough members for a write were last streaming, or `None` if they are.
+    without_copies: Option<Duration>,
     /// The time since the leases expired, or `None` if they are held.
     without_lease: Option<Duration>,
     /// The time of the volume's last progress.
@@ -78,7 +80,7 @@ impl BlockingConditions {
             // counts from the later loss.
             (NeededResource::Read, Some(quorum), Some(lease)) => Some(quorum.min(lease)),
             (NeededResource::Read, quorum, lease) => quorum.or(lease),
-            (NeededResource::Write, quorum, _) => quorum,
+            (NeededResource::Write, ..) => self.without_copies,
         };
         let (idle, limit) = match outage {
             Some(outage) => (outage, io_timeout),
@@ -144,7 +146,8 @@ impl IoTimeout<'_> {
         self.requests.timeout_timer.next_expiry = None;
         let conditions = BlockingConditions {
             now,
-            without_quorum: self.without_quorum(now),
+            without_quorum: self.outage(now, |members| self.set.quorums().commits(members)),
+            without_copies: self.outage(now, |members| self.set.acknowledges(members)),
             without_lease: self.without_lease(),
             progress_at: self.requests.timeout_timer.progress_at,
         };
@@ -180,10 +183,10 @@ impl IoTimeout<'_> {
         }
     }
 
-    /// Returns how long no quorum has been streaming, or `None` if one is.
-    fn without_quorum(&self, now: Instant) -> Option<Duration> {
+    /// Returns how long the streaming members have been too few, or `None` if they `suffice`.
+    fn outage(&self, now: Instant, suffice: impl Fn(MemberSet) -> bool) -> Option<Duration> {
         let mut available = self.members.streaming();
-        if self.set.quorums().commits(available) {
+        if suffice(available) {
             return None;
         }
         // Add members back, most recently lost first, to find the one whose loss broke the quorum.
@@ -192,7 +195,7 @@ impl IoTimeout<'_> {
         gone.sort_by_key(|member| std::cmp::Reverse(member.absent_since));
         for member in gone {
             available.insert(member.id);
-            if self.set.quorums().commits(available) {
+            if suffice(available) {
                 let since = member.absent_since;
                 return since.map(|since| now.saturating_duration_since(since)).or(Some(ALWAYS));
             }

@@ -21,6 +21,9 @@ pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
 pub(super) struct Log {
     window: LogWindow,
     commit: Lsn,
+    /// The records up to here are committed, and the volume's minimum number of members has stored
+    /// them. It trails `commit` only while a commit quorum is smaller than that minimum.
+    acknowledged: Lsn,
     uncommitted_bytes: usize,
     /// The discard and revert records that this engine has committed. Both deallocate blocks.
     discards: u64,
@@ -36,6 +39,7 @@ impl Log {
         Self {
             window: LogWindow::new(Lsn::ZERO),
             commit: Lsn::ZERO,
+            acknowledged: Lsn::ZERO,
             uncommitted_bytes: 0,
             discards: 0,
             last_snapshot: Lsn::ZERO,
@@ -62,6 +66,15 @@ impl Log {
 
     pub(super) fn commit(&self) -> Lsn {
         self.commit
+    }
+
+    pub(super) fn acknowledged(&self) -> Lsn {
+        self.acknowledged
+    }
+
+    /// Allows replies for the records up to `held`, which must be committed.
+    pub(super) fn acknowledge_up_to(&mut self, held: Lsn) {
+        self.acknowledged = self.acknowledged.max(held);
     }
 
     pub(super) fn discards(&self) -> u64 {

@@ -13,8 +13,7 @@ use std::time::Instant;
 pub struct ReplicaTarget {
     /// The wanted number of members, excluding those that are leaving.
     pub replicas: u8,
-    /// The size below which the set shrinks only to remove members with a damaged log. Writes wait
-    /// if they would commit on fewer copies than in a set of this size.
+    /// The number of members that must hold a write before it is acknowledged.
     pub min_replicas: u8,
     /// Members to remove as soon as there are enough others.
     pub leaving: MemberSet,

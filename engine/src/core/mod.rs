@@ -17,7 +17,7 @@
 //! 4. `write` sequences it once the window has capacity and a commit quorum has free space
 //!    (`space`).
 //! 5. `replicate` sends the records to all members in parallel and commits them on a quorum.
-//! 6. `responder` replies to the client.
+//! 6. `responder` replies to the client once the volume's minimum number of members holds them.
 //!
 //! A read (`read`) goes to the nearest member that holds every committed record, and only while
 //! leases (`lease`) guarantee that no other engine is serving. If it finds a corrupt copy of a

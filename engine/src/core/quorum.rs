@@ -131,6 +131,11 @@ impl Quorums {
         self.sets().all(|set| set.and(have).len() >= majority(set))
     }
 
+    /// Whether `have` contains a commit quorum, and at least `minimum` members of each set.
+    pub(super) fn commits_on(self, have: MemberSet, minimum: u32) -> bool {
+        self.sets().all(|set| set.and(have).len() >= majority(set).max(minimum))
+    }
+
     /// Whether `have` shares a member with every commit quorum of each set:
     /// N − W + 1 members.
     #[must_use]
@@ -138,28 +143,32 @@ impl Quorums {
         self.sets().all(|set| set.and(have).len() > set.len() - majority(set))
     }
 
-    /// The highest LSN that a commit quorum holds.
-    #[must_use]
-    pub fn committed(self, matched: impl Fn(MemberId) -> Lsn) -> Lsn {
-        let mut lowest: Option<Lsn> = None;
+    /// Returns how much of the log the members hold, given the last LSN of each.
+    pub(super) fn held(self, minimum: u32, matched: impl Fn(MemberId) -> Lsn) -> Held {
+        let mut held = Held { by_quorum: Lsn::new(u64::MAX), by_minimum: Lsn::new(u64::MAX) };
         for set in self.sets() {
             let mut lsns: SmallVec<[Lsn; MEMBERS_MAX as usize]> =
                 set.iter().map(&matched).collect();
             lsns.sort_unstable_by(|a, b| b.cmp(a));
-            let held = lsns[majority(set) as usize - 1];
-            lowest = Some(lowest.map_or(held, |low| low.min(held)));
+            let held_by = |count: u32| lsns.get(count as usize - 1).copied().unwrap_or(Lsn::ZERO);
+            held.by_quorum = held.by_quorum.min(held_by(majority(set)));
+            held.by_minimum = held.by_minimum.min(held_by(majority(set).max(minimum)));
         }
-        lowest.unwrap_or(Lsn::ZERO)
+        held
     }
 }
 
-fn majority(set: MemberSet) -> u32 {
-    majority_of(set.len())
+/// The highest LSNs that enough members hold durably.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    /// A commit quorum holds the log up to here.
+    pub(super) by_quorum: Lsn,
+    /// A commit quorum with at least the minimum number of members holds the log up to here.
+    pub(super) by_minimum: Lsn,
 }
 
-/// Returns the size of a commit quorum in a set of `members` members.
-pub(super) fn majority_of(members: u32) -> u32 {
-    members / 2 + 1
+fn majority(set: MemberSet) -> u32 {
+    set.len() / 2 + 1
 }
 
 #[cfg(test)]
@@ -171,7 +180,7 @@ mod tests {
     }
 
     fn committed(quorums: Quorums, matched: &[u64]) -> u64 {
-        quorums.committed(|m| Lsn::new(matched[m.0 as usize])).get()
+        quorums.held(1, |m| Lsn::new(matched[m.0 as usize])).by_quorum.get()
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::{
     VoteChange,
 };
 use super::{
-    Lifecycle, StateName, StopReason, Time, VolumeSettings, member::MemberProgress,
+    Lifecycle, StateName, StopReason, Time, VolumeSettings, member::MemberProgress, quorum::Held,
     window::payload_bytes,
 };
 use holdfast_types::Lsn;
@@ -57,7 +57,7 @@ impl Committer<'_> {
     }
 
     /// Advances the commit LSN to the highest LSN that a quorum holds, and returns the first newly
-    /// committed LSN.
+    /// committed LSN. It also advances the LSN up to which writes are acknowledged.
     ///
     /// As in Raft, only records of the current epoch commit by counting replicas. Earlier records
     /// commit together with the epoch's first record.
@@ -68,16 +68,21 @@ impl Committer<'_> {
             Some(member) if member.is(LinkState::Streaming) => member.matched,
             _ => Lsn::ZERO,
         };
-        let held = if active(Mutant::AckBeforeQuorum) {
-            self.set.quorums().voters().iter().map(matched).max().unwrap_or(Lsn::ZERO)
+        let Held { by_quorum: held, by_minimum } = if active(Mutant::AckBeforeQuorum) {
+            let any = self.set.quorums().voters().iter().map(matched).max().unwrap_or(Lsn::ZERO);
+            Held { by_quorum: any, by_minimum: any }
         } else {
-            self.set.quorums().committed(matched)
+            self.set.quorums().held(self.set.minimum(), matched)
         };
         let (start, commit) = (self.log.epoch_history().epoch_start(), self.log.commit());
         if held < start && held > commit && active(Mutant::OldEpochCommitted) {
             self.log.inherit_commit(held);
         }
-        if start == Lsn::ZERO || held < start || held <= commit {
+        if start == Lsn::ZERO || held < start {
+            return None;
+        }
+        self.log.acknowledge_up_to(if active(Mutant::AckBelowMinimum) { held } else { by_minimum });
+        if held <= commit {
             return None;
         }
         self.members.start_lag_measurements(held, self.time.now);

@@ -54,15 +54,26 @@ impl Responder<'_> {
         }
     }
 
-    /// Answers writes and flushes whose last record is committed.
-    pub(super) fn answer_committed(&mut self) {
+    /// Answers the writes and flushes whose last record is committed on the minimum number of
+    /// members.
+    pub(super) fn answer_writes(&mut self) {
         while let Some((lsn, id)) = self.requests.queues.committing.front().copied() {
-            if lsn > self.log.commit() {
+            if lsn > self.log.acknowledged() {
                 return;
             }
             self.requests.queues.committing.pop_front();
             let error = self.requests.ops.write(id).and_then(|write| write.error);
             self.finish(id, error.map_or(Ok(Reply::Done), Err));
+        }
+    }
+
+    /// Answers the identifications whose preceding records are committed.
+    pub(super) fn answer_identifications(&mut self) {
+        let commit = self.log.commit();
+        while let Some((_, id)) =
+            self.requests.queues.identifying.pop_front_if(|(lsn, _)| *lsn <= commit)
+        {
+            self.finish(id, Ok(Reply::Done));
         }
     }
 

@@ -16,12 +16,12 @@
 //! No set has two members on one node, because losing that node would cost two votes. A learner
 //! therefore replaces the leaving member on its node in a single change (ADR 0040).
 //!
-//! `min_replicas` prevents the removal of absent members, but not of members with a damaged log.
-//! Such a log is of no use in recovery, and the replica can be rebuilt only outside the set. Writes
-//! wait while the set's quorum is smaller than that of a set of `min_replicas`.
+//! At `min_replicas`, an absent member stays in the set unless a learner is ready to take its place.
+//! A lost member or one with a damaged log never stays, because it can be rebuilt only outside the
+//! set. The promise of `min_replicas` does not rest on the size of the set: a write is acknowledged
+//! only when that many members hold it (ADR 0086).
 
 use super::member::MemberProgress;
-use super::quorum::majority_of;
 use super::{
     Attach, CommandBuffer, EngineCommand, Lifecycle, LinkState, Log, MEMBERS_MAX, MemberId,
     MemberSet, Members, Quorums, ReplicaTarget, StateName, StopReason, Time, VoteChange,
@@ -108,28 +108,29 @@ impl ReplicaSet {
             && self.target.leaving.is_empty()
     }
 
-    fn members_min(&self) -> u32 {
-        u32::from(self.target.min_replicas).max(1)
+    /// The number of members that must hold a write before it is acknowledged.
+    pub(super) fn minimum(&self) -> u32 {
+        u32::from(self.target.min_replicas)
     }
 
-    /// Returns the candidates for removal. At `min_replicas`, only suspect members are candidates.
-    fn removable(&self, suspects: MemberSet) -> MemberSet {
+    /// Returns the candidates for removal. At the minimum, only the `expendable` members are.
+    fn removable(&self, expendable: MemberSet) -> MemberSet {
         let current = self.quorums.current();
         match current.len() {
             0 | 1 => MemberSet::EMPTY,
-            all if all > self.members_min() => current,
-            _ => current.and(suspects),
+            all if all > self.minimum() => current,
+            _ => current.and(expendable),
         }
     }
 
-    /// Returns whether writes would commit on fewer copies than in a set of `min_replicas`.
-    pub(super) fn is_short_of_copies(&self) -> bool {
-        majority_of(self.quorums.current().len()) < majority_of(self.members_min())
+    /// Returns whether a write that `holders` store can be acknowledged.
+    pub(super) fn acknowledges(&self, holders: MemberSet) -> bool {
+        self.quorums.commits_on(holders, self.minimum())
     }
 
     /// Returns whether `alive` contains a commit quorum, now or after the set shrinks by one
     /// member.
-    pub(super) fn may_commit_with(&self, alive: MemberSet, suspects: MemberSet) -> bool {
+    pub(super) fn may_commit_with(&self, alive: MemberSet) -> bool {
         let current = self.quorums.current();
         if self.quorums.commits(alive) {
             return true;
@@ -137,7 +138,7 @@ impl ReplicaSet {
         if let Some(change) = self.change.filter(|change| change.proposed) {
             return Quorums::new(change.members, None).commits(alive);
         }
-        self.removable(suspects).without(alive).iter().any(|gone| {
+        self.removable(current).without(alive).iter().any(|gone| {
             let rest = current.without([gone].into_iter().collect());
             Quorums::new(rest, None).commits(alive)
         })
@@ -286,9 +287,12 @@ impl SetChanger<'_> {
         if !earlier_leases_expired || self.set.change_after > self.time.now {
             return VoteChange::Same;
         }
-        let members = self.smaller_set(streaming).or_else(|| self.set_with_learner(streaming));
-        let members =
-            members.or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
+        let failed = self.members.which(|member| member.suspect || member.is(LinkState::Lost));
+        let members = self
+            .smaller_set(streaming, failed)
+            .or_else(|| self.set_with_learner(streaming))
+            .or_else(|| self.set_with_room_for_learner(streaming))
+            .or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
         if let Some(members) = members {
             let until = self.time.now.map(|now| now + PROPOSE_TIMEOUT);
             self.set.change = Some(PendingSetChange { members, proposed: false, until });
@@ -299,11 +303,11 @@ impl SetChanger<'_> {
     }
 
     /// Returns the set without one removable member. In order of preference, that is an absent
-    /// member with a damaged log (regardless of `min_replicas`), a lost member, the member absent
-    /// for longest, a surplus member, or a slow one.
-    fn smaller_set(&self, streaming: MemberSet) -> Option<MemberSet> {
+    /// member with a damaged log, a lost member, the member absent for longest, a surplus member,
+    /// or a slow one. The minimum does not protect the `expendable` members.
+    fn smaller_set(&self, streaming: MemberSet, expendable: MemberSet) -> Option<MemberSet> {
         let current = self.set.quorums.current();
-        let dispensable = self.set.removable(self.members.suspects());
+        let dispensable = self.set.removable(expendable);
         let now = self.time.now?;
         let gone = |member: &&MemberProgress| {
             let since = |at| now.saturating_duration_since(at) >= self.set.shrink_after;
@@ -318,12 +322,12 @@ impl SetChanger<'_> {
         let without = |id| current.without([id].into_iter().collect());
         let ids = gone.into_iter().map(|member| member.id).chain(spare);
         let smaller = ids.map(without).find(|set| Quorums::new(*set, None).commits(streaming));
-        // Remove a slow member only if the rest has a quorum without any slow member.
+        // Remove a slow member only if the rest can acknowledge writes without any slow member.
         let responsive = self.members.responsive_members();
         let slow = streaming.without(responsive).and(dispensable);
-        smaller.or_else(|| {
-            slow.iter().map(without).find(|set| Quorums::new(*set, None).commits(responsive))
-        })
+        let suffices =
+            |set: &MemberSet| Quorums::new(*set, None).commits_on(responsive, self.set.minimum());
+        smaller.or_else(|| slow.iter().map(without).find(suffices))
     }
 
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers
@@ -340,6 +344,32 @@ impl SetChanger<'_> {
         })
     }
 
+    /// The learners that have caught up and may become voters, the nearest first.
+    fn ready_learners(&self) -> impl Iterator<Item = &MemberProgress> {
+        let ReplicaSet { quorums, target, dropped, .. } = &*self.set;
+        let unwanted = quorums.current().union(target.leaving).union(*dropped);
+        let commit = self.log.commit().get();
+        self.members.iter().filter(move |member| {
+            !unwanted.contains(member.id)
+                && member.is(LinkState::Streaming)
+                && !member.is_slow()
+                && commit.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
+        })
+    }
+
+    /// Returns the set without an absent member that blocks writes, if a learner is ready to take
+    /// its place. That learner cannot be added first if the set already has its wanted size, or if
+    /// the epoch cannot start without the absent member.
+    fn set_with_room_for_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
+        let current = self.set.quorums.current();
+        let can_join =
+            |learner: &MemberProgress| self.set.colocated(learner.id).and(current).is_empty();
+        if self.set.acknowledges(streaming) || !self.ready_learners().any(can_join) {
+            return None;
+        }
+        self.smaller_set(streaming, current.without(streaming))
+    }
+
     /// The set with the nearest learner that has caught up: in place of a leaving member on the
     /// same node, or as an additional member if more are wanted.
     fn set_with_learner(&self, streaming: MemberSet) -> Option<MemberSet> {
@@ -348,15 +378,7 @@ impl SetChanger<'_> {
         if !is_short || !self.state.serves() {
             return None;
         }
-        let unwanted = current.union(target.leaving).union(self.set.dropped);
-        let commit = self.log.commit().get();
-        let is_caught_up = |member: &&MemberProgress| {
-            !unwanted.contains(member.id)
-                && member.is(LinkState::Streaming)
-                && !member.is_slow()
-                && commit.saturating_sub(member.matched.get()) <= GROW_LAG_RECORDS
-        };
-        self.members.iter().filter(is_caught_up).find_map(|learner| {
+        self.ready_learners().find_map(|learner| {
             let replaced = self.set.colocated(learner.id).and(current);
             let next = current.without(replaced).union([learner.id].into_iter().collect());
             // Majorities of the sets before and after a swap need not intersect, so a majority of

@@ -38,6 +38,33 @@ enum Outcome {
     Ended,
 }
 
+/// What must happen to a call's record before the call is answered.
+#[derive(Clone, Copy, Debug)]
+enum Awaited {
+    /// The call stores no data. A delete must also work below the minimum, because the space that it
+    /// frees may be what a full member needs to catch up.
+    Commit,
+    /// The record is acknowledged like a write.
+    MinimumCopies,
+}
+
+impl Awaited {
+    fn by(action: &SnapshotAction) -> Self {
+        use SnapshotAction::{Create, Delete, Pause, Resume, Revert};
+        match action {
+            Create { .. } | Revert { .. } => Self::MinimumCopies,
+            Delete { .. } | Pause { .. } | Resume { .. } => Self::Commit,
+        }
+    }
+
+    fn reached(self, log: &Log) -> Lsn {
+        match self {
+            Self::Commit => log.commit(),
+            Self::MinimumCopies => log.acknowledged(),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Pause {
     id: SnapshotId,
@@ -59,7 +86,7 @@ pub(super) struct Snapshots {
     /// Calls that have no LSN yet, in arrival order.
     waiting: Vec<(Tag, SnapshotAction)>,
     /// Calls that wait for the commit of their record.
-    committing: Vec<(Tag, SnapshotPoint)>,
+    committing: Vec<(Tag, SnapshotPoint, Awaited)>,
     pauses: Vec<Pause>,
     outcomes: BTreeMap<SnapshotId, Outcome>,
     /// The ids whose outcome is `Ended`, oldest first.
@@ -75,7 +102,7 @@ impl Snapshots {
     /// Fails every unanswered call, because the engine has stopped.
     pub(super) fn fail_all(&mut self, out: &mut CommandBuffer) {
         let waiting = self.waiting.drain(..).map(|(tag, _)| tag);
-        for tag in waiting.chain(self.committing.drain(..).map(|(tag, _)| tag)) {
+        for tag in waiting.chain(self.committing.drain(..).map(|(tag, ..)| tag)) {
             out.push(EngineCommand::SnapshotDone { tag, result: Err(SnapshotError::Stopped) });
         }
         self.pauses.clear();
@@ -193,10 +220,13 @@ impl SnapshotSequencer<'_> {
             InFlightKind::Read(_) | InFlightKind::Status { .. } | InFlightKind::Flush(_) => false,
         });
         // Creates and pauses do not overtake a revert, so nothing changes a paused volume.
-        let mut may_snapshot = is_quiet && self.state.serves() && !self.set.is_short_of_copies();
+        let copies = self.members.streaming().and(self.set.quorums().current()).len();
+        let mut may_snapshot = is_quiet && self.state.serves() && copies >= self.set.minimum();
         for (tag, action) in std::mem::take(&mut self.snapshots.waiting) {
             match self.attempt(&action, may_snapshot) {
-                Some(Ok(point)) => self.snapshots.committing.push((tag, point)),
+                Some(Ok(point)) => {
+                    self.snapshots.committing.push((tag, point, Awaited::by(&action)))
+                }
                 Some(result) => self.out.push(EngineCommand::SnapshotDone { tag, result }),
                 None => {
                     may_snapshot &= !matches!(action, SnapshotAction::Revert { .. });
@@ -204,8 +234,11 @@ impl SnapshotSequencer<'_> {
                 }
             }
         }
-        let commit = self.log.commit();
-        for (tag, point) in self.snapshots.committing.extract_if(.., |(_, it)| it.lsn <= commit) {
+        let log = &*self.log;
+        let is_done = |(_, point, awaited): &mut (Tag, SnapshotPoint, Awaited)| {
+            point.lsn <= awaited.reached(log)
+        };
+        for (tag, point, _) in self.snapshots.committing.extract_if(.., is_done) {
             self.out.push(EngineCommand::SnapshotDone { tag, result: Ok(point) });
         }
         let before = self.requests.barrier;

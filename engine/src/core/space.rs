@@ -159,11 +159,11 @@ impl SpaceReserver<'_> {
             return;
         }
         let reserve = &write.reserve;
-        if self.set.quorums().commits(streaming.without(reserve.asked).without(reserve.denied)) {
+        if self.set.acknowledges(streaming.without(reserve.asked).without(reserve.denied)) {
             write.stage = WriteStage::Ready;
             self.requests.queues.ready.push_back(id);
         } else if !reserve.denied.is_empty()
-            && !self.set.quorums().commits(streaming.without(reserve.denied))
+            && !self.set.acknowledges(streaming.without(reserve.denied))
         {
             let untouched = write.last == Lsn::ZERO;
             self.requests.unreserve(id, self.out);

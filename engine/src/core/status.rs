@@ -76,14 +76,14 @@ impl EngineCore {
     pub fn members_blocking_writes(&self) -> MemberSet {
         let next = self.requests.next_ready().and_then(|at| self.requests.queues.ready.get(at));
         let write = next.and_then(|id| self.requests.ops.write(*id));
-        let Some(write) = write.filter(|write| write.next != write.end() && self.has_quorum())
-        else {
+        let has_members = || self.set.acknowledges(self.members.streaming());
+        let Some(write) = write.filter(|write| write.next != write.end() && has_members()) else {
             return MemberSet::EMPTY;
         };
         let cost = NextRecord::next(write, self.encryption.discard_slots()).cost();
         let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
         let short = self.members.which(|it| it.limit.less(spent).wal_bytes < cost.wal_bytes);
-        match self.set.quorums().commits(streaming.without(short)) {
+        match self.set.acknowledges(streaming.without(short)) {
             true => MemberSet::EMPTY,
             false => streaming.and(short).and(self.set.quorums().voters()),
         }

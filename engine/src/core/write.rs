@@ -1,8 +1,8 @@
 //! Sequencing: splits a write whose data is complete into log records and assigns their LSNs.
 //!
 //! A record needs capacity in the engine's window, and both WAL space and free slots on a commit
-//! quorum. These are checked first, so that once a record has an LSN, only the failure of a member
-//! can prevent its commit.
+//! quorum of at least the volume's minimum. These are checked first, so that once a record has an
+//! LSN, only the failure of a member can prevent its acknowledgement.
 
 use super::ops::{OpId, Write, WriteBody, WriteStage};
 use super::{
@@ -130,7 +130,7 @@ impl Sequencer<'_> {
     /// call continues with the following write.
     #[must_use]
     pub(super) fn sequence(&mut self) -> Option<ReserveRequest> {
-        if !self.state.serves() || self.set.is_short_of_copies() {
+        if !self.state.serves() {
             return None;
         }
         while let Some(at) = self.requests.next_ready() {
@@ -177,7 +177,7 @@ impl Sequencer<'_> {
             }
             let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
             let wal_space = self.members.which(|m| m.limit.less(spent).wal_bytes >= cost.wal_bytes);
-            if !self.set.quorums().commits(streaming.and(wal_space)) {
+            if !self.set.acknowledges(streaming.and(wal_space)) {
                 return SequenceOutcome::Stalled;
             }
             let (granted, denied) = match record.range.end() <= write.reserve.until {
@@ -186,11 +186,9 @@ impl Sequencer<'_> {
             };
             let space = self.members.which(|m| m.limit.less(spent).slots >= cost.slots);
             let space = space.union(granted);
-            if !self.set.quorums().commits(streaming.and(wal_space).and(space)) {
+            if !self.set.acknowledges(streaming.and(wal_space).and(space)) {
                 let short = streaming.and(self.set.quorums().voters()).without(space);
-                if short.without(denied).is_empty()
-                    && self.set.quorums().commits(streaming.and(space))
-                {
+                if short.without(denied).is_empty() && self.set.acknowledges(streaming.and(space)) {
                     // A quorum has free slots, but some of its members lack WAL space, which frees
                     // up without intervention. Asking the members that denied slots again would not
                     // help.
@@ -211,9 +209,7 @@ impl Sequencer<'_> {
             // cannot accept this one either. If the quorum depends on such a member, wait until it
             // has acknowledged that record.
             let certain = space.and(self.members.which(|m| m.unreserved <= m.matched));
-            if certain != space
-                && cost.slots > 0
-                && !self.set.quorums().commits(streaming.and(certain))
+            if certain != space && cost.slots > 0 && !self.set.acknowledges(streaming.and(certain))
             {
                 return SequenceOutcome::Stalled;
             }

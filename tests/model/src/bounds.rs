@@ -7,6 +7,8 @@ use crate::mutant::Mutant;
 pub struct Bounds {
     /// The size of the initial replica set. The other replicas are learners.
     pub members: u8,
+    /// The number of members that must hold a write before it is acknowledged.
+    pub minimum: u8,
     /// The number of engines. Each has its own epoch and supersedes the previous one.
     pub engines: u8,
     /// The maximum number of writes across all engines.

@@ -18,6 +18,7 @@ pub struct Configuration {
 /// Three members, two engines, one write and no faults.
 pub const BASE: Bounds = Bounds {
     members: 3,
+    minimum: 1,
     engines: 2,
     writes: 1,
     crashes: 0,
@@ -84,5 +85,7 @@ pub const CONFIGURATIONS: &[Configuration] = &[
     small("suspect", 950_937, Bounds { damages: 1, lease_ticks: 1, ..BASE }),
     // The quorums before and after such a change do not intersect.
     small("collapse", 403_857, Bounds { changes: 1, lease_ticks: 1, collapses: true, ..BASE }),
+    // A set shrinks below the minimum while a write is in flight, and grows again.
+    small("minimum", 162_668, Bounds { minimum: 2, changes: 2, collapses: true, ..BASE }),
     large("full", 54_197_364, Bounds { writes: 3, crashes: 2, changes: 1, lease_ticks: 1, ..BASE }),
 ];

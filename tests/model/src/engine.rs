@@ -4,7 +4,7 @@ use crate::log::{Log, Record};
 use crate::model::Protocol;
 use crate::mutant::Mutant;
 use crate::property::Invariant;
-use crate::state::{Change, Engine, Health, Link, Phase, Replica, State, majority};
+use crate::state::{Change, Engine, Health, Link, Phase, Replica, State, View, majority};
 
 impl Protocol {
     /// Models `GrantEpoch`, a compare-and-swap that gives each engine a unique epoch.
@@ -127,7 +127,8 @@ impl Protocol {
     }
 
     pub(crate) fn write(&self, state: &State, at: usize) -> Option<State> {
-        if state.writes >= self.bounds.writes || !self.serves(&state.engines[at]) {
+        let can_write = self.serves(&state.engines[at]) && self.has_minimum(state, at, |_| true);
+        if state.writes >= self.bounds.writes || !can_write {
             return None;
         }
         let mut next = state.clone();
@@ -173,6 +174,37 @@ impl Protocol {
         }
         next.engines[at].commit = lsn;
         Some(next)
+    }
+
+    /// Acknowledges a committed write. A correct reply changes nothing, so it can happen in every
+    /// state that allows it, and this returns a state only if the reply breaks the invariant.
+    pub(crate) fn reply(&self, state: &State, at: usize, lsn: u8) -> Option<State> {
+        let engine = &state.engines[at];
+        let replies = self.has_minimum(state, at, |replica| is_complete(replica, at, lsn))
+            || self.bounds.breaks(Mutant::AckBelowMinimum);
+        // A later engine may have removed members whose acknowledgements this one still counts.
+        let counts = |replica: &&Replica| replica.member || engine.epoch < state.epoch;
+        let holds = |replica: &&Replica| {
+            replica.durable >= lsn && replica.log.at(lsn) == engine.log.at(lsn)
+        };
+        let copies = state.replicas.iter().filter(counts).filter(holds).count();
+        (replies && copies < usize::from(self.bounds.minimum))
+            .then(|| State { broken: Some(Invariant::I4), ..state.clone() })
+    }
+
+    /// Whether the minimum number of members of each of the engine's sets passes `test`.
+    pub(crate) fn has_minimum(
+        &self,
+        state: &State,
+        at: usize,
+        test: impl Fn(&Replica) -> bool,
+    ) -> bool {
+        let enough = |set: fn(&View) -> bool| {
+            let members = state.replicas.iter().filter(|r| set(&r.views[at]) && test(r));
+            members.count() >= usize::from(self.bounds.minimum)
+        };
+        let changes = state.engines[at].change != Change::None;
+        enough(|view| view.current) && (!changes || enough(|view| view.next))
     }
 
     /// Whether a commit quorum of the engine passes `test`.

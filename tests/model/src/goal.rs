@@ -2,6 +2,7 @@
 //! the interesting states.
 
 use crate::bounds::Bounds;
+use crate::engine::is_complete;
 use crate::log::{LOG_MAX, Log};
 use crate::model::Protocol;
 use crate::state::{Change, Health, Phase, State};
@@ -19,7 +20,7 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
     let damages = bounds.damages > 0;
     // The goals about divergent logs apply only to a set of three members.
     let can_diverge = hands_over && bounds.members > 2;
-    let all: [(bool, &'static str, Goal); 17] = [
+    let all: [(bool, &'static str, Goal); 19] = [
         (can_diverge, "logs part", |m, s| m.first(0, s, logs_diverge)),
         (can_diverge, "logs diverge in a started epoch", |m, s| {
             m.first(1, s, logs_diverge_in_epoch)
@@ -54,6 +55,14 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
         }),
         (damages && bounds.changes > 1, "a damaged replica is a member again", |m, s| {
             m.first(16, s, |s| s.replicas.iter().any(|r| r.health == Health::Reset && r.member))
+        }),
+        (bounds.minimum > 1, "a committed write waits for copies", |m, s| {
+            m.first(17, s, |s| has_committed_write(s, |at, lsn| !can_reply(m, s, at, lsn)))
+        }),
+        (bounds.minimum > 1 && bounds.changes > 1, "a regrown set acknowledges", |m, s| {
+            m.first(18, s, |s| {
+                s.generation > 1 && has_committed_write(s, |at, lsn| can_reply(m, s, at, lsn))
+            })
         }),
     ];
     let wanted = all.into_iter().filter(|(wanted, ..)| *wanted);
@@ -109,6 +118,16 @@ fn is_gone(state: &State, write: u8) -> bool {
 fn writes_committed(model: &Protocol, state: &State) -> bool {
     let writes = (1..=state.committed.len()).filter(|lsn| state.committed.at(*lsn).number() > 0);
     writes.count() == model.bounds.writes as usize
+}
+
+/// Whether an engine has committed a write of its own that passes `test`, given the engine's index
+/// and the LSN.
+fn has_committed_write(state: &State, test: impl Fn(usize, u8) -> bool) -> bool {
+    state.alive().any(|(at, engine)| engine.commit > engine.base + 1 && test(at, engine.commit))
+}
+
+fn can_reply(model: &Protocol, state: &State, at: usize, lsn: u8) -> bool {
+    model.has_minimum(state, at, |replica| is_complete(replica, at, lsn))
 }
 
 fn survives(model: &Protocol, state: &State) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::bounds::Bounds;
 use crate::property;
-use crate::state::{NODES, REPLICAS, Replica, State};
+use crate::state::{Engine, NODES, REPLICAS, Replica, State};
 use stateright::{Model, Property};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -39,8 +39,10 @@ pub enum Action {
     Append { engine: usize, replica: usize },
     /// A replica makes its buffered records and promise durable, and acknowledges the records.
     Flush { replica: usize },
-    /// The engine advances its commit LSN and replies to the client.
+    /// The engine advances its commit LSN. With a minimum of one copy, it also replies to the client.
     Commit { engine: usize },
+    /// The engine acknowledges the committed write at `lsn`, for a minimum above one.
+    Reply { engine: usize, lsn: u8 },
     /// A replica learns the commit LSN and applies records up to it.
     Apply { engine: usize, replica: usize },
     /// The engine proposes to add the replica to the set, or to remove it.
@@ -111,6 +113,7 @@ impl Protocol {
             A::Append { engine, replica } => self.append(state, engine, replica),
             A::Flush { replica } => self.flush(state, replica),
             A::Commit { engine } => self.commit(state, engine),
+            A::Reply { engine, lsn } => self.reply(state, engine, lsn),
             A::Apply { engine, replica } => self.apply(state, engine, replica),
             A::Propose { engine, replica } => self.propose(state, engine, replica),
             A::Decide { engine } => self.decide(state, engine),
@@ -177,6 +180,11 @@ impl Model for Protocol {
                 Action::Learn { engine },
                 Action::ChooseAgain { engine },
             ]);
+            if bounds.minimum > 1 {
+                let Engine { base, commit, .. } = state.engines[engine];
+                // The epoch's first record follows `base`, and all later ones are writes.
+                actions.extend((base + 2..=commit).map(|lsn| Action::Reply { engine, lsn }));
+            }
         }
         for replica in replicas() {
             if bounds.flushes {

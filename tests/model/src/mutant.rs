@@ -59,4 +59,6 @@ pub enum Mutant {
     /// A replica whose log is damaged promises and grants leases before it has asked the
     /// metadata group for the epoch that it may have promised.
     SuspectNotFloored,
+    /// The minimum number of copies is checked when a write gets its LSN, but not at its reply.
+    AckBelowMinimum,
 }

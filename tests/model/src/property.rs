@@ -14,7 +14,7 @@ pub enum Invariant {
     I2,
     /// A committed record stays committed.
     I3,
-    /// An acknowledged write is durable on a quorum.
+    /// An acknowledged write is durable on a quorum, and on the minimum number of replicas.
     I4,
     /// Reads are linearizable.
     I6,

@@ -19,7 +19,7 @@ const APPLIES: Bounds = Bounds { applies: true, ..BASE };
 const DAMAGES: Bounds = Bounds { damages: 1, ..BASE };
 const REJOINS: Bounds = Bounds { members: 1, changes: 2, writes: 0, ..DAMAGES };
 
-const CASES: [Case; 27] = [
+const CASES: [Case; 28] = [
     Case(Mutant::EpochGrantedTwice, Invariant::I1, BASE),
     Case(Mutant::PromiseNotPersisted, Invariant::I8, FLUSHES),
     Case(Mutant::OldEpochAccepted, Invariant::I1, BASE),
@@ -47,6 +47,7 @@ const CASES: [Case; 27] = [
     Case(Mutant::ResetUnheard, Invariant::I3, REJOINS),
     Case(Mutant::ResetUnsealed, Invariant::I3, REJOINS),
     Case(Mutant::SuspectNotFloored, Invariant::I6, Bounds { damages: 1, ..LEASES }),
+    Case(Mutant::AckBelowMinimum, Invariant::I4, Bounds { minimum: 2, collapses: true, ..CHANGES }),
 ];
 
 /// Replays the mutant's file in `counterexamples/`, if there is one, and returns its last state.

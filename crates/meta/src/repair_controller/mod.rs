@@ -461,7 +461,6 @@ impl VolumePlanner<'_> {
         // anyway.
         let left = self.present().count();
         let can_shrink = 2 * left == set.members.len()
-            && left >= usize::from(self.volume.min_replicas)
             && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
         if self.volume.attached.is_some() || healthy || 2 * left <= set.members.len() && !can_shrink
         {

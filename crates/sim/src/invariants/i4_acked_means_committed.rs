@@ -1,5 +1,5 @@
 //! I4: acknowledged means committed, on stable storage of a commit quorum under
-//! the generation in force.
+//! the generation in force, and of at least the volume's minimum number of replicas.
 
 use super::{Invariant::I4AckedMeansCommitted, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, WriteId};
@@ -23,6 +23,22 @@ pub fn check_acked<R: std::fmt::Debug>(
     ensure(I4AckedMeansCommitted, 2 * holders.len() > members.len(), || {
         format!(
             "{volume}: write {} ({record:?}) is acknowledged; of replicas {members:?} only {holders:?} hold it",
+            id.0
+        )
+    })
+}
+
+/// Checks that a write is acknowledged with at least `minimum` durable copies. A majority does not
+/// imply that, because the replica set can become smaller than the minimum.
+pub fn check_copies<R: std::fmt::Debug>(
+    volume: VolumeId,
+    id: WriteId,
+    holders: &[R],
+    minimum: u8,
+) -> Result<(), Violation> {
+    ensure(I4AckedMeansCommitted, holders.len() >= usize::from(minimum), || {
+        format!(
+            "{volume}: write {} is acknowledged; the minimum is {minimum}, but only {holders:?} hold it",
             id.0
         )
     })

@@ -98,4 +98,5 @@ pub const CASES: &[MutantCase] = &[
     (NeededPackCollected, Backups, I17BackupsAreComplete, 16),
     (GapNotReported, Backups, I16RestorableTimesAreExact, 0),
     (TailWaitsForSpace, Epochs, Liveness, 0),
+    (AckBelowMinimum, Epochs, I4AckedMeansCommitted, 0),
 ];

@@ -118,10 +118,10 @@ fn a_higher_promise_stops_the_engine() {
 
 #[test]
 fn the_engine_stops_only_when_its_quorum_is_lost_permanently() {
-    let mut rig = TestEngine::with(3, |config| config.target.min_replicas = 3).serve();
+    let mut rig = TestEngine::serving(3);
     rig.write(1, 0, 4096, 7);
     rig.lost(2);
-    rig.turn();
+    assert_eq!(rig.turn().last().unwrap(), "propose 0 1 after generation 1");
     rig.acks([0, 1], 12);
     assert_eq!(rig.turn(), ["reply 1 1 done", "commit 0 12", "commit 1 12"]);
     rig.write(2, 0, 4096, 7);

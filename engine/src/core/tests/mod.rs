@@ -10,6 +10,7 @@ mod lease;
 mod max_wait;
 mod members;
 mod membership;
+mod minimum;
 mod model;
 mod network;
 mod overlap;

@@ -231,9 +231,8 @@ fn at_the_minimum_size_a_damaged_member_is_removed_and_writes_wait_for_it() {
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
 
-/// The smaller set has the same quorum size, so writes need not wait.
 #[test]
-fn a_damaged_member_is_removed_before_an_absent_one_and_writes_continue() {
+fn a_damaged_member_is_removed_before_an_absent_one() {
     let mut rig = TestEngine::with(5, |config| config.target.min_replicas = 5).serve();
     rig.member_down(1);
     rig.tick(ONE);
@@ -248,9 +247,7 @@ fn a_damaged_member_is_removed_before_an_absent_one_and_writes_continue() {
     rig.tick(SHRINK_AFTER);
     assert_eq!(rig.turn(), ["fence 2 epoch 5"], "the absent member stays in the set");
     rig.write(1, 0, 4096, 7);
-    assert_eq!(rig.turn().len(), 3, "three appends");
-    rig.acks_now([0, 3, 4], 12);
-    assert_eq!(rig.turn()[0], "reply 1 1 done");
+    assert_eq!(rig.turn(), [""; 0], "a quorum of three is fewer copies than the minimum");
 }
 
 /// A commit needs an intact log, and both logs are damaged.

@@ -317,6 +317,10 @@ impl World {
             &counted,
             &members,
         )?;
+        // A later engine may have removed members whose acknowledgements this one still counts.
+        if epoch == truth.epoch {
+            i4_acked_means_committed::check_copies(id_of, id, &counted, truth.min_replicas)?;
+        }
         if self.counters.writes_acked % COMPARE_EVERY == 7 {
             for site in holders {
                 self.compare_disk(index, site, record)?;

@@ -273,7 +273,7 @@ impl World {
         let hurt = |site: &ReplicaLocation| self.is_exempt(*site) || damaged(site);
         let able = self.volumes[index].replicas.keys().filter(|site| !self.is_exempt(**site));
         let able: BTreeSet<usize> = able.map(|(node, _)| *node).collect();
-        let short = all.max(able.len()) / 2 < least / 2;
+        let short = all.max(able.len()) < least;
         sites.iter().all(hurt) || !(commits(all) || shrinks) || short
     }
 

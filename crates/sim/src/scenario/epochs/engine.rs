@@ -9,8 +9,7 @@ use crate::{
 };
 use holdfast_block::{Context, Op, Payload, Request, SessionId};
 use holdfast_engine::core::{
-    Attach, CatchUp, EngineCommand, EngineConfig, EngineCore, EngineEvent, MemberId, MemberSet,
-    StateName,
+    Attach, CatchUp, EngineCommand, EngineCore, EngineEvent, MemberId, MemberSet, StateName,
 };
 use holdfast_meta::{Command as MetaCommand, CommandOutcome, Rejected};
 use holdfast_types::{BLOCK_BYTES, BlockNo, Epoch, Generation, Lsn, NodeId, ReplicaId};
@@ -94,10 +93,9 @@ impl World {
         self.trace.note(&[21, volume.epoch.get()], || format!("engine {} begins", volume.epoch));
         let voters: Vec<ReplicaId> = volume.set.members.iter().map(|m| m.replica).collect();
         let voters = self.members_of(&voters);
-        let mut core = EngineCore::new(EngineConfig {
-            shrink_after_ms: SHRINK_AFTER_MS,
-            ..config(node, super::BLOCKS, &self.pool)
-        });
+        let mut config = config(node, super::BLOCKS, &self.pool);
+        (config.shrink_after_ms, config.target.min_replicas) = (SHRINK_AFTER_MS, self.minimum);
+        let mut core = EngineCore::new(config);
         core.handle(EngineEvent::Attach(Attach {
             epoch: volume.epoch,
             generation: volume.set.generation,

@@ -47,9 +47,14 @@ const BLOCKS: u64 = 64;
 const POOL_BYTES: usize = 8 << 20;
 /// The initial quiescence rounds in which half of the truncations are lost with their connections.
 const LOSSES_ROUNDS: u32 = 12;
+/// Of this many seeds, one also shrinks a set below its minimum, and one repeats its steps with a
+/// minimum above one.
+const MINIMUM_EVERY: u64 = 4;
 
 struct World {
     replicas: Vec<Replica>,
+    /// The volume's minimum number of copies.
+    minimum: u8,
     engines: Vec<EpochEngine>,
     metadata: SimMetadata,
     questions: u64,
@@ -86,8 +91,9 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
     // The names of random streams are part of the seed, so they never change.
     let mut rng = SimRng::of(seed, "reigns");
     let members = if rng.percent(75) { 3 } else { 5 };
-    let new_world = |rng: SimRng| World {
+    let new_world = |rng: SimRng, members: usize, minimum: u8| World {
         replicas: Vec::new(),
+        minimum,
         engines: Vec::new(),
         metadata: SimMetadata::default(),
         questions: 0,
@@ -107,10 +113,19 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         writes: 0,
         counters: Counts::default(),
     };
-    let mut world = new_world(rng);
-    let result = world
-        .run(seed, trim, members)
-        .and_then(|()| new_world(SimRng::of(seed, "full")).recover_on_full_disks(members));
+    let mut world = new_world(rng, members, 1);
+    let result = world.run(seed, trim, members).and_then(|()| {
+        new_world(SimRng::of(seed, "full"), members, 1).recover_on_full_disks(members)?;
+        let mut rng = SimRng::of(seed, "minimum");
+        match seed % MINIMUM_EVERY {
+            0 => new_world(rng, 3, 2).shrink_under_a_write(),
+            1 => {
+                let minimum = rng.within(2..members as u64 + 1) as u8;
+                new_world(rng, members, minimum).run(seed, trim, members)
+            }
+            _ => Ok(()),
+        }
+    });
     (world.counters, result)
 }
 
@@ -149,7 +164,7 @@ impl World {
             history: HISTORY,
             members,
             replicas: count as u8,
-            min_replicas: 1,
+            min_replicas: self.minimum,
         }));
         Ok(())
     }
@@ -229,7 +244,7 @@ impl World {
         }
     }
 
-    /// Checks that a quorum durably holds a write that the engine acknowledges.
+    /// Checks that a quorum, and the minimum number of replicas, durably hold a write that the engine acknowledges.
     fn check_reply(&self, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let record = self.reference_log.record_of(id, epoch).unwrap_or_default();
         let Some(truth) = self.metadata.catalogue().volume(VOLUME) else {
@@ -247,7 +262,13 @@ impl World {
             (id, epoch),
             &holders,
             &members,
-        )
+        )?;
+        // A later engine may have removed members whose acknowledgements this one still counts.
+        let holders = match epoch == truth.epoch {
+            true => holders,
+            false => (0..self.replicas.len()).filter(holds).collect(),
+        };
+        i4_acked_means_committed::check_copies(VOLUME, id, &holders, self.minimum)
     }
 
     /// Starts a final engine, and checks that all replicas converge once faults end.
@@ -262,10 +283,7 @@ impl World {
                 if round < LOSSES_ROUNDS && self.rng.percent(50) {
                     self.lose_truncation(last, member)?;
                 }
-                while self.engines[last].members[member].has_messages() {
-                    self.deliver_to_replica(last, member)?;
-                    self.deliver_to_engine(last, member)?;
-                }
+                self.deliver_all(last, member)?;
             }
             if self.is_in_sync(last) {
                 return Ok(());
@@ -275,6 +293,15 @@ impl World {
             }
         }
         Err(liveness::overdue(&self.what_is_missing(last)))
+    }
+
+    /// Delivers the messages between an engine and a member until none is left.
+    fn deliver_all(&mut self, engine_no: usize, member: usize) -> Result<(), Violation> {
+        while self.engines[engine_no].members[member].has_messages() {
+            self.deliver_to_replica(engine_no, member)?;
+            self.deliver_to_engine(engine_no, member)?;
+        }
+        Ok(())
     }
 
     fn is_in_sync(&self, last: usize) -> bool {
