@@ -21,7 +21,7 @@ export const setReplicas = (volume) => ({
     { name: 'replicas', label: 'Replicas', type: 'number', value: String(volume.replicas_wanted) },
     {
       name: 'minimum', label: 'Minimum', type: 'number', optional: true,
-      hint: `The fewest replicas that keep serving when they fail one by one. It is ${volume.min_replicas} now.`,
+      hint: `The number of replicas that must store a write before it is acknowledged. It is ${volume.min_replicas} now.`,
     },
   ],
   plan: ({ replicas, minimum }) => ({

@@ -29,7 +29,7 @@ mod volume_tables;
 pub(crate) use audit::run as audit;
 pub(crate) use backup::{connect as connect_to_target, run as backup, standby};
 pub(crate) use bundle::run as bundle;
-pub(crate) use cluster::{export, raise_level};
+pub(crate) use cluster::{defaults, export, raise_level};
 pub(crate) use device::run as device;
 pub(crate) use disk::{DiskCommand, run as disk};
 pub(crate) use events::run as events;

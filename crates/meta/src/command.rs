@@ -404,6 +404,19 @@ pub enum Command {
     },
     /// Registers or forgets a compute node.
     Compute(crate::ComputeChange),
+    /// Like [`Self::SetReplicas`], but the minimum follows the [default](crate::default_minimum)
+    /// until that command sets one.
+    SetReplicasWithDefaultMinimum {
+        /// The volume to change.
+        volume: VolumeId,
+        /// The desired number of replicas: 1 to 7.
+        replicas: u8,
+    },
+    /// Sets the defaults for new volumes.
+    SetDefaults {
+        /// See [`Catalogue::defaults_to_two_copies`](crate::Catalogue::defaults_to_two_copies).
+        two_copies: bool,
+    },
 }
 
 impl Command {

@@ -27,6 +27,7 @@ mod replica_label;
 mod store;
 mod tag;
 
+pub use catalogue::default_minimum;
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
     BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, Catalogue, CloneOrigin,

@@ -6,6 +6,7 @@ mod auth;
 mod backups;
 mod clocks;
 mod data_loss;
+mod default_minimum;
 mod default_replicas;
 mod diagnostics;
 mod disk_takeover;
@@ -45,7 +46,7 @@ use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
     types::{
         CallerStatus, Changed, ClusterExport, ErrorBody, ErrorCode, Event, FeatureLevelStatus,
-        MovePlan, RaiseLevel, RebalanceCluster, Status, Version,
+        MovePlan, RaiseLevel, RebalanceCluster, Status, Version, VolumeDefaults,
     },
 };
 use tokio::sync::watch;
@@ -195,6 +196,14 @@ impl ClusterApi for ApiService {
 
     fn raise_level(&self, raise: RaiseLevel) -> ServiceFuture<'_, FeatureLevelStatus> {
         Box::pin(feature_level::raise(&self.context.cluster, raise))
+    }
+
+    fn defaults(&self) -> ServiceFuture<'_, VolumeDefaults> {
+        Box::pin(async { Ok(default_minimum::show(&self.context.cluster)) })
+    }
+
+    fn set_defaults(&self, defaults: VolumeDefaults) -> ServiceFuture<'_, VolumeDefaults> {
+        Box::pin(default_minimum::set(&self.context.cluster, defaults))
     }
 
     fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {

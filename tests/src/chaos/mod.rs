@@ -266,5 +266,10 @@ fn start_cluster(injector: &FaultInjector) -> Result<()> {
     injector.cluster.bootstrap(|index| injector.start(index, None))?;
     let size = if injector.campaign.paced { PACED_VOLUME_BYTES } else { VOLUME_BYTES }.to_string();
     let block = injector.campaign.block_bytes.to_string();
-    injector.cluster.create_volume(&["--size", &size, "--block-size", &block])
+    let mut args = vec!["--size", &size, "--block-size", &block];
+    // The client must get replies before tight disks get space back, even if only one has any.
+    if injector.campaign.tight {
+        args.extend(["--min-replicas", "1"]);
+    }
+    injector.cluster.create_volume(&args)
 }

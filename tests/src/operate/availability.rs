@@ -38,6 +38,11 @@ impl World<'_> {
         let site = &self.sites[0];
         let filler = Volume::create(site, "filler", FILLER_BYTES, site.nodes()).await?;
         let victim = Volume::create(site, "victim", 4 * MIB, site.nodes()).await?;
+        // Only one replica may be left with space for the discard that frees the others.
+        for volume in [&filler, &victim] {
+            let one_copy = json!({"replicas": site.nodes(), "min_replicas": 1});
+            volume.must("set_replicas", one_copy).await?;
+        }
         victim.change(wire::CMD_WRITE, 0..2 * MIB_BLOCKS).await?;
         victim.must("create_snapshot", json!({"name": "one"})).await?;
         victim.change(wire::CMD_WRITE, 0..MIB_BLOCKS).await?;

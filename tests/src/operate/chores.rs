@@ -58,7 +58,10 @@ impl World<'_> {
                 site.attempt("drain_disk", &[disk], NONE).await;
                 site.must("cancel_disk_drain", &[disk], NONE).await?;
             }
-            5 => site.attempt("rebalance", &[], NONE).await,
+            5 => {
+                site.attempt("set_defaults", &[], json!({"min_replicas": 2})).await;
+                site.attempt("rebalance", &[], NONE).await;
+            }
             6 => site.attempt("collect_garbage", &[TARGET], NONE).await,
             7 => {
                 site.attempt("add_backup_target", &[], self.target("spare")).await;

@@ -14,6 +14,7 @@ mod late;
 mod lost_map;
 mod metadata;
 mod metadata_loss;
+mod minimum;
 mod moved;
 mod network;
 mod node_failures;

@@ -100,7 +100,7 @@ fn a_full_replica_that_lags_blocks_no_recovery_and_follows_deletions_and_discard
     let rig = CliCluster::prepare(nodes(3).with(["--shrink-after-ms", "1500"]));
     let capacity = |node| ["--capacity".into(), if node == 2 { "24MiB" } else { "64MiB" }.into()];
     rig.bootstrap(|node| rig.start_with(node, &capacity(node))).unwrap();
-    rig.create_volume(&["--size", "32MiB"]).unwrap();
+    rig.create_volume(&["--size", "32MiB", "--min-replicas", "1"]).unwrap();
     rig.until("status", |status| status["feature_level"]["current"].as_u64() >= Some(6));
     let mut client = rig.connect(0, VOLUME);
     assert_eq!(client.write(16 * MIB as u64, &vec![1; 16 * MIB]), 0);

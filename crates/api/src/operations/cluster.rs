@@ -44,6 +44,22 @@ operations! {
     /// Raises the feature level as far as all nodes support, which rules out a downgrade.
     fn raise_level(body raise: RaiseLevel) -> Json<FeatureLevelStatus>
         = Route::post("/v1/cluster/raise-level");
+
+    /// Returns the defaults for new volumes.
+    fn defaults() -> Json<VolumeDefaults>
+        = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]);
+
+    /// Sets the defaults for new volumes. Existing volumes do not change.
+    fn set_defaults(body defaults: VolumeDefaults) -> Json<VolumeDefaults>
+        = Route::post("/v1/cluster/defaults");
+}
+
+/// The settings of a new volume that its creator leaves out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VolumeDefaults {
+    /// The `min_replicas` of a volume with three or more replicas: 1 or 2. It starts as 2, or as 1
+    /// if the cluster was formed before release 0.7.
+    pub min_replicas: u8,
 }
 
 /// The caller of a request, as the responding node has authenticated it.

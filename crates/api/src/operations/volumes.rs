@@ -155,8 +155,8 @@ pub struct CreateVolume {
     /// cluster. Nodes that are cordoned, down or still starting count towards that size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
-    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
-    /// it further. The default is 1.
+    /// The number of replicas that must store a write before it is acknowledged. The default is 1,
+    /// or the cluster's (`/v1/cluster/defaults`) with three or more replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_replicas: Option<u8>,
     /// Tags that each replica's disk, or its node, must have.
@@ -255,8 +255,9 @@ pub struct ResizeVolume {
 pub struct SetReplicas {
     /// The new number of replicas, each on a different node.
     pub replicas: u8,
-    /// The minimum size of the replica set. Only the removal of replicas with a damaged log shrinks
-    /// it further. The default is the current minimum, or `replicas` if that is less.
+    /// The number of replicas that must store a write before it is acknowledged. If it is absent, a
+    /// minimum that was never set follows the default for the new count. Any other stays, or drops
+    /// to `replicas` if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_replicas: Option<u8>,
 }

@@ -31,7 +31,7 @@ pub struct RestoreVolume {
     pub size_bytes: Option<u64>,
     /// The number of replicas. A smaller cluster creates the volume degraded.
     pub replicas: Option<u8>,
-    /// The minimum size of the replica set.
+    /// The number of replicas that must store a write before it is acknowledged.
     pub min_replicas: Option<u8>,
     /// Tags that each replica's disk, or its node, must have.
     pub tags: Option<Vec<String>>,

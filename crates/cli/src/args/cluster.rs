@@ -33,6 +33,17 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         call: CallArgs,
     },
+    /// Show or set the defaults for new volumes.
+    ///
+    /// Existing volumes do not change. Use `holdfast volume replicas` for them.
+    Defaults {
+        /// Number of replicas that must store a write before it is acknowledged, in volumes with
+        /// three or more replicas: 1 or 2.
+        #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=2))]
+        min_replicas: Option<u8>,
+        #[command(flatten)]
+        call: CallArgs,
+    },
     /// Rebuild the metadata group from one stopped node after its quorum is permanently lost.
     ///
     /// By default, this only reports the node's catalogue, which voters are reachable, and what is

@@ -70,7 +70,7 @@ pub(crate) struct Overrides {
     /// Number of replicas, each on a different node.
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     replicas: Option<u8>,
-    /// Smallest replica set that keeps serving when replicas fail one by one.
+    /// Number of replicas that must store a write before it is acknowledged.
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     min_replicas: Option<u8>,
     /// Tags that the disk of each replica, or its node, must have; or none.

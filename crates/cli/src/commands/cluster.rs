@@ -1,4 +1,4 @@
-//! `holdfast cluster export` and `holdfast cluster raise-level`
+//! `holdfast cluster export`, `holdfast cluster defaults` and `holdfast cluster raise-level`
 
 use super::show;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     print::{print, remark},
 };
-use holdfast_api::types::{FeatureLevelStatus, RaiseLevel};
+use holdfast_api::types::{FeatureLevelStatus, RaiseLevel, VolumeDefaults};
 use holdfast_io::crashsafe;
 use std::{path::Path, process::ExitCode};
 
@@ -37,6 +37,23 @@ pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, 
             crashsafe::atomic_write(file, text.as_bytes()).map_err(|error| error.to_string())?
         }
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Shows the defaults for new volumes, after setting `min_replicas` if it is given.
+pub(crate) async fn defaults(
+    min_replicas: Option<u8>,
+    api: &ApiArgs,
+    output: Output,
+) -> Result<ExitCode, Failure> {
+    let client = api.client().await?;
+    let defaults = match min_replicas {
+        Some(min_replicas) => client.set_defaults(&VolumeDefaults { min_replicas }).await?,
+        None => client.defaults().await?,
+    };
+    show(&defaults, output, |it: &VolumeDefaults| {
+        format!("new volumes with three or more replicas get a minimum of {}\n", it.min_replicas)
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 

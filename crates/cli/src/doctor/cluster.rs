@@ -1,4 +1,5 @@
-//! Shows the cluster's conditions, if a node is running on this host.
+//! Shows the cluster's conditions, and the volumes that may write to a single copy, if a node is
+//! running on this host.
 
 use super::{Finding, Severity, Verdict};
 use holdfast_api::{client::Client, types::Condition};
@@ -7,11 +8,15 @@ use tokio::time::timeout;
 
 /// The node needs two rounds of queries, each of which may wait for a silent peer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// The most volumes that get a finding of their own about their minimum.
+const VOLUMES_NAMED_MAX: usize = 10;
 
 pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
-    match timeout(ANSWER_MAX, Client::of_dir(data_dir).health_summary()).await {
+    let client = Client::of_dir(data_dir);
+    match timeout(ANSWER_MAX, client.health_summary()).await {
         Ok(Ok(summary)) => {
-            summary.conditions.into_iter().filter(|it| !it.symptom).map(finding).collect()
+            let causes = summary.conditions.into_iter().filter(|it| !it.symptom).map(finding);
+            causes.chain(timeout(ANSWER_MAX, minimums(&client)).await.unwrap_or_default()).collect()
         }
         // The host is usually checked before its node starts.
         Ok(Err(_)) => Vec::new(),
@@ -21,6 +26,37 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
             vec![verdict.about("cluster", "this host")]
         }
     }
+}
+
+/// Finds minimums of one where two would cost no availability at the first failure. They are only
+/// notes, because the user may have chosen them, and so they do not change the exit status.
+async fn minimums(client: &Client) -> Vec<Finding> {
+    let note = |subject: &str, message: String, remedy: String| {
+        Verdict::new(Severity::Note, message, remedy).about("min-replicas", subject)
+    };
+    let mut findings = Vec::new();
+    // A node of an earlier release has no defaults to report.
+    if client.defaults().await.is_ok_and(|defaults| defaults.min_replicas == 1) {
+        let message = "new volumes can acknowledge a write that only one replica has";
+        let remedy = "run `holdfast cluster defaults --min-replicas 2`";
+        findings.push(note("cluster", message.to_owned(), remedy.to_owned()));
+    }
+    let mut volumes = client.volumes().await.unwrap_or_default();
+    volumes.retain(|it| it.replicas_wanted >= 3 && it.min_replicas == 1 && !it.name.contains('@'));
+    for volume in volumes.iter().take(VOLUMES_NAMED_MAX) {
+        let (name, replicas) = (&volume.name, volume.replicas_wanted);
+        findings.push(note(
+            &format!("volume {name}"),
+            format!("it has {replicas} replicas, but can acknowledge a write that only one has"),
+            format!("run `holdfast volume replicas {name} {replicas} --min-replicas 2`"),
+        ));
+    }
+    if volumes.len() > VOLUMES_NAMED_MAX {
+        let message = format!("{} more have a minimum of 1", volumes.len() - VOLUMES_NAMED_MAX);
+        let remedy = "see `min_replicas` in `holdfast volume list -o json`";
+        findings.push(note("volumes", message, remedy.to_owned()));
+    }
+    findings
 }
 
 /// Converts a condition. It never becomes a failure, which would mean that this host cannot run a

@@ -129,7 +129,7 @@ impl ControllerService {
             name: Some(create.name),
             size_bytes: Some(create.size_bytes),
             replicas: create.replicas,
-            min_replicas: Some(create.min_replicas.unwrap_or(1)),
+            min_replicas: create.min_replicas,
             tags: Some(create.tags),
             zones: Some(create.zones.unwrap_or_default()),
             near: create.near,

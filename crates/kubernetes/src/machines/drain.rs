@@ -63,14 +63,14 @@ pub(super) fn obstacle(storage: &Storage, away: &BTreeSet<String>, name: &str) -
     (!this.is_empty() && !has_quorum).then_some(Obstacle::Metadata { missing })
 }
 
-/// The in-sync replicas that must stay: a majority of the replica set, and half of the desired
-/// number, so that a set which has shrunk is not drained down to one copy. A pair whose minimum is
+/// The in-sync replicas that must stay: a majority of the replica set, the minimum, and half of the
+/// desired number, so that a set which has shrunk is not drained down to one copy. A pair whose minimum is
 /// one needs no majority, because its engine shrinks the set.
 fn replicas_needed(volume: &VolumeStatus) -> usize {
     let voters = volume.replicas.iter().filter(|replica| replica.voter).count();
     match (voters, volume.replicas_wanted, volume.min_replicas) {
         (2, 2, 1) => 1,
-        (_, wanted, _) => (voters / 2 + 1).max(usize::from(wanted).div_ceil(2)),
+        (_, wanted, minimum) => (voters / 2 + 1).max(wanted.div_ceil(2).max(minimum).into()),
     }
 }
 

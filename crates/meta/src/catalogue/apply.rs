@@ -109,6 +109,13 @@ impl Catalogue {
                 qos.check().map_err(|error| Rejected::Text(error.to_string()))?;
                 self.update(*volume, |it| it.qos = *qos)
             }
+            Command::SetReplicasWithDefaultMinimum { volume, replicas } => {
+                self.set_replicas_with_default_minimum(*volume, *replicas)
+            }
+            Command::SetDefaults { two_copies } => {
+                self.cluster_mut().defaults_to_two_copies = *two_copies;
+                Ok(CommandOutcome::Done)
+            }
             Command::SetDeletionProtection { volume, enabled } => {
                 self.active(*volume)?.check_writable()?;
                 self.update(*volume, |it| it.deletion_protection = *enabled)

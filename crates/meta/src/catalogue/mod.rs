@@ -13,6 +13,7 @@ mod epochs;
 mod feature_level;
 mod labels;
 mod limits;
+mod minimum;
 mod model;
 mod nodes;
 mod placement_state;
@@ -41,6 +42,7 @@ pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection};
 pub use compute::ComputeChange;
 pub(crate) use compute::STAYS_STORAGE;
 pub use limits::MEMBERS_MAX;
+pub use minimum::default_minimum;
 pub(crate) use model::Cluster;
 use model::RoleChange;
 pub use model::{

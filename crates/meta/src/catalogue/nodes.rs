@@ -17,8 +17,12 @@ impl Catalogue {
     pub(super) fn init_cluster(&mut self, cluster: ClusterId) -> Result<CommandOutcome, Rejected> {
         match self.cluster() {
             Some(held) if held != cluster => Err(Rejected::Cluster(held)),
-            _ => {
-                self.cluster_mut().id = Some(cluster);
+            Some(_) => Ok(CommandOutcome::Cluster(cluster)),
+            None => {
+                // A new cluster commits its level before its id.
+                let is_new = self.feature_level() >= crate::FeatureLevel::V7;
+                let record = self.cluster_mut();
+                (record.id, record.defaults_to_two_copies) = (Some(cluster), is_new);
                 Ok(CommandOutcome::Cluster(cluster))
             }
         }

@@ -118,6 +118,10 @@ impl Catalogue {
             false => (Vec::new(), lost),
         };
         held.set = ReplicaSet { generation, members: vec![kept], learners };
+        // The operator asks to continue from one copy. A default minimum rises again with the set.
+        if held.has_default_minimum {
+            held.min_replicas = 1;
+        }
         // The operator has decided which replica is current.
         held.unconfirmed = None;
         held.maintenance_node = None;

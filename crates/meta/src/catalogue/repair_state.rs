@@ -192,7 +192,10 @@ impl Catalogue {
         min_replicas: u8,
     ) -> Result<CommandOutcome, Rejected> {
         check_numbers(replicas, min_replicas)?;
-        self.update(volume, |held| (held.replicas, held.min_replicas) = (replicas, min_replicas))
+        self.update(volume, |held| {
+            (held.replicas, held.min_replicas) = (replicas, min_replicas);
+            held.has_default_minimum = false;
+        })
     }
 
     /// The node that may run the volume's engine.

@@ -3,8 +3,7 @@
 //! two replicas on one node: there, the quorums still share a node. From level 6 on, several
 //! members can leave at once, because full disks may need that (ADR 0070).
 //!
-//! The engine enforces `min_replicas`, because members with a damaged log are exempt from it and
-//! only the engine knows of them. No safety property depends on that minimum.
+//! A set may become smaller than `min_replicas`. The engine then acknowledges no write (ADR 0086).
 
 use super::{Catalogue, ReplicaMember, ReplicaSet};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
@@ -41,6 +40,7 @@ impl Catalogue {
             return Err(Rejected::GenerationMoved { held, expected });
         }
         held.set = changed(&held.set, volume, &wanted, &present, self.feature_level())?;
+        held.follow_default_minimum();
         Ok(self.store(held))
     }
 }

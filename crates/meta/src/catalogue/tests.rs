@@ -4,6 +4,7 @@ mod attachment_generations;
 mod disk_relocation;
 mod indexes;
 mod limits;
+mod minimum;
 mod placement_state;
 mod preconditions;
 pub(crate) mod random;

@@ -92,6 +92,8 @@ tags! {
     51 => Compute(change),
     53 => Attach { volume, node, access },
     54 => Release { volume, node },
+    55 => SetReplicasWithDefaultMinimum { volume, replicas },
+    56 => SetDefaults { two_copies },
 }
 
 tags! {

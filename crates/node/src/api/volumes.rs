@@ -1,6 +1,6 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
-use super::{default_replicas, errors, placement_rules, preconditions};
+use super::{default_minimum, default_replicas, errors, placement_rules, preconditions};
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
@@ -117,6 +117,11 @@ pub(super) async fn create_from(
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
         logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
+    let has_default_minimum = create.min_replicas.is_none() && catalogue.defaults_to_two_copies();
+    let least = match has_default_minimum {
+        true => holdfast_meta::default_minimum(wanted, replicas.into()),
+        false => least,
+    };
     // Cap a valid minimum at the initial count. Pass an invalid one on for the catalogue to reject.
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     // Lower the minimum if the cluster is too small to meet it, because writes would block.
@@ -168,6 +173,9 @@ pub(super) async fn create_from(
         }
         created => created.map_err(|error| errors::refused(&context.cluster, error))?,
     };
+    if has_default_minimum {
+        default_minimum::mark(&context.cluster, volume, wanted).await?;
+    }
     let mut degraded = None;
     if replicas < wanted {
         if !is_atomic {
@@ -362,12 +370,19 @@ pub(crate) async fn set_replicas(
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let replicas = set.replicas;
-    let min_replicas = set.min_replicas.unwrap_or(volume.min_replicas.min(replicas));
     if replicas > volume.replicas {
         let rules = cluster.catalogue().placement_rules(volume.id).clone();
         placement_rules::check_placement(cluster, &volume, replicas, &rules)?;
     }
-    let command = Command::SetReplicas { volume: volume.id, replicas, min_replicas };
+    let command = match set.min_replicas {
+        None if volume.has_default_minimum => {
+            Command::SetReplicasWithDefaultMinimum { volume: volume.id, replicas }
+        }
+        given => {
+            let min_replicas = given.unwrap_or(volume.min_replicas.min(replicas));
+            Command::SetReplicas { volume: volume.id, replicas, min_replicas }
+        }
+    };
     preconditions::propose(cluster, &volume, expect, command).await?;
     Ok(())
 }

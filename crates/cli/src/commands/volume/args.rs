@@ -107,8 +107,8 @@ pub(crate) enum VolumeCommand {
         /// Number of replicas, each on a different node.
         #[arg(value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         replicas: u8,
-        /// Smallest replica set that keeps serving when replicas fail one by one [default:
-        /// unchanged]
+        /// Number of replicas that must store a write before it is acknowledged [default:
+        /// unchanged, or the default for the new count if it was never set]
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         min_replicas: Option<u8>,
         #[command(flatten)]
@@ -262,9 +262,10 @@ pub(crate) struct VolumeOptions {
     /// Number of replicas, each on a different node [default: 3, or the number of nodes if smaller]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) replicas: Option<u8>,
-    /// Smallest replica set that keeps serving when replicas fail one by one.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = typed::count::<u8>(1..=7))]
-    pub(crate) min_replicas: u8,
+    /// Number of replicas that must store a write before it is acknowledged [default: 1, or see
+    /// `holdfast cluster defaults` for three or more replicas]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
+    pub(crate) min_replicas: Option<u8>,
     /// Tags that the disk of each replica, or its node, must have [default: none]
     #[arg(long, value_name = "TAG,…")]
     pub(crate) tags: Option<RequiredTags>,
@@ -285,7 +286,7 @@ impl VolumeOptions {
             size_bytes,
             logical_block_bytes: Some(self.block_size),
             replicas: self.replicas,
-            min_replicas: Some(self.min_replicas),
+            min_replicas: self.min_replicas,
             tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
             zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
             encrypted: self.encrypted,

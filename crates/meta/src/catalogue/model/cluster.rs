@@ -18,6 +18,8 @@ pub(crate) struct Cluster {
     pub(crate) backup_targets: BTreeMap<TargetName, BackupTarget>,
     /// The schedules that select volumes by label.
     pub(crate) schedules: BTreeMap<crate::ScheduleKey, crate::ScheduleSpec>,
+    /// See [`crate::Catalogue::defaults_to_two_copies`].
+    pub(crate) defaults_to_two_copies: bool,
 }
 
 fields!(Cluster {
@@ -31,5 +33,6 @@ fields!(Cluster {
         6 => stored_level,
         7 => backup_targets,
         11 => schedules,
+        16 => defaults_to_two_copies,
     }
 });

@@ -33,8 +33,11 @@ pub struct Volume {
     pub set: ReplicaSet,
     /// The desired number of replicas.
     pub replicas: u8,
-    /// The engine keeps at least this many members in the set, unless their logs are damaged.
+    /// The number of voters that must hold a write before it is acknowledged.
     pub min_replicas: u8,
+    /// Whether `min_replicas` follows the [default](crate::default_minimum), because the user has
+    /// not set it.
+    pub has_default_minimum: bool,
     /// Whether the volume is active or being deleted.
     pub phase: LifecyclePhase,
     /// The node that runs an engine to repair the volume while it is detached.
@@ -110,6 +113,7 @@ impl From<VolumeSummary> for Volume {
             set: summary.set,
             replicas: summary.replicas,
             min_replicas: summary.min_replicas,
+            has_default_minimum: false,
             phase: summary.phase,
             maintenance_node: None,
             relays: BTreeSet::new(),

@@ -62,6 +62,7 @@ impl Fields for Volume {
         write_optional(out, 51, &self.jobs.drill);
         write_optional(out, 56, &self.deletion_protection);
         write_optional(out, 57, &self.nvme_paths);
+        write_optional(out, 64, &self.has_default_minimum);
         write_optional(out, 26, &self.is_retained());
         write_optional(out, 36, &self.inflow());
     }
@@ -103,6 +104,7 @@ impl Fields for Volume {
             qos: records.optional(39)?,
             deletion_protection: records.optional(56)?,
             nvme_paths: records.optional(57)?,
+            has_default_minimum: records.optional(64)?,
 
             schedules: Schedules {
                 snapshots: records.optional(30)?,

@@ -106,7 +106,13 @@ pub(super) async fn restore(
                 },
             };
             let inflow = Inflow { target: opened.name.clone(), repository, stage };
-            let new = build_create_request(&name, &settings, &point, &request)?;
+            let new = build_create_request(
+                &context.cluster.catalogue(),
+                &name,
+                &settings,
+                &point,
+                &request,
+            )?;
             let created = volumes::create_from(context, new, Some((inflow, source))).await?;
             wait_for_marker(opened, &name).await;
             let state = format!("{} ({repository}) in {}", settings.name, opened.name);
@@ -268,6 +274,7 @@ async fn point(
 
 /// Completes the request with the stored settings.
 fn build_create_request(
+    catalogue: &holdfast_meta::Catalogue,
     name: &str,
     stored: &VolumeSettings,
     point: &Point,
@@ -280,12 +287,17 @@ fn build_create_request(
         return Err(invalid(message).because(Reason::SmallerThanSource));
     }
     let replicas = request.replicas.unwrap_or(stored.replicas);
+    // A backup does not record whether the user chose its minimum. One that equals the default is
+    // restored as a default, so that it suits the new count and a cluster that is still small.
+    let usual = holdfast_meta::default_minimum(stored.replicas, stored.replicas.into());
+    let is_default = catalogue.defaults_to_two_copies() && stored.min_replicas == usual;
+    let inherited = (!is_default).then_some(stored.min_replicas.min(replicas));
     Ok(CreateVolume {
         name: name.to_owned(),
         size_bytes,
         logical_block_bytes: Some(stored.logical_block_bytes),
         replicas: Some(replicas),
-        min_replicas: Some(request.min_replicas.unwrap_or(stored.min_replicas.min(replicas))),
+        min_replicas: request.min_replicas.or(inherited),
         tags: request.tags.clone().unwrap_or_else(|| stored.tags.clone()),
         zones: Some(request.zones.unwrap_or(stored.zones)),
         near: request.near.clone(),

@@ -3,7 +3,7 @@
 
 use super::{failed, find, propose, rejected};
 use crate::{
-    api::{errors, placement_rules, volumes},
+    api::{default_minimum, errors, placement_rules, volumes},
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
@@ -53,7 +53,7 @@ async fn create_new(
         VolumeSource::Volume(name) => (None, errors::volume(&context.cluster, name)?),
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
-    let (wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
+    let (mut wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
         None => hidden_snapshot(&context.cluster, &volume).await?,
@@ -61,11 +61,16 @@ async fn create_new(
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
     let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
+    let (id, has_default_minimum) =
+        (wanted.id, create.min_replicas.is_none() && volume.has_default_minimum);
     let created = async {
         let members =
             choose_members(&context.cluster, &snapshot, &volume, &rules, near, replicas).await;
         let members = members.map_err(|error| failed(&context.cluster, error))?;
         let count = members.len();
+        if has_default_minimum {
+            wanted.min_replicas = holdfast_meta::default_minimum(replicas, count);
+        }
         let new = NewClone { snapshot: snapshot.id, volume: with_members(wanted, members), rules };
         propose(context, SnapshotChange::Clone(Box::new(new))).await.map(|()| count)
     };
@@ -75,6 +80,9 @@ async fn create_new(
         let _ = propose(context, SnapshotChange::Abandon(vec![snapshot.id])).await;
     }
     let count = created?;
+    if has_default_minimum {
+        default_minimum::mark(&context.cluster, id, replicas).await?;
+    }
     let from = snapshot.full_name().unwrap_or(volume.name);
     context.cluster.events.record(format!("volume {name}: cloned from {from}"));
     Ok((count < usize::from(replicas)).then(|| {
