@@ -114,6 +114,8 @@ pub(super) struct Frozen {
     pub(super) used_ms: u64,
     /// The collector skips the map until this time, because a catch-up needs it.
     pub(super) pinned_until_ms: u64,
+    /// A page that may be this map's has failed its checksum since the disk was opened.
+    pub(super) may_be_damaged: bool,
 }
 
 impl Frozen {
@@ -133,6 +135,7 @@ impl Frozen {
             residency: Residency::Unloaded,
             used_ms: 0,
             pinned_until_ms: 0,
+            may_be_damaged: false,
         }
     }
 }

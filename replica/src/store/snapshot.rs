@@ -62,6 +62,23 @@ impl SlotStore {
         Some(&self.volumes.named(MapId::Frozen(id))?.state)
     }
 
+    /// Records that a page of `map` is damaged. Any of its ancestors may share that page.
+    pub(crate) fn note_damage(&mut self, map: MapId) {
+        let Some(index) = self.volumes.index(map) else { return };
+        let sharers: Vec<u32> = self.volumes.ancestors(index).chain([index]).collect();
+        for index in sharers {
+            if let Some(frozen) = self.volumes.frozen_mut(index) {
+                frozen.may_be_damaged = true;
+            }
+        }
+    }
+
+    /// Whether a catch-up that builds on this frozen map could inherit a damaged page.
+    pub(crate) fn may_be_damaged(&self, id: SnapshotId) -> bool {
+        let frozen = self.volumes.index(MapId::Frozen(id)).and_then(|it| self.volumes.frozen(it));
+        frozen.is_some_and(|it| it.may_be_damaged)
+    }
+
     /// Returns the number of pages in a map, or zero if it does not exist.
     pub(crate) fn page_count(&self, map: impl Into<MapId>) -> u64 {
         let count = |entry: &StoredReplica| {

@@ -268,6 +268,9 @@ impl FillHandler<'_> {
             if !self.storage.store.has_map(task.target.map) {
                 return self.advance_fill(number);
             }
+            if error.is_none() {
+                self.storage.store.note_damage(task.target.map);
+            }
             let block = slot.first_block().get();
             let error = error.map_or(ReadError::Corrupt { block }, ReadError::Disk);
             task.failed = Some(error.into());

@@ -34,6 +34,7 @@ impl FillHandler<'_> {
             let is_base = number != at
                 && (origin.history, origin.encrypted) == (branch.history, clone.encrypted)
                 && origin.log.applied() > plan.above.max(self.storage.store.since(origin.id))
+                && origin.log.applied() != self.storage.store.parent_lsn(origin.id)
                 && branch.contains(origin.log.applied())
                 && plan.frozen.is_none_or(|map| origin.log.applied() < map.lsn);
             is_base.then_some((number, origin))

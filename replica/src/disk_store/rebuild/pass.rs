@@ -280,6 +280,7 @@ impl FillHandler<'_> {
                     return Err(ReadError::Disk(error).into());
                 }
                 Err(NotReady::Unreadable(Unreadable::Damaged)) => {
+                    store.note_damage(MapId::Frozen(base));
                     return Err(ReadError::Corrupt { block: 0 }.into());
                 }
             }

@@ -202,7 +202,7 @@ impl<'a, 'b> Planner<'a, 'b> {
     fn newest_ancestor(&self, target: Target<'a>) -> Option<(Lsn, SnapshotId)> {
         let (store, end) = (self.store, target.map_or(self.opened.applied, |map| map.lsn));
         let usable = |id: SnapshotId| {
-            let state = store.frozen_state(id)?;
+            let state = store.frozen_state(id).filter(|_| !store.may_be_damaged(id))?;
             (state.encrypted == self.volume.encrypted && state.applied <= end)
                 .then_some((state.applied, id))
         };
