@@ -1,6 +1,8 @@
 //! A point-in-time view of the cluster, built from the local catalogue and the nodes' reports.
 
+mod ask;
 mod collect;
+mod drains;
 mod evidence;
 mod suspects;
 

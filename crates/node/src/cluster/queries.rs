@@ -2,7 +2,8 @@
 
 use super::Cluster;
 use crate::peer::{
-    PeerQuery, PeerResponse, QueryError, RebuildReport, ScrubRecord, SurvivingState, UsageReport,
+    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, QueryError, RebuildReport,
+    ScrubRecord, SurvivingState, UsageReport, Vitals,
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
@@ -110,6 +111,19 @@ impl Cluster {
             Ok(PeerResponse::RebuildProgress(fill)) => fill,
             _ => None,
         }
+    }
+
+    /// Fetches the vitals of `nodes`. Releases before 0.6 report none.
+    pub(crate) async fn vitals(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vitals> {
+        let question = PeerQuery::Diagnostics(DiagnosticsQuery::Vitals);
+        let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();
+        let vitals = answers.filter_map(|(node, answer)| match answer {
+            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::Vitals(vitals))) => {
+                Some((node, vitals))
+            }
+            _ => None,
+        });
+        vitals.collect()
     }
 
     /// Fetches the state of one replica for a volume recovery.

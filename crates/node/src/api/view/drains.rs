@@ -1,0 +1,53 @@
+//! Finds what is left of each drain, and what keeps it from finishing.
+
+use crate::{
+    context::NodeContext, controllers::repair::RepairController,
+    diagnostics::diagnosis::DrainEvidence, peer::Subject,
+};
+use holdfast_meta::{Catalogue, SchedulingState, TagOwner, repair_controller::preview};
+use std::collections::BTreeMap;
+
+/// Asks the repair controller's planner about each drain that has something left to move.
+pub(super) async fn unfinished(
+    context: &NodeContext,
+    catalogue: &Catalogue,
+) -> BTreeMap<Subject, DrainEvidence> {
+    let left = remaining(catalogue);
+    if left.is_empty() {
+        return BTreeMap::new();
+    }
+    let observed =
+        RepairController::observe_cluster(&context.cluster, context.rules, catalogue).await;
+    let planned = left.into_iter().map(|(target, drain)| {
+        let stuck = preview::drain(catalogue, &observed, context.rules, target).stuck;
+        // Ignore volumes whose engine is moving, because a handover makes them briefly unavailable.
+        let obstacle = stuck.into_iter().find_map(|(id, reason)| {
+            let volume = catalogue.volume(id).filter(|it| it.engine_move.is_none())?;
+            Some(format!("volume {} cannot move: {reason}", volume.name))
+        });
+        let subject = match target {
+            TagOwner::Node(id) => Subject::Node(id),
+            TagOwner::Disk(id) => Subject::Disk(id),
+        };
+        (subject, DrainEvidence { obstacle, ..drain })
+    });
+    planned.collect()
+}
+
+/// Counts the replicas and engines that are still on draining nodes and disks.
+fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEvidence> {
+    let mut left = BTreeMap::<TagOwner, DrainEvidence>::new();
+    for node in catalogue.nodes().filter(|it| it.scheduling_state == SchedulingState::Draining) {
+        left.entry(TagOwner::Node(node.id)).or_default().engines =
+            catalogue.engine_count(node.id) as u64;
+    }
+    for disk in catalogue.disks() {
+        let replicas = catalogue.disk_totals(disk.id).volumes as u64;
+        left.entry(TagOwner::Node(disk.node)).and_modify(|drain| drain.replicas += replicas);
+        if catalogue.is_draining(disk.id) {
+            left.entry(TagOwner::Disk(disk.id)).or_default().replicas = replicas;
+        }
+    }
+    left.retain(|_, drain| drain.replicas + drain.engines > 0);
+    left
+}
