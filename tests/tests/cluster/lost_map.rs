@@ -1,7 +1,8 @@
-//! A replica with a corrupt map page is rebuilt automatically, even if its volume is detached.
+//! A replica with a corrupt map page is rebuilt automatically, even if its volume is detached or its
+//! origin shares the page.
 
 use super::volume::{read, replica_ids, wait_healthy, write};
-use crate::support::demo_cluster;
+use crate::support::{demo_cluster, nbd};
 use holdfast_tests::cluster::Setup;
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -45,4 +46,30 @@ fn a_replica_with_a_damaged_map_is_rebuilt_while_detached() {
     cluster.identical(1).unwrap();
     let events = cluster.run_at(0, "events");
     assert!(events.contains("a page of the map of this node's replica is damaged"), "{events}");
+}
+
+/// The origin is never written, so its damaged snapshot stays on the only disk that can take the
+/// clone's new replica.
+#[test]
+fn a_clone_is_rebuilt_beside_the_damaged_snapshot_of_its_origin() {
+    let cluster = &demo_cluster(Setup::three().with(["--shrink-after-ms", "1000"]));
+    write(cluster, 0, 0..40, 7);
+    for line in ["snapshot create demo one", "volume clone demo@one copy"] {
+        cluster.run_at(0, line);
+    }
+    cluster.run_at(0, "volume attach copy --node node1");
+    let is_healthy = |volume: &serde_json::Value| volume["health"]["state"] == "healthy";
+    let old = replica_ids(&cluster.until_at(0, "volume show copy", is_healthy));
+    wait_healthy(cluster, 0, 3);
+    cluster.stop(2).unwrap();
+    assert!(damage_maps(&cluster.dir(2).join("disk/data")) > 0, "there are no map pages");
+    cluster.start(2).unwrap();
+    cluster.wait_formed().unwrap();
+    assert_eq!(nbd(cluster, 0, "copy").write(0, &[8; PAGE]), 0);
+    cluster.until_at(0, "volume show copy", |it| is_healthy(it) && replica_ids(it) != old);
+    cluster.run_at(0, "volume verify copy");
+    cluster.run_at(0, "volume detach copy");
+    cluster.run_at(0, "volume attach copy --node node3");
+    let data = nbd(cluster, 2, "copy").read(0, 2 * PAGE as u64);
+    assert!(data == [[8; PAGE], [7; PAGE]].concat());
 }

@@ -93,3 +93,15 @@ fn rebalancing_fills_a_new_node_and_relieves_a_full_disk() {
     assert!(events.contains("is full; its replicas move to other disks"), "{events}");
     assert!(cluster.identical(0).is_ok());
 }
+
+#[test]
+fn a_disk_is_no_longer_full_once_the_last_volume_is_deleted() {
+    let cluster = &demo_cluster(Setup::three().with(["--capacity", "128MiB"]));
+    write_mib(cluster, VOLUME, 48);
+    let disk = cluster.show_at(0, "disk list")[0]["id"].as_str().unwrap().to_owned();
+    cluster.run_at(0, &format!("disk limits {disk} --nearly-full 20 --full 25"));
+    cluster.until_at(0, "disk list", |disks| disks[0]["fullness"] == "full");
+    cluster.run_at(0, "volume detach demo");
+    cluster.run_at(0, "volume delete demo");
+    cluster.until_at(0, "disk list", |disks| disks[0]["fullness"] == "room");
+}

@@ -16,7 +16,7 @@ const VOLUME_BYTES_MAX: u64 = 64 << 40;
 /// The maximum number of voters in a replica set. A larger quorum is slower and no safer.
 pub const MEMBERS_MAX: usize = 7;
 /// The maximum number of voters and learners, which allows one replacement for each voter.
-pub(super) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
+pub(crate) const COPIES_MAX: usize = 2 * MEMBERS_MAX;
 /// The maximum number of dropped replicas whose deletion is unconfirmed.
 pub(super) const DROPPED_MAX: usize = VOLUMES_MAX;
 /// The size to which users may grow the records. It is half of a Raft snapshot's limit.

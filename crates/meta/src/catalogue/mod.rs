@@ -41,6 +41,7 @@ pub use attachment_generations::AttachmentGeneration;
 pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection};
 pub use compute::ComputeChange;
 pub(crate) use compute::STAYS_STORAGE;
+pub(crate) use limits::COPIES_MAX;
 pub use limits::MEMBERS_MAX;
 pub use minimum::default_minimum;
 pub(crate) use model::Cluster;

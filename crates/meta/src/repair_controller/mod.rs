@@ -12,11 +12,12 @@
 //!
 //! `engines` plans engine moves. `moves` marks a few badly placed replicas at a time, which are
 //! then treated like those on a draining node. A replica may also be replaced on another disk of
-//! its own node (ADR 0040).
+//! its own node (ADR 0040). `obstacles` handles the replicas that stand in the way of a repair.
 
 mod engines;
 mod first_members;
 mod moves;
+mod obstacles;
 pub mod preview;
 mod sharing;
 mod space;
@@ -50,13 +51,15 @@ const SPARE_BYTES: u64 = 16 << 20;
 pub struct ObservedState {
     /// The available bytes of each working disk on a reachable node.
     pub disks: BTreeMap<DiskId, u64>,
-    /// How long each missing replica has been missing. Its node is unreachable or lacks the disk,
-    /// or the disk lacks the replica although it was created.
+    /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
+    /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
     /// How long each clone has [awaited its first members](Volume::awaits_first_members).
     pub unstarted_ms: BTreeMap<VolumeId, u64>,
-    /// Replicas whose disk has failed.
+    /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,
+    /// How long each replica of a volume without an engine has been damaged or behind.
+    pub outdated_ms: BTreeMap<ReplicaId, u64>,
     /// How long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// The in-sync replicas of each volume that is being served.
@@ -242,6 +245,10 @@ impl VolumePlanner<'_> {
         self.catalogue.is_leaving(copy)
     }
 
+    fn is_outdated(&self, copy: &ReplicaMember) -> bool {
+        self.observed.outdated_ms.contains_key(&copy.replica)
+    }
+
     /// Whether the volume has all its replicas in sync, and no change is in progress.
     fn is_settled(&self) -> bool {
         let (volume, set) = (self.volume, &self.volume.set);
@@ -250,7 +257,8 @@ impl VolumePlanner<'_> {
             // A replica on a full disk may lag until it has moved.
             let is_in_sync = in_sync.is_none_or(|in_sync| in_sync.contains(&copy.replica))
                 || self.catalogue.fullness(copy.disk) == Fullness::Full;
-            !self.observed.is_missing(copy) && !self.is_leaving(copy) && copy.ready && is_in_sync
+            let is_intact = !self.observed.is_missing(copy) && !self.is_outdated(copy);
+            is_intact && !self.is_leaving(copy) && copy.ready && is_in_sync
         };
         set.learners.is_empty()
             && set.members.len() == self.wanted()
@@ -339,14 +347,20 @@ impl VolumePlanner<'_> {
         }
         let idle =
             |node: NodeId| building.get(&node).copied().unwrap_or(0) < self.rules.rebuilds_max;
+        if let Some(newest) = self.evict_at_limit() {
+            return Some(newest);
+        }
         let Some((_, best)) = self.choose_disk(|_| true) else {
-            return self.evict_failed_replica();
+            return self.evict_lost_replica(in_sync);
         };
         // A move waits for the disk that already has the shared data, even if that node is busy. A
         // repair takes any idle node.
         let is_repair = self.present().count() < self.wanted();
         let is_cheap = |disk| is_repair || self.needed_bytes(disk) <= self.needed_bytes(best);
         let (node, disk) = self.choose_disk(|disk| idle(disk.node) && is_cheap(disk.id))?;
+        if let Some(release) = self.release_voter(node, disk) {
+            return Some(release);
+        }
         (!self.awaits_relative(disk, transit))
             .then(|| self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }))
     }
@@ -430,18 +444,6 @@ impl VolumePlanner<'_> {
             )
     }
 
-    /// Drops a learner on a failed disk, so that its node can take a new replica on another disk.
-    /// This is for when every node already has a replica.
-    fn evict_failed_replica(&self) -> Option<Command> {
-        let lost = |copy: &&ReplicaMember| self.observed.lost.contains(&copy.replica);
-        let mut lost = self.volume.set.learners.iter().filter(lost);
-        let in_the_way = lost.find(|copy| {
-            let mut disks = self.catalogue.disks().filter(|disk| disk.node == copy.node);
-            disks.any(|disk| self.observed.is_open(self.catalogue, disk, false))
-        });
-        in_the_way.map(|copy| self.drop(copy))
-    }
-
     fn drop(&self, copy: &ReplicaMember) -> Command {
         let (volume, generation) = (self.volume.id, self.volume.set.generation);
         Command::DropReplica { volume, generation, replica: copy.replica }
@@ -454,7 +456,8 @@ impl VolumePlanner<'_> {
         let healthy = set.members.len() == self.wanted()
             && set.learners.is_empty()
             && !set.members.iter().any(|copy| self.needs_replacement(copy))
-            && !self.has_snapshot_work();
+            && !self.has_snapshot_work()
+            && !self.has_repairable_voter();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
         // Exactly half of the members intersect every majority, so they hold every committed write,
         // and an engine can shrink the set to them. It does so only if the others must be replaced
@@ -472,7 +475,8 @@ impl VolumePlanner<'_> {
         {
             return None;
         }
-        let best = self.present().min_by_key(|copy| (self.is_leaving(copy), copy.replica))?;
+        let rank = |it: &&ReplicaMember| (self.is_outdated(it), self.is_leaving(it), it.replica);
+        let best = self.present().min_by_key(rank)?;
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(best.node) })
     }

@@ -104,7 +104,8 @@ impl<'a> MovePlanner<'a> {
         let changing = all.iter().copied().flat_map(|volume| {
             let deleted =
                 volume.set.members.iter().filter(|_| volume.phase == LifecyclePhase::Deleting);
-            volume.set.learners.iter().chain(deleted)
+            // A stalled learner must not keep other replicas from leaving its full disk.
+            volume.set.learners.iter().filter(|copy| !observed.is_missing(copy)).chain(deleted)
         });
         let changing = changing.chain(catalogue.dropped().map(|dropped| &dropped.copy));
         let marked = catalogue.replica_moves().flat_map(|(replica, wanted)| {

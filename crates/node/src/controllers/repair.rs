@@ -1,27 +1,30 @@
 //! Keeps the cluster's volumes healthy. Every few seconds, the metadata leader observes all nodes
 //! and proposes the steps that [`holdfast_meta::repair_controller`] plans.
 //!
-//! Only the leader tracks how long each replica has been unreachable, so these timers restart when
+//! Only the leader tracks how long each replica has been out of sync, so these timers restart when
 //! the leader changes.
 
+mod finding;
+mod observer;
 pub(crate) mod sharing;
 
 use super::changes::{ChangeTracker, Pass};
 use crate::{
     Config,
     cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
-    peer::{MemberReport, NodeReport},
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::{SpaceReport, blame_snapshots},
 };
-use holdfast_api::types::{ReplicaState, VolumeState};
+use finding::Answers;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Fullness, ProposeError, SnapshotChange, Volume,
+    Catalogue, Command, FeatureLevel, Fullness, ProposeError, RebalanceRequest, SnapshotChange,
+    Volume,
     repair_controller::{ObservedState, RepairPolicy, is_settled, plan, plan_maintenance},
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use observer::Observer;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     time::{Duration, Instant},
 };
 
@@ -31,9 +34,6 @@ const PASS_INTERVAL: Duration = Duration::from_secs(2);
 const FOLLOW_UP_INTERVAL: Duration = Duration::from_millis(250);
 /// The limit on concurrent rebuilds per node. One can fetch while the other waits for its sources.
 const REBUILDS_MAX: usize = 2;
-/// A streaming replica that lags by at most this many records counts as in sync. It will soon catch
-/// up even if the other replicas fail, and an engine would also accept it as a voter.
-const LAG_RECORDS_MAX: u64 = 1024;
 
 /// The repair policy that this node applies while it is the leader.
 pub(crate) fn rules(config: &Config) -> RepairPolicy {
@@ -58,14 +58,18 @@ fn in_progress(
     all.filter(|copy| observed.disks.contains_key(&copy.disk)).map(|copy| copy.replica).collect()
 }
 
-/// The repair controller. It runs on the metadata leader and tracks how long replicas and nodes
-/// have been unreachable.
+/// Whether the cluster has no volume, and nothing that its last volume has left behind.
+fn has_nothing_to_plan(catalogue: &Catalogue) -> bool {
+    catalogue.volumes().next().is_none()
+        && catalogue.disks().all(|disk| disk.fullness == Fullness::Normal)
+        && *catalogue.rebalance() == RebalanceRequest::default()
+}
+
+/// The repair controller, which runs on the metadata leader.
 pub(crate) struct RepairController {
     cluster: Cluster,
     rules: RepairPolicy,
-    missing: BTreeMap<ReplicaId, Instant>,
-    silent: BTreeMap<NodeId, Instant>,
-    unstarted: BTreeMap<VolumeId, Instant>,
+    observer: Observer,
     /// The nodes that responded in the previous pass.
     answered: Option<BTreeSet<NodeId>>,
     /// Whether the warning that repairs need a higher feature level has been logged.
@@ -82,21 +86,17 @@ pub(crate) struct RepairController {
 
 impl RepairController {
     pub(crate) fn new(cluster: Cluster, rules: RepairPolicy) -> Self {
-        let (missing, silent) = (BTreeMap::new(), BTreeMap::new());
-        let key_holders = KeyHolders::default();
         Self {
             cluster,
             rules,
-            missing,
-            silent,
-            unstarted: BTreeMap::new(),
+            observer: Observer::default(),
             answered: None,
             warned_level: false,
             changes: ChangeTracker::default(),
             unsettled: BTreeSet::new(),
             working_disks: BTreeSet::new(),
             in_progress: BTreeSet::new(),
-            key_holders,
+            key_holders: KeyHolders::default(),
         }
     }
 
@@ -113,8 +113,7 @@ impl RepairController {
                     }
                 }
                 false => {
-                    self.missing.clear();
-                    self.silent.clear();
+                    self.observer = Observer::default();
                     self.answered = None;
                     self.changes = ChangeTracker::default();
                 }
@@ -130,7 +129,7 @@ impl RepairController {
             return false;
         }
         let catalogue = self.cluster.catalogue();
-        if catalogue.volumes().next().is_none() {
+        if has_nothing_to_plan(&catalogue) {
             return false;
         }
         let now = Instant::now();
@@ -141,13 +140,9 @@ impl RepairController {
         }
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
         self.cluster.work.add(Work::Resync, volumes.len());
-        let (reports, spaces, disk_moves) =
-            self.ask(&Scope::everything(self.cluster.node_ids())).await;
-        self.answered = Some(reports.keys().copied().collect());
-        let mut observed = ObservedState {
-            disk_moves,
-            ..self.observed_state(&catalogue, &volumes, &reports, &spaces)
-        };
+        let scope = Scope::everything(self.cluster.node_ids());
+        let (answered, spaces, mut observed) = self.observe(&catalogue, &volumes, &scope).await;
+        self.answered = Some(answered);
         sharing::observe(&self.cluster, &spaces, &mut observed).await;
         self.working_disks = observed.disks.keys().copied().collect();
         self.note_unsettled(&catalogue, &observed, &volumes);
@@ -239,13 +234,9 @@ impl RepairController {
         let nodes = Scope::disks(self.cluster.node_ids());
         let scope =
             volumes.iter().fold(nodes, |scope, volume| scope.with_volume(catalogue, volume));
-        let (reports, spaces, disk_moves) = self.ask(&scope).await;
-        let observed = ObservedState {
-            disk_moves,
-            ..self.observed_state(catalogue, &volumes, &reports, &spaces)
-        };
+        let (answered, _, observed) = self.observe(catalogue, &volumes, &scope).await;
         self.note_unsettled(catalogue, &observed, &volumes);
-        let is_same = self.answered.as_ref().is_some_and(|nodes| nodes.iter().eq(reports.keys()))
+        let is_same = self.answered == Some(answered)
             && self.working_disks.iter().eq(observed.disks.keys())
             && self.in_progress == in_progress(catalogue, &observed, &volumes);
         plan_maintenance(catalogue, &observed, self.rules, &volumes).filter(|_| is_same)
@@ -290,9 +281,33 @@ impl RepairController {
         }
     }
 
-    async fn ask(&self, scope: &Scope) -> (BTreeMap<NodeId, NodeReport>, Vec<SpaceReport>, bool) {
-        let disk_moves = async { self.cluster.meta.feature_level() >= FeatureLevel::V3 };
-        tokio::join!(self.cluster.reports(scope), self.cluster.disk_space(scope), disk_moves)
+    /// Asks the nodes of `scope`, and returns those that responded, the space of their disks, and
+    /// the state of `volumes`.
+    async fn observe(
+        &mut self,
+        catalogue: &Catalogue,
+        volumes: &[&Volume],
+        scope: &Scope,
+    ) -> (BTreeSet<NodeId>, Vec<SpaceReport>, ObservedState) {
+        let cluster = &self.cluster;
+        let (reports, spaces, vitals) = tokio::join!(
+            cluster.reports(scope),
+            cluster.disk_space(scope),
+            cluster.vitals(scope.nodes().collect())
+        );
+        let (answers, now) = (Answers { reports, vitals }, Instant::now());
+        let mut observed =
+            self.observer.observe((catalogue, volumes), (&answers, &spaces), self.rules, now);
+        observed.disk_moves = cluster.meta.feature_level() >= FeatureLevel::V3;
+        // A new leader does not repeat the events of the old one.
+        for (volume, node) in self.observer.newly_slow.iter().filter(|_| self.answered.is_some()) {
+            let Some(Volume { name, .. }) = catalogue.volume(*volume) else { continue };
+            let node = name_of(cluster, *node);
+            cluster
+                .events
+                .record(format!("volume {name}: the replica on {node} is too slow to vote"));
+        }
+        (answers.reports.into_keys().collect(), spaces, observed)
     }
 
     /// Observes the cluster's current state, as the input for previews of the planner.
@@ -301,106 +316,11 @@ impl RepairController {
         rules: RepairPolicy,
         catalogue: &Catalogue,
     ) -> ObservedState {
-        let mut repair_controller = Self::new(cluster.clone(), rules);
-        let (reports, spaces, disk_moves) =
-            repair_controller.ask(&Scope::everything(cluster.node_ids())).await;
         let volumes: Vec<&Volume> = catalogue.volumes().collect();
-        let mut observed = repair_controller.observed_state(catalogue, &volumes, &reports, &spaces);
+        let scope = Scope::everything(cluster.node_ids());
+        let (_, spaces, mut observed) =
+            Self::new(cluster.clone(), rules).observe(catalogue, &volumes, &scope).await;
         sharing::observe(cluster, &spaces, &mut observed).await;
-        ObservedState { disk_moves, ..observed }
-    }
-
-    /// Derives the observed state of `volumes` from the nodes' reports.
-    fn observed_state(
-        &mut self,
-        catalogue: &Catalogue,
-        volumes: &[&Volume],
-        reports: &BTreeMap<NodeId, NodeReport>,
-        spaces: &[SpaceReport],
-    ) -> ObservedState {
-        let mut observed = ObservedState::default();
-        for space in spaces {
-            observed.spaces.insert(space.disk, space.space());
-            observed.held_bytes.extend(space.replicas.iter().copied());
-        }
-        for disk in reports.values().flat_map(|report| &report.disks) {
-            if disk.failure.is_none() {
-                observed.disks.insert(disk.disk, disk.free_bytes);
-            }
-        }
-        let held: BTreeSet<ReplicaId> =
-            reports.values().flat_map(|report| &report.replicas).map(|held| held.replica).collect();
-        // A replica that cannot keep up with the writes is replaced like an absent one.
-        let slow: BTreeSet<ReplicaId> = reports
-            .values()
-            .flat_map(|report| &report.engines)
-            .flat_map(|engine| &engine.members)
-            .filter(|copy| copy.state == ReplicaState::Slow)
-            .map(|copy| copy.replica)
-            .collect();
-        let failed = |report: &NodeReport, disk| {
-            report.disks.iter().any(|held| held.disk == disk && held.failure.is_some())
-        };
-        let now = Instant::now();
-        self.silent.retain(|node, _| !reports.contains_key(node));
-        for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
-            let since = *self.silent.entry(node.id).or_insert(now);
-            observed.silent_ms.insert(node.id, (now - since).as_millis() as u64);
-        }
-        for volume in volumes.iter().filter(|volume| volume.awaits_first_members()) {
-            let since = *self.unstarted.entry(volume.id).or_insert(now);
-            observed.unstarted_ms.insert(volume.id, (now - since).as_millis() as u64);
-        }
-        self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
-        let mut still_missing = BTreeMap::new();
-        let copies = volumes
-            .iter()
-            .flat_map(|volume| volume.set.all().map(move |copy| (volume.name.as_str(), copy)));
-        for (volume, copy) in copies {
-            let works = observed.disks.contains_key(&copy.disk);
-            let is_slow = slow.contains(&copy.replica);
-            if works && !is_slow && (!copy.ready || held.contains(&copy.replica)) {
-                continue;
-            }
-            let known = self.missing.get(&copy.replica).copied();
-            if is_slow {
-                // No new replica should be placed on the slow disk.
-                observed.disks.insert(copy.disk, 0);
-                if known.is_none() && self.answered.is_some() {
-                    let node = name_of(&self.cluster, copy.node);
-                    let what =
-                        format!("volume {volume}: the replica on {node} is too slow to vote");
-                    self.cluster.events.record(what);
-                }
-            }
-            let since = known.unwrap_or(now);
-            still_missing.insert(copy.replica, since);
-            let missing_ms = (now - since).as_millis() as u64;
-            observed.missing_ms.insert(copy.replica, missing_ms);
-            // A disk that a running node has lacked for this long is assumed to have been replaced.
-            let has_lost_disk = |report: &NodeReport| {
-                failed(report, copy.disk) || !is_slow && missing_ms >= self.rules.replace_after_ms
-            };
-            if reports.get(&copy.node).is_some_and(has_lost_disk) {
-                observed.lost.insert(copy.replica);
-            }
-        }
-        self.missing = still_missing;
-        for engine in reports.values().flat_map(|report| &report.engines) {
-            // Under load, the slowest replica always lags by a few records.
-            let lag = |copy: &MemberReport| engine.commit.get().saturating_sub(copy.matched.get());
-            let streams = |copy: &&MemberReport| {
-                copy.state == ReplicaState::Streaming && lag(copy) <= LAG_RECORDS_MAX
-            };
-            // Do not count a lost replica as in sync. It may still stream from open files on a disk
-            // that cannot be reopened after a restart.
-            let is_not_lost = |copy: &&MemberReport| !observed.lost.contains(&copy.replica);
-            let in_sync = engine.members.iter().filter(streams).filter(is_not_lost);
-            if engine.state == VolumeState::Serving {
-                let in_sync = in_sync.map(|copy| copy.replica).collect();
-                observed.served.insert(engine.volume, in_sync);
-            }
-        }
         observed
     }
 

@@ -18,8 +18,22 @@ pub(crate) struct Vitals {
     pub(crate) connection_limit: Option<(u64, String)>,
     /// The disks with operations in flight, each with the number that it has completed.
     pub(crate) busy_disks: Vec<(DiskId, u64)>,
-    /// For each running rebuild on the node, a number that changes whenever it makes progress.
+    /// For each recent rebuild on the node, a number that changes whenever it makes progress.
     pub(crate) rebuild_marks: Vec<(VolumeId, u64)>,
+}
+
+impl Vitals {
+    /// The mark of a volume's rebuild. One that has not begun may wait for the node's other
+    /// rebuilds, so it uses their marks.
+    pub(crate) fn rebuild_mark(&self, volume: VolumeId) -> u64 {
+        let own = self.rebuild_marks.iter().find(|(id, _)| *id == volume);
+        own.map_or_else(|| self.queue_mark(), |(_, mark)| *mark)
+    }
+
+    /// A number that changes whenever any of the node's rebuilds makes progress.
+    pub(crate) fn queue_mark(&self) -> u64 {
+        self.rebuild_marks.iter().map(|(_, mark)| *mark).fold(0, u64::wrapping_add)
+    }
 }
 
 /// The history of the health surveys. The leader maintains it, and the other nodes copy it.
@@ -30,6 +44,13 @@ pub(crate) struct HealthHistory {
     /// The conditions of that survey, by a key that is the same on every node.
     pub(crate) onsets: BTreeMap<String, Onset>,
     pub(crate) tasks: BTreeMap<(Subject, TaskKind), Task>,
+}
+
+impl HealthHistory {
+    /// How long one of its tasks had made no progress at the last survey.
+    pub(crate) fn idle_ms(&self, task: &Task) -> u64 {
+        self.at_ms.saturating_sub(task.progressed_ms)
+    }
 }
 
 /// The start of a condition.
@@ -80,7 +101,7 @@ pub(crate) struct Task {
     pub(crate) state: String,
     /// A number that changes whenever the task makes progress.
     pub(crate) mark: u64,
-    /// The Unix time of the first survey with this mark.
+    /// [`HealthHistory::at_ms`] less the time without progress, which a monotonic clock measures.
     pub(crate) progressed_ms: u64,
     /// The highest count of remaining replicas that a drain has had.
     pub(crate) total: u64,

@@ -14,7 +14,7 @@ pub(crate) struct RecoveryReport {
 }
 
 /// The requests that an engine has served.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IoCounters {
     pub(crate) reads: u64,
     pub(crate) read_bytes: u64,

@@ -1,0 +1,144 @@
+//! Turns the nodes' answers into the planner's input, and times how long each fault has lasted. It
+//! performs no I/O.
+
+#[cfg(test)]
+mod tests;
+
+use super::finding::{Answers, Finding, ProgressMark, is_in_sync};
+use crate::storage::space::SpaceReport;
+use holdfast_api::types::VolumeState;
+use holdfast_meta::{
+    Catalogue, ReplicaMember, Volume,
+    repair_controller::{ObservedState, RepairPolicy},
+};
+use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use std::{collections::BTreeMap, time::Instant};
+
+/// A rebuild may pause for this long whatever `--replace-after` is, because it waits for
+/// checkpoints and yields to clients.
+const PAUSE_MS: u64 = 15_000;
+
+/// The timers of one leader.
+#[derive(Default)]
+pub(super) struct Observer {
+    troubled: BTreeMap<ReplicaId, Trouble>,
+    silent: BTreeMap<NodeId, Instant>,
+    unstarted: BTreeMap<VolumeId, Instant>,
+    /// The replicas that the last observation was the first to find slow.
+    pub(super) newly_slow: Vec<(VolumeId, NodeId)>,
+}
+
+/// A replica that is not in sync. Only progress restarts its timer, so a replica that alternates
+/// between faults is replaced too.
+#[derive(Clone, Copy)]
+struct Trouble {
+    finding: Finding,
+    since: Instant,
+    mark: Option<ProgressMark>,
+}
+
+impl Trouble {
+    /// Returns `None` if nothing is wrong with the replica.
+    fn next(before: Option<Self>, finding: Finding, now: Instant) -> Option<Self> {
+        let before = before.unwrap_or(Self { finding, since: now, mark: None });
+        match finding {
+            Finding::InSync | Finding::Idle => None,
+            Finding::Rebuilding(mark) if mark.is_none() || mark != before.mark => {
+                Some(Self { finding, since: now, mark })
+            }
+            _ => Some(Self { finding, ..before }),
+        }
+    }
+}
+
+impl Observer {
+    /// Derives the observed state of `volumes`, which must include all that are not settled.
+    pub(super) fn observe(
+        &mut self,
+        (catalogue, volumes): (&Catalogue, &[&Volume]),
+        (answers, spaces): (&Answers, &[SpaceReport]),
+        rules: RepairPolicy,
+        now: Instant,
+    ) -> ObservedState {
+        let (mut observed, reports) = (ObservedState::default(), &answers.reports);
+        let elapsed_ms = |since: Instant| (now - since).as_millis() as u64;
+        for space in spaces {
+            observed.spaces.insert(space.disk, space.space());
+            observed.held_bytes.extend(space.replicas.iter().copied());
+        }
+        let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
+        observed.disks = working.map(|disk| (disk.disk, disk.free_bytes)).collect();
+
+        self.silent.retain(|node, _| !reports.contains_key(node));
+        for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
+            let since = *self.silent.entry(node.id).or_insert(now);
+            observed.silent_ms.insert(node.id, elapsed_ms(since));
+        }
+        for volume in volumes.iter().filter(|volume| volume.awaits_first_members()) {
+            let since = *self.unstarted.entry(volume.id).or_insert(now);
+            observed.unstarted_ms.insert(volume.id, elapsed_ms(since));
+        }
+        self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
+
+        let earlier = std::mem::take(&mut self.troubled);
+        self.newly_slow.clear();
+        for (volume, copy) in volumes.iter().flat_map(|it| it.set.all().map(move |c| (*it, c))) {
+            let finding = answers.classify(catalogue, volume, copy);
+            let before = earlier.get(&copy.replica).copied();
+            let Some(trouble) = Trouble::next(before, finding, now) else { continue };
+            if finding == Finding::Slow && before.is_none_or(|it| it.finding != finding) {
+                self.newly_slow.push((volume.id, copy.node));
+            }
+            self.troubled.insert(copy.replica, trouble);
+            request_repair(&mut observed, rules, copy, finding, elapsed_ms(trouble.since));
+        }
+
+        let engines = reports.values().flat_map(|report| &report.engines);
+        for engine in engines.filter(|engine| engine.state == VolumeState::Serving) {
+            // A lost replica is not in sync, although it may still stream from the open files of a
+            // disk that cannot be reopened after a restart.
+            let members = engine.members.iter();
+            let in_sync = members
+                .filter(|it| is_in_sync(it, engine.commit) && !observed.lost.contains(&it.replica));
+            let in_sync = in_sync.map(|it| it.replica).collect();
+            observed.served.insert(engine.volume, in_sync);
+        }
+        observed
+    }
+}
+
+/// Decides what moves a replica on after it has had `finding`, or made no progress, for `for_ms`.
+///
+/// The planner replaces a *missing* replica after `--replace-after`, and keeps it until the
+/// replacement is in sync. It replaces a *lost* replica at once, and deletes it first if no other
+/// disk can take the replacement. An *outdated* replica gets a maintenance engine.
+fn request_repair(
+    observed: &mut ObservedState,
+    rules: RepairPolicy,
+    copy: &ReplicaMember,
+    finding: Finding,
+    for_ms: u64,
+) {
+    let is_lost = match finding {
+        Finding::InSync | Finding::Idle => return,
+        Finding::Outdated => {
+            observed.outdated_ms.insert(copy.replica, for_ms);
+            return;
+        }
+        Finding::Rebuilding(_) if for_ms < rules.replace_after_ms.max(PAUSE_MS) => return,
+        // The cause may lie with the source or the network, so the replica's data is kept.
+        Finding::Rebuilding(_) | Finding::Unreachable => false,
+        Finding::Slow => {
+            // No new replica should be placed on the slow disk.
+            observed.disks.insert(copy.disk, 0);
+            false
+        }
+        // A disk that a running node has lacked for this long is assumed to have been replaced.
+        Finding::Missing => for_ms >= rules.replace_after_ms,
+        // The delay limits the rate of attempts if every new replica is abandoned too.
+        Finding::Abandoned => for_ms >= rules.take_over_after_ms,
+        Finding::DiskFailed => true,
+    };
+    observed.missing_ms.insert(copy.replica, for_ms);
+    observed.lost.extend(is_lost.then_some(copy.replica));
+}

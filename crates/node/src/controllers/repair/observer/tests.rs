@@ -1,0 +1,324 @@
+//! Holds one replica in each state, and checks what the observer and the planner do about it.
+
+use super::*;
+use crate::{
+    controllers::reconcile::tests::{VOLUME, copy, one_volume},
+    peer::{
+        DiskReport, EngineReport, IoCounters, MemberReport, NodeReport, RecoveryReport,
+        ReplicaReport, Vitals,
+    },
+};
+use holdfast_api::types::ReplicaState;
+use holdfast_meta::{Command, DiskSpec, FillLimits, NodeSpec, repair_controller::plan};
+use holdfast_types::{DiskId, Lsn};
+use std::time::Duration;
+
+const RULES: RepairPolicy = RepairPolicy {
+    replace_after_ms: 60_000,
+    rebuilds_max: 2,
+    take_over_after_ms: 5000,
+    fill_limits: FillLimits { nearly_full: 85, full: 92 },
+    balance: false,
+};
+const COMMIT: Lsn = Lsn::new(5000);
+
+/// What is wrong with the replica on node 3. It lasts for as long as that replica exists.
+#[derive(Clone, Debug, PartialEq)]
+enum Fault {
+    /// The replica lags, and an engine reports it in this state.
+    Engine(ReplicaState),
+    NodeDown,
+    DiskFailed,
+    Vanished,
+    NeverCreated,
+    /// An engine repairs these two.
+    Damaged,
+    Behind,
+    /// A catch-up that takes longer than the test.
+    Advancing,
+}
+
+struct World {
+    catalogue: Catalogue,
+    fault: Fault,
+    is_repaired: bool,
+    observer: Observer,
+    commands: Vec<Command>,
+}
+
+impl World {
+    fn new(fault: Fault, is_attached: bool, has_spare: bool) -> Self {
+        let mut world = Self {
+            catalogue: one_volume(),
+            fault,
+            is_repaired: false,
+            observer: Observer::default(),
+            commands: Vec::new(),
+        };
+        if has_spare {
+            let ReplicaMember { node, disk: id, .. } = copy(4);
+            let (zone, api, nbd) = Default::default();
+            let (name, peer) = ("n4".to_owned(), "h:4".to_owned());
+            world.apply(Command::PutNode(NodeSpec { id: node, name, zone, peer, api, nbd }));
+            let path = "/d4".to_owned();
+            world.apply(Command::PutDisk(DiskSpec { id, node, path, capacity_bytes: 1 << 40 }));
+        }
+        world.reconcile();
+        let (volume, node) = (VOLUME, copy(1).node);
+        world.apply(Command::Attach { volume, node, read_only: false });
+        world.apply(Command::GrantEpoch { volume, node, expected: world.volume().epoch });
+        if !is_attached {
+            world.apply(Command::Detach { volume });
+        }
+        world
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.catalogue.apply(&command).unwrap_or_else(|why| panic!("{command:?}: {why}"));
+    }
+
+    fn volume(&self) -> Volume {
+        self.catalogue.volume(VOLUME).unwrap().clone()
+    }
+
+    fn is_faulty(&self, member: &ReplicaMember) -> bool {
+        member.replica == copy(3).replica && !self.is_repaired
+    }
+
+    fn set_voters(&mut self, members: Vec<ReplicaId>) {
+        let Volume { epoch, set, .. } = self.volume();
+        self.apply(Command::ChangeSet {
+            volume: VOLUME,
+            epoch,
+            generation: set.generation,
+            members,
+        });
+    }
+
+    /// Plays the nodes, which create and delete replicas.
+    fn reconcile(&mut self) {
+        for member in self.volume().set.all().filter(|it| !it.ready) {
+            if !(self.is_faulty(member) && self.fault == Fault::NeverCreated) {
+                self.apply(Command::ReplicaReady { volume: VOLUME, replica: member.replica });
+            }
+        }
+        for dropped in self.catalogue.dropped().copied().collect::<Vec<_>>() {
+            self.apply(Command::ReplicaGone { volume: VOLUME, replica: dropped.copy.replica });
+        }
+    }
+
+    /// Plays the engine, which changes the voters by one replica at a time. It removes the faulty
+    /// voter as soon as the minimum allows.
+    fn run_engine(&mut self) {
+        let volume = self.volume();
+        if self.catalogue.engine_node(&volume).is_none() {
+            return;
+        }
+        self.is_repaired |= matches!(self.fault, Fault::Damaged | Fault::Behind);
+        let (voters, wanted) = (&volume.set.members, usize::from(volume.replicas));
+        let staying = voters.iter().filter(|it| !self.catalogue.is_leaving(it)).count();
+        let mut next: Vec<_> = voters.iter().collect();
+        if voters.len() > volume.min_replicas.into() {
+            next.retain(|it| !self.is_faulty(it));
+        }
+        if next.len() == voters.len() && staying < wanted {
+            next.extend(volume.set.learners.iter().find(|it| it.ready && !self.is_faulty(it)));
+        }
+        if next.len() != voters.len() {
+            self.set_voters(next.iter().map(|it| it.replica).collect());
+        }
+    }
+
+    fn answers(&self, second: u64) -> Answers {
+        let (volume, mut answers) = (self.volume(), Answers::default());
+        let has = |fault: Fault, node| self.fault == fault && node == copy(3).node;
+        for disk in self.catalogue.disks().filter(|it| !has(Fault::NodeDown, it.node)) {
+            let here = volume.set.all().filter(|it| it.disk == disk.id && it.ready);
+            let here = here.filter(|it| !(self.is_faulty(it) && self.fault == Fault::Vanished));
+            let runs_engine = self.catalogue.engine_node(&volume) == Some(disk.node);
+            let report = NodeReport {
+                version: String::new(),
+                disks: vec![disk_report(disk.id, has(Fault::DiskFailed, disk.node))],
+                engines: runs_engine.then(|| self.engine_report()).into_iter().collect(),
+                replicas: here.map(|it| self.replica_report(it)).collect(),
+                waiting: Vec::new(),
+            };
+            let mark = if self.fault == Fault::Advancing { second } else { 7 };
+            let vitals = Vitals { rebuild_marks: vec![(VOLUME, mark)], ..Vitals::default() };
+            answers.reports.insert(disk.node, report.sorted());
+            answers.vitals.insert(disk.node, vitals);
+        }
+        answers
+    }
+
+    fn replica_report(&self, member: &ReplicaMember) -> ReplicaReport {
+        let suspect = self.is_faulty(member) && self.fault == Fault::Damaged;
+        let last = if self.is_faulty(member) && !suspect { Lsn::ZERO } else { COMMIT };
+        let ReplicaMember { replica, disk, .. } = *member;
+        let (commit, applied, fetched) = (last, last, Lsn::ZERO);
+        ReplicaReport {
+            volume: VOLUME,
+            replica,
+            disk,
+            blocks: 1,
+            last,
+            commit,
+            applied,
+            fetched,
+            suspect,
+        }
+    }
+
+    fn engine_report(&self) -> EngineReport {
+        let volume = self.volume();
+        let member = |it: &ReplicaMember| MemberReport {
+            replica: it.replica,
+            node: it.node,
+            state: match &self.fault {
+                _ if !self.is_faulty(it) => ReplicaState::Streaming,
+                Fault::Engine(state) => state.clone(),
+                Fault::Advancing => ReplicaState::CatchingUp,
+                _ => ReplicaState::Down,
+            },
+            matched: self.replica_report(it).last,
+        };
+        EngineReport {
+            volume: VOLUME,
+            state: VolumeState::Serving,
+            serving: volume.attached.is_some(),
+            epoch: volume.epoch,
+            generation: volume.set.generation,
+            commit: COMMIT,
+            last: COMMIT,
+            size_bytes: 0,
+            read_only: false,
+            sessions: 0,
+            in_flight: 0,
+            counters: IoCounters::default(),
+            members: volume.set.all().map(member).collect(),
+        }
+    }
+
+    /// Runs for three times `--replace-after`, and checks that no intact replica is dropped.
+    fn run(&mut self) {
+        let start = Instant::now();
+        for second in (0..180).step_by(2) {
+            self.reconcile();
+            self.run_engine();
+            let (volume, answers) = (self.volume(), self.answers(second));
+            let now = start + Duration::from_secs(second);
+            let observed =
+                self.observer.observe((&self.catalogue, &[&volume]), (&answers, &[]), RULES, now);
+            for command in plan(&self.catalogue, &observed, RULES, ReplicaId::random) {
+                if let Command::DropReplica { replica, .. } = command {
+                    assert_eq!(replica, copy(3).replica);
+                }
+                self.commands.push(command.clone());
+                self.apply(command);
+            }
+        }
+    }
+
+    fn outcome(&self) -> Outcome {
+        let volume = self.volume();
+        let good = volume.set.members.iter().filter(|it| !self.is_faulty(it)).count();
+        if good == 3 && volume.set.all().count() == 3 && volume.maintenance_node.is_none() {
+            Outcome::Healthy
+        } else if volume.set.all().any(|it| self.is_faulty(it)) && volume.set.all().count() == 3 {
+            Outcome::Kept
+        } else {
+            panic!("{:?} ends as {:#?} after {:#?}", self.fault, volume.set, self.commands)
+        }
+    }
+}
+
+fn disk_report(disk: DiskId, has_failed: bool) -> DiskReport {
+    let end = String::new();
+    DiskReport {
+        disk,
+        path: String::new(),
+        capacity_bytes: 1 << 40,
+        backend: String::new(),
+        free_bytes: 1 << 40,
+        wal_free_bytes: 1 << 30,
+        failure: has_failed.then(String::new),
+        recovery: RecoveryReport { records: 0, wal_bytes: 0, took_ms: 0, end, suspect: false },
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Outcome {
+    /// Three intact replicas vote, and nothing else is left.
+    Healthy,
+    /// The replica stays, so that it can rejoin.
+    Kept,
+}
+
+/// Every fault, with the outcome if there is no spare node.
+fn faults() -> Vec<(Fault, Outcome)> {
+    let states = ReplicaState::ALL.iter().cloned().chain([ReplicaState::Other("new".to_owned())]);
+    let of_engine = states.map(|state| {
+        let outcome = if state == ReplicaState::Lost { Outcome::Healthy } else { Outcome::Kept };
+        (Fault::Engine(state), outcome)
+    });
+    let others = [
+        (Fault::NodeDown, Outcome::Kept),
+        (Fault::DiskFailed, Outcome::Kept),
+        (Fault::NeverCreated, Outcome::Kept),
+        (Fault::Vanished, Outcome::Healthy),
+        (Fault::Damaged, Outcome::Healthy),
+        (Fault::Behind, Outcome::Healthy),
+    ];
+    of_engine.chain(others).collect()
+}
+
+#[test]
+fn no_state_of_a_replica_is_a_dead_end() {
+    let mut wrong = Vec::new();
+    for (fault, without_spare) in faults() {
+        for case in 0..8 {
+            let [is_voter, is_attached, has_spare] = [1, 2, 4].map(|bit| case & bit != 0);
+            let mut world = World::new(fault.clone(), is_attached, has_spare);
+            if !is_voter {
+                world.set_voters(vec![copy(1).replica, copy(2).replica]);
+            }
+            world.run();
+            if world.outcome() != if has_spare { Outcome::Healthy } else { without_spare } {
+                wrong.push((fault.clone(), is_voter, is_attached, has_spare));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "(fault, voter, attached, spare): {wrong:?}");
+}
+
+#[test]
+fn a_voter_that_the_minimum_keeps_in_the_set_is_replaced() {
+    for (fault, _) in faults() {
+        let mut world = World::new(fault.clone(), true, true);
+        world.apply(Command::SetReplicas { volume: VOLUME, replicas: 3, min_replicas: 3 });
+        world.run();
+        assert_eq!(world.outcome(), Outcome::Healthy, "{fault:?}");
+    }
+}
+
+#[test]
+fn a_rebuild_that_makes_progress_is_left_alone_however_long_it_takes() {
+    let mut world = World::new(Fault::Advancing, true, true);
+    world.run();
+    assert_eq!(world.commands, []);
+}
+
+#[test]
+fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
+    let mut world = World::new(Fault::Engine(ReplicaState::Lost), true, false);
+    world.set_voters(vec![copy(1).replica, copy(2).replica]);
+    let (volume, mut answers, start) = (world.volume(), world.answers(0), Instant::now());
+    answers.reports.remove(&copy(2).node);
+    answers.reports.get_mut(&copy(1).node).unwrap().engines[0].members[1].state =
+        ReplicaState::Down;
+    for now in [start, start + Duration::from_secs(3600)] {
+        let observed =
+            world.observer.observe((&world.catalogue, &[&volume]), (&answers, &[]), RULES, now);
+        assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
+    }
+}
