@@ -5,6 +5,7 @@ mod exceptions;
 mod forecast;
 pub(crate) mod history;
 mod probe;
+mod rebuild_marks;
 mod sampler;
 mod shared;
 
@@ -19,6 +20,7 @@ use crate::{
     storage::disks::DiskInventory,
 };
 use holdfast_engine::runtime::{DiskStatus, ShardGone};
+use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
@@ -30,6 +32,7 @@ pub(crate) struct Diagnostics {
     disks: DiskInventory,
     connections: ConnectionLimiter,
     sampler: sampler::Sampler,
+    rebuild_marks: Mutex<rebuild_marks::RebuildMarks>,
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     /// [`forecast::UsageHistory::record`] must run as a task.
     pub(crate) usage: Arc<forecast::UsageHistory>,
@@ -49,6 +52,7 @@ impl Diagnostics {
             disks,
             connections,
             sampler: sampler::Sampler::default(),
+            rebuild_marks: Mutex::default(),
             exceptions: Shared::default(),
             usage: Arc::default(),
             seeds: seeds.iter().cloned().collect(),

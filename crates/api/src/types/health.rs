@@ -50,7 +50,7 @@ pub enum HealthState {
     Healthy,
     /// Too few replicas are in sync, and one is being built or is catching up.
     Rebuilding,
-    /// Too few replicas are in sync, and no rebuild is running.
+    /// Too few replicas are in sync, and no rebuild is making progress.
     Degraded,
     /// One more failure can make the volume unavailable, or it already is.
     InDanger,

@@ -43,6 +43,8 @@ impl ApiService {
 
     async fn survey_cluster(&self) {
         let (mut due, mut surveyed) = (Instant::now(), Vec::new());
+        // When this node last advanced the history, or copied it.
+        let mut updated = Instant::now();
         loop {
             let reports = self.reports_for_cluster().await;
             if !reports {
@@ -51,11 +53,13 @@ impl ApiService {
             if reports || !self.copy_history().await {
                 let working = self.working_disks().await;
                 if working != surveyed || Instant::now() >= due {
-                    let pause = Box::pin(self.survey(reports)).await;
+                    let elapsed = std::mem::replace(&mut updated, Instant::now()).elapsed();
+                    let pause = Box::pin(self.survey(reports, elapsed)).await;
                     (due, surveyed) = (Instant::now() + pause.max(PAUSE_MIN), working);
                 }
             } else {
                 surveyed.clear();
+                updated = Instant::now();
             }
             sleep(if self.context.cluster.meta.is_compute() { COMPUTE_TICK } else { TICK }).await;
         }
@@ -89,8 +93,8 @@ impl ApiService {
     }
 
     /// Advances the history and, if this node `reports`, the events and metrics. Returns the pause
-    /// before the next survey.
-    async fn survey(&self, reports: bool) -> Duration {
+    /// before the next survey. `elapsed` is the age of the history.
+    async fn survey(&self, reports: bool, elapsed: Duration) -> Duration {
         let context = &self.context;
         let scope = Scope::everything(context.cluster.node_ids().into_iter().filter(|_| reports));
         let (mut view, spaces) =
@@ -101,7 +105,7 @@ impl ApiService {
         }
         let tasks = tasks::unfinished(context, &view).await;
         view.evidence.task_names = view.task_names(tasks.keys().map(|(subject, _)| subject), None);
-        let (conditions, events) = history::advance(&mut view.evidence, tasks);
+        let (conditions, events) = history::advance(&mut view.evidence, tasks, elapsed);
         context.diagnostics.history.send_replace(view.evidence.history.clone());
         if reports {
             events.into_iter().for_each(|event| context.cluster.events.record(event));

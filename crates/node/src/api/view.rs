@@ -382,7 +382,12 @@ impl ClusterView {
         use ReplicaState::{
             AtRisk, Creating, Deleting, Down, Idle, Joining, Lost, Streaming, Suspect, Unreachable,
         };
-        let engine = self.engine(volume).filter(|engine| engine.serving);
+        // The voters of a detached volume stay idle while a maintenance engine comes and goes.
+        let maintains = || {
+            let node = volume.maintenance_node.filter(|_| volume.set.learners.contains(copy))?;
+            self.report(node)?.engine(volume.id).filter(|it| it.state == VolumeState::Serving)
+        };
+        let engine = self.engine(volume).filter(|engine| engine.serving).or_else(maintains);
         let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
         let seen = member.map(|member| member.state.clone());
         let Some(report) = self.report(copy.node) else {

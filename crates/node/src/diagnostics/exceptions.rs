@@ -9,6 +9,7 @@ use crate::{
 use holdfast_engine::runtime::{Census, Shard, ShardGone};
 use holdfast_meta::Catalogue;
 use holdfast_types::{DiskId, NodeId};
+use std::time::Instant;
 
 impl Diagnostics {
     pub(super) async fn find_exceptions(&self, cluster: &Cluster) -> Result<Exceptions, ShardGone> {
@@ -24,15 +25,12 @@ impl Diagnostics {
     pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
         let status = cluster.shard.status_of(Vec::new()).await?;
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
-        let running = catch_ups.iter().filter(|it| it.progress.began_ms.is_some());
-        let marks = running
-            .map(|it| (it.volume, it.progress.replies + it.progress.bytes + it.progress.records));
         let busy = status.disks.iter().filter(|disk| disk.in_flight > 0 && disk.failure.is_none());
         let mut vitals = Vitals {
             seeds: self.seeds.iter().cloned().collect(),
             connection_limit: self.connections.exhausted(),
             busy_disks: busy.map(|disk| (disk.disk, disk.work.operations)).collect(),
-            rebuild_marks: marks.collect(),
+            rebuild_marks: self.rebuild_marks.lock().sample(&catch_ups, Instant::now()),
             ..Vitals::default()
         };
         for peer in status.peers {

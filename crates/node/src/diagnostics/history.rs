@@ -3,7 +3,7 @@
 use super::diagnosis::{Conditions, Evidence};
 use crate::peer::{HealthHistory, Onset, Subject, Task, TaskKind};
 use holdfast_api::types::Cause;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The survey records an event when a condition with one of these causes starts or ends.
 /// Controllers record the events for other causes.
@@ -22,7 +22,13 @@ const SURVEY_GAP_MS_MAX: u64 = 3_600_000;
 pub(crate) type Tasks = BTreeMap<(Subject, TaskKind), Task>;
 
 /// Adds a survey to the history in `evidence`. Returns its conditions and the events to record.
-pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions, Vec<String>) {
+/// `elapsed` is the monotonic time since the previous survey, so no clock step stalls a task or
+/// hides that it has stalled.
+pub(crate) fn advance(
+    evidence: &mut Evidence,
+    mut tasks: Tasks,
+    elapsed: Duration,
+) -> (Conditions, Vec<String>) {
     let (mut before, at_ms) = (evidence.history.clone(), evidence.now_ms);
     if at_ms.checked_sub(before.at_ms).is_none_or(|gap_ms| gap_ms > SURVEY_GAP_MS_MAX) {
         follow_step(std::sync::Arc::make_mut(&mut before), at_ms);
@@ -31,7 +37,8 @@ pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions,
         let earlier = before.tasks.get(key);
         task.total = task.total.max(earlier.map_or(0, |it| it.total));
         let unchanged = earlier.filter(|it| it.mark == task.mark);
-        task.progressed_ms = unchanged.map_or(at_ms, |it| it.progressed_ms.min(at_ms));
+        let idle_ms = unchanged.map_or(0, |it| before.idle_ms(it) + elapsed.as_millis() as u64);
+        task.progressed_ms = at_ms.saturating_sub(idle_ms);
     }
     evidence.history = HealthHistory { at_ms, tasks, onsets: before.onsets.clone() }.into();
     let conditions = Conditions::of(evidence);
@@ -68,10 +75,9 @@ pub(crate) fn advance(evidence: &mut Evidence, mut tasks: Tasks) -> (Conditions,
     (conditions, events)
 }
 
-/// Moves the history to a clock that reads `now_ms`, and keeps the age of everything in it.
+/// Moves the start times to a clock that reads `now_ms`, and keeps the age of each condition.
 fn follow_step(history: &mut HealthHistory, now_ms: u64) {
-    let onsets = history.onsets.values_mut().map(|it| &mut it.since_ms);
-    for at_ms in history.tasks.values_mut().map(|it| &mut it.progressed_ms).chain(onsets) {
-        *at_ms = now_ms.saturating_sub(history.at_ms.saturating_sub(*at_ms));
+    for onset in history.onsets.values_mut() {
+        onset.since_ms = now_ms.saturating_sub(history.at_ms.saturating_sub(onset.since_ms));
     }
 }

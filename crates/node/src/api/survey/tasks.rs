@@ -10,10 +10,13 @@ use crate::{
     clock::format_time,
     cluster::name_of,
     context::NodeContext,
-    diagnostics::{diagnosis::Evidence, history::Tasks},
-    peer::{Subject, Task, TaskKind},
+    diagnostics::{
+        diagnosis::{Evidence, ReplicaEvidence, VolumeEvidence},
+        history::Tasks,
+    },
+    peer::{Subject, Task, TaskKind, Vitals},
 };
-use holdfast_api::types::TransferKind;
+use holdfast_api::types::{ReplicaState, TransferKind};
 use holdfast_meta::{
     Catalogue, FeatureLevel, LifecyclePhase, PlacementRules, SnapshotStage, Volume, placement,
 };
@@ -95,11 +98,7 @@ impl Finder<'_> {
         let (catalogue, evidence) = (self.catalogue, self.evidence);
         // A node of an earlier release does not report its progress, and is assumed to make some.
         let nodes = evidence.nodes.values().filter(|node| node.down.is_none());
-        let copied = nodes.map(|it| {
-            it.vitals
-                .as_ref()
-                .map_or(evidence.now_ms, |it| it.rebuild_marks.iter().map(|(_, mark)| mark).sum())
-        });
+        let copied = nodes.map(|it| it.vitals.as_ref().map_or(evidence.now_ms, Vitals::queue_mark));
         // A small rebuild can start and finish between two surveys, so a new set generation also
         // counts as progress.
         let sets = catalogue.volumes().map(|it| it.set.generation.get().saturating_sub(1));
@@ -109,21 +108,7 @@ impl Finder<'_> {
             let task = Task { mark, total: drain.replicas, ..Task::default() };
             self.tasks.insert((subject.clone(), TaskKind::Drain), task);
         }
-        for volume in &evidence.volumes {
-            if let Some(replica) =
-                volume.replicas.iter().find(|it| volume.is_shown && it.is_rebuilding())
-            {
-                let vitals = evidence.nodes.get(&replica.node).and_then(|it| it.vitals.as_ref());
-                let running =
-                    vitals.iter().flat_map(|it| &it.rebuild_marks).find(|(id, _)| *id == volume.id);
-                self.add(
-                    Subject::Volume(volume.id),
-                    TaskKind::Rebuild,
-                    self.waits_for([replica.node]),
-                    running.map_or(queue, |(_, own)| *own),
-                );
-            }
-        }
+        evidence.volumes.iter().filter(|it| it.is_shown).for_each(|it| self.rebuild(it));
         for volume in catalogue.volumes().filter(|it| has_health(it)) {
             let has_rules = volume.rules != PlacementRules::default();
             let obstacle = has_rules.then(|| placement::obstacle(catalogue, volume)).flatten();
@@ -134,6 +119,24 @@ impl Finder<'_> {
             {
                 self.add(Subject::Volume(volume.id), TaskKind::Placement, state, queue);
             }
+        }
+    }
+
+    /// Adds one task for the replicas of a volume that are being brought in sync. A replica is
+    /// `down` between two attempts, which must not restart the task.
+    fn rebuild(&mut self, volume: &VolumeEvidence) {
+        let evidence = self.evidence;
+        let is_retried =
+            |it: &ReplicaEvidence| it.state == ReplicaState::Down && evidence.is_up(it.node);
+        let pending = || volume.replicas.iter().filter(|it| it.is_rebuilding() || is_retried(it));
+        let progress = pending().map(|replica| {
+            let vitals = evidence.nodes.get(&replica.node).and_then(|it| it.vitals.as_ref());
+            (replica.last, vitals.map_or(evidence.now_ms, |it| it.rebuild_mark(volume.id)))
+        });
+        let progress: Vec<_> = progress.collect();
+        if !progress.is_empty() {
+            let state = self.waits_for(pending().map(|it| it.node));
+            self.add(Subject::Volume(volume.id), TaskKind::Rebuild, state, progress);
         }
     }
 

@@ -124,6 +124,7 @@ impl ClusterView {
             disk: replica.disk,
             voter: at < volume.set.members.len(),
             state: self.replica_state(volume, replica),
+            last: self.replica(replica.node, replica.replica).map(|held| held.last),
         });
         let is_short = volume.set.all().count() < volume.replicas.into();
         VolumeEvidence {

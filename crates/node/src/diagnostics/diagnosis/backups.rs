@@ -1,7 +1,7 @@
 //! Rules for failing transfers, damaged backups, failed drills, restores and standbys.
 
-use super::{BackupEvidence, Component, Draft, Report};
-use crate::peer::Subject;
+use super::{BackupEvidence, Component, Draft, Evidence, Report, tasks::has_paused};
+use crate::peer::{Subject, TaskKind};
 use holdfast_api::types::{Cause, ProtectionStatus, Severity, Transfer, TransferKind};
 
 const FOLLOW_ERROR: &str =
@@ -9,6 +9,7 @@ const FOLLOW_ERROR: &str =
 
 pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
     let BackupEvidence { id, name, backups, transfers } = volume;
+    let restore_or_standby = inflow(report.evidence, volume);
     let mut add = |draft| report.add_about(Subject::Volume(*id), name, draft);
     for (target, damage) in &backups.damage {
         let summary = format!("The backups of volume {name} in target {target} are damaged.");
@@ -34,14 +35,16 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
             "Follow the error's advice, then run `holdfast backup drill run {name} --from {target}`."
         )));
     }
-    transfers.iter().filter_map(transfer).chain(inflow(volume)).for_each(add);
+    transfers.iter().filter_map(transfer).chain(restore_or_standby).for_each(add);
 }
 
+#[track_caller]
 fn warning(cause: Cause, category: &str, summary: String) -> Draft {
     Draft::new(cause, Severity::Warning, Component::Cluster, summary).category(category)
 }
 
-fn inflow(BackupEvidence { name, backups, .. }: &BackupEvidence) -> Option<Draft> {
+fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
+    let BackupEvidence { id, name, backups, transfers } = volume;
     let (category, summary, remedy) = if backups.standby {
         (
             "standbys",
@@ -49,13 +52,22 @@ fn inflow(BackupEvidence { name, backups, .. }: &BackupEvidence) -> Option<Draft
             format!("To use it, run `holdfast standby promote {name}`."),
         )
     } else if backups.restoring {
+        let fails =
+            transfers.iter().any(|it| it.kind == TransferKind::Restore && it.error.is_some());
+        let remedy = match fails || has_paused(evidence, *id, TaskKind::Restore) {
+            true => {
+                "The restore makes no progress. Check the target and the error that `holdfast \
+                     backup status` shows."
+            }
+            false => "Wait for the restore. `holdfast backup status` shows its progress.",
+        };
         (
             "restores",
             format!(
                 "Volume {name} is being restored, so requests for data that has not arrived wait \
                  for its backup target."
             ),
-            "Wait for the restore. `holdfast backup status` shows its progress and errors.".into(),
+            remedy.into(),
         )
     } else {
         return None;

@@ -20,6 +20,8 @@ pub(crate) struct Entry {
     /// The key that identifies the condition in the health history.
     pub(crate) key: String,
     pub(crate) condition: Condition,
+    #[cfg(test)]
+    pub(super) drafted_at: &'static std::panic::Location<'static>,
 }
 
 /// Everything that is wrong or unfinished, the most important first.

@@ -5,7 +5,7 @@ use crate::peer::{HealthHistory, MapCacheSample, ProbeReport, Subject, Vitals, V
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
 };
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DiskId, Lsn, NodeId, VolumeId};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The subject of a diagnosis.
@@ -110,6 +110,8 @@ pub(crate) struct ReplicaEvidence {
     pub(crate) disk: DiskId,
     pub(crate) voter: bool,
     pub(crate) state: ReplicaState,
+    /// The last LSN in its log.
+    pub(crate) last: Option<Lsn>,
 }
 
 #[derive(Clone, Debug, Default)]

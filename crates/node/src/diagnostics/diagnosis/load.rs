@@ -5,7 +5,9 @@ use super::{
     latency::{CpuFractions, SATURATED, disk_timings},
     measurement,
     measurements::{self, mean_depth},
+    tasks::has_paused,
 };
+use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, Severity};
 use holdfast_engine::runtime::OPS_MAX;
 use holdfast_types::{BLOCK_BYTES, size};
@@ -132,10 +134,14 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
     if let Some(rebuild) = others.find(|it| volume.uses(Component::Node(it.node))) {
         let node = evidence.name(rebuild.node);
         let summary = format!("A replica of another volume is being rebuilt on {node}.");
+        let remedy = match has_paused(evidence, rebuild.volume, TaskKind::Rebuild) {
+            true => "That rebuild makes no progress. `holdfast status` shows what to do about it.",
+            false => "No action is needed. Latency may be higher until the rebuild ends.",
+        };
         let draft =
             Draft::new(Cause::Rebuild, Severity::Info, Component::Node(rebuild.node), summary)
                 .fact("rate", format!("{}/s", size::show(rebuild.progress.bytes_per_s)))
-                .remedy("No action is needed. Latency may be higher until the rebuild ends.");
+                .remedy(remedy);
         report.add(draft);
     }
     let timings = disk_timings(evidence);

@@ -2,9 +2,12 @@
 
 use super::{
     Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, VolumeEvidence,
-    measurement, measurements::time,
+    measurement,
+    measurements::time,
+    tasks::{SEE_VOLUME, has_paused},
 };
-use holdfast_api::types::{Cause, Measurement, ReplicaState, Severity};
+use crate::peer::TaskKind;
+use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
 use holdfast_types::{NodeId, size};
 
 /// The state of a volume whose engine cannot start without its key contains these words.
@@ -35,6 +38,11 @@ impl VolumeEvidence {
     /// Whether the volume has current data, but its writes wait for more replicas.
     fn is_below_minimum(&self) -> bool {
         self.is_writable && (1..self.min_replicas).contains(&self.in_sync())
+    }
+
+    fn lacks_quorum(&self) -> bool {
+        let voters = || self.replicas.iter().filter(|replica| replica.voter);
+        voters().filter(|replica| replica.is_available()).count() * 2 < voters().count()
     }
 
     fn severity_of_missing_replica(&self) -> Severity {
@@ -71,8 +79,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let lacks_key = key(report, volume);
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
-    let available = voters().filter(|replica| replica.is_available()).count();
-    let lacks_quorum = available * 2 < voters().count();
+    let lacks_quorum = volume.lacks_quorum();
     if lacks_quorum {
         let summary = format!("Volume {name} has too few replicas available to serve I/O.");
         let draft =
@@ -111,7 +118,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         let draft = Draft::new(Cause::Snapshot, Severity::Info, Component::Cluster, summary)
             .category("volumes that are being reverted")
             .facts([in_sync(volume)])
-            .remedy("Wait for the revert to finish; `holdfast events` reports it.");
+            .remedy(match lacks_quorum || has_paused(evidence, volume.id, TaskKind::Snapshot) {
+                true => SEE_VOLUME.replace("{}", name),
+                false => "Wait for the revert to finish; `holdfast events` reports it.".to_owned(),
+            });
         report.add_for(volume, draft);
     }
     if volume.in_sync() < volume.replicas_wanted {
@@ -221,7 +231,14 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
     let mut rebuilds = evidence.rebuilds.iter();
     let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
     let severity = volume.severity_of_missing_replica();
-    let draft = if replica.is_rebuilding() && !replica.lacks_space(evidence) {
+    let is_rebuilding = replica.is_rebuilding() && !replica.lacks_space(evidence);
+    let draft = if is_rebuilding && let Some((cause, remedy)) = stoppage(evidence, volume, replica)
+    {
+        let summary = format!("The rebuild of the replica of volume {name} on {node} {cause}.");
+        Draft::new(Cause::Replica, severity, component, summary)
+            .symptom(is_explained || volume.lacks_quorum() || volume.not_serving.is_some())
+            .remedy(remedy)
+    } else if is_rebuilding {
         let summary = format!("The replica of volume {name} on {node} is being rebuilt.");
         let remedy = if volume.runs_on_one_copy() {
             "Keep the node of the only current copy running until the rebuild ends, and check with \
@@ -263,6 +280,43 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
     report.add_for(volume, draft.facts([in_sync(volume), replica_state(evidence, replica)]));
 }
 
+/// What stops the rebuild of a replica, if anything does, and the remedy.
+fn stoppage(
+    evidence: &Evidence,
+    volume: &VolumeEvidence,
+    replica: &ReplicaEvidence,
+) -> Option<(&'static str, String)> {
+    if !replica.voter && (volume.lacks_quorum() || volume.not_serving.is_some()) {
+        let remedy = "Make the volume available again. The rebuild then continues by itself.";
+        return Some(("waits until an engine serves the volume", remedy.to_owned()));
+    }
+    if !has_paused(evidence, volume.id, TaskKind::Rebuild) {
+        return None;
+    }
+    let node = evidence.name(replica.node);
+    let is_short =
+        evidence.disks.get(&replica.disk).is_some_and(|it| it.fullness != DiskFullness::Room);
+    let (cause, first) = if is_short {
+        ("makes no progress, and its disk is short of space", format!("Free space on {node}."))
+    } else if replica.state.is_current() {
+        (
+            "makes no progress, because the replica does not become a voter",
+            "Check with `holdfast status` that the metadata group has a quorum.".to_owned(),
+        )
+    } else {
+        (
+            "makes no progress, or keeps starting over",
+            format!(
+                "Read the log of {node}, and check that its disk has space for the volume and that \
+                 it reaches the other replicas' nodes."
+            ),
+        )
+    };
+    let replaced = "The replica is replaced after `--replace-after` if another disk can take it. \
+                    If none can, add one (`holdfast disk add`).";
+    Some((cause, format!("{first} {replaced}")))
+}
+
 /// Why a replica on `node` is not catching up, and the remedy.
 fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'static str, String) {
     let has_failed = evidence.disks.get(&replica.disk).is_some_and(|disk| disk.failure.is_some());
@@ -276,8 +330,19 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
         ReplicaState::AtRisk => ("on a disk that its node cannot reopen after a restart", add_disk),
         _ if has_failed => ("on a failed or missing disk", add_disk),
         _ if replica.lacks_space(evidence) => ("on a full disk", add_disk),
-        ReplicaState::Lost => ("missing", add_disk),
-        ReplicaState::Suspect => ("damaged and being reset", wait.to_owned()),
+        ReplicaState::Lost => (
+            "missing or unusable",
+            format!(
+                "The cluster builds a new one, on the same node if no other can take it. If no \
+                 disk has space for it, add a disk to {node} (`holdfast disk add`)."
+            ),
+        ),
+        ReplicaState::Suspect => (
+            "damaged",
+            "The cluster rebuilds it if at least half of the voters are intact. Otherwise, see \
+             `holdfast volume recover --help`."
+                .to_owned(),
+        ),
         _ => ("unavailable", wait.to_owned()),
     }
 }

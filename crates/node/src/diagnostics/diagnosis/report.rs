@@ -23,9 +23,13 @@ pub(super) enum Component {
 pub(super) struct Draft {
     component: Component,
     condition: Condition,
+    #[cfg(test)]
+    drafted_at: &'static std::panic::Location<'static>,
 }
 
 impl Draft {
+    /// Each caller needs a case in `tests/endings.rs`, which shows how its condition ends.
+    #[track_caller]
     pub(super) fn new(
         cause: Cause,
         severity: Severity,
@@ -47,7 +51,12 @@ impl Draft {
             symptom: false,
             progress: None,
         };
-        Self { component, condition }
+        Self {
+            component,
+            condition,
+            #[cfg(test)]
+            drafted_at: std::panic::Location::caller(),
+        }
     }
 
     pub(super) fn fact(self, label: impl Into<String>, value: impl ToString) -> Self {
@@ -122,7 +131,9 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn add_about(&mut self, subject: Subject, name: &str, draft: Draft) {
-        let (evidence, Draft { component, mut condition }) = (self.evidence, draft);
+        #[cfg(test)]
+        let drafted_at = draft.drafted_at;
+        let (evidence, Draft { component, mut condition, .. }) = (self.evidence, draft);
         let kind = match subject {
             Subject::Cluster => SubjectKind::Cluster,
             Subject::Node(_) => SubjectKind::Node,
@@ -146,7 +157,13 @@ impl<'a> Report<'a> {
         if condition.is_problem() {
             self.problems.insert((component, condition.cause));
         }
-        self.entries.push(Entry { subject, key, condition });
+        self.entries.push(Entry {
+            subject,
+            key,
+            condition,
+            #[cfg(test)]
+            drafted_at,
+        });
     }
 
     /// Whether a problem with one of `causes` has been found at `component`.

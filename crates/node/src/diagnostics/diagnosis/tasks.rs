@@ -3,15 +3,18 @@
 use super::{Component, Draft, Evidence, Report, VolumeEvidence, measurement};
 use crate::peer::{Subject, Task, TaskKind};
 use holdfast_api::types::{Cause, DrainProgress, Severity};
+use holdfast_types::VolumeId;
 
 /// A step that copies no data takes less than this, even with an election and an engine's start.
 const STEP_S: u64 = 20;
 /// Copying between nodes shows progress within this time, even when it yields to clients.
 const STALL_S: u64 = 60;
+/// A rebuild that pauses for longer no longer counts towards its volume's health.
+const REBUILD_PAUSE_S: u64 = 15;
 /// A transfer advances by whole packs, which takes minutes on a slow link.
 const TRANSFER_S: u64 = 300;
 
-const SEE_VOLUME: &str = "Resolve the conditions of the volume's nodes and disks. If they have none, \
+pub(super) const SEE_VOLUME: &str = "Resolve the conditions of the volume's nodes and disks. If they have none, \
     read `holdfast volume show {}` and `holdfast events`.";
 const SEE_TRANSFER: &str = "Check that the volume is available, and that the node that `holdfast \
     backup status` names can reach the target.";
@@ -42,7 +45,8 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             after_s: STALL_S,
             category: "stalled rebuilds",
             summary: "The rebuild of volume {} makes no progress.",
-            remedy: SEE_VOLUME,
+            remedy: "Resolve the conditions of the volume's replicas, which `holdfast volume show \
+                 {}` lists.",
         },
         TaskKind::Placement => Rule {
             cause: Cause::Stalled,
@@ -160,9 +164,18 @@ fn rule(kind: TaskKind) -> Option<Rule> {
     })
 }
 
-/// Both times are from the surveying node's clock, so all nodes get the same result.
 fn idle_s(evidence: &Evidence, task: &Task) -> u64 {
-    evidence.history.at_ms.saturating_sub(task.progressed_ms) / 1000
+    evidence.history.idle_ms(task) / 1000
+}
+
+/// Whether a volume's task has paused for so long that nobody may be told just to wait for it.
+pub(super) fn has_paused(evidence: &Evidence, volume: VolumeId, kind: TaskKind) -> bool {
+    let limit_s = match kind {
+        TaskKind::Rebuild => Some(REBUILD_PAUSE_S),
+        _ => rule(kind).map(|rule| rule.after_s),
+    };
+    let task = evidence.history.tasks.get(&(Subject::Volume(volume), kind));
+    task.zip(limit_s).is_some_and(|(task, limit_s)| idle_s(evidence, task) >= limit_s)
 }
 
 /// Finds the tasks that have failed or stalled.

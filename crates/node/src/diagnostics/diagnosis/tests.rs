@@ -1,6 +1,7 @@
 //! Each test changes one thing in the evidence of a healthy, busy cluster of three nodes.
 
 mod conditions;
+mod endings;
 
 use super::*;
 use crate::peer::{
@@ -70,6 +71,7 @@ fn healthy() -> Evidence {
             disk,
             voter: true,
             state: ReplicaState::Streaming,
+            last: None,
         });
         trace.members.push(MemberTrace { node, disk, ack_us: Some(900), ..MemberTrace::default() });
     }

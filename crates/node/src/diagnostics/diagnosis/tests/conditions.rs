@@ -6,9 +6,10 @@ use crate::{
     peer::{Subject, Task, TaskKind, Vitals},
 };
 use HealthState::{Degraded, Healthy, InDanger, Rebuilding};
+use std::time::Duration;
 
 /// Evidence without probes, as `holdfast status` collects it.
-fn unprobed() -> Evidence {
+pub(super) fn unprobed() -> Evidence {
     let mut evidence = Evidence { focus: Focus::Cluster(1), ..healthy() };
     evidence.nodes.values_mut().for_each(|node| node.probe = None);
     evidence
@@ -82,12 +83,14 @@ fn running_nodes_are_partitioned_only_if_they_miss_each_other() {
 fn a_stalled_task_is_a_condition_dated_from_its_last_progress() {
     let mut evidence = unprobed();
     evidence.task_names.insert(Subject::Volume(DB), "db".to_owned());
+    let mut before_s = 0;
     for (now_s, mark, since_s) in
         [(0, 1, None), (100, 2, None), (159, 2, None), (160, 2, Some(100)), (170, 3, None)]
     {
         evidence.now_ms = now_s * 1000;
         let task = ((Subject::Volume(DB), TaskKind::Rebuild), Task { mark, ..Task::default() });
-        let (conditions, _) = advance(&mut evidence, [task].into());
+        let elapsed = Duration::from_secs(now_s - std::mem::replace(&mut before_s, now_s));
+        let (conditions, _) = advance(&mut evidence, [task].into(), elapsed);
         assert_eq!(conditions.iter().next().map(|it| it.since_ms / 1000), since_s, "at {now_s}");
     }
 }
@@ -107,10 +110,53 @@ fn a_step_of_the_clock_neither_stalls_a_task_nor_hides_its_stall() {
     ] {
         evidence.now_ms = (years * YEAR_S + second) * 1000;
         let task = ((Subject::Volume(DB), TaskKind::Rebuild), Task::default());
-        let (conditions, _) = advance(&mut evidence, [task].into());
+        let (conditions, _) = advance(&mut evidence, [task].into(), Duration::from_secs(second));
         let since_ms = conditions.iter().next().map(|it| it.since_ms);
         assert_eq!(since_ms, age_s.map(|age_s| evidence.now_ms - age_s * 1000));
     }
+}
+
+#[test]
+fn only_work_that_makes_progress_needs_no_action_whatever_the_wall_clock_does() {
+    const YEAR_MS: u64 = 365 * 86_400_000;
+    for (kind, calm) in [
+        (TaskKind::Rebuild, "No action is needed"),
+        (TaskKind::Snapshot, "Wait for the revert"),
+        (TaskKind::Restore, "Wait for the restore"),
+    ] {
+        let mut evidence = unprobed();
+        set_replica(&mut evidence, 3, "catching-up");
+        evidence.volumes[0].awaits_revert = true;
+        evidence.backups.push(BackupEvidence { id: DB, name: "db".into(), ..Default::default() });
+        evidence.backups[0].backups.restoring = true;
+        for (year, elapsed_s, mark, is_calm) in [
+            (50, 0, 1, true),
+            (51, 2, 1, true),
+            (49, 300, 1, false),
+            (48, 2, 1, false),
+            (50, 2, 2, true),
+        ] {
+            evidence.now_ms = year * YEAR_MS;
+            let task = ((Subject::Volume(DB), kind), Task { mark, ..Task::default() });
+            let (found, _) = advance(&mut evidence, [task].into(), Duration::from_secs(elapsed_s));
+            assert_eq!(found.iter().any(|it| it.remedy.contains(calm)), is_calm, "{kind:?} {year}");
+            if kind == TaskKind::Rebuild {
+                assert_eq!(found.state(DB), if is_calm { Rebuilding } else { Degraded });
+            }
+        }
+    }
+}
+
+#[test]
+fn a_learner_is_not_being_rebuilt_while_its_volume_is_unavailable() {
+    let mut evidence = unprobed();
+    evidence.volumes[0].replicas[2].voter = false;
+    evidence.volumes[0].not_serving = Some("unreachable".to_owned());
+    let reason = Conditions::of(&evidence).health(DB).reason;
+    assert!(
+        reason.contains("waits until an engine") && !reason.contains("being rebuilt"),
+        "{reason}"
+    );
 }
 
 #[test]
@@ -119,7 +165,7 @@ fn a_disk_failure_is_one_event_even_if_its_node_restarts() {
     for (has_failed, is_down) in [(true, false), (false, true), (true, false), (false, false)] {
         evidence.disks.get_mut(&disk(2)).unwrap().failure = has_failed.then(|| "EIO".to_owned());
         evidence.nodes.get_mut(&node(2)).unwrap().down = is_down.then(String::new);
-        events.extend(advance(&mut evidence, Tasks::new()).1);
+        events.extend(advance(&mut evidence, Tasks::new(), Duration::ZERO).1);
     }
     let starts = ["Disk /d on node2", "Node node2", "resolved: Node", "resolved: Disk"];
     assert_eq!(events.len(), starts.len(), "{events:?}");
