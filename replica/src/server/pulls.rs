@@ -21,6 +21,8 @@ const CONTINUED_PER_DISK: usize = 2 * PULLS_PER_DISK;
 /// A catch-up counts as a continuation if it is ordered within this time after the replica's last
 /// successful catch-up.
 const CONTINUES_MS: u64 = 10_000;
+/// The shortest time between two log entries about the failed catch-ups of one replica.
+const LOG_INTERVAL_MS: u64 = 60_000;
 /// Maximum number of sources for one catch-up. No replica set has more members.
 const SOURCES_MAX: usize = 16;
 
@@ -33,6 +35,8 @@ pub(super) struct Pulls {
     ended: BTreeMap<ReplicaKey, (CatchUpProgress, u64)>,
     /// For each replica that ran out of space, the earliest time for its next discard scan.
     scans_paused_ms: BTreeMap<ReplicaKey, u64>,
+    /// For each replica whose catch-up has failed, the earliest time to log another failure.
+    logs_paused_ms: BTreeMap<ReplicaKey, u64>,
     last_number: u64,
     last_link: u64,
 }
@@ -157,8 +161,19 @@ impl ReplicaServer {
     ) {
         let Some(pull) = self.pulls.pulls.remove(&replica_key) else { return };
         self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
-        if result.is_ok() {
-            self.pulls.ended.insert(replica_key, (pull.puller.progress(), now_ms + CONTINUES_MS));
+        match &result {
+            Ok(_) => {
+                let ended = (pull.puller.progress(), now_ms + CONTINUES_MS);
+                self.pulls.ended.insert(replica_key, ended);
+            }
+            Err(error) => {
+                self.pulls.logs_paused_ms.retain(|_, until_ms| *until_ms > now_ms);
+                self.pulls.logs_paused_ms.entry(replica_key).or_insert_with(|| {
+                    let (disk, volume) = replica_key;
+                    tracing::warn!(%volume, %disk, %error, "a replica's catch-up failed");
+                    now_ms + LOG_INTERVAL_MS
+                });
+            }
         }
         self.pulls
             .scans_paused_ms
