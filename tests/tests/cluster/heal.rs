@@ -123,3 +123,29 @@ fn a_replica_on_a_slow_disk_is_demoted() {
         }
     });
 }
+
+#[test]
+fn a_voter_that_the_minimum_keeps_in_the_set_is_replaced() {
+    let cluster = &demo_cluster(quick(4));
+    cluster.run_at(0, "volume replicas demo 3 --min-replicas 3");
+    write_mib(cluster, VOLUME, 1);
+    let gone = cluster.holders(0).unwrap().into_iter().find(|node| *node != 0).unwrap();
+    cluster.kill(gone).unwrap();
+    wait_without(cluster, 0, &format!("node{}", gone + 1));
+}
+
+/// The volume is detached before its engine demotes the absent voter.
+#[test]
+fn a_voter_of_a_detached_volume_gets_the_writes_that_it_missed() {
+    let cluster = &demo_cluster(Setup::three());
+    cluster.wait_healthy(0).unwrap();
+    cluster.stop(2).unwrap();
+    write_mib(cluster, VOLUME, 1);
+    cluster.run_at(0, "volume detach demo");
+    cluster.start(2).unwrap();
+    cluster.until_volume(0, |volume| {
+        let replicas = volume["replicas"].as_array().unwrap();
+        healthy_without(volume, "")
+            && replicas.iter().all(|it| it["last_lsn"] == replicas[0]["last_lsn"])
+    });
+}

@@ -67,7 +67,7 @@ fn a_clone_is_rebuilt_beside_the_damaged_snapshot_of_its_origin() {
     cluster.wait_formed().unwrap();
     assert_eq!(nbd(cluster, 0, "copy").write(0, &[8; PAGE]), 0);
     cluster.until_at(0, "volume show copy", |it| is_healthy(it) && replica_ids(it) != old);
-    cluster.run_at(0, "volume verify copy");
+    cluster.run_at(0, "replica verify copy");
     cluster.run_at(0, "volume detach copy");
     cluster.run_at(0, "volume attach copy --node node3");
     let data = nbd(cluster, 2, "copy").read(0, 2 * PAGE as u64);

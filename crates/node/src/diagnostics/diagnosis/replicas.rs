@@ -307,8 +307,8 @@ fn stoppage(
         (
             "makes no progress, or keeps starting over",
             format!(
-                "Read the log of {node}, and check that its disk has space for the volume and that \
-                 it reaches the other replicas' nodes."
+                "Look for a failed catch-up in the log of {node}, and check that it has disk space \
+                 for the volume and reaches the other replicas' nodes."
             ),
         )
     };

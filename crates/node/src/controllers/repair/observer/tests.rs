@@ -65,7 +65,7 @@ impl World {
         }
         world.reconcile();
         let (volume, node) = (VOLUME, copy(1).node);
-        world.apply(Command::Attach { volume, node, read_only: false });
+        world.apply(Command::attach(volume, node));
         world.apply(Command::GrantEpoch { volume, node, expected: world.volume().epoch });
         if !is_attached {
             world.apply(Command::Detach { volume });
