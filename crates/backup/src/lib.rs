@@ -33,6 +33,7 @@ mod pack;
 mod purge;
 mod repository;
 mod reserve;
+mod retention;
 mod root;
 mod shipper;
 mod store;

@@ -7,5 +7,6 @@ mod damage;
 mod drill;
 mod golden;
 mod lost_roots;
+mod retention;
 mod rig;
 mod uploads;

@@ -116,7 +116,9 @@ pub async fn back_up(
     let checkpointed_packs = &AtomicU32::new(0);
     let job =
         Job { repository, new, source, writer: &writer, inventory: &inventory, checkpointed_packs };
+    let start = writer.contents.tree;
     let writer = job.checked_writer(known, progress).await?;
+    let lost_tree = start.filter(|_| writer.contents.tree != start);
     let job = Job { writer: &writer, ..job };
     let (uploads, queue) = mpsc::channel(1);
     let built = try_join(job.build(uploads, throttle, progress), job.upload(queue)).await;
@@ -128,8 +130,11 @@ pub async fn back_up(
     let (contents, ()) = built?;
     let confirmed = job.confirm(contents).await?;
     let backup = Backup { contents, completed_ms: host.now_ms(), ..new.backup.clone() };
-    let commit =
-        |root: &mut Root| publish(root, new, attempt, &backup).map(|()| root.inventory = confirmed);
+    let commit = |root: &mut Root| {
+        // The retention must know of this damage before a check has confirmed it.
+        lost_tree.into_iter().for_each(|tree| root.mark_damaged(tree));
+        publish(root, new, attempt, &backup).map(|()| root.inventory = confirmed)
+    };
     repository.update(commit).await.map(|()| backup)
 }
 
@@ -189,14 +194,8 @@ fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> R
     }
     root.insert(backup.clone());
     root.settings = new.settings.clone();
-    if let Purpose::Scheduled { schedule: own, keep } = &backup.purpose {
-        let same_schedule = root.backups.iter_mut().rev().filter(|other| {
-            other.deleted_ms.is_none()
-                && matches!(&other.purpose, Purpose::Scheduled { schedule, .. } if schedule == own)
-        });
-        for expired in same_schedule.skip((*keep).max(1) as usize) {
-            expired.deleted_ms = Some(backup.completed_ms);
-        }
+    if let Purpose::Scheduled { schedule, keep } = &backup.purpose {
+        root.keep_newest(schedule, *keep, backup.completed_ms);
     }
     Ok(())
 }
