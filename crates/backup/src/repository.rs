@@ -109,7 +109,17 @@ impl Repository {
             }
         };
         let root = self.reinstate(root, seen.promotion).await?;
-        Ok((number, self.merge_returned(root).await?))
+        let root = self.merge_returned(root).await?;
+        self.saw_root(number, &root);
+        Ok((number, root))
+    }
+
+    /// Whether a root with a higher number than `number` exists. This takes one request.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn has_root_after(&self, number: u64) -> Result<bool> {
+        Ok(!self.list_numbered("roots", number + 1).await?.is_empty())
     }
 
     async fn read_root(&self, number: u64) -> Result<Root> {
@@ -149,6 +159,7 @@ impl Repository {
             }
             let sealed = self.target.key.seal(&name, self.target.host.random(), &encode(&next)?);
             if self.target.create(&name, vec![sealed.into()]).await? {
+                self.saw_root(number + 1, &next);
                 self.remember(number + 1, next);
                 return Ok(result);
             }

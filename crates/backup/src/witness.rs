@@ -1,7 +1,7 @@
 //! What a cluster remembers about its repositories. Nothing in a target refers to the newest root or
 //! the last log object, so only an outside record shows that they were deleted.
 
-use crate::{Promotion, Repository, Target, root::Mark};
+use crate::{Promotion, Repository, Root, Target, root::Mark};
 use holdfast_types::VolumeId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -54,6 +54,8 @@ pub trait Witness: Send + Sync {
     fn seen(&self, repository: VolumeId) -> Seen;
     /// Notes objects that were just read or written.
     fn saw(&self, repository: VolumeId, seen: Seen);
+    /// Notes the contents of the current root, which was just read or written.
+    fn saw_root(&self, repository: VolumeId, number: u64, root: &Root);
     /// Notes an object that could not be read, for [`Check::suspects`](crate::Check::suspects). The
     /// collector may have deleted it as garbage.
     fn suspect(&self, repository: VolumeId, object: &str);
@@ -84,6 +86,10 @@ impl Repository {
 
     pub(crate) fn saw(&self, seen: Seen) {
         self.target.witness.iter().for_each(|witness| witness.saw(self.id(), seen));
+    }
+
+    pub(crate) fn saw_root(&self, number: u64, root: &Root) {
+        self.target.witness.iter().for_each(|witness| witness.saw_root(self.id(), number, root));
     }
 
     pub(crate) fn saw_log(&self, log: Option<LogEnd>) {

@@ -40,7 +40,8 @@ pub use catalogue::{
     VolumeTotals, ZonePolicy,
 };
 pub use catalogue::{
-    BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
+    BackupListing, BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs,
+    VolumeRole,
 };
 pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,

@@ -13,6 +13,7 @@ mod protection;
 mod providers;
 mod purge;
 mod remedies;
+mod reports;
 mod restores;
 mod schedules;
 mod secrets;

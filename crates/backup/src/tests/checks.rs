@@ -28,6 +28,8 @@ impl Witness for Mutex<Seen> {
         *own = own.merge(seen);
     }
 
+    fn saw_root(&self, _: VolumeId, _: u64, _: &crate::Root) {}
+
     fn suspect(&self, _: VolumeId, _: &str) {}
 }
 

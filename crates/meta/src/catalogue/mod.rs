@@ -51,7 +51,9 @@ pub use model::{
     InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember, ReplicaSet, Schedule,
     Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
 };
-pub use model::{BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole};
+pub use model::{
+    BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
+};
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };

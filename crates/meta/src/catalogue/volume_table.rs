@@ -85,8 +85,9 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
-    let has_backups =
-        volume.targets_in_use().next().is_some() || !volume.backups.targets.is_empty();
+    let has_backups = volume.targets_in_use().next().is_some()
+        || !volume.backups.targets.is_empty()
+        || !volume.backups.repositories.is_empty();
     keys.extend(has_backups.then_some(IndexKey::Backups));
     let source = volume.origin.as_ref().filter(|_| !volume.jobs.backups.is_empty());
     keys.extend(source.map(|origin| IndexKey::JobsOf(origin.volume)));

@@ -76,7 +76,7 @@ impl BackupApi for ApiService {
     }
 
     fn delete_backup(&self, target: String, backup: String) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { stored::delete(&open(&self.context, &target).await?, &backup).await })
+        Box::pin(async move { stored::delete(&self.context, &target, &backup).await })
     }
 
     fn verify_backup(&self, target: String, backup: String) -> ServiceFuture<'_, BackupVerified> {

@@ -245,9 +245,11 @@ fn describe(
             (Some(catalogue.scheduled_snapshots(volume.id, name).len() as u32), None)
         }
         (Some(volume), Some(target)) if *action == Drill => {
-            (None, volume.drill(target).and_then(|it| it.error.clone()))
+            (None, volume.drill_failure(target).cloned())
         }
-        (Some(volume), Some(target)) => (None, volume.backup_failure(target).cloned()),
+        (Some(volume), Some(target)) => {
+            (None, catalogue.backup_failure(volume, target).map(str::to_owned))
+        }
     };
     let last_ms = volume.and_then(|it| last_success_ms(catalogue, it, key, spec));
     let next_s =

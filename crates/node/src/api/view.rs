@@ -328,7 +328,7 @@ impl ClusterView {
             notes: Vec::new(),
             scrub: None,
             placement: self.placement(volume),
-            backups: super::backups::transfers::summary(volume),
+            backups: super::backups::transfers::summary(&self.catalogue, volume),
             origin: volume.origin.as_ref().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,

@@ -6,6 +6,8 @@ pub(crate) mod collector;
 pub(crate) mod detached;
 pub(crate) mod drills;
 mod inflow;
+mod inheritance;
+mod listings;
 mod locks;
 mod protect;
 mod reachability;

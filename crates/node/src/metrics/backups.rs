@@ -13,7 +13,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
     let each: [(&str, &str, Value<'_>); 6] = [
         (
             "holdfast_backup_last_success_timestamp_seconds",
-            "Time of the data in a volume's newest backup. Before the first one, the time at which \
+            "Time of the data in a volume's newest intact backup. Without one, the time at which \
              its schedule was set. 0 if that time lies in the future.",
             &|volume, target| {
                 let last_ms = volume.last_backup_ms(target);
@@ -31,7 +31,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
         (
             "holdfast_backup_failing",
             "1 if the last attempt at a backup of a volume has failed, else 0.",
-            &|volume, target| Some(volume.backup_failure(target).is_some().into()),
+            &|volume, target| Some(catalogue.backup_failure(volume, target).is_some().into()),
         ),
         (
             "holdfast_backup_damaged",
@@ -53,8 +53,7 @@ pub(super) fn write(context: &NodeContext, page: &mut MetricsPage) {
     ];
     for (metric, help, value) in each {
         let mut family = page.family(metric, Gauge, help);
-        // A standby makes no backups until it is promoted.
-        let is_reported = |it: &&Volume| leads && !it.is_retained() && !it.is_standby();
+        let is_reported = |it: &&Volume| leads && it.makes_backups();
         for volume in catalogue.volumes_with_backups().filter(is_reported) {
             let scheduled = volume.schedules.backups.values().map(|it| &it.target);
             for target in volume.backups.targets.keys().chain(scheduled).collect::<BTreeSet<_>>() {

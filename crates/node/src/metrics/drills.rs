@@ -22,7 +22,7 @@ pub(super) fn write(cluster: &Cluster, page: &mut MetricsPage) {
     let (catalogue, mut rows) = (cluster.catalogue(), Vec::new());
     let leads = cluster.meta.status().leader == Some(cluster.me.id);
     let clock = cluster.clock.read();
-    for volume in catalogue.volumes_with_backups().filter(|it| leads && !it.is_standby()) {
+    for volume in catalogue.volumes_with_backups().filter(|it| leads && it.makes_backups()) {
         let scheduled = volume.schedules.drills.values().map(|it| &it.target);
         for target in
             volume.drills().map(|(target, _)| target).chain(scheduled).collect::<BTreeSet<_>>()

@@ -171,6 +171,15 @@ pub enum BackupChange {
         /// precedence.
         keep_s: Option<u64>,
     },
+    /// Records what a root of the volume's stored volume lists, unless a later root is known.
+    NoteListing {
+        /// The volume that writes to the stored volume.
+        volume: VolumeId,
+        /// The target that holds the stored volume.
+        target: TargetName,
+        /// What the root lists.
+        listing: crate::BackupListing,
+    },
 }
 
 impl BackupChange {
@@ -178,6 +187,7 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
+            Self::NoteListing { .. } => FeatureLevel::V7,
             Self::NoteCheck { .. } => FeatureLevel::V6,
             Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,
             Self::PutTarget(..)

@@ -108,6 +108,9 @@ impl Catalogue {
             BackupChange::NoteCheck { volume, target, check } => {
                 self.note_check(*volume, target, check)
             }
+            BackupChange::NoteListing { volume, target, listing } => {
+                self.note_listing(*volume, target, *listing)
+            }
             BackupChange::NoteError { volume, target, error } => {
                 self.note_error(*volume, target, error)
             }
@@ -208,7 +211,10 @@ impl Catalogue {
         volume.check_no_inflow()?;
         let is_moved = volume.repository(target) != repository;
         volume.backups.repositories.insert(target.clone(), repository);
-        volume.target_record(target);
+        let record = volume.target_record(target);
+        if is_moved && self.derives_backup_reports() {
+            record.forget_results();
+        }
         // If the stored volume changes, protection restarts with a new base backup.
         let moved = volume.backups.protection.take_if(|it| is_moved && it.target == *target);
         let resumed =
@@ -233,7 +239,7 @@ impl Catalogue {
                 volume.ensure_engine();
             }
         }
-        self.volumes.put(volume);
+        self.store_ending_failures(volume);
         Ok(())
     }
 }

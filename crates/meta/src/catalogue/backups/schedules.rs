@@ -40,7 +40,7 @@ impl Catalogue {
                 ))));
             }
         }
-        self.volumes.put(volume);
+        self.store_ending_failures(volume);
         Ok(())
     }
 }

@@ -2,8 +2,8 @@
 
 use super::BackupRejection;
 use crate::{
-    Catalogue, Inflow, InflowStage, Protection, Rejected, SnapshotRejection, TargetName, Volume,
-    VolumeRole,
+    Catalogue, Inflow, InflowStage, Protection, Rejected, SnapshotRejection, TargetName,
+    TargetRecord, Volume, VolumeRole,
 };
 use holdfast_types::VolumeId;
 
@@ -66,6 +66,11 @@ impl Catalogue {
             Promoted::Locally { repository } => (repository, None),
         };
         volume.target_record(&target).error = None;
+        if self.derives_backup_reports() {
+            // Results from before a failback concern data that the standby has replaced.
+            volume.backups.targets.values_mut().for_each(TargetRecord::end_failures);
+            volume.target_record(&target).forget_results();
+        }
         let backups = &mut volume.backups;
         backups.copied = self.marks_inflows().then(|| position.into());
         backups.repositories.insert(target.clone(), repository);

@@ -30,12 +30,28 @@ pub struct TargetRecord {
     /// [`Volume::last_backup_ms`](crate::Volume::last_backup_ms).
     pub uploaded_ms: Option<u64>,
     /// Why the last attempt at a backup failed. Reports use
-    /// [`Volume::backup_failure`](crate::Volume::backup_failure).
+    /// [`Catalogue::backup_failure`](crate::Catalogue::backup_failure).
     pub error: Option<String>,
     /// See [`Volume::backup_check`](crate::Volume::backup_check).
     pub check: Option<BackupCheck>,
     /// The restore drills, once one has been requested.
     pub drill: Option<DrillState>,
+    /// What the target holds. It is absent below feature level 7, and until a node has read it.
+    pub listing: Option<BackupListing>,
+}
+
+/// What one root of a stored volume lists. Nodes derive it from each root that they read or write,
+/// so it follows every deletion, whichever command or cluster has made it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupListing {
+    /// The stored volume.
+    pub repository: VolumeId,
+    /// The number of the root, which orders two listings.
+    pub root: u64,
+    /// The Unix time of the newest backup that is not known to be damaged. Bases do not count.
+    pub newest_ms: Option<u64>,
+    /// Whether the root has neither a backup nor a base.
+    pub is_empty: bool,
 }
 
 /// The jobs that read a snapshot view. The node that runs the view's engine performs them.

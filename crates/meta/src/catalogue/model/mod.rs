@@ -15,7 +15,7 @@ pub use backup::{
     BackupJob, BackupKind, BackupSchedule, BackupTarget, Inflow, InflowStage, Protection,
     TargetKey, TargetName,
 };
-pub use backup_state::{BackupState, CopiedState, TargetRecord, ViewJobs};
+pub use backup_state::{BackupListing, BackupState, CopiedState, TargetRecord, ViewJobs};
 pub(crate) use cluster::Cluster;
 pub use marker::InflowGuard;
 pub use node::{Disk, Node};

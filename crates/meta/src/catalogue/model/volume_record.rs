@@ -62,6 +62,7 @@ impl Fields for Volume {
         write_optional(out, 51, &self.jobs.drill);
         write_optional(out, 56, &self.deletion_protection);
         write_optional(out, 57, &self.nvme_paths);
+        write_optional(out, 60, &column(targets, |it| it.listing));
         write_optional(out, 64, &self.has_default_minimum);
         write_optional(out, 26, &self.is_retained());
         write_optional(out, 36, &self.inflow());
@@ -137,9 +138,11 @@ fn read_targets(records: &mut Records<'_>) -> Result<ByTarget<TargetRecord>, Dec
     let results: ByTarget<_> = records.optional(33)?;
     let mut checks: ByTarget<_> = records.optional(44)?;
     let mut drills: ByTarget<_> = records.optional(50)?;
+    let mut listings: ByTarget<_> = records.optional(60)?;
     let join = |(name, (uploaded_ms, error))| {
         let (check, drill) = (checks.remove(&name), drills.remove(&name));
-        (name, TargetRecord { uploaded_ms, error, check, drill })
+        let listing = listings.remove(&name);
+        (name, TargetRecord { uploaded_ms, error, check, drill, listing })
     };
     Ok(results.into_iter().map(join).collect())
 }

@@ -150,8 +150,9 @@ impl Catalogue {
         let is_idle = self.backup_jobs(volume.id, target).is_empty();
         // While the first backup is pending, skip a scheduled drill and reject a manual one,
         // instead of recording a failure.
+        let has_backup = volume.last_backup_ms(target).is_some();
         let record = volume.backups.targets.get_mut(target);
-        if let Some(record) = record.filter(|it| it.uploaded_ms.is_some() || has_base || is_idle) {
+        if let Some(record) = record.filter(|_| has_backup || has_base || is_idle) {
             record.drill.get_or_insert_default().requested_ms.get_or_insert(requested_ms);
         } else if schedule.is_none() {
             return Err(Rejected::Text(format!(

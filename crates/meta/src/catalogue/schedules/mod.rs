@@ -13,7 +13,7 @@ pub use recovery::RECOVERED_LABEL;
 
 use super::snapshots::check_schedule;
 use crate::{
-    BackupRejection, BackupSchedule, Catalogue, LifecyclePhase, Rejected, Schedule, TargetName,
+    BackupRejection, BackupSchedule, Catalogue, LifecyclePhase, Rejected, SnapshotName, TargetName,
 };
 use holdfast_types::VolumeId;
 
@@ -141,21 +141,28 @@ impl Catalogue {
         match action {
             ScheduleAction::Snapshot => self.set_schedule(id, name, spec.map(|it| it.schedule)),
             ScheduleAction::Backup => self.set_backup_schedule(id, name, targeted),
-            ScheduleAction::Drill => self
-                .update(id, |volume| {
-                    let new = match (volume.schedules.drills.remove(name), targeted) {
-                        (Some(old), Some(new)) if old.target == new.target => {
-                            Some(BackupSchedule {
-                                schedule: Schedule { last_s: old.schedule.last_s, ..new.schedule },
-                                ..old
-                            })
-                        }
-                        (_, new) => new,
-                    };
-                    volume.schedules.drills.extend(new.map(|new| (name.clone(), new)));
-                })
-                .map(drop),
+            ScheduleAction::Drill => self.set_drill_schedule(id, name, targeted),
         }
+    }
+
+    /// Adds, replaces or removes a schedule. A replacement for the same target keeps its last run.
+    fn set_drill_schedule(
+        &mut self,
+        id: VolumeId,
+        name: &SnapshotName,
+        wanted: Option<BackupSchedule>,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        let old = volume.schedules.drills.remove(name);
+        if let Some(mut new) = wanted {
+            if let Some(old) = old.filter(|old| old.target == new.target) {
+                new.schedule.last_s = old.schedule.last_s;
+                new.created_s = old.created_s;
+            }
+            volume.schedules.drills.insert(name.clone(), new);
+        }
+        self.store_ending_failures(volume);
+        Ok(())
     }
 
     /// Refuses the removal of a target that a schedule with a selector uses, and stops its drills.

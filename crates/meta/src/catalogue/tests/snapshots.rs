@@ -1,5 +1,6 @@
 //! Snapshots and groups: intents, names, limits, reverts and retained volumes.
 
+mod backup_reports;
 mod backups;
 mod clones;
 mod drills;

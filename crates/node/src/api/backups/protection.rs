@@ -102,7 +102,8 @@ pub(super) async fn status(
     let owner = context.backups.owner(volume.id);
     let has_other_owner = timeline.as_ref().is_ok_and(|it| it.root.check_owner(owner).is_err());
     // The error of a base that is being retried is recorded with the volume.
-    let base_error = volume.backup_failure(&protection.target).cloned();
+    let base_error =
+        context.cluster.catalogue().backup_failure(&volume, &protection.target).map(str::to_owned);
     let base_error = base_error.filter(|_| protection.needs_base);
     let error = report.as_ref().and_then(|it| it.error.clone()).or(base_error);
     let state = match &report {

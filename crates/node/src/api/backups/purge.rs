@@ -61,6 +61,7 @@ pub(super) async fn purge(
         }
     }
     target.with_half_reserve().repository(id).purge(&timeline).await.map_err(failed)?;
+    context.backups.record_listing(name, id).await;
     context.cluster.events.record(format!("backup target {name}: {what} was purged"));
     Ok(described)
 }

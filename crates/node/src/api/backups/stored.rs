@@ -1,7 +1,7 @@
 //! Finds, lists and deletes what a target holds.
 
-use super::{Opened, failed, invalid, propose};
-use crate::controllers::backups::stored_settings;
+use super::{Opened, failed, invalid, open, propose};
+use crate::{api::errors, context::NodeContext, controllers::backups::stored_settings};
 use futures_util::{StreamExt as _, stream};
 use holdfast_api::types::{BackupStatus, ErrorBody, ErrorCode, Reason, StoredVolume, TimeSpan};
 use holdfast_backup::{Backup, Check, Error, Purpose, Repository, Timeline};
@@ -266,35 +266,52 @@ pub(super) async fn show(opened: &Opened<'_>, text: &str) -> Result<BackupStatus
     Ok(describe(&opened.name, &stored, &backup))
 }
 
-pub(super) async fn delete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
-    let (context, (volume, name)) = (opened.context, split(text)?);
-    let target = opened.target.with_half_reserve();
-    let done = match running(&context.cluster.catalogue(), &opened.name, volume, name) {
-        Some(Running { view, job, repository, .. }) => {
-            propose(context, BackupChange::End { view, job, is_complete: false }).await?;
-            // Only log a failure, because backups are often cancelled when their store is failing.
-            // Garbage collection then closes the abandoned upload.
-            if let Err(error) = target.repository(repository).delete_backup(job).await {
-                tracing::warn!(%error, "cannot note a backup's cancellation in its target");
-            }
-            "cancelled"
-        }
+/// Cancels a running backup, or deletes a complete one.
+pub(super) async fn delete(
+    context: &NodeContext,
+    target: &str,
+    text: &str,
+) -> Result<(), ErrorBody> {
+    let (target, (volume, name)): (TargetName, _) = (errors::parse(target)?, split(text)?);
+    errors::catch_up(&context.cluster).await?;
+    let done = match running(&context.cluster.catalogue(), &target, volume, name) {
+        Some(running) => cancel(context, &target, running).await.map(|()| "cancelled"),
         None => {
-            opened.writable()?;
-            let (stored, backup) = opened.find_backup(text).await?;
-            let repository = target.repository(stored.repository.id());
-            repository.delete_backup(backup.id).await.map_err(failed)?;
-            if stored.timeline.root.is_damaged(&backup) {
-                let check = context.backups.check_or_log(
-                    &opened.name,
-                    stored.repository.id(),
-                    Check::default(),
-                );
-                let _ = tokio::time::timeout(RECHECK_MAX, check).await;
-            }
-            "deleted"
+            delete_complete(&open(context, target.as_str()).await?, text).await.map(|()| "deleted")
         }
+    }?;
+    context.cluster.events.record(format!("backup {text}: {done} in {target}"));
+    Ok(())
+}
+
+/// This must work without the store, because a target cannot be removed while a job waits for it.
+async fn cancel(
+    context: &NodeContext,
+    target: &TargetName,
+    Running { view, job, repository, .. }: Running,
+) -> Result<(), ErrorBody> {
+    propose(context, BackupChange::End { view, job, is_complete: false }).await?;
+    let close = async {
+        let opened = context.backups.targets.open(target).await?;
+        opened.with_half_reserve().repository(repository).delete_backup(job).await
     };
-    context.cluster.events.record(format!("backup {text}: {done} in {}", opened.name));
+    // After a failure, garbage collection closes the abandoned upload.
+    if let Err(error) = close.await {
+        tracing::warn!(%error, "cannot note a backup's cancellation in its target");
+    }
+    Ok(())
+}
+
+async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
+    opened.writable()?;
+    let (stored, backup) = opened.find_backup(text).await?;
+    let (backups, id) = (&opened.context.backups, stored.repository.id());
+    let repository = opened.target.with_half_reserve().repository(id);
+    repository.delete_backup(backup.id).await.map_err(failed)?;
+    backups.record_listing(&opened.name, id).await;
+    if stored.timeline.root.is_damaged(&backup) {
+        let check = backups.check_or_log(&opened.name, id, Check::default());
+        let _ = tokio::time::timeout(RECHECK_MAX, check).await;
+    }
     Ok(())
 }

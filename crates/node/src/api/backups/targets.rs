@@ -94,7 +94,11 @@ pub(super) async fn add(
         opened.with_half_reserve().initialize().await.map_err(failed)?;
         opened.refill_reserve().await;
     }
+    let is_added = context.cluster.catalogue().backup_target(&name).is_err();
     store(context, &name, &target).await?;
+    if is_added {
+        context.backups.discover_listings(&name).await;
+    }
     context.cluster.events.record(format!("backup target {name}: set to {}", target.url));
     Ok(describe(&name, &target))
 }

@@ -12,15 +12,17 @@ use holdfast_types::{NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the catalogue records about a volume's backups.
-pub(in crate::api) fn summary(volume: &Volume) -> VolumeBackups {
+pub(in crate::api) fn summary(catalogue: &Catalogue, volume: &Volume) -> VolumeBackups {
     VolumeBackups {
         last_ms: by_target(volume, |target| volume.last_backup_ms(target)),
-        damage: by_target(volume, |target| volume.backup_damage(target).cloned()),
-        errors: by_target(volume, |target| volume.backup_failure(target).cloned()),
-        protected_to: volume.backups.protection.as_ref().map(|it| it.target.to_string()),
-        drill_errors: by_target(volume, |target| {
-            volume.drill(target).filter(|_| !volume.is_standby())?.error.clone()
+        damage: by_target(volume, |target| {
+            volume.backup_damage(target).filter(|_| volume.makes_backups()).cloned()
         }),
+        errors: by_target(volume, |target| {
+            catalogue.backup_failure(volume, target).map(str::to_owned)
+        }),
+        protected_to: volume.backups.protection.as_ref().map(|it| it.target.to_string()),
+        drill_errors: by_target(volume, |target| volume.drill_failure(target).cloned()),
         restoring: volume.inflow().is_some() && !volume.is_standby(),
         standby: volume.is_standby(),
         restored_from: volume.backups.restored_from.clone(),

@@ -69,12 +69,13 @@ async fn propose(
 }
 
 fn describe(volume: &Volume, target: &TargetName) -> DrillStatus {
-    let DrillState { requested_ms, success, error } =
+    let DrillState { requested_ms, success, .. } =
         volume.drill(target).cloned().unwrap_or_default();
     let last_success =
         success.map(|DrillSuccess { backup, ended_ms, duration_ms, data_bytes, compared }| {
             DrillResult { backup, ended_ms, duration_ms, data_bytes, compared }
         });
+    let error = volume.drill_failure(target).cloned();
     let (volume, target) = (volume.name.to_string(), target.to_string());
     DrillStatus { volume, target, requested_ms, last_success, error }
 }

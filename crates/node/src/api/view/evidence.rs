@@ -38,7 +38,7 @@ impl ClusterView {
         };
         let backups = with_backups.into_iter().filter_map(|id| {
             let volume = self.catalogue.volume(id).filter(|it| has_health(it))?;
-            let (name, backups) = (shown_name(volume), transfers::summary(volume));
+            let (name, backups) = (shown_name(volume), transfers::summary(&self.catalogue, volume));
             Some(BackupEvidence {
                 id,
                 name,

@@ -32,6 +32,7 @@ pub(crate) async fn run(backups: Backups) {
         witness::run(&backups),
         check_wanted(&backups),
         check_due(&backups),
+        super::listings::run(&backups),
         super::reachability::run(&backups)
     );
 }
@@ -167,6 +168,7 @@ impl Backups {
             report.read_ms = if is_in_sequence && checked.cursor == 0 { checked_ms } else { 0 };
         }
         self.note_check(volume.id, target, report).await;
+        self.record_listing(target, id).await;
         Ok(checked)
     }
 

@@ -163,7 +163,8 @@ impl Upload<'_> {
         let throttle = backups.targets.throttle(&job.target).await?;
         let result = loop {
             let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
-            // A run under another clock may have taken the name of a scheduled backup.
+            // The name of a scheduled backup may have been taken by a run under another clock, or by
+            // the stored volume's previous owner.
             match (&result, &job.kind, crate::clock::next_name(&new.backup.name)) {
                 (Err(Error::NameTaken(_)), BackupKind::Scheduled(_), Some(next)) => {
                     new.backup.name = next;
@@ -178,7 +179,9 @@ impl Upload<'_> {
             collect(&target.with_half_reserve().repository(repository.id()), sweep).await?;
         }
         let backup = result?;
-        retention::expire(backups, &repository, volume.id, job).await.map(|()| backup)
+        let expired = retention::expire(backups, &repository, volume.id, job).await;
+        backups.record_listing(&job.target, repository.id()).await;
+        expired.map(|()| backup)
     }
 }
 

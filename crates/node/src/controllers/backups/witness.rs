@@ -1,9 +1,9 @@
 //! Records what this node's readers and writers observe in the cluster's stored volumes.
 
-use super::Backups;
+use super::{Backups, listings};
 use crate::cluster::Cluster;
-use holdfast_backup::{Promotion, Seen, Witness};
-use holdfast_meta::{BackupCheck, Catalogue, TargetName, Volume};
+use holdfast_backup::{Owner, Promotion, Root, Seen, Witness};
+use holdfast_meta::{BackupCheck, BackupListing, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{
@@ -30,6 +30,8 @@ pub(super) type Key = (TargetName, VolumeId);
 pub(super) struct Observations {
     /// The observations that are not yet in the catalogue, with the URL that the target had.
     seen: Mutex<BTreeMap<Key, (String, Seen)>>,
+    /// Likewise for the listing of the newest root.
+    pub(super) listings: Mutex<BTreeMap<Key, (String, BackupListing)>>,
     has_news: Notify,
     /// The stored volumes that need a check, with the objects that it should read.
     pub(super) wanted: Mutex<BTreeMap<Key, BTreeSet<String>>>,
@@ -106,6 +108,22 @@ impl Witness for TargetWitness {
         }
     }
 
+    fn saw_root(&self, id: VolumeId, number: u64, root: &Root) {
+        let catalogue = self.cluster.catalogue();
+        let Some(volume) = writer_of(&catalogue, &self.target, id) else { return };
+        let cluster = self.cluster.meta.cluster().unwrap_or_default();
+        let listing =
+            listings::derive(volume, Owner { cluster, volume: volume.id }, id, number, root);
+        if !catalogue.derives_backup_reports() || !volume.is_new_listing(&self.target, listing) {
+            return;
+        }
+        let (key, mut all) = ((self.target.clone(), id), self.observations.listings.lock());
+        if all.get(&key).is_none_or(|(url, other)| *url != self.url || other.root <= number) {
+            all.insert(key, (self.url.clone(), listing));
+            self.observations.has_news.notify_one();
+        }
+    }
+
     fn suspect(&self, id: VolumeId, object: &str) {
         if self.stored(id).is_none() {
             return;
@@ -139,6 +157,10 @@ pub(super) async fn run(backups: &Backups) {
             if volume.backup_damage(&target).is_some() {
                 observations.wanted.lock().entry((target, repository)).or_default();
             }
+        }
+        let listed: Vec<_> = observations.listings.lock().keys().cloned().collect();
+        for (target, repository) in listed {
+            backups.record_listing(&target, repository).await;
         }
     }
 }

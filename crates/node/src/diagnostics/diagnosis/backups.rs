@@ -20,10 +20,17 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
              --accept-data-loss to give up what is damaged."
         )));
     }
-    for (target, error) in backups.errors.iter().filter(|_| !backups.standby) {
+    for (target, error) in &backups.errors {
         let summary = format!("The backups of volume {name} to target {target} fail.");
         let draft = warning(Cause::BackupTransfer, "volumes whose backups fail", summary);
-        add(draft.fact("error", error).remedy(FOLLOW_ERROR));
+        let is_retried = |it: &Transfer| it.kind == TransferKind::Backup && it.target == *target;
+        let remedy = match transfers.iter().any(is_retried) {
+            true => FOLLOW_ERROR.to_owned(),
+            false => format!(
+                "Do what the error says, then run `holdfast backup create {name} --to {target}`."
+            ),
+        };
+        add(draft.fact("error", error).remedy(remedy));
     }
     for (target, error) in &backups.drill_errors {
         let summary = format!(

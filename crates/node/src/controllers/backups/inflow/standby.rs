@@ -4,7 +4,7 @@
 use super::{Task, markers::Start};
 use crate::{
     clock::format_time,
-    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, stored_settings, witness},
+    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, inheritance, stored_settings, witness},
 };
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
@@ -150,6 +150,10 @@ impl Task<'_> {
             let check = Box::new(witness::report(self.inflow.repository, seen));
             let note = BackupChange::NoteCheck { volume, target: target.clone(), check };
             self.retry(|| self.engine.propose(note.clone())).await;
+            self.retry(|| {
+                inheritance::update_schedules(&self.engine.backups, volume, target, root)
+            })
+            .await;
         }
         let (end, how) = match root.map(|root| stored_settings(&root).protection_keep_s) {
             Some(keep_s) => (

@@ -1,0 +1,133 @@
+//! Keeps the catalogue's listing of each stored volume equal to what its newest root lists (ADR
+//! 0089).
+//!
+//! Every root that this node reads or writes yields a listing. The leader also looks for roots that
+//! no node of this cluster has seen, such as those of another cluster that deletes a backup.
+
+use super::{Backups, witness::writer_of};
+use holdfast_backup::{Backup, Owner, Result, Root};
+use holdfast_meta::{BackupChange, BackupListing, ProposeError, TargetName, Volume};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// How often a node checks whether it leads, and the leader's pause after each stored volume. The
+/// pause bounds the number of requests, for which providers charge.
+const TICK: Duration = Duration::from_secs(2);
+/// The leader's pause after it has visited all stored volumes.
+const ROUND_INTERVAL: Duration = Duration::from_secs(30);
+/// The timeout for reading one root, including retries.
+const READ_MAX: Duration = Duration::from_secs(20);
+/// How long the addition of a target waits for the listings of its stored volumes.
+const DISCOVER_MAX: Duration = Duration::from_secs(5);
+
+/// The listing of a root for `volume`, which is `owner` in the target.
+pub(super) fn derive(
+    volume: &Volume,
+    owner: Owner,
+    repository: VolumeId,
+    number: u64,
+    root: &Root,
+) -> BackupListing {
+    // After another cluster has taken the stored volume over, its backups hold that cluster's data.
+    let is_owner = root.check_owner(owner).is_ok();
+    let counts = |it: &&Backup| !root.is_damaged(it) && (is_owner || it.history == volume.history);
+    let newest_ms = root.listed().into_iter().rfind(counts).map(|it| it.taken_ms);
+    BackupListing { repository, root: number, newest_ms, is_empty: root.is_empty() }
+}
+
+impl Backups {
+    /// Copies this node's latest listing of a stored volume to the catalogue, so that the next
+    /// report shows it. After a failure, the witness tries again.
+    pub(crate) async fn record_listing(&self, target: &TargetName, repository: VolumeId) {
+        let (unrecorded, key) = (&self.targets.observations.listings, (target.clone(), repository));
+        let Some((url, listing)) = unrecorded.lock().get(&key).cloned() else { return };
+        let catalogue = self.cluster.catalogue();
+        let is_same_target = catalogue.backup_target(target).is_ok_and(|it| it.url == url);
+        let writer = writer_of(&catalogue, target, repository).filter(|_| is_same_target);
+        if let Some(volume) = writer.filter(|it| it.is_new_listing(target, listing)) {
+            let note =
+                BackupChange::NoteListing { volume: volume.id, target: target.clone(), listing };
+            match self.propose(note).await {
+                Ok(()) | Err(ProposeError::Rejected(_)) => {}
+                Err(error) => {
+                    tracing::debug!(volume = %volume.id, %error, "cannot record a listing");
+                    return;
+                }
+            }
+        }
+        unrecorded.lock().retain(|other, (_, it)| *other != key || *it != listing);
+    }
+
+    /// Records the backups that a newly added target already holds for this cluster's volumes.
+    pub(crate) async fn discover_listings(&self, target: &TargetName) {
+        let discover = async {
+            let ids = self.targets.open(target).await?.repositories().await?;
+            let catalogue = self.cluster.catalogue();
+            for volume in ids.into_iter().filter_map(|id| writer_of(&catalogue, target, id)) {
+                self.refresh_listing(volume, target).await?;
+            }
+            Result::Ok(())
+        };
+        if self.cluster.catalogue().derives_backup_reports()
+            && !matches!(timeout(DISCOVER_MAX, discover).await, Ok(Ok(())))
+        {
+            tracing::debug!(%target, "cannot list all backups of a new target");
+        }
+    }
+
+    /// Reads the volume's root, unless the catalogue has the listing of the newest one.
+    async fn refresh_listing(&self, volume: &Volume, target: &TargetName) -> Result<()> {
+        let repository = self.targets.open(target).await?.repository(volume.repository(target));
+        if let Some(known) = volume.backup_listing(target)
+            && !repository.has_root_after(known.root).await?
+        {
+            return Ok(());
+        }
+        repository.root().await?;
+        self.record_listing(target, repository.id()).await;
+        Ok(())
+    }
+
+    fn polls_listings(&self) -> bool {
+        self.cluster.meta.status().leader == Some(self.cluster.me.id)
+            && self.cluster.catalogue().derives_backup_reports()
+    }
+}
+
+/// On the leader, visits all stored volumes in turn, until it is dropped.
+pub(super) async fn run(backups: &Backups) {
+    loop {
+        sleep(TICK).await;
+        if backups.polls_listings() {
+            visit_all(backups).await;
+            sleep(ROUND_INTERVAL).await;
+        }
+    }
+}
+
+async fn visit_all(backups: &Backups) {
+    let keys_of = |volume: &Volume| {
+        volume.backups.targets.keys().map(|target| (target.clone(), volume.id)).collect::<Vec<_>>()
+    };
+    let all: Vec<_> =
+        backups.cluster.catalogue().volumes_with_backups().flat_map(keys_of).collect();
+    let mut unreachable = BTreeSet::new();
+    for (target, id) in all {
+        let volume = backups.cluster.volume(id).filter(Volume::makes_backups);
+        let Some(volume) = volume.filter(|_| !unreachable.contains(&target)) else { continue };
+        match timeout(READ_MAX, backups.refresh_listing(&volume, &target)).await {
+            Ok(Ok(())) => {}
+            // The checks report damage, and the probe of the target reports any other failure.
+            Ok(Err(error)) if error.is_data_loss() => {}
+            _ => _ = unreachable.insert(target.clone()),
+        }
+        // Volumes without a listing do not wait, so that reports are right soon after an upgrade.
+        if volume.backup_listing(&target).is_some() {
+            sleep(TICK).await;
+        }
+        if !backups.polls_listings() {
+            return;
+        }
+    }
+}
