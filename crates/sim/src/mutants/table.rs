@@ -93,7 +93,7 @@ pub const CASES: &[MutantCase] = &[
     (RedirectNotSent, Cluster, I14SnapshotsAreExact, 4),
     (SnapshotAtAnotherPoint, Cluster, I14SnapshotsAreExact, 5),
     (RebuildSkipsSnapshot, Cluster, I14SnapshotsAreExact, 4),
-    (RevertMissed, Cluster, I14SnapshotsAreExact, 85),
+    (RevertMissed, Cluster, I14SnapshotsAreExact, 12),
     (DiscardNotShipped, Backups, I16RestorableTimesAreExact, 0),
     (NeededPackCollected, Backups, I17BackupsAreComplete, 16),
     (GapNotReported, Backups, I16RestorableTimesAreExact, 0),
