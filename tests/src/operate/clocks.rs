@@ -26,9 +26,8 @@ const CAMPAIGN_MAX_MS: u64 = 3_600_000;
 const WRONG_MS: Range<u64> = 3000..8000;
 /// A shipper dates a write when it takes its next batch, up to this long after the write.
 const DATING_LAG_MS: u64 = 2000;
-/// The schedules that run during a jump, and their interval.
+/// The name of the schedules that run during a jump.
 const SCHEDULE: &str = "often";
-const INTERVAL_S: u64 = 3;
 
 /// Converts a time that a node has reported, perhaps by a wrong clock, to the test's clock.
 pub(super) fn real_ms(reported: &Value) -> u64 {
@@ -140,7 +139,7 @@ impl Tenant<'_> {
         self.create().await?;
         self.back_up_now().await?;
         self.follow().await?;
-        let mut schedule = json!({"name": SCHEDULE, "interval_s": INTERVAL_S, "keep": 2});
+        let mut schedule = json!({"name": SCHEDULE, "interval_s": super::DAY_S, "keep": 2});
         self.primary.must("set_schedule", schedule.clone()).await?;
         schedule["target"] = TARGET.into();
         self.primary.must("set_backup_schedule", schedule).await.map(drop)

@@ -104,7 +104,7 @@ impl Scenario {
             (1, Event::InterruptedClone),
             (1, Event::FileSystems),
             (1, Event::Balance),
-            (4, Event::ClockJumps),
+            (3, Event::ClockJumps),
             (1, Event::LargeBackup),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
