@@ -1,7 +1,7 @@
 //! What the clocks can prove about the date (ADR 0088).
 //!
 //! Any wall clock may be wrong by years. An age therefore counts only as far as the node's wall
-//! clock, its monotonic clock and the store's clock all confirm it.
+//! clock, its monotonic clock, the other nodes' clocks and the store's clock all confirm it.
 
 use crate::{
     Host, Result, Target,
@@ -15,8 +15,6 @@ pub(crate) const SKEW_MS: u64 = 10_000;
 /// The wall clock was stepped if it has moved by more than this against the monotonic clock. Time
 /// synchronisation corrects smaller errors by slewing.
 pub(crate) const STEP_MS: u64 = 1_000;
-/// A step of the wall clock is accepted as a correction once it has lasted this long.
-const SETTLE_MS: u64 = 86_400_000;
 
 /// Whether `time_ms` is later than `now_ms` by more than ordinary clock skew explains.
 #[must_use]
@@ -38,7 +36,8 @@ impl Now {
     /// Reads the host's clocks.
     pub(crate) fn of(host: &dyn Host) -> Self {
         let wall_ms = host.now_ms();
-        Self { wall_ms, earliest_ms: wall_ms, latest_ms: wall_ms }.with(host.steady_ms())
+        let alone = Self { wall_ms, earliest_ms: wall_ms, latest_ms: wall_ms };
+        alone.with(host.cluster_ms()).with(host.steady_ms())
     }
 
     fn with(self, witness_ms: u64) -> Self {
@@ -71,6 +70,12 @@ impl Now {
 }
 
 impl Target {
+    /// The time against which dates are judged. A date is in the future if this node's clock or the
+    /// cluster's says so.
+    pub(crate) fn present_ms(&self) -> u64 {
+        self.host.now_ms().min(self.host.cluster_ms())
+    }
+
     /// Adds the store's clock to `now`. The store reveals it as the date of a new object.
     pub(crate) async fn confirm(&self, now: Now) -> Result<Now> {
         let name = format!("{PROBES}/{}", hex::encode(self.host.random()));
@@ -92,40 +97,5 @@ impl Target {
     /// The store fails.
     pub async fn confirmed_ms(&self) -> Result<u64> {
         Ok(self.confirm(Now::of(&*self.host)).await?.earliest_ms)
-    }
-}
-
-/// A wall clock that follows a step only after [`SETTLE_MS`].
-#[derive(Debug, Default)]
-pub(crate) struct SteadyClock {
-    /// The accepted difference between the wall clock and the monotonic clock.
-    offset_ms: Option<i64>,
-    /// Another difference, and the monotonic time since which every reading has shown it.
-    stepped: Option<(i64, u64)>,
-}
-
-impl SteadyClock {
-    pub(crate) fn read(&mut self, wall_ms: u64, monotonic_ms: u64) -> u64 {
-        let offset_ms = wall_ms as i64 - monotonic_ms as i64;
-        self.stepped.take_if(|(stepped_ms, _)| stepped_ms.abs_diff(offset_ms) > SKEW_MS);
-        let (_, since_ms) = *self.stepped.get_or_insert((offset_ms, monotonic_ms));
-        if monotonic_ms >= since_ms + SETTLE_MS {
-            self.offset_ms = Some(offset_ms);
-        }
-        monotonic_ms.saturating_add_signed(*self.offset_ms.get_or_insert(offset_ms))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_steady_clock_follows_only_a_step_that_lasts() {
-        let (mut clock, start, year) = (SteadyClock::default(), 1 << 40, 365 * SETTLE_MS);
-        let mut error = |by: u64, at: u64| clock.read(start + by + at, at) - (start + at);
-        assert_eq!([error(0, 0), error(year, 5), error(0, 10)], [0; 3]);
-        assert_eq!([error(year, SETTLE_MS), error(year, 2 * SETTLE_MS - 1)], [0; 2]);
-        assert_eq!(error(year, 2 * SETTLE_MS), year);
     }
 }

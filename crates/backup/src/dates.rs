@@ -60,9 +60,18 @@ impl Timeline {
     /// Whether the log has no later date than `time_ms`, apart from dates in the future.
     #[must_use]
     pub fn ends_by(&self, time_ms: u64) -> bool {
-        let now_ms = self.repository.target.host.now_ms();
+        let now_ms = self.repository.target.present_ms();
         let mut ends = self.limits().into_keys().filter_map(|id| self.head_ms(id));
         ends.all(|end_ms| end_ms <= time_ms || is_future(end_ms, now_ms))
+    }
+
+    /// The date of `point` itself, if that is in the future.
+    pub(crate) fn future_ms(&self, point: &Point) -> Option<u64> {
+        let date_ms = match &point.log {
+            Some(log) => self.head_ms(log.run),
+            None => self.root.stored(point.backup).map(|backup| backup.taken_ms),
+        };
+        date_ms.filter(|date_ms| is_future(*date_ms, self.repository.target.present_ms()))
     }
 
     fn head_ms(&self, run: u64) -> Option<u64> {
@@ -73,7 +82,7 @@ impl Timeline {
     /// own date does not prove that, the date of an older state does.
     pub(crate) fn covered_ms(&self, point: &Point) -> u64 {
         let Some(base) = self.root.stored(point.backup) else { return 0 };
-        let (now_ms, limits) = (self.repository.target.host.now_ms(), self.limits());
+        let (now_ms, limits) = (self.repository.target.present_ms(), self.limits());
         let is_valid = |run: u64, time_ms: u64| {
             limits.get(&run).is_some_and(|limit_ms| !is_future(time_ms, now_ms.min(*limit_ms)))
         };
@@ -115,7 +124,7 @@ impl Timeline {
         let from_ms = dates().filter(|it| *it <= time_ms).max().unwrap_or(time_ms);
         let to_ms = dates().filter(|it| *it >= time_ms).min().unwrap_or(time_ms);
         let (head_ms, now_ms) =
-            (self.head_ms(part.id).unwrap_or(0), self.repository.target.host.now_ms());
+            (self.head_ms(part.id).unwrap_or(0), self.repository.target.present_ms());
         let limit_ms = self.limits().get(&part.id).map_or(now_ms, |it| now_ms.min(*it));
         let is_other_engine = previous.is_some_and(|it| it.epoch != summary.epoch);
         let has_leapt = match is_other_engine {

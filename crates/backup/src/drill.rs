@@ -12,7 +12,7 @@ const PIECE_BYTES: u64 = PIECE_SLOTS * SLOT;
 
 impl Root {
     /// The undeleted backups and bases, oldest state first.
-    pub fn complete(&self) -> impl Iterator<Item = &Backup> {
+    pub fn complete(&self) -> impl DoubleEndedIterator<Item = &Backup> {
         self.live()
     }
 

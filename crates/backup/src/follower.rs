@@ -56,6 +56,7 @@ pub struct Follower<'a> {
     is_partly_applied: bool,
     /// Whether the repository has lost the state `held`, and has no newer state.
     is_ahead: bool,
+    future_ms: Option<u64>,
     /// The run that was still open when this follower was promoted.
     fenced: Option<u64>,
     stored: Held,
@@ -84,6 +85,7 @@ impl<'a> Follower<'a> {
             held,
             is_partly_applied,
             is_ahead,
+            future_ms: None,
             fenced,
             stored: held,
             root_ms: None,
@@ -103,6 +105,13 @@ impl<'a> Follower<'a> {
     #[must_use]
     pub fn is_ahead(&self) -> bool {
         self.is_ahead
+    }
+
+    /// The date of the repository's newest state, if that was in the future when the root was last
+    /// read.
+    #[must_use]
+    pub fn future_ms(&self) -> Option<u64> {
+        self.future_ms
     }
 
     /// Applies the repository's new changes to the standby. Returns `false`, and changes nothing,
@@ -212,6 +221,7 @@ impl<'a> Follower<'a> {
         let latest = timeline.latest().await?;
         let goal = Held::of(&latest, timeline);
         self.held.rebase(&goal);
+        self.future_ms = timeline.future_ms(&latest);
         self.is_ahead = before.is_newer_than(&goal, timeline);
         if self.held.is_newer_than(&goal, timeline) {
             let lost = "the target has lost the state that the standby was copying; make a backup \
@@ -319,12 +329,11 @@ impl<'a> Follower<'a> {
             applied.collect::<Vec<_>>().await.into_iter().collect::<Result<()>>()?;
             self.is_partly_applied = false;
             self.held.position = Position::Log { run, next: next + 1 };
-            let host = &repository.target.host;
             // A date in the future proves nothing, whereas the previous one still holds.
-            if !is_future(summary.until_ms, host.now_ms()) {
+            if !is_future(summary.until_ms, repository.target.present_ms()) {
                 self.held.time_ms = summary.until_ms;
             }
-            self.applied_ms = host.monotonic_ms();
+            self.applied_ms = repository.target.host.monotonic_ms();
             self.held.version.iter_mut().for_each(|(_, lsn)| *lsn = summary.last_lsn);
             let is_due = |at_ms| self.applied_ms >= at_ms + POSITION_INTERVAL_MS;
             if summary.stopped || self.stored_ms.is_none_or(is_due) {

@@ -73,7 +73,7 @@ impl Held {
     /// Compares by LSN within one history, and by the order of the backups across histories. Dates
     /// are the only evidence once the repository has no trace of one of the states.
     pub(crate) fn is_newer_than(&self, other: &Self, timeline: &Timeline) -> bool {
-        let (root, now_ms) = (&timeline.root, timeline.repository.target.host.now_ms());
+        let (root, now_ms) = (&timeline.root, timeline.repository.target.present_ms());
         match self.version.zip(other.version) {
             Some((own, other)) if own.0 == other.0 => own.1 > other.1,
             Some(_) => match root.age_rank(self.backup).zip(root.age_rank(other.backup)) {

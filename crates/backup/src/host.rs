@@ -1,6 +1,5 @@
 //! The clock, randomness and threads, and two helpers that are built on them.
 
-use crate::clock::SteadyClock;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
@@ -17,8 +16,14 @@ pub trait Host: Send + Sync {
     fn now_ms(&self) -> u64;
     /// A clock that is never stepped, in milliseconds from any origin. It measures all intervals.
     fn monotonic_ms(&self) -> u64;
-    /// The time that the wall clock would show without its recent steps.
-    fn steady_ms(&self) -> u64;
+    /// The time on which most nodes of the cluster agree.
+    fn cluster_ms(&self) -> u64 {
+        self.now_ms()
+    }
+    /// [`Self::cluster_ms`] without its recent steps.
+    fn steady_ms(&self) -> u64 {
+        self.cluster_ms()
+    }
     /// Completes after `time`.
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;
     /// Returns unpredictable bytes. Encryption keys are derived from them, so they must not repeat.
@@ -47,7 +52,7 @@ impl dyn Host {
     }
 }
 
-/// The real [`Host`]. It needs a tokio runtime.
+/// The [`Host`] of a process outside a cluster. It needs a tokio runtime.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemHost;
 
@@ -59,12 +64,6 @@ impl Host for SystemHost {
     fn monotonic_ms(&self) -> u64 {
         static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
         ORIGIN.elapsed().as_millis() as u64
-    }
-
-    /// Only the steps since the process first called this are known.
-    fn steady_ms(&self) -> u64 {
-        static CLOCK: LazyLock<Mutex<SteadyClock>> = LazyLock::new(Mutex::default);
-        CLOCK.lock().read(self.now_ms(), self.monotonic_ms())
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {

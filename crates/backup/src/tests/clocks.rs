@@ -145,6 +145,8 @@ async fn no_time_is_restored_from_an_engine_whose_clock_is_ahead() {
     rig.ship(1, 0, &[0]).await;
     rig.back_up(Purpose::Base, 1, 0).await;
     rig.ship(2, 10, &[DAY_S]).await;
+    // The restore runs on the node that has the wrong clock, which the other nodes outvote.
+    rig.store.wall_ms.store(at(DAY_S + 1000), Relaxed);
     assert_eq!([rig.restored(5).await, rig.restored(15).await], [Some(5), None]);
     assert!(rig.timeline().await.latest().await.unwrap().time_ms <= at(20));
 }
@@ -235,7 +237,7 @@ async fn nothing_expires_until_every_clock_agrees() {
         rig.back_up(purpose, second, 0).await;
     }
     rig.repository.delete_backup(5).await.unwrap();
-    for witness in [&rig.store.steady_ms, &rig.store.store_ms] {
+    for witness in [&rig.store.cluster_ms, &rig.store.steady_ms, &rig.store.store_ms] {
         rig.store.set_clocks(at(YEAR_S));
         witness.store(at(1000), Relaxed);
         assert_eq!(rig.collect(60, false).await, [1, 5, 11]);

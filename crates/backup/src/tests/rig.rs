@@ -34,6 +34,7 @@ pub(super) struct TestStore {
     /// Uploads of packs never complete.
     pub(super) is_stuck: AtomicBool,
     pub(super) wall_ms: AtomicU64,
+    pub(super) cluster_ms: AtomicU64,
     pub(super) steady_ms: AtomicU64,
     pub(super) store_ms: AtomicU64,
 }
@@ -43,12 +44,21 @@ impl TestStore {
         let url = format!("file://{}", directory.display());
         let store = Location { url, ..Location::default() }.open(&Credentials::None).unwrap();
         let (requests, downloaded_bytes, is_stuck) = Default::default();
-        let [wall_ms, steady_ms, store_ms] = [1_000; 3].map(AtomicU64::new);
-        Arc::new(Self { store, requests, downloaded_bytes, is_stuck, wall_ms, steady_ms, store_ms })
+        let [wall_ms, cluster_ms, steady_ms, store_ms] = [1_000; 4].map(AtomicU64::new);
+        Arc::new(Self {
+            store,
+            requests,
+            downloaded_bytes,
+            is_stuck,
+            wall_ms,
+            cluster_ms,
+            steady_ms,
+            store_ms,
+        })
     }
 
     pub(super) fn set_clocks(&self, now_ms: u64) {
-        for clock in [&self.wall_ms, &self.steady_ms, &self.store_ms] {
+        for clock in [&self.wall_ms, &self.cluster_ms, &self.steady_ms, &self.store_ms] {
             clock.store(now_ms, Relaxed);
         }
     }
@@ -113,6 +123,10 @@ impl Host for TestStore {
 
     fn monotonic_ms(&self) -> u64 {
         0
+    }
+
+    fn cluster_ms(&self) -> u64 {
+        self.cluster_ms.load(Relaxed)
     }
 
     fn steady_ms(&self) -> u64 {

@@ -5,6 +5,7 @@ pub(crate) mod checks;
 pub(crate) mod collector;
 pub(crate) mod detached;
 pub(crate) mod drills;
+mod host;
 mod inflow;
 mod inheritance;
 mod listings;

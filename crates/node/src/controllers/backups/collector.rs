@@ -3,9 +3,7 @@
 use super::{Backups, checks::sample_of_day, witness::writer_of};
 use crate::clock::now_ms;
 use holdfast_api::types::GarbageCollected;
-use holdfast_backup::{
-    Check, Collection, Error, Host as _, Repository, Result, SystemHost, collect,
-};
+use holdfast_backup::{Check, Collection, Error, Repository, Result, collect};
 use holdfast_meta::TargetName;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -19,8 +17,6 @@ const INTERVAL: Duration = Duration::from_secs(86_400);
 pub(crate) async fn run(backups: Backups) {
     let (cluster, mut last) = (&backups.cluster, None::<Instant>);
     loop {
-        // These readings show whether the wall clock was stepped, and for how long.
-        SystemHost.steady_ms();
         sleep(CHECK_INTERVAL).await;
         let leads = cluster.meta.status().leader == Some(cluster.me.id);
         if !leads || last.is_some_and(|last| last.elapsed() < INTERVAL) {
@@ -79,7 +75,7 @@ pub(crate) async fn collect_target(
     if unconfirmed_ms > 0 {
         backups.cluster.events.record(format!(
             "backup target {name}: expiry is postponed, because the clock of node {} is {} s ahead \
-             of the store's clock, or was recently stepped forward by that much",
+             of those of the store or the other nodes, or was recently stepped forward by that much",
             backups.cluster.me.name,
             unconfirmed_ms / 1000
         ));

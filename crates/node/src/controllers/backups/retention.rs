@@ -73,7 +73,7 @@ pub(super) async fn may_be_protected(
     };
     let Some(recovered_ms) = recovered_ms else { return Ok(false) };
     let root = repository.root().await?;
-    let newest = root.complete().filter(|it| it.purpose == Purpose::Base).last();
+    let newest = root.complete().rfind(|it| it.purpose == Purpose::Base);
     let may_be_older = |taken_ms| taken_ms <= recovered_ms || is_future(taken_ms, now_ms());
     Ok(stored_settings(&root).protection_keep_s.is_some()
         && newest.is_none_or(|base| may_be_older(base.taken_ms)))

@@ -1,6 +1,9 @@
 //! Opens the catalogue's backup targets.
 
-use super::witness::{Observations, TargetWitness};
+use super::{
+    host::NodeHost,
+    witness::{Observations, TargetWitness},
+};
 use crate::{
     cluster::Cluster,
     security::{Security, volume_keys},
@@ -68,8 +71,8 @@ impl Targets {
             name: name.clone(),
             url: opened.record.url.clone(),
         });
-        let target =
-            Target::new(&opened.record.url, store, opened.key.clone(), Arc::new(SystemHost));
+        let host = Arc::new(NodeHost(self.cluster.clone()));
+        let target = Target::new(&opened.record.url, store, opened.key.clone(), host);
         Ok(target.with_witness(Arc::new(TargetWitness {
             cluster: self.cluster.clone(),
             observations: self.observations.clone(),

@@ -120,10 +120,6 @@ impl Host for View {
         0
     }
 
-    fn steady_ms(&self) -> u64 {
-        self.now_ms()
-    }
-
     fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
         Box::pin(ready(()))
     }

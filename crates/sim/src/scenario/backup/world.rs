@@ -239,10 +239,6 @@ impl Host for SimHost {
         self.0.now_ms()
     }
 
-    fn steady_ms(&self) -> u64 {
-        self.now_ms()
-    }
-
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
         self.0.sleep(time.as_millis() as u64)
     }

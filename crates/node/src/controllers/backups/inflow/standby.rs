@@ -73,7 +73,7 @@ impl Task<'_> {
             matches!(it.inflow()?.stage, InflowStage::Standby { promote: true, .. }).then_some(())
         };
         loop {
-            let was_ahead = follower.is_ahead();
+            let (was_ahead, was_misdated) = (follower.is_ahead(), follower.future_ms().is_some());
             let is_promoted =
                 engine.backups.cluster.volume(engine.volume).and_then(|it| promote(&it)).is_some();
             let step = async {
@@ -102,6 +102,14 @@ impl Task<'_> {
                         format_time(held.time_ms)
                     ));
                 }
+            }
+            if let Some(date_ms) = follower.future_ms().filter(|_| !was_misdated) {
+                engine.note(format!(
+                    "its newest state in {} is dated {}, which is in the future, so the standby \
+                     reports an older time; check the clocks of both clusters",
+                    self.inflow.target,
+                    format_time(date_ms)
+                ));
             }
             match step {
                 Some(Some(root)) => return root,

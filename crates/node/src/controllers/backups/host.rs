@@ -1,0 +1,39 @@
+//! Gives the backup code the cluster's clock as a witness beside the node's own.
+
+use crate::cluster::Cluster;
+use futures_util::future::BoxFuture;
+use holdfast_backup::{Host, SystemHost};
+use std::time::Duration;
+
+pub(super) struct NodeHost(pub(super) Cluster);
+
+#[deny(clippy::missing_trait_methods)]
+impl Host for NodeHost {
+    fn now_ms(&self) -> u64 {
+        SystemHost.now_ms()
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        SystemHost.monotonic_ms()
+    }
+
+    fn cluster_ms(&self) -> u64 {
+        self.0.clock.read().now_s.saturating_mul(1000)
+    }
+
+    fn steady_ms(&self) -> u64 {
+        self.0.clock.read().settled_s.saturating_mul(1000)
+    }
+
+    fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {
+        SystemHost.sleep(time)
+    }
+
+    fn random(&self) -> [u8; 16] {
+        SystemHost.random()
+    }
+
+    fn spawn(&self, work: Box<dyn FnOnce() + Send>) {
+        SystemHost.spawn(work);
+    }
+}
