@@ -1,8 +1,9 @@
 //! A node's wall clock jumps by a year, and is corrected a moment later.
 
-use super::{access, empty_cluster, moment, number, second_cluster};
+use super::{access, empty_cluster, has, moment, number, second_cluster};
 use crate::snapshots::rig::{BYTES, CliCluster, nodes};
 use holdfast_tests::s3::S3Server;
+use serde_json::Value;
 
 /// Starts a cluster of one node that serves `demo`, and whose clock [`set_clock`] moves.
 fn cluster_with_jumping_clock() -> (CliCluster, S3Server) {
@@ -60,14 +61,19 @@ fn a_backup_that_is_dated_in_the_future_is_not_the_newest() {
     set_clock(&rig, "+365d");
     rig.run("backup create demo --name earlier");
     set_clock(&rig, "+0");
+    let is_reported = |status: &Value| {
+        status["conditions"].as_array().unwrap().iter().any(|it| it["cause"] == "clock")
+    };
+    rig.until("status", is_reported);
     let other = second_cluster(&store);
     other.run("standby create demo");
     let model = rig.fill();
     rig.run("backup create demo --name later");
 
+    rig.until("status", |status| !is_reported(status));
     assert_eq!(rig.backups(), ["demo@earlier", "demo@later"]);
     rig.check_restore("demo", &model);
-    super::has(&rig.run("backup drill run demo"), &["later"]);
+    has(&rig.run("backup drill run demo"), &["later"]);
     let promotion = other.show("standby promote demo --accept-data-loss");
     assert!(number(&promotion["until_ms"]) as i64 <= moment().as_millisecond());
     other.check_attached("demo", &model);

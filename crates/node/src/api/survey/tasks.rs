@@ -216,6 +216,11 @@ impl Finder<'_> {
                 let what = format_args!("the last {} of volume {}", key.0, volume.name);
                 check(Subject::Volume(volume.id), what, at_s);
             }
+            for target in volume.backups.targets.keys() {
+                let at_s = volume.last_backup_ms(target).unwrap_or(0) / 1000;
+                let what = format_args!("the last backup of volume {} in {target}", volume.name);
+                check(Subject::Volume(volume.id), what, at_s);
+            }
         }
         for (name, grant) in catalogue.grants().iter().filter(|(_, it)| it.until_s != u64::MAX) {
             check(Subject::Cluster, format_args!("the credential {name}"), grant.made_s);
