@@ -179,7 +179,7 @@ pub(super) fn samples() -> Vec<Frame> {
         maps: SourceMaps { since: at, parent: Some(0), frozen, reverts: Vec::new() }.into(),
         ..opened.clone()
     };
-    let reverts = vec![crate::snapshot::Revert { at, to: lsn(2), since: lsn(1) }];
+    let reverts = vec![Revert { at, to: lsn(2), since: lsn(1) }];
     let with_reverts = SourceState {
         maps: SourceMaps { since: at, reverts, ..SourceMaps::default() }.into(),
         ..opened.clone()
