@@ -24,7 +24,8 @@ impl FeatureLevel {
     /// Release 0.6: checks of backup targets, restore drills, calendar schedules, deletion
     /// protection, redirected blocks, compute nodes, and the markers of restores and standbys.
     pub const V6: Self = Self(6);
-    /// Release 0.7: preconditions on every change of a volume.
+    /// Release 0.7: preconditions on every command, default minimums, listings of backup targets,
+    /// and conditions about clocks.
     pub const V7: Self = Self(7);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::V7;

@@ -145,7 +145,7 @@ fn writes_lost_in_a_recovery_do_not_return_with_their_nodes() {
 
 /// Release 0.6 could reset a replica with blocks that differ from their checksums, and left no mark.
 #[test]
-fn a_replica_outside_the_set_is_recovered_from_only_if_its_blocks_are_intact() {
+fn the_last_replica_is_recovered_from_with_a_report_of_its_damaged_block() {
     let cluster = &demo_cluster(Setup::three().with(["--shrink-after-ms", "1000"]));
     cluster.attach(1).unwrap();
     let mut data = vec![0; LEN];
@@ -163,9 +163,7 @@ fn a_replica_outside_the_set_is_recovered_from_only_if_its_blocks_are_intact() {
     let file = cluster.dir(0).join("disk/data");
     let [at] = find(&file)[..] else { panic!("expected one copy of the block") };
     flip(&file, at);
-    accept_loss(cluster, 0, "node1").exits(1, "its block 9 fails its checksum");
-    flip(&file, at);
-    accept_loss(cluster, 0, "node1").exits(0, "continues from the replica on node1");
+    accept_loss(cluster, 0, "node1").exits(0, "its block 9 fails its checksum");
 }
 
 /// A volume's only replica has a damaged log. Recovery keeps the intact part.

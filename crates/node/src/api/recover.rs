@@ -14,7 +14,7 @@ use holdfast_api::types::{
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
-use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo};
+use holdfast_types::{BlockNo, HistoryId, NodeId, SLOT_BYTES, SlotNo};
 use std::time::{Duration, Instant};
 use tokio::{task::JoinSet, time::timeout_at};
 
@@ -87,7 +87,19 @@ pub(super) async fn recover(
         let engine = engine(&context.cluster, &volume).await;
         let verdict = assess_loss(&context.cluster, &volume, &copies);
         let kept = choose(&context.cluster, engine, (&verdict, &copies), &recover.from)?;
-        let is_checked = check_blocks(&context.cluster, &volume, kept, check_until).await?;
+        let blocks = check_blocks(&context.cluster, &volume, kept, check_until).await;
+        // The last usable replica is better than none. A read of its bad block fails.
+        let is_other = |it: &SurvivingReplica| it.at != kept.at && it.recoverable().is_some();
+        if let Blocks::Corrupt(block) = blocks
+            && copies.iter().any(is_other)
+        {
+            let message = format!(
+                "the replica on {} had not caught up, and its block {block} fails its checksum",
+                kept.node
+            );
+            let remedy = "recover from another replica, or restore a backup";
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+        }
         let steps = catalogue.recovery_steps(volume.id, kept.at, history);
         let steps = steps.map_err(|rejected| impossible(&context.cluster, kept, rejected))?;
         attempts += 1;
@@ -106,8 +118,16 @@ pub(super) async fn recover(
                 if catalogue.snapshots_of(volume.id).next().is_some() {
                     notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
                 }
-                if !is_checked {
-                    notice += "; not all of its blocks could be checked, so run `holdfast replica verify`";
+                match blocks {
+                    Blocks::Intact => {}
+                    Blocks::Unchecked => {
+                        notice += "; not all of its blocks could be checked, so run `holdfast replica verify`";
+                    }
+                    Blocks::Corrupt(block) => {
+                        notice += &format!(
+                            "; its block {block} fails its checksum, and later blocks may too"
+                        );
+                    }
                 }
                 if !begun {
                     notice += "; its node has not applied the recovery yet";
@@ -129,37 +149,39 @@ pub(super) async fn recover(
     }
 }
 
-/// Reads a replica that has left the replica set, and rejects it if a block fails its checksum.
-/// Releases before 0.7 reset a replica without marking it as incomplete, so only its blocks can tell.
-/// Returns `false` if the check could not be completed by `until`.
+/// The result of reading a replica.
+#[derive(Clone, Copy)]
+enum Blocks {
+    Intact,
+    /// The replica could not be read completely in time.
+    Unchecked,
+    /// This is the first block that fails its checksum.
+    Corrupt(BlockNo),
+}
+
+/// Reads a replica that has left the replica set. Releases before 0.7 reset a replica without
+/// marking it as incomplete, so only its blocks can tell.
 async fn check_blocks(
     cluster: &Cluster,
     volume: &Volume,
     kept: &SurvivingReplica,
     until: Instant,
-) -> Result<bool, ErrorBody> {
+) -> Blocks {
     // A replica that was reset votes again only after it has caught up.
-    let Some(found) = kept.found.as_ref().ok().filter(|_| !kept.voter) else { return Ok(true) };
+    let Some(found) = kept.found.as_ref().ok().filter(|_| !kept.voter) else {
+        return Blocks::Intact;
+    };
     let slots = volume.size_bytes.div_ceil(SLOT_BYTES as u64);
     for from in (0..slots).step_by(DIGEST_SLOTS as usize).map(SlotNo::new) {
         let (replica, at, count) = (kept.at.replica, found.commit, DIGEST_SLOTS);
         let query = PeerQuery::Digest { volume: volume.id, replica, at, from, count };
         match timeout_at(until.into(), cluster.query(kept.at.node, query, CHECK_MAX)).await {
             Ok(Ok(PeerResponse::Digest(_))) => {}
-            Ok(Ok(PeerResponse::Corrupt(block))) => {
-                return Err(ErrorBody::new(
-                    ErrorCode::Conflict,
-                    format!(
-                        "the replica on {} had not caught up, and its block {block} fails its checksum",
-                        kept.node
-                    ),
-                    "recover from another replica, or restore a backup",
-                ));
-            }
-            _ => return Ok(false),
+            Ok(Ok(PeerResponse::Corrupt(block))) => return Blocks::Corrupt(block),
+            _ => return Blocks::Unchecked,
         }
     }
-    Ok(true)
+    Blocks::Intact
 }
 
 async fn propose_all(cluster: &Cluster, commands: Vec<Command>) -> Result<(), ProposeError> {
