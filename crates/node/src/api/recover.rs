@@ -14,7 +14,7 @@ use holdfast_api::types::{
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
-use holdfast_types::{BlockNo, HistoryId, NodeId, SLOT_BYTES, SlotNo};
+use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo};
 use std::time::{Duration, Instant};
 use tokio::{task::JoinSet, time::timeout_at};
 
@@ -156,7 +156,7 @@ enum Blocks {
     /// The replica could not be read completely in time.
     Unchecked,
     /// This is the first block that fails its checksum.
-    Corrupt(BlockNo),
+    Corrupt(u64),
 }
 
 /// Reads a replica that has left the replica set. Releases before 0.7 reset a replica without
