@@ -121,7 +121,7 @@ fn an_import_reads_only_its_image_and_leaves_nothing_behind_when_it_fails() {
 
     // Scripts for release 0.5 use any name.
     rig.run("volume export demo demo.tar.gz");
-    assert_eq!(fs::metadata(file("demo.tar.gz")).unwrap().len(), 16 << 20);
+    assert_eq!(fs::metadata(file("demo.tar.gz")).unwrap().len(), BYTES as u64);
     rig.run("support-bundle bundle.zip");
     assert!(fs::read(file("bundle.zip")).unwrap().starts_with(b"{"));
 
