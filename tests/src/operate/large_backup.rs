@@ -72,7 +72,8 @@ impl World<'_> {
         let report = other.get("verify_backup", &[NAME, "large@all"]).await?;
         require!(items(&report["problems"]).is_empty(), Truth, "a backup is damaged: {report}");
 
-        let restore = json!({"source": volume.id, "replicas": 1});
+        let encrypted = other.injector.campaign.secure;
+        let restore = json!({"source": volume.id, "replicas": 1, "encrypted": encrypted});
         let copy = Volume::new(other, &other.must("restore_volume", &[NAME], restore).await?);
         let compare = async |connection: &Connection| {
             for offset in DATA.step_by(MIB).rev() {
