@@ -107,14 +107,45 @@ impl Timeline {
         times.max().unwrap_or(0)
     }
 
-    /// Refuses `time_ms` if the log object that covers it may have been dated by a clock that was
-    /// ahead. Writes that were acknowledged before `time_ms` would then carry later dates.
-    pub(crate) async fn check_date(
+    /// The latest date that a log object of `run` can plausibly have.
+    fn plausible_ms(&self, run: u64) -> u64 {
+        let now_ms = self.repository.target.present_ms();
+        self.limits().get(&run).map_or(now_ms, |it| now_ms.min(*it))
+    }
+
+    /// For each run whose dates leap into the future, the last date before the leap, by the run's
+    /// id. The times after it cannot be restored, so they are not offered.
+    pub(crate) async fn find_leaps(&self) -> Result<BTreeMap<u64, u64>> {
+        let mut leaps = BTreeMap::new();
+        for part in self.parts() {
+            let limit_ms = self.plausible_ms(part.id);
+            let crosses_limit = part.start.next < part.head.next
+                && part.start.time_ms <= limit_ms
+                && is_future(part.head.time_ms, limit_ms);
+            if !crosses_limit {
+                continue;
+            }
+            let find = async {
+                let end = self.repository.search(&part, |mark| mark.time_ms > limit_ms).await?;
+                let (object, changes) = self.repository.log_object(end.next - 1).await?;
+                self.leap_across(&part, (end.next - 1, &object.summary, &changes), limit_ms).await
+            };
+            // A lost object becomes a hole at the next check, which ends the part.
+            if let Ok(Some((from_ms, _))) = unless_lost(find.await)? {
+                leaps.insert(part.id, from_ms);
+            }
+        }
+        Ok(leaps)
+    }
+
+    /// The dates before and after `time_ms` in the log object that covers it, if only a clock that
+    /// was ahead explains their distance.
+    async fn leap_across(
         &self,
         part: &Run,
         (number, summary, changes): (u64, &Summary, &[Change]),
         time_ms: u64,
-    ) -> Result<()> {
+    ) -> Result<Option<(u64, u64)>> {
         let previous = match number > part.start.next {
             true => unless_lost(self.repository.summary(number - 1).await)?.ok(),
             false => None,
@@ -123,14 +154,25 @@ impl Timeline {
         let dates = || changes.iter().map(|it| it.time_ms).chain([before_ms, summary.until_ms]);
         let from_ms = dates().filter(|it| *it <= time_ms).max().unwrap_or(time_ms);
         let to_ms = dates().filter(|it| *it >= time_ms).min().unwrap_or(time_ms);
-        let (head_ms, now_ms) =
-            (self.head_ms(part.id).unwrap_or(0), self.repository.target.present_ms());
-        let limit_ms = self.limits().get(&part.id).map_or(now_ms, |it| now_ms.min(*it));
+        let (head_ms, limit_ms) = (self.head_ms(part.id).unwrap_or(0), self.plausible_ms(part.id));
         let is_other_engine = previous.is_some_and(|it| it.epoch != summary.epoch);
         let has_leapt = match is_other_engine {
             true => is_future(head_ms, limit_ms) && to_ms - from_ms >= head_ms - limit_ms,
             false => !summary.is_steady && to_ms - from_ms > SILENCE_MAX_MS,
         };
+        Ok(has_leapt.then_some((from_ms, to_ms)))
+    }
+
+    /// Refuses `time_ms` if the log object that covers it may have been dated by a clock that was
+    /// ahead. Writes that were acknowledged before `time_ms` would then carry later dates.
+    pub(crate) async fn check_date(
+        &self,
+        part: &Run,
+        object @ (_, summary, _): (u64, &Summary, &[Change]),
+        time_ms: u64,
+    ) -> Result<()> {
+        let (head_ms, now_ms) =
+            (self.head_ms(part.id).unwrap_or(0), self.repository.target.present_ms());
         let is_ahead = summary.is_steady
             && self.runs.last().is_some_and(|run| run.id == part.id)
             && summary.epoch == self.head_epoch
@@ -141,7 +183,7 @@ impl Timeline {
                  volume's engine is wrong; correct that clock, or restore the newest state",
                 show(head_ms)
             )
-        } else if has_leapt {
+        } else if let Some((from_ms, to_ms)) = self.leap_across(part, object, time_ms).await? {
             format!(
                 "the dates in the log leap from {} to {}, so the engine's clock may have been wrong; \
                  restore the first of these times, or the newest state",

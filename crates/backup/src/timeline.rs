@@ -7,7 +7,7 @@ use crate::{
     root::{Contents, Mark, Run},
 };
 use serde::{Deserialize, Serialize};
-use std::{ops::RangeInclusive, sync::Arc};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 /// A state of the volume: a backup, and the part of the log that is replayed on top of it. Reading it
 /// needs no root, so it stays readable during the grace period after its backup's deletion.
@@ -58,6 +58,8 @@ pub struct Timeline {
     pub(crate) holes: Vec<Hole>,
     /// Why an object after the open run's head, which may belong to that run, cannot be read.
     pub(crate) unreadable_end: Option<Error>,
+    /// See [`Self::find_leaps`].
+    leaps: BTreeMap<u64, u64>,
 }
 
 impl Repository {
@@ -97,12 +99,22 @@ impl Repository {
             }
         }
         let (repository, holes) = (self.clone(), root.damage.holes.clone());
-        let listed =
-            Timeline { repository, root, runs, next_free, head_epoch, holes, unreadable_end };
+        let leaps = BTreeMap::new();
+        let listed = Timeline {
+            repository,
+            root,
+            runs,
+            next_free,
+            head_epoch,
+            holes,
+            unreadable_end,
+            leaps,
+        };
         let mut timeline = listed.extend_to(seen).await?;
         if let Some(run) = timeline.runs.last_mut() {
             run.head.stopped &= timeline.root.waiting <= Some(timeline.head_epoch);
         }
+        timeline.leaps = timeline.find_leaps().await?;
         Ok(timeline)
     }
 
@@ -138,7 +150,8 @@ impl Timeline {
         let limits = self.limits();
         let dated = |run: Run| {
             let (from_ms, until_ms) = self.span(&run)?.into_inner();
-            let span = from_ms..=until_ms.min(*limits.get(&run.id)?);
+            let limit_ms = *limits.get(&run.id)?;
+            let span = from_ms..=until_ms.min(*self.leaps.get(&run.id).unwrap_or(&limit_ms));
             (!span.is_empty()).then_some((run, span))
         };
         self.parts().into_iter().filter_map(dated).collect()

@@ -125,6 +125,7 @@ async fn a_restore_is_exact_or_refused_after_a_clock_has_jumped_and_returned() {
                 rig.back_up(Purpose::Base, second, error_s).await;
             }
             let case = format!("an error of {error_s} s, moves: {moves}");
+            let spans = rig.timeline().await.spans();
             for second in (1..=70).chain(31 + error_s..=50 + error_s).filter(|it| *it <= 1000) {
                 let lsn = rig.restored(second).await.map(|lsn| lsn as i64);
                 let is_due = (1..=30).contains(&second) || (51..=70).contains(&second);
@@ -132,6 +133,8 @@ async fn a_restore_is_exact_or_refused_after_a_clock_has_jumped_and_returned() {
                     lsn == Some(second) || lsn.is_none() && !is_due,
                     "{case}: {second}, {lsn:?}"
                 );
+                let is_offered = spans.iter().any(|span| span.contains(&at(second)));
+                assert_eq!(is_offered, lsn.is_some(), "{case}: {second} in {spans:?}");
             }
             let latest = rig.timeline().await.latest().await.unwrap();
             assert_eq!((latest.time_ms, latest.log.unwrap().last_lsn), (at(70), 70), "{case}");
