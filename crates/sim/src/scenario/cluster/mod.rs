@@ -272,7 +272,8 @@ pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(),
         world.scrubs.enabled = true;
         (0..world.volumes.len()).try_for_each(|index| world.scrub(index))?;
         world.run()?;
-        world.rot_and_scrub()
+        world.rot_and_scrub()?;
+        world.finish_moves()
     })
 }
 

@@ -56,6 +56,17 @@ impl World {
         let end_ns = self.now_ns() + AFTERWARDS_NS;
         self.run_until(end_ns, |_| false)?;
         // A set that seemed unrecoverable may have started to recover since, and must then finish.
+        self.settle()?;
+        self.check_clients()
+    }
+
+    /// Waits for a move of a replica that has begun since the cluster was last in sync.
+    pub(super) fn finish_moves(&mut self) -> Result<(), Violation> {
+        if self.is_in_sync() { Ok(()) } else { self.settle() }
+    }
+
+    /// Runs until every replica is in sync and the repair controllers have nothing left to do.
+    fn settle(&mut self) -> Result<(), Violation> {
         let end_ns = self.now_ns() + QUIESCENCE_NS;
         let settled = |world: &mut Self| {
             let mut volumes = 0..world.volumes.len();
@@ -68,7 +79,7 @@ impl World {
         if !self.run_until(end_ns, settled)? {
             return Err(liveness::overdue(&self.what_is_missing()));
         }
-        self.check_clients()
+        Ok(())
     }
 
     /// Returns the run's counters, including those of the disks.
