@@ -174,12 +174,16 @@ impl TestStore {
 
     /// Applies and checkpoints all settled records.
     pub(super) fn drain(&mut self) {
-        // The last checkpoint of a drain can give the collector new work, and the clock stands still.
+        self.disk_store.drain();
         for _ in 0..100_000 {
-            self.disk_store.drain();
             self.turn();
             if self.disk_store.is_drained() {
                 return;
+            }
+            // The last checkpoint of a drain can give the collector new work, and the clock stands
+            // still. Without work, a new drain would not end, and would hurry the next pass.
+            if self.disk_store.pace().has_work() {
+                self.disk_store.drain();
             }
         }
         panic!("timed out waiting for: drained");
