@@ -71,7 +71,7 @@ pub enum BackupChange {
         wrapped: Option<String>,
         /// The source of the volume's data.
         inflow: Box<Inflow>,
-        /// See [`Volume::restored_from`](crate::Volume::restored_from).
+        /// See `restored_from`.
         source: String,
     },
     /// Turns a detached volume into a standby.
