@@ -71,7 +71,7 @@ pub enum BackupChange {
         wrapped: Option<String>,
         /// The source of the volume's data.
         inflow: Box<Inflow>,
-        /// See `restored_from`.
+        /// See [`BackupState::restored_from`](crate::BackupState::restored_from).
         source: String,
     },
     /// Turns a detached volume into a standby.
