@@ -166,8 +166,8 @@ fn a_promoted_volume_continues_the_schedules_of_the_previous_owner() {
     let mut set = new.command("backup schedule set demo often --keep 1 --cron");
     holdfast_tests::tools::succeed(set.arg(cron.to_string())).unwrap();
     old.run(&format!("backup create demo --name {name}"));
-    // The target has the new schedules once this backup is complete.
-    old.until("backup status", is_empty);
+    // The schedule may have made that backup already, and the settings then arrive on their own.
+    old.until("backup list", |it| it[0]["settings"].to_string().contains(r#""added""#));
     new.run("standby promote demo --accept-data-loss");
     let schedules = new.show("backup schedule list");
     assert_eq!(new.names("backup schedule list"), ["added", "often"]);
