@@ -1,15 +1,14 @@
 //! The options, events, errors and reports of the disk store's public interface.
 
-use super::{
-    rebuild::calls::{FillError, FillPass, SlotDigest},
-    rebuild::copy::COPY_BYTES_MAX,
-};
 use holdfast_io::{DiskError, signature::Fingerprint};
-use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{
+    BlockMask, Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS, SlotNo, SnapshotId,
+    VolumeId,
+};
 use holdfast_wire::{
     Ack, Promise, Record, Refusal, StreamSession,
     catchup::{SlotCopy, SourceState},
-    snapshot::SnapshotReply,
+    snapshot::{SnapshotReply, SourceMap},
 };
 use std::sync::Arc;
 
@@ -416,3 +415,58 @@ pub struct VolumeReport {
     /// The replica's label ([`DiskStore::set_replica_label`](super::DiskStore::set_replica_label)).
     pub replica_label: Arc<[u8]>,
 }
+
+/// Maximum number of slots in one [`DiskStore::digest`] (4 GiB of data). It bounds the reply (5 MiB)
+/// and the duration of the call.
+pub const DIGEST_SLOTS_MAX: u64 = 65536;
+
+/// Maximum duration of a hold. It is far longer than a comparison takes between two renewals.
+pub const HOLD_MS_MAX: u64 = 60_000;
+
+/// What a replica holds of a slot at some LSN, as read back from its device.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotDigest {
+    /// The slot's address in the volume.
+    pub slot: SlotNo,
+    /// Blocks present.
+    pub mask: BlockMask,
+    /// The `block_crc` of each present block, mixed with any authentication metadata. Absent blocks
+    /// have zero.
+    pub crcs: [u32; SLOT_BLOCKS],
+}
+
+/// The reason that fetched slots could not be stored.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum FillError {
+    /// The replica is missing, is suspect, or has unapplied records. [`Refusal::Full`] means that
+    /// too many calls are in progress.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The disk has too little free space for the slots.
+    #[error("the disk is full")]
+    Full,
+    /// The source's reply is invalid.
+    #[error("invalid reply from the catch-up source: {0}")]
+    Malformed(&'static str),
+    /// The source omitted blocks that are missing or unreadable here.
+    #[error("the replica needs whole slots")]
+    NoBase,
+    /// The replica is a clone, and can share its origin's data once that has caught up.
+    #[error("the clone waits for the replica of its origin on the same disk")]
+    AwaitsOrigin,
+    /// A page of the replica's own map cannot be read.
+    #[error("the replica's map cannot be read: {0}")]
+    Map(#[from] ReadError),
+}
+
+/// The slots that a sink is to fetch next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FillPass {
+    /// The map to fetch from.
+    pub map: SourceMap,
+    /// The sink has the map's slots up to this LSN.
+    pub above: Lsn,
+}
+
+/// Maximum payload of one reply. A single record may exceed it.
+pub(crate) const COPY_BYTES_MAX: usize = 4 << 20;

@@ -3,11 +3,9 @@
 pub(crate) mod batch;
 pub(crate) mod carry_forward;
 pub(crate) mod commit_note;
-pub(crate) mod hold;
 pub(crate) mod log_migration;
 pub(crate) mod merge;
 pub(crate) mod pace;
 pub(crate) mod pass;
 pub(crate) mod readback;
-pub(crate) mod reclaim;
 pub(crate) mod slot;

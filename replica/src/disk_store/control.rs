@@ -5,84 +5,68 @@
 //! A damaged WAL accepts no entries. Promises are then persisted by a checkpoint that leaves the
 //! WAL unchanged, and all other control operations are rejected.
 
-use super::{
+pub(crate) mod history;
+pub(crate) mod lost_map;
+pub(crate) mod rejoin;
+pub(crate) mod replica_label;
+
+use crate::disk_store::{
     DiskStoreError, Event, NewVolume, Tag,
-    clock::TickClock,
-    health::DiskStoreHealth,
-    log::{LogTransition, VolumeLog},
-    meta::{EntryBody, EntryMeta},
-    output::OutputQueues,
-    recovery::history::history_matches,
-    recovery::rejoin::Resets,
-    replica::{Replica, VolIx},
-    replica_label::ReplicaLabels,
-    replicas::ReplicaTable,
-    storage::Storage,
-    write::space::SlotReservations,
-    write::wal_queue::{OutboxItem, WalQueue},
+    control::rejoin::Resets,
+    control::replica_label::ReplicaLabels,
+    state::{
+        clock::TickClock,
+        control_op::{ControlKind, ControlOp},
+        health::DiskStoreHealth,
+        log::{LogTransition, ReplicaLog, history_matches},
+        output::OutputQueues,
+        replica::{Replica, ReplicaNo},
+        replicas::ReplicaTable,
+        storage::Storage,
+        wal_queue::{OutboxItem, WalQueue},
+    },
 };
 use crate::store::{Torn, VolumeState};
 use holdfast_types::{
-    Epoch, HistoryId, Lsn, VolumeId,
+    Epoch, Lsn, VolumeId,
     mutant::{self, Mutant},
 };
-use holdfast_wal::EntryId;
 use holdfast_wire::{Fence, Promise, Refusal, Truncate};
 use std::sync::Arc;
 
-/// A control operation that is not yet durable.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ControlOp {
-    pub(super) tag: Tag,
-    pub(super) volume: VolIx,
-    /// The volume id, for replying after the replica has been removed.
-    pub(super) id: VolumeId,
-    pub(super) what: ControlKind,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ControlKind {
-    Promise(Epoch),
-    Floor(Epoch),
-    Truncate(Epoch, Lsn),
-    History(Epoch, HistoryId),
-    Create,
-    Delete,
-}
-
 /// Control operations that wait for something other than a WAL write.
 #[derive(Debug, Default)]
-pub(super) struct PendingControlOps {
+pub(crate) struct PendingControlOps {
     /// Operations that a checkpoint must persist because the WAL is damaged.
     by_checkpoint: Vec<ControlOp>,
     /// The number of operations in `by_checkpoint` that the running checkpoint includes.
     in_checkpoint: usize,
     /// Suspect replicas that are waiting to be reset.
-    pub(super) resets: Resets,
+    pub(crate) resets: Resets,
     /// Durable deletions whose replicas have not been removed yet.
     deletions: Vec<ControlOp>,
-    pub(super) replica_labels: ReplicaLabels,
+    pub(crate) replica_labels: ReplicaLabels,
 }
 
 /// Handles the calls that change a replica other than by appending records. Further methods are in
 /// `history`, `rejoin`, `replica_label` and `lost_map`.
-pub(super) struct ControlHandler<'a> {
-    pub(super) controls: &'a mut PendingControlOps,
-    pub(super) replicas: &'a mut ReplicaTable,
-    pub(super) wal_queue: &'a mut WalQueue,
-    pub(super) storage: &'a mut Storage,
-    pub(super) clock: &'a mut TickClock,
-    pub(super) out: &'a mut OutputQueues,
-    pub(super) health: &'a DiskStoreHealth,
+pub(crate) struct ControlHandler<'a> {
+    pub(crate) controls: &'a mut PendingControlOps,
+    pub(crate) replicas: &'a mut ReplicaTable,
+    pub(crate) wal_queue: &'a mut WalQueue,
+    pub(crate) storage: &'a mut Storage,
+    pub(crate) clock: &'a mut TickClock,
+    pub(crate) out: &'a mut OutputQueues,
+    pub(crate) health: &'a DiskStoreHealth,
 }
 
 impl ControlHandler<'_> {
-    pub(super) fn take_fence(&mut self, tag: Tag, fence: &Fence) {
+    pub(crate) fn take_fence(&mut self, tag: Tag, fence: &Fence) {
         match self.try_fence(fence) {
             Err(refusal) => self.out.emit(Event::Promised { tag, result: Err(refusal) }),
-            Ok(volume) => {
+            Ok(replica_no) => {
                 let what = ControlKind::Promise(fence.epoch);
-                let control = ControlOp { tag, volume, id: fence.volume, what };
+                let control = ControlOp { tag, replica_no, id: fence.volume, what };
                 if mutant::active(Mutant::PromiseNotPersisted) {
                     return self.controls.confirm(control, self.replicas, self.out);
                 }
@@ -91,61 +75,66 @@ impl ControlHandler<'_> {
         }
     }
 
-    fn try_fence(&mut self, fence: &Fence) -> Result<VolIx, Refusal> {
-        let at = self.replicas.serving(fence.volume)?;
+    fn try_fence(&mut self, fence: &Fence) -> Result<ReplicaNo, Refusal> {
+        let replica_no = self.replicas.serving(fence.volume)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
-        let Some(volume) = self.replicas.get_mut(at) else {
+        let Some(replica) = self.replicas.get_mut(replica_no) else {
             return Err(Refusal::Unknown);
         };
-        if !history_matches(volume.history, fence.history) {
-            return Err(Refusal::History { held: volume.history });
+        if !history_matches(replica.history, fence.history) {
+            return Err(Refusal::History { held: replica.history });
         }
-        if fence.encrypted != volume.encrypted {
+        if fence.encrypted != replica.encrypted {
             return Err(Refusal::Encryption);
         }
-        if !volume.floored {
+        if !replica.floored {
             return Err(Refusal::Suspect);
         }
-        let promised = volume.log.promised();
+        let promised = replica.log.promised();
         if fence.epoch < promised && !mutant::active(Mutant::PromiseRegresses) {
             return Err(Refusal::Fenced { promised });
         }
         // The old engine is rejected from now on, and the new one gets its reply once the promise
         // is durable. A repeated promise is logged again, because its first entry may not be
         // durable yet.
-        volume.log.step(LogTransition::Promise(fence.epoch));
+        replica.log.step(LogTransition::Promise(fence.epoch));
         if fence.epoch > promised {
-            self.storage.space.drop_grants(self.replicas, at);
+            self.storage.space.drop_grants(self.replicas, replica_no);
         }
-        Ok(at)
+        Ok(replica_no)
     }
 
-    pub(super) fn take_truncate(&mut self, tag: Tag, truncate: &Truncate) {
+    pub(crate) fn take_truncate(&mut self, tag: Tag, truncate: &Truncate) {
         let Truncate { volume: id, epoch, last } = *truncate;
         match self.may_truncate(id, epoch, last) {
             Err(refusal) => self.out.emit(Event::Truncated { tag, result: Err(refusal) }),
-            Ok(volume) => {
-                self.send(ControlOp { tag, volume, id, what: ControlKind::Truncate(epoch, last) });
+            Ok(replica_no) => {
+                self.send(ControlOp {
+                    tag,
+                    replica_no,
+                    id,
+                    what: ControlKind::Truncate(epoch, last),
+                });
             }
         }
     }
 
-    fn may_truncate(&self, id: VolumeId, epoch: Epoch, last: Lsn) -> Result<VolIx, Refusal> {
-        let at = self.replicas.serving(id)?;
+    fn may_truncate(&self, id: VolumeId, epoch: Epoch, last: Lsn) -> Result<ReplicaNo, Refusal> {
+        let replica_no = self.replicas.serving(id)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
-        if volume.suspect {
+        let Some(replica) = self.replicas.get(replica_no) else { return Err(Refusal::Unknown) };
+        if replica.suspect {
             return Err(Refusal::Suspect);
         }
-        volume.log.accept_truncate(epoch, last)?;
-        Ok(at)
+        replica.log.accept_truncate(epoch, last)?;
+        Ok(replica_no)
     }
 
-    pub(super) fn take_create(&mut self, tag: Tag, new: &NewVolume) {
+    pub(crate) fn take_create(&mut self, tag: Tag, new: &NewVolume) {
         if let Err(error) = self.try_create(tag, new) {
             self.out.emit(Event::VolumeChanged { tag, result: Err(error) });
         }
@@ -162,38 +151,38 @@ impl ControlHandler<'_> {
             return Err(DiskStoreError::VolumeExists(new.volume));
         }
         let state = blank_state(new);
-        let log = VolumeLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), new.blocks);
+        let log = ReplicaLog::new(Lsn::ZERO, Epoch::ZERO, Epoch::ZERO, Vec::new(), new.blocks);
         if !self.storage.store.add_volume(state) {
             return Err(DiskStoreError::TooManyVolumes);
         }
         let replica = Replica::new(new.volume, new.replica, new.history, log, false);
-        let volume = self.replicas.add(Replica { encrypted: new.encrypted, ..replica });
-        self.send(ControlOp { tag, volume, id: new.volume, what: ControlKind::Create });
+        let replica_no = self.replicas.add(Replica { encrypted: new.encrypted, ..replica });
+        self.send(ControlOp { tag, replica_no, id: new.volume, what: ControlKind::Create });
         Ok(())
     }
 
-    pub(super) fn take_delete(&mut self, tag: Tag, id: VolumeId) {
+    pub(crate) fn take_delete(&mut self, tag: Tag, id: VolumeId) {
         let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
             (None, Err(_)) => Err(DiskStoreError::NoVolume(id)),
             // Reject the deletion: a damaged WAL cannot record it, so replay would restore the
             // replica.
             (None, Ok(_)) if self.health.is_damaged() => Err(damaged_log()),
-            (None, Ok(at)) => Ok(at),
+            (None, Ok(replica_no)) => Ok(replica_no),
         };
         match result {
             Err(error) => self.out.emit(Event::VolumeChanged { tag, result: Err(error) }),
-            Ok(volume) => {
-                if let Some(volume) = self.replicas.get_mut(volume) {
-                    volume.closing = true;
+            Ok(replica_no) => {
+                if let Some(replica) = self.replicas.get_mut(replica_no) {
+                    replica.closing = true;
                 }
-                self.storage.space.drop_grants(self.replicas, volume);
-                self.send(ControlOp { tag, volume, id, what: ControlKind::Delete });
+                self.storage.space.drop_grants(self.replicas, replica_no);
+                self.send(ControlOp { tag, replica_no, id, what: ControlKind::Delete });
             }
         }
     }
 
-    pub(super) fn send(&mut self, control: ControlOp) {
+    pub(crate) fn send(&mut self, control: ControlOp) {
         self.clock.note_activity();
         if !self.health.is_damaged() {
             return self.wal_queue.send(OutboxItem::Control(control));
@@ -207,118 +196,37 @@ impl ControlHandler<'_> {
 
     /// After a damaged WAL was abandoned, logs the operations that were still waiting for a
     /// checkpoint.
-    pub(super) fn send_again(&mut self) {
+    pub(crate) fn send_again(&mut self) {
         for control in std::mem::take(&mut self.controls.by_checkpoint) {
             self.send(control);
         }
     }
 }
 
-impl ControlOp {
-    /// Returns the WAL metadata for this operation, or `None` if it is no longer valid.
-    pub(super) fn meta(&self, replicas: &ReplicaTable) -> Option<EntryMeta> {
-        let volume = replicas.get(self.volume)?;
-        let body = match self.what {
-            ControlKind::Promise(epoch) | ControlKind::Floor(epoch) => EntryBody::Promise { epoch },
-            ControlKind::Truncate(epoch, last) => {
-                volume.log.accept_truncate(epoch, last).ok()?;
-                EntryBody::Truncate { epoch, last }
-            }
-            ControlKind::History(epoch, history) => EntryBody::History { epoch, history },
-            ControlKind::Create => EntryBody::Create {
-                volume: volume.id,
-                history: volume.history,
-                blocks: volume.log.blocks(),
-                encrypted: volume.encrypted,
-            },
-            ControlKind::Delete => EntryBody::Delete { volume: volume.id },
-        };
-        Some(EntryMeta::new(volume.replica, body))
-    }
-
-    /// Updates the in-memory state at the moment the operation's entry is appended to the WAL,
-    /// which keeps it ordered with the records.
-    pub(super) fn logged(
-        &self,
-        entry: EntryId,
-        replicas: &mut ReplicaTable,
-        space: &mut SlotReservations,
-    ) {
-        match self.what {
-            ControlKind::Promise(_)
-            | ControlKind::Floor(_)
-            | ControlKind::History(..)
-            | ControlKind::Create => {}
-            ControlKind::Truncate(_, last) => {
-                replicas.truncate_log(self.volume, last, entry, space)
-            }
-            ControlKind::Delete => {
-                if let Some(volume) = replicas.get_mut(self.volume) {
-                    volume.deleted = Some(entry);
-                }
-            }
-        }
-    }
-
-    /// Returns the reply to an operation that was superseded before it was logged.
-    pub(super) fn superseded_reply(
-        &self,
-        replicas: &ReplicaTable,
-        health: &DiskStoreHealth,
-    ) -> Event {
-        let refusal = match (replicas.get(self.volume), self.what) {
-            (Some(volume), ControlKind::Truncate(epoch, last)) => {
-                volume.log.accept_truncate(epoch, last).err().unwrap_or(Refusal::Unknown)
-            }
-            _ => Refusal::Unknown,
-        };
-        self.refused(refusal, health)
-    }
-
-    /// Returns the reply to an operation that will never become durable.
-    fn refused(&self, refusal: Refusal, health: &DiskStoreHealth) -> Event {
-        let tag = self.tag;
-        match self.what {
-            ControlKind::Promise(_) => Event::Promised { tag, result: Err(refusal) },
-            ControlKind::Truncate(..) => Event::Truncated { tag, result: Err(refusal) },
-            ControlKind::Floor(_)
-            | ControlKind::History(..)
-            | ControlKind::Create
-            | ControlKind::Delete => {
-                let error = match health.failure() {
-                    Some(error) => error.clone().into(),
-                    None => DiskStoreError::NoVolume(self.id),
-                };
-                Event::VolumeChanged { tag, result: Err(error) }
-            }
-        }
-    }
-}
-
 impl PendingControlOps {
     /// Whether any operation is waiting for a checkpoint because the WAL is damaged.
-    pub(super) fn await_checkpoint(&self) -> bool {
+    pub(crate) fn await_checkpoint(&self) -> bool {
         !self.by_checkpoint.is_empty()
     }
 
     /// Whether a deleted replica waits for the apply pass to release it.
-    pub(super) fn has_deletions(&self) -> bool {
+    pub(crate) fn has_deletions(&self) -> bool {
         !self.deletions.is_empty()
     }
 
     /// Assigns the waiting operations to the checkpoint that is starting.
-    pub(super) fn checkpoint_begins(&mut self) {
+    pub(crate) fn checkpoint_begins(&mut self) {
         self.in_checkpoint = self.by_checkpoint.len();
     }
 
     /// Returns the operations that the completed checkpoint made durable.
     #[must_use]
-    pub(super) fn take_checkpointed(&mut self) -> Vec<ControlOp> {
+    pub(crate) fn take_checkpointed(&mut self) -> Vec<ControlOp> {
         self.by_checkpoint.drain(..self.in_checkpoint).collect()
     }
 
     /// Completes an operation that has become durable.
-    pub(super) fn confirm(
+    pub(crate) fn confirm(
         &mut self,
         control: ControlOp,
         replicas: &mut ReplicaTable,
@@ -327,15 +235,15 @@ impl PendingControlOps {
         let tag = control.tag;
         match control.what {
             ControlKind::Promise(epoch) => {
-                let result = promise(replicas, control.volume, epoch);
-                if let Some(volume) = replicas.get_mut(control.volume) {
-                    volume.heard = volume.heard.max(epoch);
+                let result = promise(replicas, control.replica_no, epoch);
+                if let Some(replica) = replicas.get_mut(control.replica_no) {
+                    replica.heard = replica.heard.max(epoch);
                 }
                 out.emit(Event::Promised { tag, result });
             }
             ControlKind::Floor(_) => {
-                if let Some(volume) = replicas.get_mut(control.volume) {
-                    volume.floored = true;
+                if let Some(replica) = replicas.get_mut(control.replica_no) {
+                    replica.floored = true;
                 }
                 out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
@@ -344,8 +252,8 @@ impl PendingControlOps {
                 out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
             ControlKind::Create => {
-                if let Some(volume) = replicas.get_mut(control.volume) {
-                    volume.created = true;
+                if let Some(replica) = replicas.get_mut(control.replica_no) {
+                    replica.created = true;
                 }
                 out.emit(Event::VolumeChanged { tag, result: Ok(()) });
             }
@@ -356,21 +264,21 @@ impl PendingControlOps {
 
     /// Removes the replicas whose deletion is durable. No checkpoint may omit a replica before
     /// then. Do not call this while a pass is applying, because it has writes and pins in flight.
-    pub(super) fn reap(
+    pub(crate) fn reap(
         &mut self,
         replicas: &mut ReplicaTable,
         storage: &mut Storage,
         out: &mut OutputQueues,
     ) {
-        while let Some(ControlOp { tag, volume: at, .. }) = self.deletions.pop() {
-            let Some(id) = replicas.remove(at, &mut storage.space) else { continue };
+        while let Some(ControlOp { tag, replica_no, .. }) = self.deletions.pop() {
+            let Some(id) = replicas.remove(replica_no, &mut storage.space) else { continue };
             storage.store.remove_volume(id);
             out.emit(Event::VolumeChanged { tag, result: Ok(()) });
         }
     }
 
     /// After a disk failure, rejects the operations waiting here and then those in `unconfirmed`.
-    pub(super) fn refuse_all(
+    pub(crate) fn refuse_all(
         &mut self,
         unconfirmed: Vec<ControlOp>,
         health: &DiskStoreHealth,
@@ -383,11 +291,15 @@ impl PendingControlOps {
     }
 }
 
-fn promise(replicas: &ReplicaTable, at: VolIx, epoch: Epoch) -> Result<Promise, Refusal> {
-    let Some(volume) = replicas.get(at).filter(|volume| !volume.closing) else {
+fn promise(
+    replicas: &ReplicaTable,
+    replica_no: ReplicaNo,
+    epoch: Epoch,
+) -> Result<Promise, Refusal> {
+    let Some(replica) = replicas.get(replica_no).filter(|replica| !replica.closing) else {
         return Err(Refusal::Unknown);
     };
-    let log = &volume.log;
+    let log = &replica.log;
     if log.promised() > epoch {
         return Err(Refusal::Fenced { promised: log.promised() });
     }
@@ -395,26 +307,26 @@ fn promise(replicas: &ReplicaTable, at: VolIx, epoch: Epoch) -> Result<Promise, 
     let last_lsn = log.durable();
     let last_epoch = log.epoch_at(last_lsn).unwrap_or_else(|| log.applied_epoch());
     Ok(Promise {
-        volume: volume.id,
+        volume: replica.volume,
         epoch,
         last_epoch,
         last_lsn,
         epochs: log.epochs().iter().filter(|span| span.first <= last_lsn).copied().collect(),
         applied_lsn: log.applied(),
-        fetched_lsn: volume.fetched.max(volume.skips_to),
+        fetched_lsn: replica.fetched.max(replica.skips_to),
         blocks: log.blocks_at(last_lsn),
         // The replica server tracks the leases and fills this in.
         lease_owed_ms: 0,
-        suspect: volume.suspect,
+        suspect: replica.suspect,
     })
 }
 
-pub(super) fn damaged_log() -> DiskStoreError {
+pub(crate) fn damaged_log() -> DiskStoreError {
     DiskStoreError::Damaged("its log is damaged and accepts no entries".to_owned())
 }
 
 /// The state of a replica that has never been written.
-pub(super) fn blank_state(new: &NewVolume) -> VolumeState {
+pub(crate) fn blank_state(new: &NewVolume) -> VolumeState {
     VolumeState {
         volume: new.volume,
         replica: new.replica,

@@ -3,7 +3,7 @@
 //! A handler lives for one call. It calls only the parts, never the disk store or another handler,
 //! and returns any work that it cannot do itself.
 
-use super::{
+use crate::disk_store::{
     DiskStore,
     apply::carry_forward::CarryForwarder,
     apply::log_migration::LogMover,
@@ -20,7 +20,7 @@ use super::{
     write::append::Appender,
     write::credits::CreditCalculator,
     write::reserve::ReserveHandler,
-    write::wal_queue::WalSubmitter,
+    write::submit::WalSubmitter,
 };
 
 impl DiskStore {
@@ -79,7 +79,7 @@ impl DiskStore {
             replicas: &mut self.replicas,
             storage: &mut self.storage,
             out: &mut self.out,
-            apply_pass: &self.apply_pass,
+            apply_phase: self.apply_pass.phase(),
             health: &self.health,
         }
     }
@@ -198,7 +198,7 @@ impl DiskStore {
             replicas: &mut self.replicas,
             storage: &mut self.storage,
             out: &mut self.out,
-            apply_pass: &self.apply_pass,
+            apply_phase: self.apply_pass.phase(),
             health: &self.health,
         }
     }
@@ -213,7 +213,8 @@ impl DiskStore {
             storage: &mut self.storage,
             clock: &mut self.clock,
             out: &mut self.out,
-            apply_pass: &self.apply_pass,
+            apply_phase: self.apply_pass.phase(),
+            is_folding: self.apply_pass.is_folding(),
             health: &self.health,
         }
     }

@@ -1,20 +1,20 @@
 //! The disk store (`DiskStore`): the replicas on one disk, with the WAL and the slot store they share.
 //!
-//! [`DiskStore`] consists of a few *parts*, each of which owns its state. An operation that needs
+//! [`DiskStore`] consists of a few *parts*, each of which owns its state (`state`). An operation that needs
 //! several parts is a method of a *handler*, which borrows them (`handlers`). Calls go in one
-//! direction: from the public methods (mainly here, in `rebuild::calls` and in `turn`) to handlers,
-//! and from handlers to parts.
+//! direction: from the public methods (here, in `calls` and in `turn`) to handlers, and from
+//! handlers to parts. A test checks that imports follow the same order (`tests/layers.rs`).
 //!
 //! The main paths run through these modules:
 //! - Write: `append` adds a record to its replica's in-memory log (`log`) and index (`index`).
-//!   `wal_queue` appends it to the WAL with its metadata (`meta`), and `journal` acknowledges it
+//!   `submit` appends it to the WAL with its metadata (`meta`), and `journal` acknowledges it
 //!   once it is durable. `space` reserves the slots that it will need.
 //! - Read: `blocks` and `status` consult the index first and the store's maps second.
 //! - Apply: an apply pass (`apply::pass`) writes settled records to their slots (`apply::slot`),
 //!   logs the others again (`carry_forward`), and takes a checkpoint.
 //! - Control: `control` persists promises, truncations, creations and deletions.
 //! - Snapshots: `snapshot` applies their records, creates clones, and answers requests about them.
-//! - Recovery: `recovery` rebuilds the in-memory state from the checkpoint and the WAL.
+//! - Recovery: `replay` rebuilds the in-memory state from the checkpoint and the WAL.
 //!
 //! A *slot* is the 64 KiB unit of allocation. A record is *settled* when the replica knows both
 //! that its LSN is committed and that its own copy is the committed one. A replica is *suspect*
@@ -22,55 +22,41 @@
 
 mod api;
 mod apply;
-mod cache;
-mod clients;
-mod clock;
+mod calls;
 mod control;
 mod handlers;
-mod health;
-mod index;
-mod log;
 mod meta;
-mod output;
 mod read;
 mod rebuild;
-mod record;
-mod recovery;
-mod replica;
-mod replica_label;
-mod replicas;
+mod replay;
 mod sharing;
 mod snapshot;
-mod storage;
+mod state;
 mod token;
 mod turn;
-mod usage;
 mod write;
 
 pub use api::{
-    DiskStoreError, DiskStoreOptions, Event, Extents, FormatOptions, NewVolume, ReadError,
-    ReadSegments, RecoveryReport, SpareSpace, Tag, VolumeReport, WantedLog,
+    DIGEST_SLOTS_MAX, DiskStoreError, DiskStoreOptions, Event, Extents, FillError, FillPass,
+    FormatOptions, HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest,
+    SpareSpace, Tag, VolumeReport, WantedLog,
 };
+pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
+pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
-pub use rebuild::calls::{DIGEST_SLOTS_MAX, FillError, FillPass, HOLD_MS_MAX, SlotDigest};
-pub(crate) use recovery::history::history_matches;
-pub use replica_label::REPLICA_LABEL_BYTES_MAX;
-pub use usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
+pub(crate) use state::log::history_matches;
 
 use self::{
     apply::log_migration::LogMigration,
     apply::pass::ApplyPass,
-    clock::TickClock,
     control::PendingControlOps,
-    health::DiskStoreHealth,
-    output::OutputQueues,
     read::blocks::ReadKind,
     read::requests::{ClientQueries, ClientQuery},
     rebuild::tasks::PeerTasks,
-    replica::Replica,
-    replicas::ReplicaTable,
-    storage::Storage,
-    write::journal::Journal,
+    state::{
+        clock::TickClock, health::DiskStoreHealth, journal::Journal, output::OutputQueues,
+        replica::Replica, replicas::ReplicaTable, storage::Storage,
+    },
 };
 use crate::store::{SlotStore, StoreOptions};
 use holdfast_io::{BackingFile, BufPool, Disk, DiskError, signature::WipeConsent};
@@ -201,7 +187,7 @@ impl DiskStore {
     /// State of every replica here.
     #[must_use]
     pub fn volumes(&self) -> Vec<VolumeReport> {
-        let shown = |volume: &&Replica| volume.created && !volume.closing;
+        let shown = |replica: &&Replica| replica.created && !replica.closing;
         let volumes = self.replicas.iter().filter(shown);
         volumes.map(Replica::report).collect()
     }
@@ -209,8 +195,8 @@ impl DiskStore {
     /// State of the replica of `volume`, if it is here.
     #[must_use]
     pub fn volume_report(&self, volume: VolumeId) -> Option<VolumeReport> {
-        let volume = self.replicas.get(self.replicas.serving(volume).ok()?)?;
-        volume.created.then(|| volume.report())
+        let replica = self.replicas.get(self.replicas.serving(volume).ok()?)?;
+        replica.created.then(|| replica.report())
     }
 
     /// Creates an empty replica. Answered by [`Event::VolumeChanged`].
@@ -364,8 +350,8 @@ impl DiskStore {
     /// Releases all unused space that [`Self::reserve`] granted for `volume`, because the engine is
     /// gone. Pending calls are unaffected.
     pub fn unreserve_all(&mut self, volume: VolumeId) {
-        if let Ok(at) = self.replicas.serving(volume) {
-            self.storage.space.drop_grants(&mut self.replicas, at);
+        if let Ok(replica_no) = self.replicas.serving(volume) {
+            self.storage.space.drop_grants(&mut self.replicas, replica_no);
         }
     }
 

@@ -1,7 +1,5 @@
 //! The source and sink sides of catch-up, and the comparison of replicas.
 
-pub(crate) mod calls;
-pub(crate) mod changes;
 pub(crate) mod copy;
 pub(crate) mod digest;
 pub(crate) mod fill;

@@ -2,13 +2,15 @@
 //! an I/O completion, at the end of a turn (one iteration of the shard's loop), and on a timer
 //! tick. It also passes results from one handler to the next.
 
-use super::{
+use crate::disk_store::{
     DiskStore, Event,
     apply::carry_forward::CarryStall,
-    apply::pass::ApplyPhase,
-    control::{ControlKind, ControlOp},
-    health::{ApplyFailure, bad_payload},
-    read::waiters::{LeafWait, Waiter},
+    state::{
+        apply_phase::ApplyPhase,
+        control_op::{ControlKind, ControlOp},
+        health::{ApplyFailure, bad_payload},
+        waiters::{LeafWait, Waiter},
+    },
     token::{IoPurpose, TOKEN_OWNER, is_for, parts_of},
 };
 use crate::store::{self, LeafNo, MapId, StoreEvent};
@@ -234,7 +236,7 @@ impl DiskStore {
 
     fn control_durable(&mut self, control: ControlOp) {
         self.controls.confirm(control, &mut self.replicas, &mut self.out);
-        if matches!(control.what, ControlKind::Delete) && !self.apply_pass.holds_volumes() {
+        if matches!(control.what, ControlKind::Delete) && !self.apply_pass.holds_replicas() {
             self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);
         }
     }

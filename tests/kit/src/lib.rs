@@ -7,6 +7,7 @@
 
 pub mod device;
 pub mod disk;
+pub mod layers;
 pub mod nbd;
 mod patterns;
 pub mod records;

@@ -7,13 +7,15 @@
 //! over several turns.
 
 use crate::disk_store::{
-    index::PREFETCHED,
-    log::{LogTransition, VolumeLog},
-    record::LogOp,
-    replica::{VolIx, is_logged_upto},
-    replicas::ReplicaTable,
     snapshot::apply::{Leading, apply_leading},
-    storage::Storage,
+    state::{
+        index::PREFETCHED,
+        log::{LogTransition, ReplicaLog},
+        record::LogOp,
+        replica::{ReplicaNo, is_logged_upto},
+        replicas::ReplicaTable,
+        storage::Storage,
+    },
 };
 use crate::store::{LeafFormat, LeafNo, SlotStore};
 use holdfast_types::{
@@ -42,7 +44,7 @@ const IN_TURN_MAX: usize = 8192;
 /// The chosen slots of one map leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct BatchLeaf {
-    volume: VolIx,
+    replica_no: ReplicaNo,
     format: LeafFormat,
     leaf: LeafNo,
     /// A bitmap of the chosen slots, in address order.
@@ -53,12 +55,12 @@ struct BatchLeaf {
 #[derive(Debug, Default)]
 pub(crate) struct ApplyBatch {
     /// The volume being scanned. `chosen` is the last LSN selected from it.
-    volume: u32,
+    next_replica: u32,
     chosen: Lsn,
     /// Chosen slots by map leaf.
-    leaves: IdMap<(VolIx, LeafFormat, LeafNo), u64>,
+    leaves: IdMap<(ReplicaNo, LeafFormat, LeafNo), u64>,
     /// The interior pages above those leaves, by level and index.
-    interior: IdMap<(VolIx, u32, u64), ()>,
+    interior: IdMap<(ReplicaNo, u32, u64), ()>,
     /// An upper bound on the pages that the batch dirties.
     pages: u64,
     slots: usize,
@@ -75,7 +77,7 @@ pub(crate) struct ApplyBatch {
     /// The charge of the chosen records against the unapplied limit.
     charge: u64,
     /// The LSN up to which each volume is applied.
-    targets: Vec<(VolIx, Lsn)>,
+    targets: Vec<(ReplicaNo, Lsn)>,
     /// Whether this is the last batch of the pass.
     is_last: bool,
     /// Whether choosing waits for the map of a snapshot to be loaded.
@@ -88,7 +90,7 @@ pub(crate) struct ApplyBatch {
 
 impl ApplyBatch {
     pub(crate) fn clear(&mut self) {
-        (self.volume, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
+        (self.next_replica, self.chosen, self.slots, self.next) = (0, Lsn::ZERO, 0, 0);
         (self.dispatched, self.charge, self.pages, self.copies) = (0, 0, 0, 0);
         (self.prefetched, self.freed, self.has_folds) = (0, 0, false);
         self.interior.clear();
@@ -100,17 +102,22 @@ impl ApplyBatch {
 
     /// Returns the LSN up to which the batch applies a volume, or zero if the batch only folds that
     /// volume's slots.
-    pub(crate) fn target(&self, at: VolIx) -> Lsn {
-        let found = self.targets.binary_search_by_key(&at, |(volume, _)| *volume);
+    pub(crate) fn target(&self, replica_no: ReplicaNo) -> Lsn {
+        let found = self.targets.binary_search_by_key(&replica_no, |(replica_no, _)| *replica_no);
         found.map_or(Lsn::ZERO, |found| self.targets[found].1)
     }
 
     /// Adds slots of a leaf that has up to `pages` pages.
-    fn add(&mut self, (at, format, leaf): (VolIx, LeafFormat, LeafNo), slots: u64, pages: u64) {
-        let chosen = self.leaves.entry((at, format, leaf)).or_default();
+    fn add(
+        &mut self,
+        (replica_no, format, leaf): (ReplicaNo, LeafFormat, LeafNo),
+        slots: u64,
+        pages: u64,
+    ) {
+        let chosen = self.leaves.entry((replica_no, format, leaf)).or_default();
         if *chosen == 0 {
             let is_new = |(level, index): &(u32, u64)| {
-                self.interior.insert((at, *level, *index), ()).is_none()
+                self.interior.insert((replica_no, *level, *index), ()).is_none()
             };
             self.pages += pages + leaf.ancestors().take_while(is_new).count() as u64;
         }
@@ -124,19 +131,23 @@ impl ApplyBatch {
             && self.pages <= store.map_pages_left()
             && let Some((volume, leaf)) = store.next_fold()
         {
-            let Ok(at) = replicas.serving(volume) else { continue };
-            let format = LeafFormat::of(replicas.is_encrypted(at));
-            self.add((at, format, leaf), (1 << format.records()) - 1, store.leaf_pages_max(volume));
+            let Ok(replica_no) = replicas.serving(volume) else { continue };
+            let format = LeafFormat::of(replicas.is_encrypted(replica_no));
+            self.add(
+                (replica_no, format, leaf),
+                (1 << format.records()) - 1,
+                store.leaf_pages_max(volume),
+            );
             self.has_folds = true;
         }
     }
 
     /// The next slot, in address order.
-    pub(crate) fn next_slot(&mut self) -> Option<(VolIx, SlotNo)> {
+    pub(crate) fn next_slot(&mut self) -> Option<(ReplicaNo, SlotNo)> {
         let leaf = self.order.get_mut(self.next)?;
         let nth = leaf.slots.trailing_zeros();
         leaf.slots &= leaf.slots - 1;
-        let found = (leaf.volume, leaf.format.slot(leaf.leaf, nth));
+        let found = (leaf.replica_no, leaf.format.slot(leaf.leaf, nth));
         self.next += usize::from(leaf.slots == 0);
         self.dispatched += 1;
         Some(found)
@@ -144,13 +155,15 @@ impl ApplyBatch {
 
     /// Returns the next few slots to prefetch, or `None` until all previously prefetched slots have
     /// been started.
-    pub(crate) fn slots_to_prefetch(&mut self) -> Option<(VolIx, SmallVec<[SlotNo; PREFETCHED]>)> {
+    pub(crate) fn slots_to_prefetch(
+        &mut self,
+    ) -> Option<(ReplicaNo, SmallVec<[SlotNo; PREFETCHED]>)> {
         let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.dispatched)?;
         let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);
         let slots: SmallVec<_> =
             numbers.take(PREFETCHED).map(|nth| leaf.format.slot(leaf.leaf, nth)).collect();
         self.prefetched = self.dispatched + slots.len();
-        Some((leaf.volume, slots))
+        Some((leaf.replica_no, slots))
     }
 
     /// Whether every slot has been started.
@@ -186,10 +199,10 @@ impl ApplyBatch {
         let freed_max = if is_short { FREED_MAX_SHORT } else { FREED_MAX };
         let mut pages_max = storage.store.map_pages_left();
         let mut looked = 0;
-        'volumes: while replicas.was_assigned(VolIx(self.volume)) {
-            let at = VolIx(self.volume);
+        'replicas: while replicas.was_assigned(ReplicaNo(self.next_replica)) {
+            let replica_no = ReplicaNo(self.next_replica);
             if self.chosen == Lsn::ZERO && replicas.has_snapshot_ops() {
-                let leading = apply_leading(at, upto, replicas, storage);
+                let leading = apply_leading(replica_no, upto, replicas, storage);
                 self.waits = leading == Leading::Waits;
                 match leading {
                     Leading::Done => {}
@@ -200,9 +213,9 @@ impl ApplyBatch {
                     }
                 }
             }
-            if let Some(volume) = replicas.get(at) {
-                let (log, format) = (&volume.log, LeafFormat::of(volume.encrypted));
-                let leaf_pages = storage.store.leaf_pages_max(volume.id);
+            if let Some(replica) = replicas.get(replica_no) {
+                let (log, format) = (&replica.log, LeafFormat::of(replica.encrypted));
+                let leaf_pages = storage.store.leaf_pages_max(replica.volume);
                 let end = log.appliable().min(log.known());
                 let mut chosen = self.chosen.max(log.applied());
                 while chosen < end {
@@ -219,7 +232,7 @@ impl ApplyBatch {
                         LogOp::Snapshot(op) => {
                             if mutant::active(Mutant::SnapshotAtAnotherPoint) {
                                 crate::disk_store::snapshot::apply::perform(
-                                    volume,
+                                    replica,
                                     chosen.next(),
                                     op,
                                     &mut storage.store,
@@ -243,45 +256,45 @@ impl ApplyBatch {
                     if is_full && !is_empty {
                         self.is_last = false;
                         if chosen > log.applied() {
-                            self.targets.push((at, chosen));
+                            self.targets.push((replica_no, chosen));
                         }
-                        break 'volumes;
+                        break 'replicas;
                     }
                     chosen = chosen.next();
                     self.charge += record.op.charge();
                     looked += 1;
                     for (slot, _) in record.op.range().iter().flat_map(|range| range.slots()) {
                         let (leaf, nth) = format.locate(slot);
-                        self.add((at, format, leaf), 1 << nth, leaf_pages);
+                        self.add((replica_no, format, leaf), 1 << nth, leaf_pages);
                         self.freed += usize::from(!matches!(record.op, LogOp::Write { .. }));
                         looked += 1;
                     }
                 }
                 if chosen > log.applied() {
-                    self.targets.push((at, chosen));
+                    self.targets.push((replica_no, chosen));
                 }
             }
-            self.volume += 1;
+            self.next_replica += 1;
             self.chosen = Lsn::ZERO;
         }
         if may_fold {
             self.add_folds(replicas, &mut storage.store);
         }
         let leaves = self.leaves.drain();
-        self.order.extend(leaves.map(|((volume, format, leaf), slots)| BatchLeaf {
-            volume,
+        self.order.extend(leaves.map(|((replica_no, format, leaf), slots)| BatchLeaf {
+            replica_no,
             format,
             leaf,
             slots,
         }));
         self.order.sort_unstable();
-        for (at, chosen) in &self.targets {
-            let Some(volume) = replicas.get_mut(*at) else {
-                unreachable!("no volume is removed while a batch is selected")
+        for (replica_no, chosen) in &self.targets {
+            let Some(replica) = replicas.get_mut(*replica_no) else {
+                unreachable!("no replica is removed while a batch is selected")
             };
-            volume.log.step(LogTransition::Floor(*chosen));
-            let blocks = volume.log.blocks_at(*chosen);
-            if let Some(state) = storage.store.volume_mut(volume.id) {
+            replica.log.step(LogTransition::Floor(*chosen));
+            let blocks = replica.log.blocks_at(*chosen);
+            if let Some(state) = storage.store.volume_mut(replica.volume) {
                 state.blocks = state.blocks.max(blocks);
             }
         }
@@ -292,8 +305,8 @@ impl ApplyBatch {
     /// all have been removed, which may take several turns.
     pub(crate) fn trim_logs(&mut self, replicas: &mut ReplicaTable, charge: &mut u64) -> bool {
         let mut left = IN_TURN_MAX;
-        while let Some((at, target)) = self.targets.last().copied() {
-            if !replicas.trim_log(at, target, &mut left, charge) {
+        while let Some((replica_no, target)) = self.targets.last().copied() {
+            if !replicas.trim_log(replica_no, target, &mut left, charge) {
                 return false;
             }
             self.targets.pop();
@@ -303,7 +316,7 @@ impl ApplyBatch {
 }
 
 /// Whether a pass over the entries up to `upto` can apply at least one record at or below `end`.
-pub(crate) fn can_apply_any(log: &VolumeLog, end: Lsn, upto: EntryId) -> bool {
+pub(crate) fn can_apply_any(log: &ReplicaLog, end: Lsn, upto: EntryId) -> bool {
     let next = log.applied().next();
     next <= end && log.record(next).is_some_and(|record| is_logged_upto(record, upto))
 }

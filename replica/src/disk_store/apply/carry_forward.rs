@@ -6,15 +6,17 @@
 
 use crate::disk_store::{
     apply::log_migration::LogMigration,
-    clock::TickClock,
-    health::ApplyFailure,
-    output::OutputQueues,
-    record::{LogOp, record_crcs, record_meta},
-    replica::{VolIx, is_logged_upto},
-    replicas::ReplicaTable,
+    state::{
+        clock::TickClock,
+        health::ApplyFailure,
+        journal::Journal,
+        output::OutputQueues,
+        record::{LogOp, record_crcs, record_meta},
+        replica::{ReplicaNo, is_logged_upto},
+        replicas::ReplicaTable,
+        wal_queue::PendingWalEntry,
+    },
     token::{IoPurpose, token},
-    write::journal::Journal,
-    write::wal_queue::PendingWalEntry,
 };
 use holdfast_io::{Buf, DiskError, Op, OpResult};
 use holdfast_types::{
@@ -44,7 +46,7 @@ pub(crate) struct CarryForward {
 
 #[derive(Debug)]
 struct CarryTask {
-    volume: VolIx,
+    replica_no: ReplicaNo,
     lsn: Lsn,
     of: EntryId,
     payload: Option<Buf>,
@@ -82,16 +84,17 @@ impl CarryForwarder<'_> {
     pub(crate) fn carry_more(&mut self) -> Result<(), CarryStall> {
         while let Some(number) = self.carry.ready.pop() {
             let Some(task) = self.carry.tasks.get_mut(number) else { continue };
-            let (at, lsn, of, payload) = (task.volume, task.lsn, task.of, task.payload.clone());
-            if let Err(stuck) = self.log_copy(at, lsn, of, payload) {
+            let (replica_no, lsn, of, payload) =
+                (task.replica_no, task.lsn, task.of, task.payload.clone());
+            if let Err(stuck) = self.log_copy(replica_no, lsn, of, payload) {
                 self.carry.ready.push(number);
                 return Err(stuck);
             }
             self.carry.tasks.try_remove(number);
         }
-        while self.replicas.was_assigned(VolIx(self.carry.volume)) {
-            let at = VolIx(self.carry.volume);
-            let Some((lsn, of)) = self.next_to_carry(at) else {
+        while self.replicas.was_assigned(ReplicaNo(self.carry.volume)) {
+            let replica_no = ReplicaNo(self.carry.volume);
+            let Some((lsn, of)) = self.next_to_carry(replica_no) else {
                 self.carry.volume += 1;
                 self.carry.lsn = Lsn::ZERO;
                 continue;
@@ -100,21 +103,21 @@ impl CarryForwarder<'_> {
             if !mutant::active(Mutant::LogLeftUnapplied) {
                 self.log_migration.postpone(self.clock.now_ms());
             }
-            self.carry_one(at, lsn, of)?;
+            self.carry_one(replica_no, lsn, of)?;
             self.carry.lsn = lsn;
         }
         if self.carry.tasks.is_empty() { Ok(()) } else { Err(CarryStall::Waits) }
     }
 
-    fn next_to_carry(&self, at: VolIx) -> Option<(Lsn, EntryId)> {
-        let volume = self.replicas.get(at).filter(|volume| volume.deleted.is_none())?;
+    fn next_to_carry(&self, replica_no: ReplicaNo) -> Option<(Lsn, EntryId)> {
+        let replica = self.replicas.get(replica_no).filter(|replica| replica.deleted.is_none())?;
         if mutant::active(Mutant::CarrySkipped) {
             return None;
         }
-        let mut lsn = self.carry.lsn.max(volume.log.applied());
+        let mut lsn = self.carry.lsn.max(replica.log.applied());
         loop {
             lsn = lsn.next();
-            let record = volume.log.record(lsn)?;
+            let record = replica.log.record(lsn)?;
             if let Some(logged) = record.logged
                 && is_logged_upto(record, self.upto)
             {
@@ -124,14 +127,21 @@ impl CarryForwarder<'_> {
     }
 
     /// Starts to carry a record.
-    fn carry_one(&mut self, at: VolIx, lsn: Lsn, of: EntryId) -> Result<(), CarryStall> {
-        let Some(record) = self.replicas.get(at).and_then(|volume| volume.log.record(lsn)) else {
+    fn carry_one(
+        &mut self,
+        replica_no: ReplicaNo,
+        lsn: Lsn,
+        of: EntryId,
+    ) -> Result<(), CarryStall> {
+        let Some(record) =
+            self.replicas.get(replica_no).and_then(|replica| replica.log.record(lsn))
+        else {
             return Ok(());
         };
         match &record.op {
             LogOp::Write { payload: Some(payload), .. } => {
                 let payload = Some(payload.clone());
-                self.log_copy(at, lsn, of, payload)
+                self.log_copy(replica_no, lsn, of, payload)
             }
             LogOp::Write { range, payload: None, .. } => {
                 let Some(payload_at) = record.logged.and_then(|logged| logged.payload_at) else {
@@ -143,12 +153,12 @@ impl CarryForwarder<'_> {
                 let ring = self.journal.wal.ring();
                 let (file, offset) = (ring.file, ring.offset(payload_at));
                 let buf = self.out.pool.alloc(range.bytes() as usize);
-                let task = CarryTask { volume: at, lsn, of, payload: None };
+                let task = CarryTask { replica_no, lsn, of, payload: None };
                 let task = self.carry.tasks.insert(task);
                 self.out.ops.push(token(IoPurpose::Carry, task, 0), Op::Read { file, offset, buf });
                 Ok(())
             }
-            _ => self.log_copy(at, lsn, of, None),
+            _ => self.log_copy(replica_no, lsn, of, None),
         }
     }
 
@@ -166,8 +176,8 @@ impl CarryForwarder<'_> {
         };
         let record = self
             .replicas
-            .get(task.volume)
-            .and_then(|volume| volume.log.record(task.lsn))
+            .get(task.replica_no)
+            .and_then(|replica| replica.log.record(task.lsn))
             .filter(|record| record.logged.is_some_and(|logged| logged.entry == task.of));
         if let Some(record) = record {
             let crcs = record_crcs(record);
@@ -190,30 +200,30 @@ impl CarryForwarder<'_> {
     /// Logs a copy of a record, unless the record has been removed in the meantime.
     fn log_copy(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         lsn: Lsn,
         of: EntryId,
         payload: Option<Buf>,
     ) -> Result<(), CarryStall> {
-        let Some(volume) = self.replicas.get(at) else { return Ok(()) };
+        let Some(replica) = self.replicas.get(replica_no) else { return Ok(()) };
         // Skip a deleted replica. If a copy followed its deletion entry, recovery would replay it
         // without its predecessors.
-        if volume.deleted.is_some() {
+        if replica.deleted.is_some() {
             return Ok(());
         }
-        let Some(record) = volume.log.record(lsn) else { return Ok(()) };
+        let Some(record) = replica.log.record(lsn) else { return Ok(()) };
         if record.logged.is_none_or(|logged| logged.entry != of) {
             return Ok(());
         }
-        let committed = volume.log.settled();
-        let meta = record_meta(volume.replica, lsn, committed, record, true);
+        let committed = replica.log.settled();
+        let meta = record_meta(replica.id, lsn, committed, record, true);
         let bytes = Entry::ring_bytes(payload.as_ref().map_or(0, |payload| payload.len()) as u64);
         let Journal { wal, wal_queue, .. } = self.journal;
         let kept = wal.ring().config.segment() / KEPT_FOR_EPOCHS_DIVISOR;
         if wal.free_reserved_bytes() < bytes + kept {
             return Err(CarryStall::Full);
         }
-        let copy = PendingWalEntry::Carried { volume: at, lsn, of, payload_at: None, committed };
+        let copy = PendingWalEntry::Carried { replica_no, lsn, of, payload_at: None, committed };
         // The copy need not wait for data in fresh slots, which became durable with the original
         // entry.
         match wal_queue.log_for_apply_pass(wal, &meta, record_crcs(record), payload, copy) {

@@ -12,26 +12,28 @@
 //! that the pass writes for its durable mark anyway.
 
 use crate::disk_store::{
-    log::{LogTransition, VolumeLog},
     meta::{EntryBody, EntryMeta},
-    replicas::ReplicaTable,
-    write::journal::Journal,
-    write::wal_queue::PendingWalEntry,
+    state::{
+        journal::Journal,
+        log::{LogTransition, ReplicaLog},
+        replicas::ReplicaTable,
+        wal_queue::PendingWalEntry,
+    },
 };
 use holdfast_wal::EntryId;
 
 /// Tells each log that the WAL was cut. Entries below the cut will not be replayed once a
 /// checkpoint stores it.
 pub(crate) fn notify_wal_cut(replicas: &mut ReplicaTable) {
-    for volume in replicas.iter_mut() {
-        volume.log.step(LogTransition::Cut);
+    for replica in replicas.iter_mut() {
+        replica.log.step(LogTransition::Cut);
     }
 }
 
 /// Tells each log that a checkpoint has stored the cut.
 pub(crate) fn notify_cut_stored(replicas: &mut ReplicaTable) {
-    for volume in replicas.iter_mut() {
-        volume.log.step(LogTransition::Start);
+    for replica in replicas.iter_mut() {
+        replica.log.step(LogTransition::Start);
     }
 }
 
@@ -41,19 +43,19 @@ pub(crate) fn notify_cut_stored(replicas: &mut ReplicaTable) {
 pub(crate) fn note_commits(
     replicas: &ReplicaTable,
     journal: &mut Journal,
-    worth: impl Fn(&VolumeLog) -> bool,
+    worth: impl Fn(&ReplicaLog) -> bool,
 ) -> Option<EntryId> {
     let mut last = None;
-    for (at, volume) in replicas.numbered() {
-        let (log, replica) = (&volume.log, volume.replica);
+    for (replica_no, replica) in replicas.numbered() {
+        let (log, replica_id) = (&replica.log, replica.id);
         // Skip deleted replicas. A note after the deletion entry would refer to a replica that no
         // longer exists.
-        if volume.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
+        if replica.deleted.is_some() || log.appliable() <= log.known() || !worth(log) {
             continue;
         }
         let committed = log.settled();
-        let meta = EntryMeta::new(replica, EntryBody::Note { committed });
-        let note = PendingWalEntry::Note { volume: at, committed };
+        let meta = EntryMeta::new(replica_id, EntryBody::Note { committed });
+        let note = PendingWalEntry::Note { replica_no, committed };
         if let Ok(entry) =
             journal.wal_queue.log_for_apply_pass(&mut journal.wal, &meta, &[], None, note)
         {

@@ -18,16 +18,14 @@
 use crate::disk_store::{
     DiskStoreError, WantedLog,
     apply::pass::ApplyPass,
-    clock::TickClock,
     control::PendingControlOps,
-    health::DiskStoreHealth,
-    output::OutputQueues,
     read::requests::ClientQueries,
     rebuild::tasks::PeerTasks,
-    replica::Replica,
-    replicas::ReplicaTable,
+    state::{
+        clock::TickClock, health::DiskStoreHealth, journal::Journal, output::OutputQueues,
+        replica::Replica, replicas::ReplicaTable,
+    },
     token::{IoPurpose, token},
-    write::journal::Journal,
 };
 use crate::store::{LogInfo, SlotStore};
 use holdfast_io::{Buf, Disk, DiskError, DiskErrorKind, FileId, Op, OpResult, Token};
@@ -170,8 +168,8 @@ impl LogMigration {
     /// Whether the final apply pass can start, which requires every logged record to be durable and
     /// known to be committed.
     pub(crate) fn may_leave(&self, replicas: &ReplicaTable, journal: &Journal) -> bool {
-        let can_go = |volume: &Replica| {
-            let first = volume.log.record(volume.log.appliable().next());
+        let can_go = |replica: &Replica| {
+            let first = replica.log.record(replica.log.appliable().next());
             first.is_none_or(|record| record.logged.is_none())
         };
         self.is_leaving()
@@ -248,8 +246,8 @@ impl LogMigration {
         if !self.is_leaving() {
             return None;
         }
-        let is_empty = |volume: &Replica| {
-            let first = volume.log.records().next();
+        let is_empty = |replica: &Replica| {
+            let first = replica.log.records().next();
             first.is_none_or(|(_, record)| record.logged.is_none())
         };
         let is_empty = replicas.iter().all(is_empty);
@@ -379,10 +377,4 @@ impl LogMover<'_> {
 
 fn step_token(step: MigrationOp) -> Token {
     token(IoPurpose::NewLog, 0, step as u32)
-}
-
-/// Whether a token belongs to an operation of this module.
-pub(crate) fn is_for_new_log(token: Token) -> bool {
-    let steps = [MigrationOp::Allocate, MigrationOp::Zero, MigrationOp::Sync, MigrationOp::Reclaim];
-    steps.into_iter().any(|step| token == step_token(step))
 }

@@ -12,15 +12,14 @@
 
 use crate::disk_store::{
     apply::log_migration::LogMigration,
-    apply::pass::{ApplyPass, ApplyPhase},
-    clock::TickClock,
+    apply::pass::ApplyPass,
     control::PendingControlOps,
-    health::DiskStoreHealth,
     rebuild::tasks::PeerTasks,
-    replicas::ReplicaTable,
     snapshot::tasks::SnapshotTasks,
-    storage::Storage,
-    write::journal::Journal,
+    state::{
+        apply_phase::ApplyPhase, clock::TickClock, health::DiskStoreHealth, journal::Journal,
+        output::APPLY_IN_FLIGHT_MAX, replicas::ReplicaTable, storage::Storage,
+    },
 };
 use std::ops::RangeInclusive;
 
@@ -40,8 +39,6 @@ const RING_GAIN_DIVISOR: u64 = 4;
 /// Each pass applies the whole log, so a series of deletions must share a few passes.
 pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
 
-/// Maximum number of slots applied concurrently, which is deep enough for any device.
-pub(crate) const APPLY_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of shared slots copied concurrently. A copy moves up to 32 times the bytes of a
 /// small write, so more of them would only lengthen the queue in front of WAL writes.
 pub(crate) const COPIES_IN_FLIGHT_MAX: usize = 8;

@@ -30,35 +30,20 @@ use crate::disk_store::{
     apply::batch::{ApplyBatch, can_apply_any},
     apply::carry_forward::CarryForward,
     apply::commit_note::{note_commits, notify_cut_stored, notify_wal_cut},
-    apply::pace::APPLY_IN_FLIGHT_MAX,
     apply::readback::Readback,
     apply::slot::SlotTask,
     control::PendingControlOps,
-    log::VolumeLog,
+    control::rejoin::drop_logs,
     rebuild::tasks::PeerTasks,
-    recovery::rejoin::drop_logs,
-    replica::Replica,
-    replicas::ReplicaTable,
-    storage::Storage,
-    write::journal::Journal,
+    state::{
+        apply_phase::ApplyPhase, journal::Journal, log::ReplicaLog, output::APPLY_IN_FLIGHT_MAX,
+        replica::Replica, replicas::ReplicaTable, storage::Storage,
+    },
 };
 use crate::store::LogInfo;
 use holdfast_types::mutant::{self, Mutant};
 use holdfast_wal::{EntryId, RecoveryStart, Wal};
 use slab::Slab;
-
-/// The phase of an apply pass.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ApplyPhase {
-    Idle,
-    Marking,
-    Choosing,
-    Applying,
-    Carrying,
-    /// Waits for this entry to be durable.
-    Barrier(EntryId),
-    Checkpoint,
-}
 
 /// Accounting for the WAL entries below the current pass's cut.
 #[derive(Debug, Default)]
@@ -131,7 +116,7 @@ impl ApplyPass {
 
     /// Whether replicas must not be removed, because their slots are being chosen, written or
     /// pinned.
-    pub(crate) fn holds_volumes(&self) -> bool {
+    pub(crate) fn holds_replicas(&self) -> bool {
         matches!(self.phase, ApplyPhase::Choosing | ApplyPhase::Applying)
     }
 
@@ -145,7 +130,7 @@ impl ApplyPass {
     pub(crate) fn may_reap(&self) -> bool {
         // The state that the checkpoint records must not change during the barrier. A deletion that
         // is logged now may not be durable when the checkpoint begins.
-        !self.holds_volumes() && !matches!(self.phase, ApplyPhase::Barrier(_))
+        !self.holds_replicas() && !matches!(self.phase, ApplyPhase::Barrier(_))
     }
 
     pub(crate) fn phase(&self) -> ApplyPhase {
@@ -154,11 +139,6 @@ impl ApplyPass {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.phase == ApplyPhase::Idle
-    }
-
-    /// Whether a pass is running or there are settled records for the next one.
-    pub(crate) fn is_under_way(&self, replicas: &ReplicaTable) -> bool {
-        replicas.totals().settled > 0 || !self.is_idle()
     }
 
     /// Returns the last entry below the cut.
@@ -329,7 +309,7 @@ impl WalCutter<'_> {
     }
 
     /// Logs commit notes for the volumes that `worth` selects, and returns whether it logged any.
-    fn note(&mut self, worth: impl Fn(&VolumeLog) -> bool) -> bool {
+    fn note(&mut self, worth: impl Fn(&ReplicaLog) -> bool) -> bool {
         let before = self.apply_pass.noted;
         self.apply_pass.noted = note_commits(self.replicas, self.journal, worth).unwrap_or(before);
         self.apply_pass.noted > before
@@ -396,32 +376,32 @@ impl Checkpointer<'_> {
     /// Copies each replica's current state into the store.
     fn sync_states(&mut self) {
         self.controls.replica_labels.saved();
-        for volume in self.replicas.iter() {
-            let log = &volume.log;
-            let Some(state) = self.storage.store.volume(volume.id) else { continue };
+        for replica in self.replicas.iter() {
+            let log = &replica.log;
+            let Some(state) = self.storage.store.volume(replica.volume) else { continue };
             if state.applied == log.applied()
                 && state.promised == log.promised()
-                && state.fetched == volume.fetched
-                && state.torn == volume.torn
-                && state.suspect == volume.suspect
-                && state.map_lost == volume.map_lost
-                && state.history == volume.history
-                && state.replica_label == volume.replica_label
+                && state.fetched == replica.fetched
+                && state.torn == replica.torn
+                && state.suspect == replica.suspect
+                && state.map_lost == replica.map_lost
+                && state.history == replica.history
+                && state.replica_label == replica.replica_label
             {
                 continue;
             }
-            let Some(state) = self.storage.store.volume_mut(volume.id) else { continue };
+            let Some(state) = self.storage.store.volume_mut(replica.volume) else { continue };
             state.applied = log.applied();
             state.applied_epoch = log.applied_epoch();
             if !mutant::active(Mutant::PromiseNotInCheckpoint) {
                 state.promised = log.promised();
             }
-            state.fetched = volume.fetched;
-            state.torn = volume.torn;
-            state.suspect = volume.suspect;
-            state.map_lost = volume.map_lost;
-            state.history = volume.history;
-            state.replica_label = volume.replica_label.clone();
+            state.fetched = replica.fetched;
+            state.torn = replica.torn;
+            state.suspect = replica.suspect;
+            state.map_lost = replica.map_lost;
+            state.history = replica.history;
+            state.replica_label = replica.replica_label.clone();
             state.epochs.clear();
             state.epochs.extend(log.applied_epochs());
         }

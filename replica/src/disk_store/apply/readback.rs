@@ -13,7 +13,7 @@
 
 use crate::disk_store::{
     apply::slot::{Applier, LogRun, SlotUpdate},
-    health::ApplyFailure,
+    state::health::ApplyFailure,
     token::{IoPurpose, token},
 };
 use crate::store::PhysBlock;

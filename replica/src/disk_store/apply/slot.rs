@@ -20,14 +20,11 @@ use crate::disk_store::{
     apply::merge::{MapUpdate, Merge},
     apply::pace::{APPLY_IN_TURN_MAX, COPIES_IN_FLIGHT_MAX, PLANNED_PER_APPLIED},
     apply::readback::Readback,
-    health::ApplyFailure,
-    output::OutputQueues,
     read::find::{BlockLocator, bits},
-    read::waiters::Waiter,
-    record::LogOp,
-    replica::VolIx,
-    replicas::ReplicaTable,
-    storage::Storage,
+    state::{
+        health::ApplyFailure, output::OutputQueues, record::LogOp, replica::ReplicaNo,
+        replicas::ReplicaTable, storage::Storage, waiters::Waiter,
+    },
     token::{IoPurpose, token},
 };
 use crate::store::{MapLookup, MapRecord, PhysBlock, PhysSlot, Redirect};
@@ -64,7 +61,7 @@ pub(crate) struct SlotTask {
 /// The change of a slot's map record that follows once its data is written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SlotUpdate {
-    volume: VolIx,
+    replica_no: ReplicaNo,
     slot: SlotNo,
     target: Lsn,
     /// The volume id to which the checksums in `outcome` are bound.
@@ -173,25 +170,25 @@ impl Applier<'_> {
             && !self.awaits_redirects()
             && started - planned + planned / PLANNED_PER_APPLIED < APPLY_IN_TURN_MAX
         {
-            if let Some((at, slots)) = self.batch.slots_to_prefetch() {
-                self.replicas.prefetch_records(at, &slots);
+            if let Some((replica_no, slots)) = self.batch.slots_to_prefetch() {
+                self.replicas.prefetch_records(replica_no, &slots);
             }
-            let Some((at, slot)) = self.batch.next_slot() else { break };
+            let Some((replica_no, slot)) = self.batch.next_slot() else { break };
             started += 1;
-            let Some(volume) = self.replicas.get(at) else {
+            let Some(replica) = self.replicas.get(replica_no) else {
                 unreachable!("no volume is removed while a batch is applied")
             };
-            let target = self.batch.target(at);
+            let target = self.batch.target(replica_no);
             // Most slots of a trim were never written, so only the index changes.
-            if volume.index.get(slot).is_none()
-                && matches!(self.storage.store.lookup(volume.id, slot), MapLookup::Absent)
+            if replica.index.get(slot).is_none()
+                && matches!(self.storage.store.lookup(replica.volume, slot), MapLookup::Absent)
             {
-                self.replicas.slot_applied(at, slot, target);
+                self.replicas.slot_applied(replica_no, slot, target);
                 continue;
             }
-            let family = self.storage.store.family(volume.id);
+            let family = self.storage.store.family(replica.volume);
             let outcome = MapUpdate::Stays(false);
-            let update = SlotUpdate { volume: at, slot, target, family, outcome };
+            let update = SlotUpdate { replica_no, slot, target, family, outcome };
             let task = self.tasks.insert(SlotTask::new(update));
             self.start_apply(task)?;
             planned = self.readback.slots() - planned_before;
@@ -212,14 +209,14 @@ impl Applier<'_> {
     /// loaded.
     pub(crate) fn start_apply(&mut self, number: usize) -> Result<(), DiskError> {
         let Some(task) = self.tasks.get_mut(number) else { return Ok(()) };
-        let SlotUpdate { volume: at, slot, target, family, .. } = task.update;
-        let Some(volume) = self.replicas.get(at) else {
+        let SlotUpdate { replica_no, slot, target, family, .. } = task.update;
+        let Some(replica) = self.replicas.get(replica_no) else {
             unreachable!("no volume is removed while a batch is applied")
         };
-        let id = volume.id;
+        let id = replica.volume;
         let map = match self.storage.store.lookup(id, slot) {
             MapLookup::Miss => {
-                self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Apply(number));
+                self.storage.wait_for_leaf(self.replicas, replica_no, slot, Waiter::Apply(number));
                 return Ok(());
             }
             MapLookup::Absent => None,
@@ -232,8 +229,8 @@ impl Applier<'_> {
         // The blocks whose payload is in the WAL, and those of them that are not cached.
         let (mut logged, mut uncached): (BlockMask, BlockMask) = (0, 0);
         let mut offsets = [0; SLOT_BLOCKS];
-        for (lsn, covers) in self.replicas.chain(volume, slot, target) {
-            let Some(record) = volume.log.record(lsn) else {
+        for (lsn, covers) in self.replicas.chain(replica, slot, target) {
+            let Some(record) = replica.log.record(lsn) else {
                 unreachable!("the index refers only to records in the log")
             };
             let take = merge.take(lsn, covers);
@@ -432,27 +429,29 @@ impl Applier<'_> {
 
     /// Updates the map and the index together, once the slot's data has been written.
     pub(super) fn update_map(&mut self, update: &SlotUpdate) {
-        let SlotUpdate { volume: at, slot, target, .. } = *update;
-        let auths =
-            self.replicas.is_encrypted(at).then(|| self.finder().slot_auth(at, target, slot));
-        let Some(volume) = self.replicas.get(at) else {
+        let SlotUpdate { replica_no, slot, target, .. } = *update;
+        let auths = self
+            .replicas
+            .is_encrypted(replica_no)
+            .then(|| self.finder().slot_auth(replica_no, target, slot));
+        let Some(replica) = self.replicas.get(replica_no) else {
             unreachable!("no volume is removed while a batch is applied")
         };
         let has_phys = match update.outcome {
             MapUpdate::Stays(has_phys) => has_phys,
             MapUpdate::Becomes(record) => {
-                self.storage.store.update(volume.id, slot, Some(record));
+                self.storage.store.update(replica.volume, slot, Some(record));
                 if let Some(auths) = &auths {
-                    self.storage.store.set_auth(volume.id, slot, auths);
+                    self.storage.store.set_auth(replica.volume, slot, auths);
                 }
-                self.storage.store.is_writable(volume.id, &record)
+                self.storage.store.is_writable(replica.volume, &record)
             }
         };
-        self.storage.store.unpin(volume.id, slot);
+        self.storage.store.unpin(replica.volume, slot);
         // A slot that is only folded has no records in the batch.
-        if self.replicas.chain(volume, slot, target).next().is_some() {
-            self.replicas.slot_applied(at, slot, target);
-            self.storage.space.settle(self.replicas, at, slot, has_phys);
+        if self.replicas.chain(replica, slot, target).next().is_some() {
+            self.replicas.slot_applied(replica_no, slot, target);
+            self.storage.space.settle(self.replicas, replica_no, slot, has_phys);
         }
     }
 }

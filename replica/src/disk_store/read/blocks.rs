@@ -12,14 +12,12 @@
 
 use crate::disk_store::{
     Event, ReadError, ReadSegments, Tag,
-    output::OutputQueues,
     read::find::{BlockLocation, BlockLocator},
     read::runs::{READ_BLOCKS_MAX, ReadRun, ReadSource, join_request},
-    read::waiters::Waiter,
-    record::LogOp,
-    replica::VolIx,
-    replicas::ReplicaTable,
-    storage::Storage,
+    state::{
+        output::OutputQueues, record::LogOp, replica::ReplicaNo, replicas::ReplicaTable,
+        storage::Storage, waiters::Waiter,
+    },
     token::{IoPurpose, token},
 };
 use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
@@ -53,7 +51,7 @@ pub(crate) enum ReadKind {
 #[derive(Debug)]
 struct ReadTask {
     tag: Tag,
-    volume: VolIx,
+    replica_no: ReplicaNo,
     epoch: Epoch,
     at: Lsn,
     range: BlockRange,
@@ -121,23 +119,29 @@ impl Reads {
 
 impl ReplicaTable {
     /// Checks that this replica can serve a read at LSN `at` for the engine of `epoch`.
-    pub(crate) fn may_read(&self, id: VolumeId, epoch: Epoch, at: Lsn) -> Result<VolIx, Refusal> {
-        let ix = self.serving(id)?;
-        let Some(volume) = self.get(ix) else { return Err(Refusal::Unknown) };
-        if volume.suspect {
+    pub(crate) fn may_read(
+        &self,
+        id: VolumeId,
+        epoch: Epoch,
+        at: Lsn,
+    ) -> Result<ReplicaNo, Refusal> {
+        let replica_no = self.serving(id)?;
+        let Some(replica) = self.get(replica_no) else { return Err(Refusal::Unknown) };
+        if replica.suspect {
             return Err(Refusal::Suspect);
         }
-        let promised = volume.log.promised();
+        let promised = replica.log.promised();
         if epoch < promised {
             return Err(Refusal::Fenced { promised });
         }
-        if !volume.is_exact_at(at) {
-            return Err(Refusal::Behind { wanted: volume.fetched });
+        if !replica.is_exact_at(at) {
+            return Err(Refusal::Behind { wanted: replica.fetched });
         }
         // The matched LSN is valid only for the engine of the promised epoch.
-        let readable = if epoch == promised { volume.log.readable() } else { volume.log.settled() };
+        let readable =
+            if epoch == promised { replica.log.readable() } else { replica.log.settled() };
         let lags = at > readable && !mutant::active(Mutant::LaggingRead);
-        if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(ix) }
+        if lags { Err(Refusal::Behind { wanted: at }) } else { Ok(replica_no) }
     }
 }
 
@@ -168,10 +172,10 @@ impl ReadHandler<'_> {
             Err(refusal) => {
                 self.out.emit(Event::Read { tag, result: Err(refusal.into()) });
             }
-            Ok(volume) => {
+            Ok(replica_no) => {
                 let mut task =
                     self.reads.spare.pop().unwrap_or_else(|| Box::new(ReadTask::empty()));
-                (task.tag, task.volume, task.epoch) = (tag, volume, epoch);
+                (task.tag, task.replica_no, task.epoch) = (tag, replica_no, epoch);
                 (task.at, task.range, task.wanted) = (at, range, wanted);
                 let task = self.reads.tasks.insert(task);
                 self.resolve_read(task);
@@ -183,8 +187,8 @@ impl ReadHandler<'_> {
     /// loaded.
     pub(crate) fn resolve_read(&mut self, number: usize) {
         let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
-        let encrypted = self.replicas.get(task.volume).filter(|volume| volume.encrypted);
-        let auth_lsn = encrypted.map(|volume| volume.seen(task.at));
+        let encrypted = self.replicas.get(task.replica_no).filter(|replica| replica.encrypted);
+        let auth_lsn = encrypted.map(|replica| replica.seen(task.at));
         if auth_lsn.is_some() && task.resolved == 0 {
             task.auth = BlockAuths::with_capacity(task.range.count as usize);
         }
@@ -194,19 +198,30 @@ impl ReadHandler<'_> {
             let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
             let mask = (((1u32 << count) - 1) << first) as BlockMask;
             let mut found = [BlockLocation::Zeroes; SLOT_BLOCKS];
-            match self.finder().find_blocks(task.volume, task.at, block.slot(), mask, &mut found) {
+            match self.finder().find_blocks(
+                task.replica_no,
+                task.at,
+                block.slot(),
+                mask,
+                &mut found,
+            ) {
                 Err(Refusal::Unknown) => break,
                 Err(_) => {
                     task.has_missed = true;
                     let waiter = Waiter::Read(number);
-                    self.storage.wait_for_leaf(self.replicas, task.volume, block.slot(), waiter);
+                    self.storage.wait_for_leaf(
+                        self.replicas,
+                        task.replica_no,
+                        block.slot(),
+                        waiter,
+                    );
                     self.reads.put_back(number, task);
                     return;
                 }
                 Ok(()) => {
                     if let Some(seen) = auth_lsn {
                         let auths = self.finder().find_auth(
-                            task.volume,
+                            task.replica_no,
                             (Lsn::ZERO, seen),
                             block.slot(),
                             mask,
@@ -271,7 +286,8 @@ impl ReadHandler<'_> {
                 ReadSource::Disk { file, offset, data: None }
             }
             (BlockLocation::Record(lsn), last) => {
-                let record = self.replicas.get(task.volume).and_then(|v| v.log.record(lsn));
+                let record =
+                    self.replicas.get(task.replica_no).and_then(|replica| replica.log.record(lsn));
                 let Some((range, payload)) = record.and_then(|record| match &record.op {
                     LogOp::Write { range, payload: Some(data), .. }
                     | LogOp::Fresh { range, payload: Some(data), .. } => Some((range, data)),
@@ -344,7 +360,7 @@ impl ReadHandler<'_> {
     /// Replies once all disk reads have completed, or retries after a checksum mismatch.
     fn answer_read(&mut self, number: usize) {
         let Some(task) = self.reads.tasks.get_mut(number) else { return };
-        let (volume, epoch) = (task.volume, task.epoch);
+        let (replica_no, epoch) = (task.replica_no, task.epoch);
         if mutant::active(Mutant::ReusedSegmentRead) {
             let ring = self.ring;
             let log = ring.base..ring.base + ring.bytes();
@@ -358,7 +374,7 @@ impl ReadHandler<'_> {
         {
             return;
         }
-        let promised = self.replicas.get(volume).map(|volume| volume.log.promised());
+        let promised = self.replicas.get(replica_no).map(|replica| replica.log.promised());
         let Some(mut task) = self.reads.tasks.try_remove(number) else { return };
         let result = match (promised, task.error.take()) {
             (None, _) => Err(Refusal::Unknown.into()),
@@ -417,7 +433,7 @@ impl ReadTask {
     fn empty() -> Self {
         Self {
             tag: Tag(0),
-            volume: VolIx(0),
+            replica_no: ReplicaNo(0),
             epoch: Epoch::ZERO,
             at: Lsn::ZERO,
             range: BlockRange::new(BlockNo::new(0), 0),

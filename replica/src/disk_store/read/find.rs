@@ -1,7 +1,7 @@
 //! Locates the blocks of a slot: in the newest unapplied record that covers them, or else through
 //! the map.
 
-use crate::disk_store::{record::LogOp, replica::VolIx, replicas::ReplicaTable};
+use crate::disk_store::state::{record::LogOp, replica::ReplicaNo, replicas::ReplicaTable};
 use crate::store::{MapLookup, PhysSlot, SlotStore};
 use holdfast_io::FileId;
 use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, unbind_crc};
@@ -31,24 +31,24 @@ impl BlockLocator<'_> {
     /// cached.
     pub(crate) fn find_blocks(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         lsn: Lsn,
         slot: SlotNo,
         mask: BlockMask,
         found: &mut [BlockLocation; SLOT_BLOCKS],
     ) -> Result<(), Refusal> {
-        let Some(volume) = self.replicas.get(at) else {
+        let Some(replica) = self.replicas.get(replica_no) else {
             return Err(Refusal::Unknown);
         };
-        let seen = volume.seen(lsn);
+        let seen = replica.seen(lsn);
         let mut wanted = mask;
-        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+        for (lsn, covers) in self.replicas.chain(replica, slot, seen) {
             let take = wanted & covers;
             if take == 0 {
                 continue;
             }
             wanted &= !take;
-            let Some(record) = volume.log.record(lsn) else {
+            let Some(record) = replica.log.record(lsn) else {
                 unreachable!("the index refers only to records in the log")
             };
             for (i, found) in found.iter_mut().enumerate().filter(|(i, _)| take & (1 << i) != 0) {
@@ -80,11 +80,11 @@ impl BlockLocator<'_> {
                 return Ok(());
             }
         }
-        match self.store.lookup(volume.id, slot) {
+        match self.store.lookup(replica.volume, slot) {
             MapLookup::Absent => {}
             MapLookup::Miss => return Err(Refusal::Behind { wanted: lsn }),
             MapLookup::Record(map) => {
-                let family = self.store.family(volume.id);
+                let family = self.store.family(replica.volume);
                 for (i, phys) in bits(wanted).filter_map(|i| Some((i, map.block(i)?))) {
                     let (file, offset) = self.store.block_location(phys);
                     let block = BlockNo::new(slot.first_block().get() + i as u64);

@@ -1,8 +1,11 @@
 //! Allocation status: which blocks hold data, from the index and the maps.
 
 use crate::disk_store::{
-    Event, Extents, ReadError, Tag, output::OutputQueues, read::waiters::Waiter, replica::VolIx,
-    replicas::ReplicaTable, storage::Storage,
+    Event, Extents, ReadError, Tag,
+    state::{
+        output::OutputQueues, replica::ReplicaNo, replicas::ReplicaTable, storage::Storage,
+        waiters::Waiter,
+    },
 };
 use crate::store::MapLookup;
 use holdfast_io::DiskError;
@@ -18,7 +21,7 @@ pub(crate) const EXTENTS_MAX: usize = 8192;
 #[derive(Debug)]
 struct StatusTask {
     tag: Tag,
-    volume: VolIx,
+    replica_no: ReplicaNo,
     at: Lsn,
     range: BlockRange,
     /// The number of blocks looked up so far.
@@ -51,9 +54,9 @@ impl StatusReader<'_> {
     ) {
         match self.replicas.may_read(volume, epoch, at) {
             Err(refusal) => self.out.emit(Event::Status { tag, result: Err(refusal.into()) }),
-            Ok(volume) => {
+            Ok(replica_no) => {
                 let extents = Extents::new();
-                let task = StatusTask { tag, volume, at, range, resolved: 0, extents };
+                let task = StatusTask { tag, replica_no, at, range, resolved: 0, extents };
                 let task = self.statuses.tasks.insert(task);
                 self.resolve_status(task);
             }
@@ -66,19 +69,19 @@ impl StatusReader<'_> {
             let block = BlockNo::new(task.range.start.get() + task.resolved);
             let first = block.index_in_slot();
             let count = (SLOT_BLOCKS - first).min((task.range.count - task.resolved) as usize);
-            let Some(held) = self.held_blocks(task.volume, task.at, block.slot()) else {
-                if self.replicas.get(task.volume).is_none() {
+            let Some(held) = self.held_blocks(task.replica_no, task.at, block.slot()) else {
+                if self.replicas.get(task.replica_no).is_none() {
                     let result = Err(Refusal::Unknown.into());
                     self.out.emit(Event::Status { tag: task.tag, result });
                     return;
                 }
-                let at = task.volume;
+                let replica_no = task.replica_no;
                 // A slab reuses the key that was freed last.
                 let again = self.statuses.tasks.insert(task);
                 assert_eq!(again, number, "a reinserted task keeps its slab key");
                 return self.storage.wait_for_leaf(
                     self.replicas,
-                    at,
+                    replica_no,
                     block.slot(),
                     Waiter::Status(number),
                 );
@@ -93,24 +96,24 @@ impl StatusReader<'_> {
 
     /// Returns the blocks of a slot that hold data, or `None` if its map leaf is not cached or the
     /// replica has been removed.
-    fn held_blocks(&mut self, at: VolIx, lsn: Lsn, slot: SlotNo) -> Option<BlockMask> {
-        let volume = self.replicas.get(at)?;
-        let seen = lsn.max(volume.log.floor());
+    fn held_blocks(&mut self, replica_no: ReplicaNo, lsn: Lsn, slot: SlotNo) -> Option<BlockMask> {
+        let replica = self.replicas.get(replica_no)?;
+        let seen = lsn.max(replica.log.floor());
         let (mut wanted, mut held) = (BlockMask::MAX, 0);
-        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+        for (lsn, covers) in self.replicas.chain(replica, slot, seen) {
             let take = wanted & covers;
             if take == 0 {
                 continue;
             }
             wanted &= !take;
-            if volume.log.record(lsn).is_some_and(|record| record.op.stores_data()) {
+            if replica.log.record(lsn).is_some_and(|record| record.op.stores_data()) {
                 held |= take;
             }
         }
         if wanted == 0 {
             return Some(held);
         }
-        match self.storage.store.lookup(volume.id, slot) {
+        match self.storage.store.lookup(replica.volume, slot) {
             MapLookup::Miss => None,
             MapLookup::Absent => Some(held),
             MapLookup::Record(map) => Some(held | (map.mask & wanted)),
@@ -119,7 +122,7 @@ impl StatusReader<'_> {
 
     pub(crate) fn fail_status(&mut self, number: usize, slot: SlotNo, error: Option<DiskError>) {
         let Some(task) = self.statuses.tasks.try_remove(number) else { return };
-        let gone = self.replicas.get(task.volume).is_none();
+        let gone = self.replicas.get(task.replica_no).is_none();
         let error = match error {
             Some(error) => error.into(),
             None if gone => Refusal::Unknown.into(),

@@ -2,10 +2,9 @@
 //! digests.
 
 use crate::disk_store::{
+    read::copy_run::{CopyRun, add_block},
     read::find::{BlockLocator, bits},
-    rebuild::copy::{CopyRun, add_block},
-    record::LogOp,
-    replica::VolIx,
+    state::{record::LogOp, replica::ReplicaNo},
 };
 use crate::store::{MapId, MapLookup, MapRecord, PhysSlot};
 use holdfast_io::FileId;
@@ -140,19 +139,19 @@ impl BlockLocator<'_> {
     /// Locates each block of the slot as of `seen`, which must be durable and not below the floor.
     pub(crate) fn view_slot(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         seen: Lsn,
         slot: SlotNo,
     ) -> Result<Option<SlotView>, ViewError> {
-        let Some(volume) = self.replicas.get(at) else { return Err(ViewError::Gone) };
-        let map = match self.store.lookup(volume.id, slot) {
+        let Some(replica) = self.replicas.get(replica_no) else { return Err(ViewError::Gone) };
+        let map = match self.store.lookup(replica.volume, slot) {
             MapLookup::Miss => return Err(ViewError::Miss),
             MapLookup::Absent => None,
             MapLookup::Record(map) => Some(map),
         };
         let mut view = SlotView::empty();
         let mut wanted = BlockMask::MAX;
-        for (lsn, covers) in self.replicas.chain(volume, slot, seen) {
+        for (lsn, covers) in self.replicas.chain(replica, slot, seen) {
             // A slot fetched by catch-up already includes the records at or below its LSN.
             if map.is_some_and(|map| lsn <= map.lsn) {
                 break;
@@ -160,7 +159,7 @@ impl BlockLocator<'_> {
             view.lsn = view.lsn.max(lsn);
             let take = wanted & covers;
             wanted &= !take;
-            let Some(record) = volume.log.record(lsn) else {
+            let Some(record) = replica.log.record(lsn) else {
                 unreachable!("the index refers only to records in the log")
             };
             for i in (0..SLOT_BLOCKS).filter(|i| take & (1 << i) != 0) {
@@ -189,10 +188,10 @@ impl BlockLocator<'_> {
             }
         }
         if let Some(map) = map {
-            self.add_mapped(&mut view, volume.id.into(), slot, &map, wanted);
+            self.add_mapped(&mut view, replica.volume.into(), slot, &map, wanted);
         }
-        if volume.encrypted {
-            let auths = self.slot_auth(at, seen, slot);
+        if replica.encrypted {
+            let auths = self.slot_auth(replica_no, seen, slot);
             view.auth = bits(view.mask).map(|i| auths[i]).collect();
         }
         Ok((view.lsn > Lsn::ZERO).then_some(view))

@@ -7,28 +7,26 @@
 
 use crate::disk_store::{
     Event, ReadError, Tag,
-    health::DiskStoreHealth,
-    output::OutputQueues,
+    api::COPY_BYTES_MAX,
+    read::copy_run::{CopyCrcMismatch, CopyRun},
     read::find::BlockLocator,
-    read::waiters::Waiter,
     rebuild::digest::DigestTask,
     rebuild::source::{RecordsTask, SlotsTask},
-    replica::VolIx,
-    replicas::ReplicaTable,
     sharing::background::{BackgroundPacer, Grant},
-    storage::Storage,
+    state::{
+        health::DiskStoreHealth, output::OutputQueues, replica::ReplicaNo, replicas::ReplicaTable,
+        storage::Storage, waiters::Waiter,
+    },
     token::{IoPurpose, token},
 };
 use crate::store::MapId;
-use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
+use holdfast_io::{Buf, DiskError, Op, OpResult};
 use holdfast_types::{BLOCK_BYTES, SlotNo, block_crc};
 use holdfast_wal::Ring;
-use holdfast_wire::{BlockCrcs, Refusal};
+use holdfast_wire::Refusal;
 use slab::Slab;
 use std::collections::VecDeque;
 
-/// Maximum payload of one reply. A single record may exceed it.
-pub(crate) const COPY_BYTES_MAX: usize = 4 << 20;
 /// A digest of a head is paced only for this long, because its hold keeps the log from being applied.
 const HELD_PACING_MS: u64 = 1000;
 /// Maximum number of requests in progress, which bounds their payload to 64 MiB.
@@ -42,7 +40,7 @@ const COPY_RETRIES_MAX: u8 = 16;
 #[derive(Debug)]
 struct CopyTask {
     tag: Tag,
-    volume: VolIx,
+    replica_no: ReplicaNo,
     what: CopyKind,
     began_ms: u64,
     /// When the current batch may start, and its size.
@@ -61,47 +59,6 @@ pub(crate) enum CopyKind {
     Slots(SlotsTask),
     Digest(DigestTask),
     Records(RecordsTask),
-}
-
-/// Consecutive blocks of one item (a slot or a record) that are contiguous on disk.
-#[derive(Debug)]
-pub(crate) struct CopyRun {
-    /// Number of the item in the answer.
-    pub(crate) item: u32,
-    /// The first block.
-    block: u64,
-    file: FileId,
-    offset: u64,
-    pub(crate) crcs: BlockCrcs,
-    pub(crate) data: Option<Buf>,
-    bad: Option<CopyCrcMismatch>,
-}
-
-impl CopyRun {
-    fn new(item: u32, block: u64, (file, offset): (FileId, u64), crc: u32) -> Self {
-        let crcs = BlockCrcs::from_iter([crc]);
-        Self { item, block, file, offset, crcs, data: None, bad: None }
-    }
-
-    /// Extends the run with a block if it is next both in the volume and on the device.
-    fn continues(&mut self, item: u32, block: u64, location: (FileId, u64), crc: u32) -> bool {
-        let blocks = self.crcs.len() as u64;
-        let next = (self.file, self.offset + blocks * BLOCK_BYTES as u64);
-        let fits = self.item == item && self.block + blocks == block && next == location;
-        if fits {
-            self.crcs.push(crc);
-        }
-        fits
-    }
-}
-
-/// A block that did not match its checksum.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct CopyCrcMismatch {
-    block: u64,
-    file: FileId,
-    offset: u64,
-    crc: u32,
 }
 
 /// All catch-up and digest reads in progress on one disk.
@@ -128,19 +85,6 @@ impl Copies {
     }
 }
 
-/// Adds a block to the read list, extending the last run if possible.
-pub(crate) fn add_block(
-    runs: &mut Vec<CopyRun>,
-    item: u32,
-    block: u64,
-    location: (FileId, u64),
-    crc: u32,
-) {
-    if !runs.last_mut().is_some_and(|last| last.continues(item, block, location, crc)) {
-        runs.push(CopyRun::new(item, block, location, crc));
-    }
-}
-
 /// Serves the requests that need disk reads. The lookups are in `source` and `digest`.
 pub(crate) struct Copier<'a> {
     pub(crate) copies: &'a mut Copies,
@@ -158,13 +102,13 @@ impl Copier<'_> {
     }
 
     /// Starts serving a request, or rejects it if too many are in progress.
-    pub(crate) fn start_copy(&mut self, tag: Tag, volume: VolIx, what: CopyKind) {
+    pub(crate) fn start_copy(&mut self, tag: Tag, replica_no: ReplicaNo, what: CopyKind) {
         if self.copies.tasks.len() >= COPY_TASKS_MAX {
             return self.out.emit(what.answer_error(tag, Refusal::Full.into()));
         }
         let number = self.copies.tasks.insert(CopyTask {
             tag,
-            volume,
+            replica_no,
             what,
             began_ms: self.pacer.now_ms(),
             grant: Grant::default(),
@@ -208,14 +152,16 @@ impl Copier<'_> {
     /// Looks up and reads the next blocks. Suspends if a map leaf must be loaded.
     pub(crate) fn resume_copy(&mut self, number: usize) {
         let Some(mut task) = self.copies.tasks.try_remove(number) else { return };
-        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+        if self.replicas.get(task.replica_no).is_none_or(|replica| replica.closing) {
             return self.out.emit(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
-        let (at, runs) = (task.volume, &mut task.runs);
+        let (replica_no, runs) = (task.replica_no, &mut task.runs);
         let looked = match &mut task.what {
-            CopyKind::Slots(slots) => self.look_up_slots(at, slots, runs, task.grant.bytes),
-            CopyKind::Digest(digest) => self.look_up_digest(at, digest, runs, task.grant.bytes),
-            CopyKind::Records(records) => Ok(self.look_up_records(at, records, runs)),
+            CopyKind::Slots(slots) => self.look_up_slots(replica_no, slots, runs, task.grant.bytes),
+            CopyKind::Digest(digest) => {
+                self.look_up_digest(replica_no, digest, runs, task.grant.bytes)
+            }
+            CopyKind::Records(records) => Ok(self.look_up_records(replica_no, records, runs)),
         };
         let missing = match looked {
             Ok(missing) => missing,
@@ -230,7 +176,12 @@ impl Copier<'_> {
         match missing {
             Some(slot) => match map {
                 Some(map) => self.storage.wait_for_map_leaf(map, slot, Waiter::Copy(number)),
-                None => self.storage.wait_for_leaf(self.replicas, at, slot, Waiter::Copy(number)),
+                None => self.storage.wait_for_leaf(
+                    self.replicas,
+                    replica_no,
+                    slot,
+                    Waiter::Copy(number),
+                ),
             },
             None if waiting == 0 => self.copy_is_read(number),
             None => {
@@ -297,7 +248,7 @@ impl Copier<'_> {
         if let Some(error) = task.error {
             return self.out.emit(task.what.answer_error(task.tag, error));
         }
-        if self.replicas.get(task.volume).is_none_or(|volume| volume.closing) {
+        if self.replicas.get(task.replica_no).is_none_or(|replica| replica.closing) {
             return self.out.emit(task.what.answer_error(task.tag, Refusal::Unknown.into()));
         }
         if bad.is_empty() {
@@ -323,10 +274,10 @@ impl Copier<'_> {
     /// Handles a mismatch in a record that is applied or being applied, and so may have been
     /// overwritten legitimately. Returns whether the reply was cut short before that record.
     fn truncate_if_applied(&self, task: &mut CopyTask) -> bool {
-        let Some(volume) = self.replicas.get(task.volume) else { return false };
+        let Some(replica) = self.replicas.get(task.replica_no) else { return false };
         let CopyKind::Records(records) = &mut task.what else { return false };
         let bad = task.runs.iter().find(|run| run.bad.is_some());
-        bad.is_some_and(|bad| records.truncate_if_applied(bad.item, volume.log.floor()))
+        bad.is_some_and(|bad| records.truncate_if_applied(bad.item, replica.log.floor()))
     }
 
     fn answer_copy(&mut self, task: &mut CopyTask) -> Option<Event> {
@@ -338,7 +289,7 @@ impl Copier<'_> {
                 Some(Event::SourceSlots { tag, result: Ok((copies, next, slots.newest)) })
             }
             CopyKind::Records(records) => {
-                let settled = self.replicas.get(task.volume)?.log.settled();
+                let settled = self.replicas.get(task.replica_no)?.log.settled();
                 let (records, prev_epoch) = records.take_answer(&self.out.pool, runs);
                 Some(Event::SourceRecords { tag, result: Ok((records, prev_epoch, settled)) })
             }
@@ -359,7 +310,7 @@ impl Copier<'_> {
             return self.resume_copy(number);
         }
         let Some(task) = self.copies.tasks.try_remove(number) else { return };
-        let gone = self.replicas.get(task.volume).is_none();
+        let gone = self.replicas.get(task.replica_no).is_none();
         let error = match error {
             Some(error) => error.into(),
             None if gone => Refusal::Unknown.into(),

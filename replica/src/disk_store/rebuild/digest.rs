@@ -3,11 +3,12 @@
 
 use crate::disk_store::{
     ReadError, Tag,
+    api::{DIGEST_SLOTS_MAX, SlotDigest},
+    read::copy_run::CopyRun,
     read::view::{SlotItem, ViewError},
-    rebuild::calls::{DIGEST_SLOTS_MAX, SlotDigest},
-    rebuild::copy::{Copier, CopyKind, CopyRun},
+    rebuild::copy::{Copier, CopyKind},
     rebuild::source::bytes_of,
-    replica::{Replica, VolIx},
+    state::replica::{Replica, ReplicaNo},
 };
 use crate::store::MapId;
 use holdfast_types::{BLOCK_BYTES, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, SnapshotId};
@@ -48,9 +49,9 @@ impl DigestTask {
         }
     }
 
-    pub(crate) fn of_head(volume: &Replica, at: Lsn, from: SlotNo, count: u64) -> Self {
+    pub(crate) fn of_head(replica: &Replica, at: Lsn, from: SlotNo, count: u64) -> Self {
         let mut task = Self::new(at, from, count);
-        let slots = volume.index.slots().map(|(slot, _)| slot);
+        let slots = replica.index.slots().map(|(slot, _)| slot);
         task.indexed = slots.filter(|slot| (task.from..task.end).contains(&slot.get())).collect();
         task.indexed.sort_unstable();
         task
@@ -91,23 +92,25 @@ impl DigestTask {
 }
 
 impl Copier<'_> {
-    pub(crate) fn start_digest(&mut self, tag: Tag, volume: VolIx, task: DigestTask) {
-        self.start_copy(tag, volume, CopyKind::Digest(task));
+    pub(crate) fn start_digest(&mut self, tag: Tag, replica_no: ReplicaNo, task: DigestTask) {
+        self.start_copy(tag, replica_no, CopyKind::Digest(task));
     }
 
     /// Looks up the next batch. Returns a slot if its map leaf must be loaded first.
     pub(crate) fn look_up_digest(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         task: &mut DigestTask,
         runs: &mut Vec<CopyRun>,
         bytes_max: usize,
     ) -> Result<Option<SlotNo>, ReadError> {
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
-        let (id, log) = (volume.id, &volume.log);
+        let Some(replica) = self.replicas.get(replica_no) else {
+            return Err(Refusal::Unknown.into());
+        };
+        let (id, log) = (replica.volume, &replica.log);
         let behind = log.settled_and_durable() < task.at
-            || !volume.is_exact_at(task.at)
-            || volume.snapshot_ops.reverts_upto(task.at);
+            || !replica.is_exact_at(task.at)
+            || replica.snapshot_ops.reverts_upto(task.at);
         let map = match task.snapshot {
             Some(snapshot) if self.storage.store.is_listed(id, snapshot) => MapId::Frozen(snapshot),
             Some(_) => return Err(Refusal::NoSnapshot.into()),
@@ -115,7 +118,7 @@ impl Copier<'_> {
                 return Err(ReadError::Overwritten { applied: log.floor() });
             }
             None if behind => {
-                return Err(Refusal::Behind { wanted: task.at.max(volume.fetched) }.into());
+                return Err(Refusal::Behind { wanted: task.at.max(replica.fetched) }.into());
             }
             None => MapId::Head(id),
         };
@@ -136,7 +139,7 @@ impl Copier<'_> {
             task.next = slot.get();
             let view = match task.snapshot {
                 Some(snapshot) => self.finder().view_frozen(snapshot, slot),
-                None => self.finder().view_slot(at, task.at, slot),
+                None => self.finder().view_slot(replica_no, task.at, slot),
             };
             match view {
                 Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),

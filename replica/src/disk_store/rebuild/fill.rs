@@ -14,20 +14,22 @@
 
 use crate::disk_store::{
     Event, ReadError, Tag,
-    apply::pass::{ApplyPass, ApplyPhase},
-    clock::TickClock,
-    health::DiskStoreHealth,
-    output::OutputQueues,
-    read::waiters::Waiter,
-    rebuild::calls::FillError,
+    api::FillError,
     rebuild::jump::Jumps,
     rebuild::pass::{FillTarget, Passes},
     rebuild::patch::{KeptBlocks, base_of},
     rebuild::slot_copy::{auth_of, blocks_in, fault_of, record_of},
-    replica::VolIx,
-    replicas::ReplicaTable,
     sharing::background::{BackgroundPacer, Grant},
-    storage::{RESERVE_CHECKPOINTS, Storage},
+    state::{
+        apply_phase::ApplyPhase,
+        clock::TickClock,
+        health::DiskStoreHealth,
+        output::OutputQueues,
+        replica::ReplicaNo,
+        replicas::ReplicaTable,
+        storage::{RESERVE_CHECKPOINTS, Storage},
+        waiters::Waiter,
+    },
 };
 use crate::store::{MapId, MapLookup, PhysSlot, Redirects};
 use holdfast_io::DiskError;
@@ -50,7 +52,7 @@ const IN_FLIGHT_MAX: u32 = 256;
 #[derive(Debug)]
 pub(super) struct FillTask {
     tag: Tag,
-    pub(super) volume: VolIx,
+    pub(super) replica_no: ReplicaNo,
     target: FillTarget,
     /// The source's applied LSN.
     pub(super) applied: Lsn,
@@ -116,13 +118,14 @@ impl Fills {
     }
 
     /// Whether a call for this volume is in progress.
-    pub(crate) fn is_filling(&self, at: VolIx) -> bool {
-        self.tasks.iter().any(|(_, task)| task.volume == at)
+    pub(crate) fn is_filling(&self, replica_no: ReplicaNo) -> bool {
+        self.tasks.iter().any(|(_, task)| task.replica_no == replica_no)
     }
 
     /// Whether a call of this volume has patches.
-    pub(crate) fn is_patching(&self, at: VolIx) -> bool {
-        !self.is_empty() && self.tasks.iter().any(|(_, task)| task.volume == at && task.has_patches)
+    pub(crate) fn is_patching(&self, replica_no: ReplicaNo) -> bool {
+        !self.is_empty()
+            && self.tasks.iter().any(|(_, task)| task.replica_no == replica_no && task.has_patches)
     }
 
     /// Whether a mapped slot is being overwritten. No checkpoint may begin then, because it could
@@ -167,37 +170,39 @@ pub(crate) struct FillHandler<'a> {
     pub(crate) clock: &'a mut TickClock,
     pub(crate) pacer: &'a mut BackgroundPacer,
     pub(crate) out: &'a mut OutputQueues,
-    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) apply_phase: ApplyPhase,
+    /// Whether the apply pass may write slots that have no records.
+    pub(crate) is_folding: bool,
     pub(crate) health: &'a DiskStoreHealth,
 }
 
 impl FillHandler<'_> {
     pub(crate) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
         let has_patches = slots.iter().any(|copy| copy.kept != 0);
-        let taken = self.may_fill(id).and_then(|at| {
-            self.check_exclusive(at, has_patches)?;
-            self.note_fetching(at)?;
+        let taken = self.may_fill(id).and_then(|replica_no| {
+            self.check_exclusive(replica_no, has_patches)?;
+            self.note_fetching(replica_no)?;
             match slots
                 .iter()
-                .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(at)))
+                .find_map(|slot| fault_of(slot, applied, self.replicas.is_encrypted(replica_no)))
             {
                 Some(fault) => Err(FillError::Malformed(fault)),
                 None if slots.len() > FILL_SLOTS_MAX => {
                     Err(FillError::Malformed("more slots than fit in one reply"))
                 }
                 None if self.fills.tasks.len() >= FILLS_MAX => Err(Refusal::Full.into()),
-                None => Ok((at, self.target_of(at, applied)?)),
+                None => Ok((replica_no, self.target_of(replica_no, applied)?)),
             }
         });
-        let (volume, target) = match taken {
+        let (replica_no, target) = match taken {
             Err(error) => {
                 return self.out.emit(Event::Filled { tag, result: Err(error) });
             }
-            Ok(volume) => volume,
+            Ok(taken) => taken,
         };
         let task = FillTask {
             tag,
-            volume,
+            replica_no,
             target,
             applied,
             plans: Vec::with_capacity(slots.len()),
@@ -219,16 +224,16 @@ impl FillHandler<'_> {
     }
 
     /// The replica of a volume, if it can be a sink.
-    pub(crate) fn may_fill(&self, id: VolumeId) -> Result<VolIx, FillError> {
-        let at = self.replicas.find_trusted(self.health, id)?;
+    pub(crate) fn may_fill(&self, id: VolumeId) -> Result<ReplicaNo, FillError> {
+        let replica_no = self.replicas.find_trusted(self.health, id)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
         // Reject further slots, which could be newer than the LSN that the log is about to jump to.
-        if self.jumps.is_jumping(at) {
+        if self.jumps.is_jumping(replica_no) {
             return Err(FillError::Malformed("more slots after the end of the transfer"));
         }
-        Ok(at)
+        Ok(replica_no)
     }
 
     /// Advances every call that can make progress. `checkpointed` means that a checkpoint just
@@ -244,9 +249,9 @@ impl FillHandler<'_> {
             // checkpoint. Since then, only this call could have raised it.
             if checkpointed
                 && task.has_patches
-                && let Some(volume) = self.replicas.get_mut(task.volume)
+                && let Some(replica) = self.replicas.get_mut(task.replica_no)
             {
-                volume.fetched_stored = volume.fetched;
+                replica.fetched_stored = replica.fetched;
             }
             if !task.on_leaf {
                 self.advance_fill(number);
@@ -290,12 +295,12 @@ impl FillHandler<'_> {
     fn advance_fill(&mut self, number: usize) {
         let Some(mut task) = self.fills.tasks.try_remove(number) else { return };
         if task.failed.is_none() {
-            let gone = self.replicas.get(task.volume).is_none_or(|volume| volume.closing);
+            let gone = self.replicas.get(task.replica_no).is_none_or(|replica| replica.closing);
             if gone {
                 task.failed = Some(Refusal::Unknown.into());
             } else if self.health.has_failed() {
                 task.failed = Some(Refusal::DiskFailed.into());
-            } else if self.target_of(task.volume, task.applied).ok() != Some(task.target) {
+            } else if self.target_of(task.replica_no, task.applied).ok() != Some(task.target) {
                 task.failed = Some(Refusal::Full.into());
             }
         }
@@ -353,7 +358,7 @@ impl FillHandler<'_> {
     /// Allocates physical slots and starts writing to them. Returns a slot if its map leaf must be
     /// loaded first.
     fn allocate_slots(&mut self, number: usize, task: &mut FillTask) -> Option<SlotNo> {
-        if self.apply_pass.is_folding() {
+        if self.is_folding {
             return None;
         }
         task.is_short = false;
@@ -410,7 +415,7 @@ impl FillHandler<'_> {
             let Some(plan) = plan.or(task.is_incomplete.then_some(SlotFillPlan::Keep)) else {
                 // Finish the slots that are already planned first, which frees those they replace.
                 if task.mapped == task.plans.len() {
-                    let applying = self.apply_pass.is_under_way(self.replicas);
+                    let applying = self.apply_phase.is_under_way(self.replicas);
                     task.is_short =
                         self.storage.may_free_space(self.health, applying, task.checkpoints);
                     if !task.is_short {
@@ -442,7 +447,8 @@ impl FillHandler<'_> {
     fn next_grant(&mut self, task: &FillTask) -> Grant {
         let blocks: usize = task.slots[task.plans.len()..].iter().map(|it| it.crcs.len()).sum();
         let bytes = (blocks * BLOCK_BYTES).max(SLOT_BYTES);
-        let is_new = self.replicas.get(task.volume).is_some_and(|it| it.log.applied() == Lsn::ZERO);
+        let is_new =
+            self.replicas.get(task.replica_no).is_some_and(|it| it.log.applied() == Lsn::ZERO);
         match is_new || matches!(task.target.map, MapId::Frozen(_)) {
             true => self.pacer.grant(bytes),
             false => Grant { start_ms: 0, bytes },
@@ -453,7 +459,7 @@ impl FillHandler<'_> {
     fn map_written_slots(&mut self, task: &mut FillTask) -> Option<SlotNo> {
         while let Some(plan) = task.plans.get(task.mapped).copied() {
             let copy = &task.slots[task.mapped];
-            let phase = self.apply_pass.phase();
+            let phase = self.apply_phase;
             if matches!(phase, ApplyPhase::Applying | ApplyPhase::Checkpoint) {
                 return None;
             }
@@ -465,7 +471,7 @@ impl FillHandler<'_> {
                 }
                 return None;
             }
-            let (volume, map) = (self.replicas.get_mut(task.volume)?, task.target.map);
+            let (replica, map) = (self.replicas.get_mut(task.replica_no)?, task.target.map);
             let phys = match plan {
                 SlotFillPlan::Keep => {
                     task.mapped += 1;
@@ -505,19 +511,19 @@ impl FillHandler<'_> {
                 added.entries().for_each(|(i, redirect)| record.redirects.insert(i, redirect));
             }
             self.storage.store.update(map, copy.slot, Some(record));
-            if volume.encrypted && !mutant::active(Mutant::StampsNotFetched) {
+            if replica.encrypted && !mutant::active(Mutant::StampsNotFetched) {
                 let auth = auth_of(copy, self.storage.store.auth(map, copy.slot));
                 self.storage.store.set_auth(map, copy.slot, &auth);
             }
             self.fills.unsaved = true;
-            if volume.pass.note_staged(task.applied) {
+            if replica.pass.note_staged(task.applied) {
                 continue;
             }
             // The fetched LSN must become durable no later than the slot.
-            volume.raise_fetched(task.applied, &mut self.storage.store);
-            let (at, slot) = (task.volume, copy.slot);
+            replica.raise_fetched(task.applied, &mut self.storage.store);
+            let (replica_no, slot) = (task.replica_no, copy.slot);
             let has_phys = matches!(plan, SlotFillPlan::Move(_) | SlotFillPlan::Patch(_));
-            self.storage.space.settle(self.replicas, at, slot, has_phys);
+            self.storage.space.settle(self.replicas, replica_no, slot, has_phys);
         }
         None
     }

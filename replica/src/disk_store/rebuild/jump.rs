@@ -8,14 +8,17 @@
 
 use crate::disk_store::{
     Event, Tag,
-    health::DiskStoreHealth,
-    log::{EPOCHS_KEPT, Jump, LogTransition, VolumeLog},
-    output::OutputQueues,
-    rebuild::calls::FillError,
+    api::FillError,
     rebuild::fill::FillHandler,
-    rebuild::pass::{SinkPass, adopt_source_state},
-    replica::VolIx,
-    replicas::ReplicaTable,
+    rebuild::pass::adopt_source_state,
+    state::{
+        health::DiskStoreHealth,
+        log::{EPOCHS_KEPT, Jump, LogTransition, ReplicaLog},
+        output::OutputQueues,
+        replica::ReplicaNo,
+        replicas::ReplicaTable,
+        sink::SinkPass,
+    },
 };
 use crate::store::{MAP_SLOTS_MAX, SlotStore};
 use holdfast_types::{Epoch, Lsn, SLOT_BLOCKS, VolumeId};
@@ -30,7 +33,7 @@ pub(crate) const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 #[derive(Debug)]
 struct PendingJump {
     tag: Tag,
-    volume: VolIx,
+    replica_no: ReplicaNo,
     to: SourceState,
     /// The pass that filled the head, until the jump is staged.
     pass: SinkPass,
@@ -49,13 +52,13 @@ impl Jumps {
         self.pending.is_empty()
     }
 
-    pub(crate) fn add(&mut self, tag: Tag, volume: VolIx, to: SourceState, pass: SinkPass) {
-        self.pending.push(PendingJump { tag, volume, to, pass, staged: false });
+    pub(crate) fn add(&mut self, tag: Tag, replica_no: ReplicaNo, to: SourceState, pass: SinkPass) {
+        self.pending.push(PendingJump { tag, replica_no, to, pass, staged: false });
     }
 
     /// Whether the volume has a pending jump.
-    pub(crate) fn is_jumping(&self, at: VolIx) -> bool {
-        self.pending.iter().any(|jump| jump.volume == at)
+    pub(crate) fn is_jumping(&self, replica_no: ReplicaNo) -> bool {
+        self.pending.iter().any(|jump| jump.replica_no == replica_no)
     }
 
     /// Whether any jump needs a checkpoint.
@@ -66,10 +69,10 @@ impl Jumps {
     /// Stages the pending jumps in the store for the next checkpoint.
     pub(crate) fn stage(&mut self, replicas: &mut ReplicaTable, store: &mut SlotStore) {
         for jump in &mut self.pending {
-            let volume = replicas.get_mut(jump.volume);
-            let Some(volume) = volume.filter(|volume| !volume.closing) else { continue };
-            adopt_source_state(volume, &jump.to, std::mem::take(&mut jump.pass), store);
-            let Some(state) = store.volume_mut(volume.id) else { continue };
+            let replica = replicas.get_mut(jump.replica_no);
+            let Some(replica) = replica.filter(|replica| !replica.closing) else { continue };
+            adopt_source_state(replica, &jump.to, std::mem::take(&mut jump.pass), store);
+            let Some(state) = store.volume_mut(replica.volume) else { continue };
             let SourceState { applied, applied_epoch, blocks, .. } = jump.to;
             (state.applied, state.applied_epoch) = (applied, applied_epoch);
             state.blocks = state.blocks.max(blocks);
@@ -84,15 +87,15 @@ impl Jumps {
     pub(crate) fn finish(&mut self, replicas: &mut ReplicaTable, out: &mut OutputQueues) {
         let (staged, rest) = self.pending.drain(..).partition(|jump| jump.staged);
         self.pending = rest;
-        for PendingJump { tag, volume, to, .. } in staged {
-            let Some(volume) = replicas.get_mut(volume) else {
+        for PendingJump { tag, replica_no, to, .. } in staged {
+            let Some(replica) = replicas.get_mut(replica_no) else {
                 let result = Err(Refusal::Unknown.into());
                 out.emit(Event::FillDone { tag, result });
                 continue;
             };
             let SourceState { applied, applied_epoch, mut epochs, blocks, .. } = to;
             epochs.drain(..epochs.len().saturating_sub(EPOCHS_KEPT));
-            volume.log.step(LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }));
+            replica.log.step(LogTransition::Jump(Jump { applied, applied_epoch, epochs, blocks }));
             out.emit(Event::FillDone { tag, result: Ok(()) });
         }
     }
@@ -110,7 +113,7 @@ impl Jumps {
                 out.emit(Event::FillDone { tag: jump.tag, result });
             }
         }
-        let gone = |jump: &PendingJump| replicas.get(jump.volume).is_none() && !jump.staged;
+        let gone = |jump: &PendingJump| replicas.get(jump.replica_no).is_none() && !jump.staged;
         for jump in self.pending.extract_if(.., |jump| gone(jump)) {
             let result = Err(Refusal::Unknown.into());
             out.emit(Event::FillDone { tag: jump.tag, result });
@@ -121,14 +124,16 @@ impl Jumps {
 impl FillHandler<'_> {
     pub(crate) fn take_fill_done(&mut self, tag: Tag, id: VolumeId, opened: SourceState) {
         let result = match self.try_fill_done(id, &opened) {
-            Ok(Some(at)) => {
+            Ok(Some(replica_no)) => {
                 self.clock.note_activity();
-                let Some(volume) = self.replicas.get_mut(at) else {
+                let Some(replica) = self.replicas.get_mut(replica_no) else {
                     unreachable!("the replica was validated above")
                 };
-                return match volume.pass.is_of_frozen_map() {
-                    true => self.freeze_later(tag, at),
-                    false => self.jumps.add(tag, at, opened, std::mem::take(&mut volume.pass)),
+                return match replica.pass.is_of_frozen_map() {
+                    true => self.freeze_later(tag, replica_no),
+                    false => {
+                        self.jumps.add(tag, replica_no, opened, std::mem::take(&mut replica.pass))
+                    }
                 };
             }
             Ok(None) => Ok(()),
@@ -142,11 +147,13 @@ impl FillHandler<'_> {
         &self,
         id: VolumeId,
         opened: &SourceState,
-    ) -> Result<Option<VolIx>, FillError> {
-        let at = self.may_fill(id)?;
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown.into()) };
-        let log = &volume.log;
-        if self.fills.is_filling(at) {
+    ) -> Result<Option<ReplicaNo>, FillError> {
+        let replica_no = self.may_fill(id)?;
+        let Some(replica) = self.replicas.get(replica_no) else {
+            return Err(Refusal::Unknown.into());
+        };
+        let log = &replica.log;
+        if self.fills.is_filling(replica_no) {
             return Err(FillError::Malformed("the transfer ended before all slots were received"));
         }
         if log.last() != log.applied() {
@@ -155,21 +162,21 @@ impl FillHandler<'_> {
         if opened.applied <= log.applied() {
             return Ok(None);
         }
-        if opened.applied < volume.skips_to {
+        if opened.applied < replica.skips_to {
             return Err(log.mismatch().into());
         }
-        if !volume.pass.is_for(opened) {
+        if !replica.pass.is_for(opened) {
             return Err(Refusal::Full.into());
         }
         match fault_of(opened, log) {
             Some(fault) => Err(FillError::Malformed(fault)),
-            None => Ok(Some(at)),
+            None => Ok(Some(replica_no)),
         }
     }
 }
 
 /// Validates the state that a source reported, and describes the problem if there is one.
-fn fault_of(opened: &SourceState, log: &VolumeLog) -> Option<&'static str> {
+fn fault_of(opened: &SourceState, log: &ReplicaLog) -> Option<&'static str> {
     let SourceState { applied, applied_epoch, epochs, blocks, .. } = opened;
     let ascending = epochs
         .windows(2)

@@ -4,10 +4,10 @@
 //! it. The head is therefore frozen as a hidden map, and only the rest of the snapshot is fetched.
 
 use crate::disk_store::{
-    rebuild::calls::FillError,
+    api::FillError,
     rebuild::fill::FillHandler,
     rebuild::plan::Planner,
-    replica::{Replica, VolIx},
+    state::replica::{Replica, ReplicaNo},
 };
 use crate::store::SlotStore;
 use holdfast_types::SnapshotId;
@@ -22,42 +22,42 @@ impl FillHandler<'_> {
     /// Fails while that replica is changing, because it is about to fetch the snapshot itself.
     pub(super) fn share_origin(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         opened: &SourceState,
     ) -> Result<(), FillError> {
-        let Some(clone) = self.replicas.get(at) else { return Ok(()) };
+        let Some(clone) = self.replicas.get(replica_no) else { return Ok(()) };
         let planner = Planner::new(clone, opened, &self.storage.store);
         let plan = planner.plan();
         let found = planner.branches(plan.frozen).find_map(|branch| {
-            let number = self.replicas.find_trusted(self.health, branch.volume).ok()?;
-            let origin = self.replicas.get(number)?;
-            let is_base = number != at
+            let origin_no = self.replicas.find_trusted(self.health, branch.volume).ok()?;
+            let origin = self.replicas.get(origin_no)?;
+            let is_base = origin_no != replica_no
                 && (origin.history, origin.encrypted) == (branch.history, clone.encrypted)
-                && origin.log.applied() > plan.above.max(self.storage.store.since(origin.id))
-                && origin.log.applied() != self.storage.store.parent_lsn(origin.id)
+                && origin.log.applied() > plan.above.max(self.storage.store.since(origin.volume))
+                && origin.log.applied() != self.storage.store.parent_lsn(origin.volume)
                 && branch.contains(origin.log.applied())
                 && plan.frozen.is_none_or(|map| origin.log.applied() < map.lsn);
-            is_base.then_some((number, origin))
+            is_base.then_some((origin_no, origin))
         });
-        let Some((number, origin)) = found else { return Ok(()) };
+        let Some((origin_no, origin)) = found else { return Ok(()) };
         let store = &self.storage.store;
         // Records and grants rely on overwriting the head's slots, so there must be none.
         let is_still = origin.log.last() == origin.log.applied()
             && origin.complete_at() <= origin.log.applied()
             && origin.index.slots().next().is_none()
-            && !self.fills.is_filling(number)
-            && !self.jumps.is_jumping(number)
-            && store.is_stored(origin.id)
-            && store.parent_lsn(origin.id) < origin.log.applied()
-            && store.volume(origin.id).is_some_and(|it| it.applied == origin.log.applied());
-        let pages = store.page_count(origin.id);
+            && !self.fills.is_filling(origin_no)
+            && !self.jumps.is_jumping(origin_no)
+            && store.is_stored(origin.volume)
+            && store.parent_lsn(origin.volume) < origin.log.applied()
+            && store.volume(origin.volume).is_some_and(|it| it.applied == origin.log.applied());
+        let pages = store.page_count(origin.volume);
         if is_still && self.storage.has_space_to_share(pages) {
             freeze_hidden(origin, &mut self.storage.store);
             return if self.storage.store.can_add_map() { Ok(()) } else { Err(FillError::Full) };
         }
         let fetched_ms = origin.sink_times.fetched_ms.map_or(0, |(_, latest)| latest);
         let now_ms = self.clock.now_ms();
-        let Some(clone) = self.replicas.get_mut(at) else { return Ok(()) };
+        let Some(clone) = self.replicas.get_mut(replica_no) else { return Ok(()) };
         let since_ms = *clone.sink_times.awaits_origin_ms.get_or_insert(now_ms);
         match now_ms < since_ms.max(fetched_ms) + ORIGIN_WAIT_MS {
             true => Err(FillError::AwaitsOrigin),
@@ -68,7 +68,7 @@ impl FillHandler<'_> {
 
 /// Freezes a replica's head as a deleted snapshot, which stays while it has several children.
 fn freeze_hidden(origin: &Replica, store: &mut SlotStore) {
-    let (volume, history, lsn) = (origin.id, origin.history, origin.log.applied());
+    let (volume, history, lsn) = (origin.volume, origin.history, origin.log.applied());
     // Other disks may fetch the map, so its id must stand for the same contents everywhere.
     let id = SnapshotId::from_u128(
         u128::from_be_bytes(volume.to_bytes())

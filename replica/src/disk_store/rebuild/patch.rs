@@ -12,12 +12,11 @@
 //! way is merged into a fresh slot.
 
 use crate::disk_store::{
-    apply::pass::ApplyPhase,
+    api::FillError,
     read::find::bits,
-    rebuild::calls::FillError,
     rebuild::fill::{FillHandler, FillTask, SlotFillPlan},
     rebuild::slot_copy::{BufCursor, blocks_in, record_of},
-    replica::VolIx,
+    state::{apply_phase::ApplyPhase, replica::ReplicaNo},
     token::{IoPurpose, token},
 };
 use crate::store::{MapId, MapRecord, PhysSlot, Redirect, Redirects};
@@ -50,10 +49,14 @@ pub(super) fn base_of(
 
 impl FillHandler<'_> {
     /// Checks that a call with patches would be the only writer of the replica's slots.
-    pub(super) fn check_exclusive(&self, at: VolIx, has_patches: bool) -> Result<(), Refusal> {
-        let log = &self.replicas.get(at).ok_or(Refusal::Unknown)?.log;
-        let is_written = self.fills.is_filling(at) || log.applied() < log.last();
-        if self.fills.is_patching(at) || has_patches && is_written {
+    pub(super) fn check_exclusive(
+        &self,
+        replica_no: ReplicaNo,
+        has_patches: bool,
+    ) -> Result<(), Refusal> {
+        let log = &self.replicas.get(replica_no).ok_or(Refusal::Unknown)?.log;
+        let is_written = self.fills.is_filling(replica_no) || log.applied() < log.last();
+        if self.fills.is_patching(replica_no) || has_patches && is_written {
             Err(Refusal::Full)
         } else {
             Ok(())
@@ -72,14 +75,14 @@ impl FillHandler<'_> {
     /// Returns whether a patch as of `lsn` may be written now. If the stored fetched LSN does not
     /// cover it, this raises that LSN for the next checkpoint.
     pub(super) fn prepare_overwrite(&mut self, task: &FillTask, lsn: Lsn) -> bool {
-        let Some(volume) = self.replicas.get_mut(task.volume) else { return false };
-        let phase = self.apply_pass.phase();
-        if volume.fetched_stored >= lsn || mutant::active(Mutant::PatchedBeforeMarked) {
+        let Some(replica) = self.replicas.get_mut(task.replica_no) else { return false };
+        let phase = self.apply_phase;
+        if replica.fetched_stored >= lsn || mutant::active(Mutant::PatchedBeforeMarked) {
             // Start no patch during the barrier phase, which waits for the patches in flight.
             return !matches!(phase, ApplyPhase::Barrier(_));
         }
         if phase != ApplyPhase::Checkpoint {
-            volume.raise_fetched(task.applied, &mut self.storage.store);
+            replica.raise_fetched(task.applied, &mut self.storage.store);
             self.fills.request_checkpoint();
         }
         false

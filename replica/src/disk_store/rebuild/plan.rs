@@ -5,7 +5,7 @@
 //! brings only the slots that are newer than an ancestor which the sink has, and that preserves the
 //! sharing. The plan depends only on the two stores, so an interrupted catch-up just plans again.
 
-use crate::disk_store::replica::Replica;
+use crate::disk_store::state::replica::Replica;
 use crate::store::{MapId, SlotStore};
 use holdfast_types::{
     HistoryId, Lsn, SnapshotId, VolumeId,
@@ -40,14 +40,14 @@ pub(super) enum Base {
 
 /// Returns the source's frozen maps that the sink needs.
 pub(super) fn needed<'a>(
-    volume: &Replica,
+    replica: &Replica,
     opened: &'a SourceState,
     store: &SlotStore,
 ) -> Vec<&'a FrozenMap> {
-    let (maps, applied) = (&opened.maps, volume.log.applied());
+    let (maps, applied) = (&opened.maps, replica.log.applied());
     // The number of children that belong to this volume.
     let mut children = vec![0; maps.frozen.len()];
-    let own = maps.frozen.iter().filter(|map| map.volume == volume.id);
+    let own = maps.frozen.iter().filter(|map| map.volume == replica.volume);
     for parent in own.map(|map| map.parent).chain([maps.parent]).flatten() {
         children[parent as usize] += 1;
     }
@@ -56,7 +56,7 @@ pub(super) fn needed<'a>(
     // A new replica fetches the fork points, which clones share. Fetching a fork point that is
     // older than a map on this disk would store their common data twice.
     let is_new_fork = |map: &FrozenMap| applied == Lsn::ZERO && map.lsn >= newest_held;
-    let is_needed = |(at, map): &(usize, &FrozenMap)| match map.volume == volume.id {
+    let is_needed = |(at, map): &(usize, &FrozenMap)| match map.volume == replica.volume {
         // A deleted snapshot is needed only so that its children share it.
         true => map.label.is_some() || map.lsn > applied && children[*at] > 1 || is_new_fork(map),
         false => is_new_fork(map),
@@ -89,14 +89,14 @@ type Target<'a> = Option<&'a FrozenMap>;
 
 /// Compares a sink's maps with those of its source.
 pub(super) struct Planner<'a, 'b> {
-    volume: &'b Replica,
+    replica: &'b Replica,
     opened: &'a SourceState,
     store: &'b SlotStore,
 }
 
 impl<'a, 'b> Planner<'a, 'b> {
-    pub(super) fn new(volume: &'b Replica, opened: &'a SourceState, store: &'b SlotStore) -> Self {
-        Self { volume, opened, store }
+    pub(super) fn new(replica: &'b Replica, opened: &'a SourceState, store: &'b SlotStore) -> Self {
+        Self { replica, opened, store }
     }
 
     pub(super) fn plan(&self) -> Plan<'a> {
@@ -106,7 +106,7 @@ impl<'a, 'b> Planner<'a, 'b> {
             return Plan { frozen, base: Base::Head, above };
         }
         // The head is kept while a later map descends from it, or while records may still reach it.
-        let Replica { log, fetched, .. } = self.volume;
+        let Replica { log, fetched, .. } = self.replica;
         let is_abandoned = self.opened.maps.since > log.applied()
             && frozen.is_none_or(|map| {
                 self.is_own(map) && map.lsn > log.applied() && map.lsn >= *fetched
@@ -129,7 +129,7 @@ impl<'a, 'b> Planner<'a, 'b> {
 
     /// Iterates over the maps that remain to be fetched, in order.
     fn targets(&self) -> impl Iterator<Item = Target<'a>> {
-        let needed = needed(self.volume, self.opened, self.store).into_iter();
+        let needed = needed(self.replica, self.opened, self.store).into_iter();
         let missing = needed.filter(|map| !self.store.has_map(MapId::Frozen(map.id)));
         missing.map(Some).chain([None])
     }
@@ -137,21 +137,21 @@ impl<'a, 'b> Planner<'a, 'b> {
     /// Whether a map's LSNs are those of the replica's log. A snapshot from before a `volume recover`
     /// may lie beyond the point at which the new history began.
     fn is_own(&self, map: &FrozenMap) -> bool {
-        map.volume == self.volume.id
-            && (map.history == self.volume.history
+        map.volume == self.replica.volume
+            && (map.history == self.replica.history
                 || self.ancestors(None).any(|it| it.id == map.id))
     }
 
     /// Returns the LSN up to which the head has every change, if `target` descends from all that the
     /// head holds and no frozen map is closer.
     fn head_as_base(&self, target: Target<'a>) -> Option<Lsn> {
-        let (volume, store) = (self.volume, self.store);
-        let base = match volume.is_crossing() {
-            true => store.volume(volume.id)?.base?,
-            false => volume.log.applied(),
+        let (replica, store) = (self.replica, self.store);
+        let base = match replica.is_crossing() {
+            true => store.volume(replica.volume)?.base?,
+            false => replica.log.applied(),
         };
-        let complete = base.max(store.parent_lsn(volume.id));
-        let newest = complete.max(volume.fetched);
+        let complete = base.max(store.parent_lsn(replica.volume));
+        let newest = complete.max(replica.fetched);
         // Another source may have applied more of the head's branch than this one.
         let is_ahead = |lsn: Lsn| target.is_none() && lsn > self.opened.applied;
         let is_ancestor = |lsn: Lsn| {
@@ -178,10 +178,10 @@ impl<'a, 'b> Planner<'a, 'b> {
 
     /// Iterates over the branches that `target` is known to descend from. They may overlap.
     pub(super) fn branches(&self, target: Target<'a>) -> impl Iterator<Item = Branch> {
-        let (volume, maps) = (self.volume.id, &*self.opened.maps);
+        let (volume, maps) = (self.replica.volume, &*self.opened.maps);
         let head = Branch {
             volume,
-            history: self.volume.history,
+            history: self.replica.history,
             since: maps.since,
             lsn: self.opened.applied,
         };
@@ -203,7 +203,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         let (store, end) = (self.store, target.map_or(self.opened.applied, |map| map.lsn));
         let usable = |id: SnapshotId| {
             let state = store.frozen_state(id).filter(|_| !store.may_be_damaged(id))?;
-            (state.encrypted == self.volume.encrypted && state.applied <= end)
+            (state.encrypted == self.replica.encrypted && state.applied <= end)
                 .then_some((state.applied, id))
         };
         let mut best = self.ancestors(target).find_map(|map| usable(map.id));

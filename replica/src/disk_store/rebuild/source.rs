@@ -7,10 +7,11 @@
 
 use crate::disk_store::{
     Event, ReadError, Tag,
+    api::COPY_BYTES_MAX,
+    read::copy_run::{CopyRun, add_block},
     read::view::{SlotItem, ViewError},
-    rebuild::copy::{COPY_BYTES_MAX, Copier, CopyKind, CopyRun, add_block},
-    record::LogOp,
-    replica::VolIx,
+    rebuild::copy::{Copier, CopyKind},
+    state::{record::LogOp, replica::ReplicaNo},
 };
 use crate::store::{MapId, PhysSlot};
 use holdfast_io::{Buf, BufPool, FileId};
@@ -182,9 +183,10 @@ impl Copier<'_> {
             Err(refusal) => {
                 self.out.emit(Event::SourceSlots { tag, result: Err(refusal.into()) });
             }
-            Ok(at) => {
+            Ok(replica_no) => {
                 let (next, items) = (Some(from), Vec::new());
-                let changes = self.replicas.get(at).and_then(|it| it.log.changes.since(above));
+                let changes =
+                    self.replicas.get(replica_no).and_then(|it| it.log.changes.since(above));
                 let task = SlotsTask {
                     wanted,
                     map: id.into(),
@@ -197,7 +199,7 @@ impl Copier<'_> {
                     looked: 0,
                     items,
                 };
-                self.start_copy(tag, at, CopyKind::Slots(task));
+                self.start_copy(tag, replica_no, CopyKind::Slots(task));
             }
         }
     }
@@ -206,8 +208,12 @@ impl Copier<'_> {
     ///
     /// A sink must not store a slot that is newer than the next snapshot that it lacks, or it could
     /// never freeze that snapshot. The source therefore serves that snapshot instead of the head.
-    fn map_to_serve(&mut self, at: VolIx, slots: &SlotsTask) -> Result<(MapId, Lsn), Refusal> {
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
+    fn map_to_serve(
+        &mut self,
+        replica_no: ReplicaNo,
+        slots: &SlotsTask,
+    ) -> Result<(MapId, Lsn), Refusal> {
+        let Some(replica) = self.replicas.get(replica_no) else { return Err(Refusal::Unknown) };
         let store = &mut self.storage.store;
         let is_same_branch = match slots.wanted {
             Some(SourceMap::Frozen(id)) => {
@@ -215,34 +221,36 @@ impl Copier<'_> {
                 store.pin_frozen(id);
                 return Ok((MapId::Frozen(id), lsn));
             }
-            Some(SourceMap::Head { since }) => store.since(volume.id) == since,
-            None => store.since(volume.id) <= slots.above,
+            Some(SourceMap::Head { since }) => store.since(replica.volume) == since,
+            None => store.since(replica.volume) <= slots.above,
         };
-        if volume.fetched > volume.log.applied() {
-            return Err(Refusal::Behind { wanted: volume.fetched });
+        if replica.fetched > replica.log.applied() {
+            return Err(Refusal::Behind { wanted: replica.fetched });
         }
         if !is_same_branch {
-            return Err(volume.log.mismatch());
+            return Err(replica.log.mismatch());
         }
-        let next = store.snapshot_after(volume.id, slots.above);
-        Ok(next
-            .map_or((volume.id.into(), volume.log.floor()), |(id, lsn)| (MapId::Frozen(id), lsn)))
+        let next = store.snapshot_after(replica.volume, slots.above);
+        Ok(next.map_or((replica.volume.into(), replica.log.floor()), |(id, lsn)| {
+            (MapId::Frozen(id), lsn)
+        }))
     }
 
     /// Looks up the slots to send. Returns a slot if its map leaf must be loaded first.
     pub(crate) fn look_up_slots(
         &mut self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         slots: &mut SlotsTask,
         runs: &mut Vec<CopyRun>,
         bytes_max: usize,
     ) -> Result<Option<SlotNo>, ReadError> {
         let mut bytes = bytes_of(runs);
-        let (map, lsn) = self.map_to_serve(at, slots)?;
+        let (map, lsn) = self.map_to_serve(replica_no, slots)?;
         (slots.map, slots.newest) = (map, slots.newest.max(lsn));
         let known = self.storage.store.generation_at(map, slots.above);
-        let volume = self.replicas.get(at).filter(|it| slots.is_partial && lsn <= it.log.floor());
-        let changes = volume.and_then(|it| it.log.changes.since(slots.above));
+        let replica =
+            self.replicas.get(replica_no).filter(|it| slots.is_partial && lsn <= it.log.floor());
+        let changes = replica.and_then(|it| it.log.changes.since(slots.above));
         while let Some(from) = slots.next {
             slots.next = match changes {
                 Some(changes) => changes.next_slot(from),
@@ -254,7 +262,7 @@ impl Copier<'_> {
             }
             let view = match map {
                 MapId::Frozen(id) => self.finder().view_frozen(id, slot),
-                _ => self.finder().view_slot(at, lsn, slot),
+                _ => self.finder().view_slot(replica_no, lsn, slot),
             };
             match view {
                 Err(ViewError::Gone) => return Err(Refusal::Unknown.into()),
@@ -283,10 +291,10 @@ impl Copier<'_> {
             Err(refusal) => {
                 self.out.emit(Event::SourceRecords { tag, result: Err(refusal.into()) });
             }
-            Ok(at) => {
+            Ok(replica_no) => {
                 let prev_epoch = Epoch::ZERO;
                 let task = RecordsTask { from, end: None, prev_epoch, items: Vec::new() };
-                self.start_copy(tag, at, CopyKind::Records(task));
+                self.start_copy(tag, replica_no, CopyKind::Records(task));
             }
         }
     }
@@ -294,11 +302,11 @@ impl Copier<'_> {
     /// Looks up the records to send.
     pub(crate) fn look_up_records(
         &self,
-        at: VolIx,
+        replica_no: ReplicaNo,
         records: &mut RecordsTask,
         runs: &mut Vec<CopyRun>,
     ) -> Option<SlotNo> {
-        let log = &self.replicas.get(at)?.log;
+        let log = &self.replicas.get(replica_no)?.log;
         let mut lsn = records.from;
         records.prev_epoch = log.epoch_at(lsn.prev()?)?;
         let mut bytes = 0;

@@ -2,7 +2,7 @@
 
 use crate::disk_store::{
     rebuild::copy::Copies, rebuild::fill::Fills, rebuild::jump::Jumps, rebuild::pass::Passes,
-    rebuild::waiters::ApplyWaiters, replica::VolIx,
+    rebuild::waiters::ApplyWaiters, state::replica::ReplicaNo,
 };
 
 /// All catch-up and comparison work in progress on one disk.
@@ -30,8 +30,8 @@ impl PeerTasks {
 
     /// Whether a replica must reject records, because its log is about to jump or applying them
     /// would race with a patch.
-    pub(crate) fn excludes_records(&self, at: VolIx) -> bool {
-        self.jumps.is_jumping(at) || self.fills.is_patching(at)
+    pub(crate) fn excludes_records(&self, replica_no: ReplicaNo) -> bool {
+        self.jumps.is_jumping(replica_no) || self.fills.is_patching(replica_no)
     }
 
     /// Whether a local replica is storing fetched slots.

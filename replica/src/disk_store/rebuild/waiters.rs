@@ -2,8 +2,11 @@
 //! and a sink waits before it fetches slots.
 
 use crate::disk_store::{
-    Event, Tag, clock::TickClock, health::DiskStoreHealth, output::OutputQueues, replica::VolIx,
-    replicas::ReplicaTable,
+    Event, Tag,
+    state::{
+        clock::TickClock, health::DiskStoreHealth, output::OutputQueues, replica::ReplicaNo,
+        replicas::ReplicaTable,
+    },
 };
 use crate::store::SlotStore;
 use holdfast_types::{Lsn, VolumeId};
@@ -22,7 +25,7 @@ const TRACKING_MS: u64 = 300_000;
 #[derive(Debug)]
 struct PendingSourceOpen {
     tag: Tag,
-    volume: VolIx,
+    replica_no: ReplicaNo,
     until: Lsn,
 }
 
@@ -31,22 +34,22 @@ struct PendingSourceOpen {
 pub(crate) struct ApplyWaiters {
     opens: Vec<PendingSourceOpen>,
     /// The `settle_all` calls, which wait until a replica's whole log is applied.
-    settling: Vec<(Tag, VolIx)>,
+    settling: Vec<(Tag, ReplicaNo)>,
     /// The sources that track changed blocks, and until when.
-    tracking: BTreeMap<VolIx, u64>,
+    tracking: BTreeMap<ReplicaNo, u64>,
 }
 
 impl ApplyWaiters {
-    pub(crate) fn keep_tracking(&mut self, at: VolIx, now_ms: u64) {
-        self.tracking.insert(at, now_ms + TRACKING_MS);
+    pub(crate) fn keep_tracking(&mut self, replica_no: ReplicaNo, now_ms: u64) {
+        self.tracking.insert(replica_no, now_ms + TRACKING_MS);
     }
 
     pub(crate) fn end_old_tracking(&mut self, replicas: &mut ReplicaTable, now_ms: u64) {
-        self.tracking.retain(|at, until_ms| {
+        self.tracking.retain(|replica_no, until_ms| {
             if *until_ms <= now_ms
-                && let Some(volume) = replicas.get_mut(*at)
+                && let Some(replica) = replicas.get_mut(*replica_no)
             {
-                volume.log.changes.clear();
+                replica.log.changes.clear();
             }
             *until_ms > now_ms
         });
@@ -58,9 +61,9 @@ impl ApplyWaiters {
 
     /// Whether an apply pass could satisfy a waiting call now.
     pub(crate) fn is_due(&self, replicas: &ReplicaTable) -> bool {
-        let settles = |(_, at): &(Tag, VolIx)| {
-            replicas.get(*at).is_some_and(|volume| {
-                let log = &volume.log;
+        let settles = |(_, replica_no): &(Tag, ReplicaNo)| {
+            replicas.get(*replica_no).is_some_and(|replica| {
+                let log = &replica.log;
                 log.appliable() == log.last() && log.applied() < log.last()
             })
         };
@@ -70,20 +73,22 @@ impl ApplyWaiters {
     /// Whether an apply pass could satisfy a waiting `source_open` call now.
     fn is_open_due(&self, replicas: &ReplicaTable) -> bool {
         self.opens.iter().any(|open| {
-            replicas.get(open.volume).is_some_and(|volume| volume.log.appliable() >= open.until)
+            replicas
+                .get(open.replica_no)
+                .is_some_and(|replica| replica.log.appliable() >= open.until)
         })
     }
 
     /// Ends the holds that block what a catch-up is waiting for. The comparison that set the hold
     /// is itself waiting for that catch-up.
     pub(crate) fn end_holds(&self, replicas: &mut ReplicaTable) {
-        let sources = self.opens.iter().map(|open| (open.volume, Some(open.until)));
-        let sinks = self.settling.iter().map(|(_, at)| (*at, None));
-        for (at, until) in sources.chain(sinks) {
-            if let Some(volume) = replicas.get_mut(at)
-                && volume.log.held().is_some_and(|held| held < until.unwrap_or(volume.log.last()))
+        let sources = self.opens.iter().map(|open| (open.replica_no, Some(open.until)));
+        let sinks = self.settling.iter().map(|(_, replica_no)| (*replica_no, None));
+        for (replica_no, until) in sources.chain(sinks) {
+            if let Some(replica) = replicas.get_mut(replica_no)
+                && replica.log.held().is_some_and(|held| held < until.unwrap_or(replica.log.last()))
             {
-                volume.end_hold();
+                replica.end_hold();
             }
         }
     }
@@ -113,17 +118,17 @@ impl ApplyWaitHandler<'_> {
         above: Lsn,
         settle: Lsn,
     ) -> Result<(), Refusal> {
-        let at = self.replicas.find_trusted(self.health, id)?;
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
+        let replica_no = self.replicas.find_trusted(self.health, id)?;
+        let Some(replica) = self.replicas.get(replica_no) else { return Err(Refusal::Unknown) };
         // Slots that this replica has fetched itself are consistent, and may be served, only once
         // its log is applied up to `fetched`.
-        let until = settle.max(volume.fetched);
-        if volume.log.applied() <= above || volume.log.applied() >= until {
-            let event = self.opened(tag, at);
+        let until = settle.max(replica.fetched);
+        if replica.log.applied() <= above || replica.log.applied() >= until {
+            let event = self.opened(tag, replica_no);
             self.out.emit(event);
             return Ok(());
         }
-        if volume.log.last() < until {
+        if replica.log.last() < until {
             return Err(Refusal::Behind { wanted: until });
         }
         if self.health.has_failed() {
@@ -134,51 +139,55 @@ impl ApplyWaitHandler<'_> {
             let result = Err(Refusal::Full.into());
             self.out.emit(Event::SourceOpened { tag, result });
         }
-        self.awaited.opens.push(PendingSourceOpen { tag, volume: at, until });
+        self.awaited.opens.push(PendingSourceOpen { tag, replica_no, until });
         Ok(())
     }
 
     /// Reports the source's state. The sink's next pass starts from there, so changes are tracked.
-    fn opened(&mut self, tag: Tag, at: VolIx) -> Event {
-        if let Some(volume) = self.replicas.get_mut(at) {
-            volume.log.track_changes();
-            self.awaited.keep_tracking(at, self.clock.now_ms());
+    fn opened(&mut self, tag: Tag, replica_no: ReplicaNo) -> Event {
+        if let Some(replica) = self.replicas.get_mut(replica_no) {
+            replica.log.track_changes();
+            self.awaited.keep_tracking(replica_no, self.clock.now_ms());
         }
-        let result = match self.replicas.get(at).filter(|volume| !volume.closing) {
+        let result = match self.replicas.get(replica_no).filter(|replica| !replica.closing) {
             None => Err(Refusal::Unknown.into()),
-            Some(volume) => Ok(SourceState {
-                applied: volume.log.applied(),
-                applied_epoch: volume.log.applied_epoch(),
-                epochs: volume.log.applied_epochs().collect(),
-                blocks: volume.log.blocks_at(volume.log.applied()),
-                commit: volume.log.settled(),
-                maps: self.store.source_maps(volume.id, volume.log.applied()).into(),
+            Some(replica) => Ok(SourceState {
+                applied: replica.log.applied(),
+                applied_epoch: replica.log.applied_epoch(),
+                epochs: replica.log.applied_epochs().collect(),
+                blocks: replica.log.blocks_at(replica.log.applied()),
+                commit: replica.log.settled(),
+                maps: self.store.source_maps(replica.volume, replica.log.applied()).into(),
             }),
         };
         Event::SourceOpened { tag, result }
     }
 
     pub(crate) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
-        let at = match self.replicas.find_trusted(self.health, id) {
-            Ok(at) => at,
+        let replica_no = match self.replicas.find_trusted(self.health, id) {
+            Ok(replica_no) => replica_no,
             Err(refusal) => {
                 return self.out.emit(Event::SettledAll { tag, result: Err(refusal) });
             }
         };
         self.clock.note_activity();
-        if let Some(before) = self.awaited.settling.iter().position(|(_, volume)| *volume == at) {
+        if let Some(before) = self.awaited.settling.iter().position(|(_, it)| *it == replica_no) {
             let (tag, _) = self.awaited.settling.swap_remove(before);
             self.out.emit(Event::SettledAll { tag, result: Err(Refusal::Full) });
         }
-        self.awaited.settling.push((tag, at));
+        self.awaited.settling.push((tag, replica_no));
     }
 
     /// Answers the calls whose records have been applied, or whose replica or disk is gone.
     pub(crate) fn turn_applied(&mut self) {
         self.turn_opens();
         let mut at = 0;
-        while let Some((tag, volume)) = self.awaited.settling.get(at).copied() {
-            let log = self.replicas.get(volume).filter(|volume| !volume.closing).map(|v| &v.log);
+        while let Some((tag, replica_no)) = self.awaited.settling.get(at).copied() {
+            let log = self
+                .replicas
+                .get(replica_no)
+                .filter(|replica| !replica.closing)
+                .map(|replica| &replica.log);
             let result = match log {
                 None => Err(Refusal::Unknown),
                 Some(log) if log.applied() == log.last() => Ok(log.applied()),
@@ -197,15 +206,15 @@ impl ApplyWaitHandler<'_> {
     fn turn_opens(&mut self) {
         let mut at = 0;
         while let Some(open) = self.awaited.opens.get(at) {
-            let volume = self.replicas.get(open.volume).filter(|volume| !volume.closing);
-            let done = volume.is_none_or(|volume| volume.log.applied() >= open.until);
+            let replica = self.replicas.get(open.replica_no).filter(|replica| !replica.closing);
+            let done = replica.is_none_or(|replica| replica.log.applied() >= open.until);
             if !done && !self.health.has_failed() {
                 at += 1;
                 continue;
             }
-            let PendingSourceOpen { tag, volume, .. } = self.awaited.opens.remove(at);
+            let PendingSourceOpen { tag, replica_no, .. } = self.awaited.opens.remove(at);
             let event = match done {
-                true => self.opened(tag, volume),
+                true => self.opened(tag, replica_no),
                 false => {
                     let result = Err(Refusal::DiskFailed.into());
                     Event::SourceOpened { tag, result }

@@ -4,10 +4,10 @@
 //! record and no slot is being written. The record leaves the log at once, so the list of snapshots
 //! always matches the applied LSN. The batch's checkpoint stores both.
 
-use crate::disk_store::{
+use crate::disk_store::state::{
     log::LogTransition,
     record::LogOp,
-    replica::{Replica, VolIx, is_logged_upto},
+    replica::{Replica, ReplicaNo, is_logged_upto},
     replicas::ReplicaTable,
     storage::Storage,
 };
@@ -29,26 +29,26 @@ pub(crate) enum Leading {
 
 /// Applies the snapshot records at the front of a log, from the WAL entries up to `upto`.
 pub(crate) fn apply_leading(
-    at: VolIx,
+    replica_no: ReplicaNo,
     upto: EntryId,
     replicas: &mut ReplicaTable,
     storage: &mut Storage,
 ) -> Leading {
     let mut is_first = true;
-    while let Some(volume) = replicas.get(at) {
-        let (log, store) = (&volume.log, &mut storage.store);
+    while let Some(replica) = replicas.get(replica_no) {
+        let (log, store) = (&replica.log, &mut storage.store);
         let lsn = log.applied().next();
         let is_due = lsn <= log.appliable().min(log.known())
             && (is_first || store.dirty_bytes() < store.dirty_limit());
         let record = log.record(lsn).filter(|record| is_due && is_logged_upto(record, upto));
         let Some(LogOp::Snapshot(op)) = record.map(|record| &record.op) else { break };
-        if let Some(stopped) = perform(volume, lsn, op, store) {
+        if let Some(stopped) = perform(replica, lsn, op, store) {
             return stopped;
         }
-        if let Some(volume) = replicas.get_mut(at) {
-            volume.log.step(LogTransition::Floor(lsn));
+        if let Some(replica) = replicas.get_mut(replica_no) {
+            replica.log.step(LogTransition::Floor(lsn));
         }
-        replicas.trim_log(at, lsn, &mut 1, &mut 0);
+        replicas.trim_log(replica_no, lsn, &mut 1, &mut 0);
         replicas.finish_snapshot_ops(storage);
         is_first = false;
     }
@@ -57,51 +57,53 @@ pub(crate) fn apply_leading(
 
 /// Changes the maps for one record. Returns the reason if the record cannot be applied now.
 pub(crate) fn perform(
-    volume: &Replica,
+    replica: &Replica,
     lsn: Lsn,
     op: &SnapshotOp,
     store: &mut SlotStore,
 ) -> Option<Leading> {
     match op {
-        _ if volume.map_lost => None,
+        _ if replica.map_lost => None,
         // A deletion takes effect when its record leaves the log.
         SnapshotOp::Delete { .. } => None,
         // A catch-up has fetched this snapshot, or has skipped it because it is deleted.
-        SnapshotOp::Create { .. } if lsn < volume.fetched || lsn <= store.parent_lsn(volume.id) => {
+        SnapshotOp::Create { .. }
+            if lsn < replica.fetched || lsn <= store.parent_lsn(replica.volume) =>
+        {
             None
         }
-        _ if !store.can_add_map() => Some(give_up(volume, "the disk has too many snapshots")),
-        SnapshotOp::Create { .. } if !store.is_stored(volume.id) => Some(Leading::Done),
+        _ if !store.can_add_map() => Some(give_up(replica, "the disk has too many snapshots")),
+        SnapshotOp::Create { .. } if !store.is_stored(replica.volume) => Some(Leading::Done),
         SnapshotOp::Create { id, label } => {
             let map = FrozenMap {
                 id: *id,
-                volume: volume.id,
-                history: volume.history,
+                volume: replica.volume,
+                history: replica.history,
                 lsn,
-                since: store.since(volume.id),
-                blocks: volume.log.blocks_at(lsn),
+                since: store.since(replica.volume),
+                blocks: replica.log.blocks_at(lsn),
                 parent: None,
                 label: Some(label.to_vec()),
             };
-            store.freeze(volume.id.into(), &map);
+            store.freeze(replica.volume.into(), &map);
             None
         }
-        SnapshotOp::Revert { id } => revert(volume, lsn, *id, store),
+        SnapshotOp::Revert { id } => revert(replica, lsn, *id, store),
     }
 }
 
-fn revert(volume: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> Option<Leading> {
-    if !store.is_listed(volume.id, id) {
-        return Some(give_up(volume, "it lacks the snapshot that the volume was reverted to"));
+fn revert(replica: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> Option<Leading> {
+    if !store.is_listed(replica.volume, id) {
+        return Some(give_up(replica, "it lacks the snapshot that the volume was reverted to"));
     }
     match store.prepare_fork(id) {
         Ok(()) => {
-            store.revert(volume.id, id, lsn);
+            store.revert(replica.volume, id, lsn);
             None
         }
         Err(NotReady::Loading) => Some(Leading::Waits),
         Err(NotReady::Unreadable(Unreadable::Damaged)) => {
-            Some(give_up(volume, "the map of the snapshot to revert to is damaged"))
+            Some(give_up(replica, "the map of the snapshot to revert to is damaged"))
         }
         Err(NotReady::Unreadable(Unreadable::Disk(error))) => {
             store.fail(error);
@@ -110,7 +112,7 @@ fn revert(volume: &Replica, lsn: Lsn, id: SnapshotId, store: &mut SlotStore) -> 
     }
 }
 
-fn give_up(volume: &Replica, cause: &str) -> Leading {
-    tracing::error!(volume = %volume.id, replica = %volume.replica, "the replica must be rebuilt, because {cause}");
-    Leading::Lost(volume.id)
+fn give_up(replica: &Replica, cause: &str) -> Leading {
+    tracing::error!(volume = %replica.volume, replica = %replica.id, "the replica must be rebuilt, because {cause}");
+    Leading::Lost(replica.volume)
 }

@@ -3,13 +3,15 @@
 //! A clone has no WAL entry. It is added to the store between checkpoints, and serves once the next
 //! one is durable. Recovery therefore never has to load a snapshot's map.
 
-use super::tasks::SnapshotHandler;
 use crate::disk_store::{
     DiskStoreError, Event, NewVolume, Tag,
-    apply::pass::ApplyPhase,
     control::{blank_state, damaged_log},
-    log::VolumeLog,
-    replica::{Replica, VolIx},
+    snapshot::tasks::SnapshotHandler,
+    state::{
+        apply_phase::ApplyPhase,
+        log::ReplicaLog,
+        replica::{Replica, ReplicaNo},
+    },
 };
 use crate::store::{MapId, NotReady, Unreadable, VolumeState};
 use holdfast_types::{EpochSpan, Lsn, SnapshotId};
@@ -19,18 +21,18 @@ use std::sync::Arc;
 /// A call of [`DiskStore::create_clone`](crate::disk_store::DiskStore::create_clone).
 #[derive(Debug)]
 pub(crate) struct PendingClone {
-    pub(super) tag: Tag,
-    pub(super) new: NewVolume,
-    pub(super) origin: SnapshotId,
-    pub(super) read_only: bool,
-    pub(super) label: Arc<[u8]>,
+    pub(crate) tag: Tag,
+    pub(crate) new: NewVolume,
+    pub(crate) origin: SnapshotId,
+    pub(crate) read_only: bool,
+    pub(crate) label: Arc<[u8]>,
     /// The replica, once it is in the store.
-    pub(super) added: Option<VolIx>,
+    pub(crate) added: Option<ReplicaNo>,
 }
 
 impl SnapshotHandler<'_> {
     /// Adds the clones whose origin is ready, and rejects those that cannot be created.
-    pub(super) fn turn_clones(&mut self) {
+    pub(crate) fn turn_clones(&mut self) {
         for mut clone in std::mem::take(&mut self.tasks.clones) {
             match self.try_clone(&mut clone) {
                 Ok(()) => self.tasks.clones.push(clone),
@@ -46,7 +48,7 @@ impl SnapshotHandler<'_> {
         if let Some(error) = self.health.failure() {
             return Err(error.clone().into());
         }
-        if clone.added.is_some() || self.apply_pass.phase() == ApplyPhase::Checkpoint {
+        if clone.added.is_some() || self.apply_phase == ApplyPhase::Checkpoint {
             return Ok(());
         }
         if self.health.is_damaged() {
@@ -57,7 +59,7 @@ impl SnapshotHandler<'_> {
         }
         let Some(snapshot) = self.storage.store.frozen_state(*origin) else {
             let mut logs = self.replicas.with_snapshot_ops().collect::<Vec<_>>().into_iter();
-            let is_coming = logs.any(|at| self.expedite_snapshot(at, *origin));
+            let is_coming = logs.any(|replica_no| self.expedite_snapshot(replica_no, *origin));
             return if is_coming { Ok(()) } else { Err(DiskStoreError::NoSnapshot(*origin)) };
         };
         if new.blocks < snapshot.blocks || new.encrypted != snapshot.encrypted {
@@ -87,7 +89,7 @@ impl SnapshotHandler<'_> {
             }
         }
         let epochs = vec![EpochSpan { epoch: CLONE_EPOCH, first: Lsn::new(1) }];
-        let log = VolumeLog::new(applied, CLONE_EPOCH, CLONE_EPOCH, epochs.clone(), new.blocks);
+        let log = ReplicaLog::new(applied, CLONE_EPOCH, CLONE_EPOCH, epochs.clone(), new.blocks);
         let fits = clone.label.len() <= crate::REPLICA_LABEL_BYTES_MAX;
         let replica_label = if fits { clone.label.clone() } else { Arc::default() };
         let state = VolumeState {
@@ -116,7 +118,9 @@ impl SnapshotHandler<'_> {
     /// Activates the clones that a durable checkpoint has just stored.
     pub(crate) fn confirm_clones(&mut self) {
         for clone in self.tasks.clones.extract_if(.., |clone| clone.added.is_some()) {
-            if let Some(replica) = clone.added.and_then(|at| self.replicas.get_mut(at)) {
+            if let Some(replica) =
+                clone.added.and_then(|replica_no| self.replicas.get_mut(replica_no))
+            {
                 (replica.created, replica.closing) = (true, false);
             }
             self.out.emit(Event::VolumeChanged { tag: clone.tag, result: Ok(()) });

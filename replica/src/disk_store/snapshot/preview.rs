@@ -1,10 +1,7 @@
 //! Measures what a deletion would free, after applying the records that would change the result.
 
-use super::tasks::{LEAVES_PER_TURN, SnapshotHandler, SnapshotWork, Stop, stop_at};
-use crate::{
-    disk_store::{DiskStore, Tag},
-    store::{Deletion, Measurement},
-};
+use super::tasks::{LEAVES_PER_TURN, SnapshotHandler, Stop, stop_at};
+use crate::store::{Deletion, Measurement};
 use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, VolumeId};
 
 /// The longest wait for an apply pass. On a busier disk, the result leaves out the newest writes.
@@ -20,18 +17,8 @@ pub(crate) struct Preview {
     unapplied: Vec<(VolumeId, Lsn)>,
 }
 
-impl DiskStore {
-    /// Measures the data that a deletion would free on this disk. Answered by
-    /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot) with a `Usage` reply.
-    pub fn preview_deletion(&mut self, tag: Tag, deletion: Deletion) {
-        let volume = deletion.snapshots.first().map_or(VolumeId::from_u128(0), |it| it.0);
-        let preview = Preview::new(deletion, self.clock.now_ms());
-        self.snapshot_handler().take(tag, volume, SnapshotWork::Preview(preview));
-    }
-}
-
 impl Preview {
-    pub(super) fn new(deletion: Deletion, now_ms: u64) -> Box<Self> {
+    pub(crate) fn new(deletion: Deletion, now_ms: u64) -> Box<Self> {
         let deadline_ms = now_ms + APPLY_WAIT_MS;
         Box::new(Self { deletion, deadline_ms, measurement: None, unapplied: Vec::new() })
     }
@@ -39,7 +26,7 @@ impl Preview {
 
 impl SnapshotHandler<'_> {
     /// Returns the freed bytes, or `None` if the measurement needs another turn.
-    pub(super) fn preview(&mut self, task: &mut Preview, now_ms: u64) -> Result<Option<u64>, Stop> {
+    pub(crate) fn preview(&mut self, task: &mut Preview, now_ms: u64) -> Result<Option<u64>, Stop> {
         let may_wait = now_ms < task.deadline_ms && !self.health.has_failed();
         let Some(measurement) = &mut task.measurement else {
             for &(volume, snapshot) in &task.deletion.snapshots {

@@ -3,19 +3,16 @@
 //! These are rare, so each is simply tried again in every turn until its snapshot is applied and
 //! its map pages are loaded.
 
-use super::{clone::PendingClone, preview::Preview};
 use crate::disk_store::{
     Event, ReadError, Tag,
-    apply::pass::ApplyPass,
-    health::DiskStoreHealth,
-    log::LogTransition,
-    output::OutputQueues,
     read::requests::ClientQuery,
     rebuild::digest::DigestTask,
-    record::LogOp,
-    replica::VolIx,
-    replicas::ReplicaTable,
-    storage::Storage,
+    snapshot::clone::PendingClone,
+    snapshot::preview::Preview,
+    state::{
+        apply_phase::ApplyPhase, health::DiskStoreHealth, log::LogTransition, output::OutputQueues,
+        record::LogOp, replica::ReplicaNo, replicas::ReplicaTable, storage::Storage,
+    },
     token::{IoPurpose, token},
 };
 use crate::store::{Deletion, MAP_SLOTS_MAX, MapId, NotReady, Unreadable};
@@ -32,7 +29,7 @@ use slab::Slab;
 /// The maximum number of requests in progress.
 const TASKS_MAX: usize = 64;
 /// The number of leaves that one request examines in a turn, which takes under a millisecond.
-pub(super) const LEAVES_PER_TURN: usize = 32;
+pub(crate) const LEAVES_PER_TURN: usize = 32;
 /// A page of changes ends once it has this many slots (1 GiB), or has taken this many leaves.
 const CHANGED_MAX: usize = 16_384;
 
@@ -58,7 +55,7 @@ struct SnapshotTask {
 
 /// Work that another handler has to take over.
 pub(crate) enum Handoff {
-    Digest(Tag, VolIx, DigestTask),
+    Digest(Tag, ReplicaNo, DigestTask),
     /// A snapshot's map is damaged where a block is to be repaired.
     Damaged(VolumeId),
 }
@@ -67,7 +64,7 @@ pub(crate) enum Handoff {
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotTasks {
     tasks: Slab<SnapshotTask>,
-    pub(super) clones: Vec<PendingClone>,
+    pub(crate) clones: Vec<PendingClone>,
     /// The reads that wait for a revert.
     pub(crate) queries: Vec<ClientQuery>,
     /// Whether a task stopped only to keep the turn short.
@@ -75,7 +72,7 @@ pub(crate) struct SnapshotTasks {
     /// Whether a task or a clone waits for a record that is not applied.
     awaits_record: bool,
     /// Whether a task waits for writes to be applied.
-    pub(super) awaits_writes: bool,
+    pub(crate) awaits_writes: bool,
 }
 
 impl SnapshotTasks {
@@ -106,7 +103,7 @@ impl SnapshotTasks {
 }
 
 /// Why a task has no reply yet, or will have none.
-pub(super) enum Stop {
+pub(crate) enum Stop {
     Waits,
     Failed(ReadError),
 }
@@ -118,7 +115,7 @@ impl From<Refusal> for Stop {
 }
 
 /// Converts the store's error for the map page that covers `block`.
-pub(super) fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
+pub(crate) fn stop_at(block: BlockNo) -> impl Fn(NotReady) -> Stop {
     move |why| match why {
         NotReady::Loading => Stop::Waits,
         NotReady::Unreadable(Unreadable::Damaged) => {
@@ -134,7 +131,7 @@ pub(crate) struct SnapshotHandler<'a> {
     pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) storage: &'a mut Storage,
     pub(crate) out: &'a mut OutputQueues,
-    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) apply_phase: ApplyPhase,
     pub(crate) health: &'a DiskStoreHealth,
 }
 
@@ -150,7 +147,7 @@ impl SnapshotHandler<'_> {
     }
 
     /// Tries every task that is not waiting for its own disk operation.
-    pub(super) fn turn(&mut self, now_ms: u64) -> Vec<Handoff> {
+    pub(crate) fn turn(&mut self, now_ms: u64) -> Vec<Handoff> {
         (self.tasks.has_more, self.tasks.awaits_record) = (false, false);
         self.tasks.awaits_writes = false;
         for query in &self.tasks.queries {
@@ -183,28 +180,39 @@ impl SnapshotHandler<'_> {
 
     /// Whether a replica's log has the committed record that creates a snapshot. If so, this ends
     /// any hold and requests an apply pass.
-    pub(super) fn expedite_snapshot(&mut self, at: VolIx, snapshot: SnapshotId) -> bool {
-        let Some(volume) = self.replicas.get_mut(at) else { return false };
-        let creates = |lsn: Lsn| matches!(volume.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
-        let is_coming =
-            volume.snapshot_ops.iter().take_while(|lsn| *lsn <= volume.log.settled()).any(creates);
+    pub(crate) fn expedite_snapshot(
+        &mut self,
+        replica_no: ReplicaNo,
+        snapshot: SnapshotId,
+    ) -> bool {
+        let Some(replica) = self.replicas.get_mut(replica_no) else { return false };
+        let creates = |lsn: Lsn| matches!(replica.log.record(lsn).map(|it| &it.op), Some(LogOp::Snapshot(SnapshotOp::Create { id, .. })) if *id == snapshot);
+        let is_coming = replica
+            .snapshot_ops
+            .iter()
+            .take_while(|lsn| *lsn <= replica.log.settled())
+            .any(creates);
         if is_coming {
-            volume.end_hold();
+            replica.end_hold();
             self.tasks.awaits_record = true;
         }
         is_coming
     }
 
     /// Succeeds once the replica has the snapshot in its store.
-    pub(super) fn listed(&mut self, volume: VolumeId, snapshot: SnapshotId) -> Result<VolIx, Stop> {
-        let at = self.replicas.find_trusted(self.health, volume)?;
+    pub(crate) fn listed(
+        &mut self,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+    ) -> Result<ReplicaNo, Stop> {
+        let replica_no = self.replicas.find_trusted(self.health, volume)?;
         if self.storage.store.is_listed(volume, snapshot) {
-            return Ok(at);
+            return Ok(replica_no);
         }
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());
         }
-        Err(if self.expedite_snapshot(at, snapshot) {
+        Err(if self.expedite_snapshot(replica_no, snapshot) {
             Stop::Waits
         } else {
             Refusal::NoSnapshot.into()
@@ -227,28 +235,28 @@ impl SnapshotHandler<'_> {
                 return bytes.map(|bytes| Some(SnapshotReply::Usage(bytes))).ok_or(Stop::Waits);
             }
             SnapshotWork::HeadDigest { at, from, count } => {
-                let index = self.replicas.find_trusted(self.health, task.volume)?;
-                let volume = self.replicas.get_mut(index).ok_or(Refusal::Unknown)?;
+                let replica_no = self.replicas.find_trusted(self.health, task.volume)?;
+                let replica = self.replicas.get_mut(replica_no).ok_or(Refusal::Unknown)?;
                 // The index does not reflect an unapplied revert. Wait until a pass has applied it,
                 // and raise any hold that would prevent that.
-                let reverts = volume.snapshot_ops.reverts_upto(*at);
-                let is_coming = volume.log.settled() >= *at && !self.health.has_failed();
-                if is_coming && (reverts || volume.log.durable() < *at) {
-                    if reverts && volume.log.held().is_some_and(|held| held < *at) {
-                        volume.log.step(LogTransition::Hold(Some(*at)));
+                let reverts = replica.snapshot_ops.reverts_upto(*at);
+                let is_coming = replica.log.settled() >= *at && !self.health.has_failed();
+                if is_coming && (reverts || replica.log.durable() < *at) {
+                    if reverts && replica.log.held().is_some_and(|held| held < *at) {
+                        replica.log.step(LogTransition::Hold(Some(*at)));
                     }
                     self.tasks.awaits_record |= reverts;
                     return Err(Stop::Waits);
                 }
-                let digest = DigestTask::of_head(volume, *at, *from, *count);
-                handoffs.push(Handoff::Digest(task.tag, index, digest));
+                let digest = DigestTask::of_head(replica, *at, *from, *count);
+                handoffs.push(Handoff::Digest(task.tag, replica_no, digest));
                 return Ok(None);
             }
             SnapshotWork::Digest { snapshot, above, from, count } => {
-                let at = self.listed(task.volume, *snapshot)?;
+                let replica_no = self.listed(task.volume, *snapshot)?;
                 handoffs.push(Handoff::Digest(
                     task.tag,
-                    at,
+                    replica_no,
                     DigestTask::of_snapshot(*snapshot, *above, *from, *count),
                 ));
                 return Ok(None);
@@ -344,7 +352,7 @@ impl SnapshotHandler<'_> {
     }
 
     /// Answers a read or a repair. An error is a failed write, which the caller must latch.
-    pub(super) fn io_done(
+    pub(crate) fn io_done(
         &mut self,
         number: usize,
         result: Result<OpResult, DiskError>,

@@ -2,12 +2,12 @@
 //! restart, and invalid requests are rejected.
 
 use super::{
-    super::{
-        DiskStore, DiskStoreError, Event, FormatOptions, ReadError, apply::pass::ApplyPhase,
-        read::status::EXTENTS_MAX,
-    },
     disk::TestDisk,
     rig::{MIB, TestStore, Writer, data, history, options, range, write_op},
+};
+use crate::disk_store::{
+    DiskStore, DiskStoreError, Event, FormatOptions, ReadError, read::status::EXTENTS_MAX,
+    state::apply_phase::ApplyPhase,
 };
 use holdfast_io::{BufPool, Disk, IoQueue};
 use holdfast_testkit::disk::Fail;

@@ -2,10 +2,10 @@
 //! catch-up, even if no engine has contacted it since.
 
 use super::{
-    super::{Event, apply::pass::ApplyPhase},
     pair::VOLUME,
     rig::{TestStore, Writer, values},
 };
+use crate::disk_store::{Event, state::apply_phase::ApplyPhase};
 use holdfast_types::{Epoch, Lsn, SlotNo};
 
 const BLOCKS: u64 = 96;

@@ -1,9 +1,7 @@
 //! Tests that logging and checkpoints stop once the disk has failed.
 
-use super::{
-    super::{Event, apply::pass::ApplyPhase, token::TOKEN_OWNER},
-    rig::{TestStore, Writer},
-};
+use super::rig::{TestStore, Writer};
+use crate::disk_store::{Event, state::apply_phase::ApplyPhase, token::TOKEN_OWNER};
 use holdfast_io::{Completion, Disk, DiskError, DiskErrorKind, IoQueue, Token};
 use holdfast_types::VolumeId;
 

@@ -13,6 +13,7 @@ mod compare;
 mod cuts;
 mod failing;
 mod history;
+mod layers;
 mod log_migration;
 mod lost_map;
 mod missed;

@@ -1,12 +1,10 @@
 //! Tests of how many slots an apply pass applies concurrently.
 
-use super::{
-    super::{
-        DiskStoreOptions,
-        apply::pace::{APPLY_IN_FLIGHT_MAX, APPLY_IN_TURN_MAX},
-        apply::pass::ApplyPhase,
-    },
-    rig::{MIB, TestStore, Writer, options, range, write_op},
+use super::rig::{MIB, TestStore, Writer, options, range, write_op};
+use crate::disk_store::{
+    DiskStoreOptions,
+    apply::pace::APPLY_IN_TURN_MAX,
+    state::{apply_phase::ApplyPhase, output::APPLY_IN_FLIGHT_MAX},
 };
 use holdfast_io::{BufPool, Disk as _};
 use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};

@@ -1,9 +1,10 @@
 //! Recovery of a store that is newer than the start of its WAL. Between the batches of an apply
 //! pass, the WAL still has records that have since been truncated, deleted or applied.
 
-use super::{
-    super::{DiskStoreOptions, Tag, apply::pass::ApplyPhase, record::LogOp},
-    rig::{MIB, TestStore, Writer, options},
+use super::rig::{MIB, TestStore, Writer, options};
+use crate::disk_store::{
+    DiskStoreOptions, Tag,
+    state::{apply_phase::ApplyPhase, record::LogOp},
 };
 use holdfast_types::{Epoch, Lsn, VolumeId};
 
@@ -15,8 +16,8 @@ const NEXT: VolumeId = VolumeId::from_u128(3);
 const LEAF_BLOCKS: u64 = 46 * 16;
 
 fn fresh_slots(rig: &TestStore, volume: VolumeId) -> Vec<u64> {
-    let at = rig.disk_store.replicas.number(volume).unwrap();
-    let records = rig.disk_store.replicas.get(at).unwrap().log.records();
+    let replica_no = rig.disk_store.replicas.number(volume).unwrap();
+    let records = rig.disk_store.replicas.get(replica_no).unwrap().log.records();
     let slots = records.filter_map(|(_, record)| match &record.op {
         LogOp::Fresh { slots, .. } => Some(slots.to_vec()),
         _ => None,

@@ -1,11 +1,9 @@
 //! A disk store on a test disk, with calls that wait for their answers.
 
-use super::{
-    super::{
-        DiskStore, DiskStoreOptions, Event, Extents, FormatOptions, NewVolume, ReadError, Tag,
-        record::LogOp,
-    },
-    disk::TestDisk,
+use super::disk::TestDisk;
+use crate::disk_store::{
+    DiskStore, DiskStoreOptions, Event, Extents, FormatOptions, NewVolume, ReadError, Tag,
+    state::record::LogOp,
 };
 use crate::store::{FsckOptions, PhysSlot, fsck};
 use holdfast_io::{Buf, BufPool, Disk, IoQueue, Op, Token};
@@ -362,18 +360,19 @@ impl TestStore {
     pub(super) fn check_store(&mut self) {
         let replicas = &self.disk_store.replicas;
         let covered = |id: VolumeId, block: BlockNo| {
-            let Some(volume) = replicas.number(id).and_then(|at| replicas.get(at)) else {
+            let Some(replica) = replicas.number(id).and_then(|replica_no| replicas.get(replica_no))
+            else {
                 // Skip a replica that is being removed. It may have been deleted during an apply
                 // pass.
                 return true;
             };
             // An apply pass applies only the records that the WAL marks as committed.
-            let mut chain = replicas.chain(volume, block.slot(), volume.log.settled());
+            let mut chain = replicas.chain(replica, block.slot(), replica.log.settled());
             chain.any(|(_, mask)| mask & (1 << block.index_in_slot()) != 0)
         };
         let external: Vec<PhysSlot> = replicas
             .iter()
-            .flat_map(|volume| volume.log.records())
+            .flat_map(|replica| replica.log.records())
             .flat_map(|(_, record)| match &record.op {
                 LogOp::Fresh { slots, .. } => slots.to_vec(),
                 _ => Vec::new(),

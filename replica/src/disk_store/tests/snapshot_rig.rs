@@ -105,7 +105,7 @@ impl Subject {
             return false;
         };
         let is_crossing =
-            sink.disk_store.replicas.iter().any(|it| it.id == self.id && it.is_crossing());
+            sink.disk_store.replicas.iter().any(|it| it.volume == self.id && it.is_crossing());
         let mut prev =
             (report.last_lsn, report.epochs.last().map_or(Epoch::ZERO, |span| span.epoch));
         let records =

@@ -3,17 +3,16 @@
 //! failed check is a rejection and never a panic.
 
 use crate::disk_store::{
-    record::charge_on_arrival,
-    replica::{Replica, VolIx},
-    snapshot::pending::pages_shared_by,
+    state::{
+        record::charge_on_arrival,
+        replica::{Replica, ReplicaNo},
+        snapshot_ops::pages_shared_by,
+    },
     write::append::Appender,
 };
 use crate::store::MapLookup;
-use holdfast_types::{BlockRange, DISCARD_SLOTS_MAX, RECORD_BLOCKS_MAX, SLOT_BLOCKS};
-use holdfast_wire::{
-    ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal,
-    snapshot::{SNAPSHOT_LABEL_BYTES_MAX, SnapshotOp},
-};
+use holdfast_types::SLOT_BLOCKS;
+use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal, snapshot::SnapshotOp};
 use std::collections::BTreeSet;
 
 /// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
@@ -34,21 +33,21 @@ impl Appender<'_> {
     /// offered the same space, so even one that respects its credits can be rejected.
     pub(crate) fn may_take(
         &self,
-        at: VolIx,
-        volume: &Replica,
+        replica_no: ReplicaNo,
+        replica: &Replica,
         new: &[Record],
     ) -> Result<(), Refusal> {
         let Some(first) = new.first() else { return Ok(()) };
-        if !new.iter().all(|record| matches_encryption(record, volume.encrypted)) {
+        if !new.iter().all(|record| matches_encryption(record, replica.encrypted)) {
             return Err(Refusal::Encryption);
         }
-        if volume.is_crossing() || self.peers.excludes_records(at) {
-            return Err(volume.log.mismatch());
+        if replica.is_crossing() || self.peers.excludes_records(replica_no) {
+            return Err(replica.log.mismatch());
         }
         // An epoch start settles all earlier records, so it is exempt from the limits. It occurs
         // only once per epoch.
         let begins = matches!(first.op, RecordOp::EpochStart)
-            && first.epoch > volume.log.last_epoch()
+            && first.epoch > replica.log.last_epoch()
             && new.len() <= BEGIN_RECORDS_MAX;
         let charge: u64 = new.iter().map(|record| charge_on_arrival(&record.op)).sum();
         let (counts, limits) = (self.replicas.totals(), self.journal.limits());
@@ -68,8 +67,12 @@ impl Appender<'_> {
     /// mapped slots in place instead. Engines rely on overwrites needing no space, and on the free
     /// slots remaining available for other records. Those may all arrive at once, from a new engine
     /// that must replicate what only one replica holds.
-    pub(crate) fn has_slots_for(&mut self, at: VolIx, new: &[Record]) -> Result<bool, Refusal> {
-        self.may_share_pages(at, new)?;
+    pub(crate) fn has_slots_for(
+        &mut self,
+        replica_no: ReplicaNo,
+        new: &[Record],
+    ) -> Result<bool, Refusal> {
+        self.may_share_pages(replica_no, new)?;
         let available = self.storage.available();
         let writes = || {
             new.iter().filter_map(|record| match &record.op {
@@ -81,7 +84,7 @@ impl Appender<'_> {
         if writes().map(|range| range.slots().count() as u64).sum::<u64>() + spare <= available {
             return Ok(true);
         }
-        let Some(volume) = self.replicas.get(at) else {
+        let Some(replica) = self.replicas.get(replica_no) else {
             return Err(Refusal::Unknown);
         };
         // A slot needs new space after each barrier, so count it once per interval between
@@ -97,19 +100,19 @@ impl Appender<'_> {
                 _ => continue,
             };
             for (slot, _) in range.slots() {
-                if barriers == 0 && self.replicas.has_reserved_space(volume, slot) {
+                if barriers == 0 && self.replicas.has_reserved_space(replica, slot) {
                     continue;
                 }
-                if barriers == 0 && volume.snapshot_ops.last_barrier().is_none() {
-                    match self.storage.store.lookup(volume.id, slot) {
+                if barriers == 0 && replica.snapshot_ops.last_barrier().is_none() {
+                    match self.storage.store.lookup(replica.volume, slot) {
                         MapLookup::Record(map)
-                            if self.storage.store.is_writable(volume.id, &map) =>
+                            if self.storage.store.is_writable(replica.volume, &map) =>
                         {
                             continue;
                         }
                         // The slot may be mapped. Load its leaf, so that a retry of the append can
                         // tell.
-                        MapLookup::Miss => self.storage.store.load(volume.id, slot),
+                        MapLookup::Miss => self.storage.store.load(replica.volume, slot),
                         MapLookup::Record(_) | MapLookup::Absent => {}
                     }
                 }
@@ -126,10 +129,12 @@ impl Appender<'_> {
     }
 
     /// Checks that there is space to copy the map pages that new snapshots and reverts will share.
-    fn may_share_pages(&mut self, at: VolIx, new: &[Record]) -> Result<(), Refusal> {
+    fn may_share_pages(&mut self, replica_no: ReplicaNo, new: &[Record]) -> Result<(), Refusal> {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let shares = |record: &Record| match &record.op {
-            RecordOp::Snapshot(op) => Some(pages_shared_by(op, self.replicas.get(at)?.id, store)),
+            RecordOp::Snapshot(op) => {
+                Some(pages_shared_by(op, self.replicas.get(replica_no)?.volume, store))
+            }
             _ => None,
         };
         let pages: u64 = new.iter().filter_map(shares).sum();
@@ -138,35 +143,6 @@ impl Appender<'_> {
         }
         self.storage.store.want_growth();
         Err(self.storage.space.refuse())
-    }
-}
-
-/// Whether a record is well formed. `blocks` is the volume's size, and a resize updates it.
-pub(crate) fn is_well_formed(record: &Record, blocks: &mut u64) -> bool {
-    match &record.op {
-        RecordOp::Write { range, data, crcs } => {
-            range.count > 0
-                && range.count <= RECORD_BLOCKS_MAX as u64
-                && data.len() as u64 == range.bytes()
-                && crcs.len() as u64 == range.count
-                && ends_within(*range, *blocks)
-        }
-        RecordOp::Discard { range } => {
-            range.count > 0
-                && range.count <= DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64
-                && ends_within(*range, *blocks)
-        }
-        RecordOp::Snapshot(SnapshotOp::Create { label, .. }) => {
-            label.len() <= SNAPSHOT_LABEL_BYTES_MAX
-        }
-        RecordOp::EpochStart | RecordOp::Snapshot(_) => true,
-        RecordOp::Resize { blocks: new } => {
-            // Reject shrinking. It would leave data beyond the volume's end, which would reappear
-            // when it grows.
-            let grows = *new >= *blocks;
-            *blocks = (*blocks).max(*new);
-            grows
-        }
     }
 }
 
@@ -179,8 +155,4 @@ fn matches_encryption(record: &Record, encrypted: bool) -> bool {
         }
         RecordOp::EpochStart | RecordOp::Resize { .. } | RecordOp::Snapshot(_) => true,
     }
-}
-
-fn ends_within(range: BlockRange, blocks: u64) -> bool {
-    range.start.get().checked_add(range.count).is_some_and(|end| end <= blocks)
 }

@@ -5,16 +5,18 @@
 //! newly allocated slots in the data area (`direct`).
 
 use crate::disk_store::{
-    clock::TickClock,
-    health::DiskStoreHealth,
-    log::LogTransition,
     rebuild::tasks::PeerTasks,
-    record::{LogOp, LogRecord},
-    replica::VolIx,
-    replicas::ReplicaTable,
-    storage::Storage,
-    write::journal::Journal,
-    write::wal_queue::OutboxItem,
+    state::{
+        clock::TickClock,
+        health::DiskStoreHealth,
+        journal::Journal,
+        log::LogTransition,
+        record::{LogOp, LogRecord},
+        replica::ReplicaNo,
+        replicas::ReplicaTable,
+        storage::Storage,
+        wal_queue::OutboxItem,
+    },
 };
 use holdfast_types::{Lsn, VolumeId};
 use holdfast_wire::{Append, Record, RecordOp, Refusal};
@@ -33,59 +35,59 @@ impl Appender<'_> {
     /// Accepts the records of an append that the log does not yet hold, or rejects the whole
     /// append.
     pub(crate) fn try_append(&mut self, append: &mut Append) -> Result<(), Refusal> {
-        let at = self.replicas.serving(append.volume)?;
+        let replica_no = self.replicas.serving(append.volume)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
         }
-        let Some(volume) = self.replicas.get(at) else { return Err(Refusal::Unknown) };
-        if volume.suspect {
+        let Some(replica) = self.replicas.get(replica_no) else { return Err(Refusal::Unknown) };
+        if replica.suspect {
             return Err(Refusal::Suspect);
         }
-        let accepted = volume.log.accept(volume.history, append)?;
-        self.may_take(at, volume, &append.records[accepted.known..])?;
+        let accepted = replica.log.accept(replica.history, append)?;
+        self.may_take(replica_no, replica, &append.records[accepted.known..])?;
         let ranges = append.records[accepted.known..].iter().filter_map(Record::range);
-        volume.index.prefetch(ranges.filter_map(|range| Some(range.slots().next()?.0)));
-        let plenty = self.has_slots_for(at, &append.records[accepted.known..])?;
+        replica.index.prefetch(ranges.filter_map(|range| Some(range.slots().next()?.0)));
+        let plenty = self.has_slots_for(replica_no, &append.records[accepted.known..])?;
         if append.records.len() > accepted.known
-            && let Some(volume) = self.replicas.get_mut(at)
+            && let Some(replica) = self.replicas.get_mut(replica_no)
         {
-            volume.abandon_pass(&mut self.storage.store);
+            replica.abandon_pass(&mut self.storage.store);
         }
         for record in append.records.drain(..).skip(accepted.known) {
-            self.take_record(at, record, plenty);
+            self.take_record(replica_no, record, plenty);
         }
-        let Some(volume) = self.replicas.get_mut(at) else {
+        let Some(replica) = self.replicas.get_mut(replica_no) else {
             unreachable!("the replica was looked up above")
         };
-        let before = volume.log.settled();
-        volume.log.step(LogTransition::Match(append.session, accepted.last));
-        volume.log.step(LogTransition::Commit(append.commit_lsn));
-        self.settled_since(at, before);
-        self.replicas.ack_later(at);
+        let before = replica.log.settled();
+        replica.log.step(LogTransition::Match(append.session, accepted.last));
+        replica.log.step(LogTransition::Commit(append.commit_lsn));
+        self.settled_since(replica_no, before);
+        self.replicas.ack_later(replica_no);
         Ok(())
     }
 
     pub(crate) fn commit_to(&mut self, volume: VolumeId, commit: Lsn) {
-        let Ok(at) = self.replicas.serving(volume) else { return };
-        let Some(volume) = self.replicas.get_mut(at) else { return };
-        let before = volume.log.settled();
-        volume.log.step(LogTransition::Commit(commit));
-        self.settled_since(at, before);
+        let Ok(replica_no) = self.replicas.serving(volume) else { return };
+        let Some(replica) = self.replicas.get_mut(replica_no) else { return };
+        let before = replica.log.settled();
+        replica.log.step(LogTransition::Commit(commit));
+        self.settled_since(replica_no, before);
     }
 
-    fn settled_since(&mut self, at: VolIx, before: Lsn) {
-        if let Some(left) = self.replicas.settled_since(at, before, self.journal.limits()) {
+    fn settled_since(&mut self, replica_no: ReplicaNo, before: Lsn) {
+        if let Some(left) = self.replicas.settled_since(replica_no, before, self.journal.limits()) {
             self.storage.space.wal_quota_grew_from(left);
         }
     }
 
     /// Adds one record to the log and queues it for the WAL. `plenty` means that there are enough
     /// free slots for the whole append, including fresh slots.
-    fn take_record(&mut self, at: VolIx, record: Record, plenty: bool) {
+    fn take_record(&mut self, replica_no: ReplicaNo, record: Record, plenty: bool) {
         let lsn = record.lsn;
         let op = match record.op {
             RecordOp::Write { range, data, crcs } if plenty => {
-                self.journal.fresh.route_write(self.storage, at, lsn, range, data, crcs)
+                self.journal.fresh.route_write(self.storage, replica_no, lsn, range, data, crcs)
             }
             RecordOp::Write { range, data, crcs } => {
                 LogOp::Write { range, crcs, payload: Some(data) }
@@ -96,8 +98,8 @@ impl Appender<'_> {
             RecordOp::Resize { blocks } => LogOp::Resize { blocks },
         };
         let record = LogRecord { epoch: record.epoch, op, logged: None };
-        let charge = self.replicas.push(at, lsn, record, self.storage);
-        self.journal.wal_queue.send(OutboxItem::Record { volume: at, lsn, charge });
+        let charge = self.replicas.push(replica_no, lsn, record, self.storage);
+        self.journal.wal_queue.send(OutboxItem::Record { replica_no, lsn, charge });
         self.clock.note_activity();
     }
 }

@@ -1,8 +1,8 @@
 //! Computes credits, the slots and WAL bytes that engines may use. They provide backpressure.
 
-use crate::disk_store::{
-    cache::UnappliedTotals, health::DiskStoreHealth, replica::VolIx, replicas::ReplicaTable,
-    storage::Storage, write::journal::Journal,
+use crate::disk_store::state::{
+    cache::UnappliedTotals, health::DiskStoreHealth, journal::Journal, replica::ReplicaNo,
+    replicas::ReplicaTable, storage::Storage,
 };
 use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::Credits;
@@ -55,13 +55,14 @@ impl CreditCalculator<'_> {
     /// therefore have only as much of them as remains free for all volumes. One stalled volume
     /// takes at most half of the limit and two take a third each, so some is always left. Settled
     /// records are applied soon and do not count.
-    pub(crate) fn credits_of_volume(&self, at: VolIx) -> Credits {
+    pub(crate) fn credits_of_volume(&self, replica_no: ReplicaNo) -> Credits {
         let mut credits = self.credits_now();
-        let is_active = self.replicas.get(at).is_some_and(|volume| volume.totals.unapplied > 0);
+        let is_active =
+            self.replicas.get(replica_no).is_some_and(|replica| replica.totals.unapplied > 0);
         let active = self.replicas.totals().active + u64::from(!is_active);
         let part = (credits.wal_bytes / active).max(PART_WAL_BYTES_MIN);
         credits.wal_bytes = credits.wal_bytes.min(part);
-        if let Some(bytes) = self.replicas.wal_quota_left(at, self.journal.limits()) {
+        if let Some(bytes) = self.replicas.wal_quota_left(replica_no, self.journal.limits()) {
             credits.wal_bytes = credits.wal_bytes.min(bytes);
         }
         credits
@@ -72,11 +73,15 @@ impl CreditCalculator<'_> {
     pub(crate) fn blocking_holds(&self) -> Vec<VolumeId> {
         // Credits are normally at most half of the limit, so a small limit needs a lower threshold.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
-        let held = self.replicas.held.iter().filter_map(|at| Some((*at, self.replicas.get(*at)?)));
-        let in_the_way = held.filter(|(at, volume)| {
-            volume.log.held().is_some_and(|held| held < volume.log.settled())
-                && self.credits_of_volume(*at).wal_bytes < least
+        let held = self
+            .replicas
+            .held
+            .iter()
+            .filter_map(|replica_no| Some((*replica_no, self.replicas.get(*replica_no)?)));
+        let in_the_way = held.filter(|(replica_no, replica)| {
+            replica.log.held().is_some_and(|held| held < replica.log.settled())
+                && self.credits_of_volume(*replica_no).wal_bytes < least
         });
-        in_the_way.map(|(_, volume)| volume.id).collect()
+        in_the_way.map(|(_, replica)| replica.volume).collect()
     }
 }

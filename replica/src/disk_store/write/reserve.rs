@@ -2,54 +2,30 @@
 //! disk store checks what is already mapped, and waits for space that is about to be freed.
 
 use crate::disk_store::{
-    Event, Tag, apply::pass::ApplyPass, health::DiskStoreHealth, output::OutputQueues,
-    read::waiters::Waiter, replica::VolIx, replicas::ReplicaTable, storage::Storage,
+    Event, Tag,
+    state::{
+        apply_phase::ApplyPhase, health::DiskStoreHealth, output::OutputQueues,
+        replicas::ReplicaTable, reserve_calls::ReserveCall, storage::Storage, waiters::Waiter,
+    },
 };
 use crate::store::MapLookup;
 use holdfast_types::{BlockRange, VolumeId};
-use slab::Slab;
-
-/// A call of [`DiskStore::reserve`](crate::disk_store::DiskStore::reserve).
-#[derive(Debug)]
-struct ReserveCall {
-    tag: Tag,
-    volume: VolIx,
-    range: BlockRange,
-    /// Slots of the range that are granted already.
-    granted: usize,
-    checkpoints: u8,
-}
-
-/// The reservation calls in progress.
-#[derive(Debug, Default)]
-pub(crate) struct ReserveCalls {
-    calls: Slab<ReserveCall>,
-    /// The calls that are waiting for free slots.
-    short: Vec<usize>,
-}
-
-impl ReserveCalls {
-    /// Whether any call is waiting for free slots.
-    pub(crate) fn is_short(&self) -> bool {
-        !self.short.is_empty()
-    }
-}
 
 /// Handles reservation calls.
 pub(crate) struct ReserveHandler<'a> {
     pub(crate) replicas: &'a mut ReplicaTable,
     pub(crate) storage: &'a mut Storage,
     pub(crate) out: &'a mut OutputQueues,
-    pub(crate) apply_pass: &'a ApplyPass,
+    pub(crate) apply_phase: ApplyPhase,
     pub(crate) health: &'a DiskStoreHealth,
 }
 
 impl ReserveHandler<'_> {
     pub(crate) fn take_reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
-        let Ok(volume) = self.replicas.serving(volume) else {
+        let Ok(replica_no) = self.replicas.serving(volume) else {
             return self.out.emit(Event::Reserved { tag, granted: false });
         };
-        let call = ReserveCall { tag, volume, range, granted: 0, checkpoints: 0 };
+        let call = ReserveCall { tag, replica_no, range, granted: 0, checkpoints: 0 };
         let call = self.storage.reserves.calls.insert(call);
         self.resolve_reserve(call);
     }
@@ -57,30 +33,33 @@ impl ReserveHandler<'_> {
     /// Continues reserving slots. Suspends if a map leaf must be loaded or no slot is free.
     pub(crate) fn resolve_reserve(&mut self, number: usize) {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return };
-        let (tag, at, range, before) = (call.tag, call.volume, call.range, call.granted);
+        let (tag, replica_no, range, before) =
+            (call.tag, call.replica_no, call.range, call.granted);
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
             // The underlying storage is nearly full, and even overwriting a mapped slot would
             // consume space.
             return self.deny_reserve(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
-            let Some(volume) = self.replicas.get(at) else {
+            let Some(replica) = self.replicas.get(replica_no) else {
                 return self.deny_reserve(number);
             };
-            let has_phys = self.replicas.has_reserved_space(volume, slot)
-                || volume.snapshot_ops.last_barrier().is_none()
-                    && match self.storage.store.lookup(volume.id, slot) {
+            let has_phys = self.replicas.has_reserved_space(replica, slot)
+                || replica.snapshot_ops.last_barrier().is_none()
+                    && match self.storage.store.lookup(replica.volume, slot) {
                         MapLookup::Miss => {
                             self.note_granted(number, granted);
                             return self.storage.wait_for_leaf(
                                 self.replicas,
-                                at,
+                                replica_no,
                                 slot,
                                 Waiter::Reserve(number),
                             );
                         }
                         MapLookup::Absent => false,
-                        MapLookup::Record(map) => self.storage.store.is_writable(volume.id, &map),
+                        MapLookup::Record(map) => {
+                            self.storage.store.is_writable(replica.volume, &map)
+                        }
                     };
             if !has_phys && self.storage.unclaimed() == 0 {
                 self.note_granted(number, granted);
@@ -92,13 +71,13 @@ impl ReserveHandler<'_> {
                     return self.deny_reserve(number);
                 }
             }
-            let Some(volume) = self.replicas.get_mut(at) else {
+            let Some(replica) = self.replicas.get_mut(replica_no) else {
                 return self.deny_reserve(number);
             };
             if !has_phys {
-                self.storage.space.reserve(volume.index.entry(slot));
+                self.storage.space.reserve(replica.index.entry(slot));
             }
-            volume.index.entry(slot).grants += 1;
+            replica.index.entry(slot).grants += 1;
         }
         self.storage.reserves.calls.try_remove(number);
         self.out.emit(Event::Reserved { tag, granted: true });
@@ -114,7 +93,7 @@ impl ReserveHandler<'_> {
     fn may_find_space(&mut self, number: usize) -> bool {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
         let checkpoints = call.checkpoints;
-        let applying = self.apply_pass.is_under_way(self.replicas);
+        let applying = self.apply_phase.is_under_way(self.replicas);
         self.storage.may_free_space(self.health, applying, checkpoints)
     }
 
@@ -122,15 +101,18 @@ impl ReserveHandler<'_> {
         let Some(call) = self.storage.reserves.calls.try_remove(number) else { return };
         let granted = call.range.slots().take(call.granted);
         for (slot, _) in granted {
-            self.storage.space.take_grant_back(self.replicas, call.volume, slot);
+            self.storage.space.take_grant_back(self.replicas, call.replica_no, slot);
         }
         self.out.emit(Event::Reserved { tag: call.tag, granted: false });
     }
 
     pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
-        let Ok(at) = self.replicas.serving(volume) else { return };
+        let Ok(replica_no) = self.replicas.serving(volume) else { return };
         let mut calls = self.storage.reserves.calls.iter();
-        match calls.find(|(_, call)| call.tag == tag && call.volume == at).map(|(key, _)| key) {
+        match calls
+            .find(|(_, call)| call.tag == tag && call.replica_no == replica_no)
+            .map(|(key, _)| key)
+        {
             // The call is still pending. Deny it, and release the slots that it has reserved so
             // far.
             Some(number) => {
@@ -140,7 +122,7 @@ impl ReserveHandler<'_> {
             }
             None => {
                 for (slot, _) in range.slots() {
-                    self.storage.space.take_grant_back(self.replicas, at, slot);
+                    self.storage.space.take_grant_back(self.replicas, replica_no, slot);
                 }
             }
         }

@@ -6,10 +6,10 @@
 //! An outage of the whole device must not destroy blocks in that way. Between two attempts, a
 //! *probe* therefore reads the start of the data file, and its failure is a failure of the disk.
 
-use super::SlotTask;
 use crate::disk_store::{
-    output::OutputQueues,
+    apply::slot::SlotTask,
     read::find::bits,
+    state::output::OutputQueues,
     token::{IoPurpose, token},
 };
 use crate::store::{MapRecord, SlotStore};

@@ -1,0 +1,7 @@
+//! The methods of [`DiskStore`](super::DiskStore) that have files of their own.
+
+mod open;
+mod queries;
+mod rebuild;
+mod snapshots;
+pub(super) mod usage;

@@ -1,0 +1,143 @@
+//! The disk store's calls for snapshots and clones.
+
+use crate::disk_store::{
+    DiskStore, NewVolume, Tag,
+    snapshot::clone::PendingClone,
+    snapshot::preview::Preview,
+    snapshot::tasks::{Handoff, SnapshotWork},
+    state::record::LogOp,
+};
+use crate::store::Deletion;
+use holdfast_io::{DiskError, OpResult};
+use holdfast_types::{Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::{SnapshotReport, SnapshotRequest};
+
+impl DiskStore {
+    /// Lists a replica's snapshots, oldest first, as of the last record that it knows to be
+    /// committed.
+    #[must_use]
+    pub fn snapshots(&self, volume: VolumeId) -> Vec<SnapshotReport> {
+        let Some(replica) =
+            self.replicas.serving(volume).ok().and_then(|replica_no| self.replicas.get(replica_no))
+        else {
+            return Vec::new();
+        };
+        let log = &replica.log;
+        let mut list = self.storage.store.snapshots(volume, log.applied());
+        for lsn in replica.snapshot_ops.iter().take_while(|lsn| *lsn <= log.settled()) {
+            if let Some(LogOp::Snapshot(op)) = log.record(lsn).map(|record| &record.op) {
+                op.replay(&mut list, lsn, replica.history, log.blocks_at(lsn));
+            }
+        }
+        list
+    }
+
+    /// Whether the disk has enough free space for a snapshot or a revert of this replica. If not,
+    /// the data file starts to grow if it can.
+    ///
+    /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
+    /// which blocks all later records.
+    pub fn has_space_for_snapshot(&mut self, volume: VolumeId) -> bool {
+        let pages = self.storage.store.page_count(volume);
+        self.replicas.find_trusted(&self.health, volume).is_ok()
+            && self.creditor().credits_now().wal_bytes > 0
+            && self.storage.has_space_to_share(pages)
+    }
+
+    /// Serves a request about a replica's snapshots, once they are applied. Answered by
+    /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot).
+    pub fn snapshot_request(&mut self, tag: Tag, volume: VolumeId, request: SnapshotRequest) {
+        self.snapshot_handler().take(tag, volume, SnapshotWork::Request(request));
+    }
+
+    /// Like [`Self::digest`], for the slots of a snapshot whose LSN exceeds `above`. It needs no
+    /// hold.
+    pub fn digest_snapshot(
+        &mut self,
+        tag: Tag,
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        above: Lsn,
+        from: SlotNo,
+        count: u64,
+    ) {
+        self.snapshot_handler().take(
+            tag,
+            volume,
+            SnapshotWork::Digest { snapshot, above, from, count },
+        );
+    }
+
+    /// Creates a replica that shares the content of a snapshot on this disk. Its log starts at the
+    /// snapshot's LSN, in [`CLONE_EPOCH`](holdfast_wire::snapshot::CLONE_EPOCH). A `read_only` clone
+    /// is created on a full disk too. [`Event::VolumeChanged`](crate::disk_store::Event::VolumeChanged)
+    /// reports that a checkpoint has stored it, with the replica label `label`.
+    pub fn create_clone(
+        &mut self,
+        tag: Tag,
+        new: &NewVolume,
+        origin: SnapshotId,
+        read_only: bool,
+        label: std::sync::Arc<[u8]>,
+    ) {
+        self.clock.note_activity();
+        self.snapshots.clones.push(PendingClone {
+            tag,
+            new: new.clone(),
+            origin,
+            read_only,
+            label,
+            added: None,
+        });
+    }
+
+    /// Lists the snapshots that this disk keeps only so that clones share them.
+    #[must_use]
+    pub fn origins(&self) -> Vec<SnapshotId> {
+        self.storage.store.origins()
+    }
+
+    /// Lets an origin be merged into its clone, because the snapshot was deleted. This changes no
+    /// volume's content.
+    pub fn release_origin(&mut self, snapshot: SnapshotId) {
+        self.storage.store.release_origin(snapshot);
+    }
+
+    /// Advances everything that waits for a snapshot record or for map pages.
+    pub(in crate::disk_store) fn turn_snapshots(&mut self) {
+        if self.snapshots.is_empty() {
+            return;
+        }
+        let now_ms = self.clock.now_ms();
+        for handoff in self.snapshot_handler().turn(now_ms) {
+            match handoff {
+                Handoff::Digest(tag, replica_no, task) => {
+                    self.copier().start_digest(tag, replica_no, task)
+                }
+                Handoff::Damaged(volume) => self.controller().give_up(volume),
+            }
+        }
+        self.snapshot_handler().turn_clones();
+        for query in std::mem::take(&mut self.snapshots.queries) {
+            self.query(query);
+        }
+    }
+
+    pub(in crate::disk_store) fn snapshot_io_done(
+        &mut self,
+        number: usize,
+        result: Result<OpResult, DiskError>,
+    ) {
+        if let Err(error) = self.snapshot_handler().io_done(number, result) {
+            self.fail(error);
+        }
+    }
+
+    /// Measures the data that a deletion would free on this disk. Answered by
+    /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot) with a `Usage` reply.
+    pub fn preview_deletion(&mut self, tag: Tag, deletion: Deletion) {
+        let volume = deletion.snapshots.first().map_or(VolumeId::from_u128(0), |it| it.0);
+        let preview = Preview::new(deletion, self.clock.now_ms());
+        self.snapshot_handler().take(tag, volume, SnapshotWork::Preview(preview));
+    }
+}

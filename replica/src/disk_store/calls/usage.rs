@@ -1,0 +1,121 @@
+//! Reports space usage per disk and per replica, for placement decisions.
+
+use crate::disk_store::DiskStore;
+use crate::store::SlotStore;
+use holdfast_types::{BLOCK_BYTES, ReplicaId, SLOT_BYTES, SnapshotId, VolumeId};
+
+/// The space usage of a disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes used by data and maps, or reserved for logged records.
+    pub used_bytes: u64,
+    /// Bytes available for new data without growing.
+    pub free_bytes: u64,
+    /// Bytes that growth could add, if the underlying storage has them.
+    pub growth_bytes: u64,
+    /// The applied data of each replica and its snapshots. Shared data counts once.
+    pub replicas: Vec<(ReplicaId, u64)>,
+}
+
+/// A replica, the bytes that only it needs, and the bytes that it can share at each fork point.
+pub type ReplicaLayers = (ReplicaId, u64, Vec<(SnapshotId, u64)>);
+
+/// The space usage of a disk's WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogSpace {
+    /// The size of the ring in bytes.
+    pub size_bytes: u64,
+    /// Free bytes. An apply pass starts when a third of the ring is used.
+    pub free_bytes: u64,
+}
+
+/// The size and the hit counts of a disk's map cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MapCacheUsage {
+    /// The size up to which the cache grows.
+    pub limit_bytes: u64,
+    /// The current size of the cache.
+    pub used_bytes: u64,
+    /// The size of the replicas' maps, without those of snapshots.
+    pub map_bytes: u64,
+    /// The client reads since the disk was opened that did not wait for a map leaf.
+    pub hits: u64,
+    /// The client reads that waited for a map leaf to load.
+    pub misses: u64,
+}
+
+impl DiskStore {
+    /// Returns the size and the hit counts of the map cache.
+    #[must_use]
+    pub fn map_cache(&self) -> MapCacheUsage {
+        let (store, reads) = (&self.storage.store, &self.readers.reads);
+        let (limit, used) = store.cache_pages();
+        MapCacheUsage {
+            limit_bytes: bytes(limit),
+            used_bytes: bytes(used),
+            map_bytes: bytes(self.replicas.iter().map(|it| store.page_count(it.volume)).sum()),
+            hits: reads.hits,
+            misses: reads.misses,
+        }
+    }
+
+    /// Returns the space usage of the WAL.
+    #[must_use]
+    pub fn log_space(&self) -> LogSpace {
+        let (segment_bytes, segments) = self.log_shape();
+        let size_bytes = u64::from(segment_bytes) * u64::from(segments);
+        LogSpace { size_bytes, free_bytes: self.journal.wal.free_reserved_bytes() }
+    }
+
+    /// Returns the space usage of the disk.
+    #[must_use]
+    pub fn disk_space(&self) -> DiskSpace {
+        self.disk_space_of(&self.storage.store.volumes().map(|it| it.volume).collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
+    #[must_use]
+    pub fn disk_space_of(&self, volumes: &[VolumeId]) -> DiskSpace {
+        let store = &self.storage.store;
+        let used = store.used_blocks(volumes).into_iter();
+        DiskSpace {
+            used_bytes: slot_bytes(store.taken_slots() + self.storage.space.reserved()),
+            free_bytes: slot_bytes(self.creditor().credits_now().slots),
+            growth_bytes: slot_bytes(SlotStore::promised(store.growth_slots())),
+            replicas: used.map(|(replica, blocks)| (replica, bytes(blocks))).collect(),
+        }
+    }
+
+    /// Returns the bytes that only snapshots hold. Where there are clones, this is an estimate.
+    #[must_use]
+    pub fn snapshot_bytes(&self) -> u64 {
+        let store = &self.storage.store;
+        bytes(store.volumes().filter_map(|it| store.snapshot_blocks(it.volume)).sum())
+    }
+
+    /// Returns the bytes that are new in an applied snapshot since the previous one.
+    #[must_use]
+    pub fn written_bytes(&self, snapshot: SnapshotId) -> Option<u64> {
+        self.storage.store.written_blocks(snapshot).map(bytes)
+    }
+
+    /// Lists the replicas that can share data with others.
+    #[must_use]
+    pub fn layers(&self) -> Vec<ReplicaLayers> {
+        let store = &self.storage.store;
+        let all = store.volumes().filter_map(|state| {
+            let (own, layers) = store.layers(state.volume)?;
+            let layers = layers.into_iter().map(|(id, blocks)| (id, bytes(blocks)));
+            Some((state.replica, bytes(own), layers.collect()))
+        });
+        all.collect()
+    }
+}
+
+fn bytes(blocks: u64) -> u64 {
+    blocks.saturating_mul(BLOCK_BYTES as u64)
+}
+
+fn slot_bytes(slots: u64) -> u64 {
+    slots.saturating_mul(SLOT_BYTES as u64)
+}
