@@ -52,11 +52,6 @@ pub(super) const TABLES: &[Published] = &[
 
 /// The README's rows: a label, and the table, row and column that the figure comes from.
 pub(super) const HEADLINES: &[(&str, [&str; 3])] = &[
-    (
-        "Steady 4k random writes with snapshots, depth 32, **one replica**, IOPS",
-        ["steady", "IOPS until applied", "With snapshots"],
-    ),
-    ("The same without snapshots, IOPS", ["steady", "IOPS until applied", "Without snapshots"]),
     ("Burst of 4k random writes, depth 1, IOPS", ["bursts", "4k-randwrite-qd1, IOPS", OURS]),
     ("Burst of 4k random writes, depth 32, IOPS", ["bursts", "4k-randwrite-qd32, IOPS", OURS]),
     ("Burst of 1M writes, MB/s", ["bursts", "1m-write-qd8, MB/s", OURS]),
@@ -64,5 +59,10 @@ pub(super) const HEADLINES: &[(&str, [&str; 3])] = &[
     ("1M reads, MB/s", ["bursts", "1m-read-qd8, MB/s", OURS]),
     ("pgbench, 1 client, ratio to the local disk", ["device", "pgbench, 1 client, TPS", "Ratio"]),
     ("pgbench, 8 clients, ratio to the local disk", ["device", "pgbench, 8 clients, TPS", "Ratio"]),
+    (
+        "Steady 4k random writes with snapshots, depth 32, **one replica**, IOPS",
+        ["steady", "IOPS until applied", "With snapshots"],
+    ),
+    ("The same without snapshots, IOPS", ["steady", "IOPS until applied", "Without snapshots"]),
 ];
 const OURS: &str = "holdfast-x3";

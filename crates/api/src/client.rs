@@ -1,6 +1,7 @@
 //! The API's client. Its method for each operation is generated in [`crate::operations`]; this
 //! module holds the transport and a few conveniences.
 
+mod exchange;
 mod liveness;
 mod preconditions;
 mod request;
@@ -11,9 +12,10 @@ use crate::{
     GrantKind,
     types::{Changed, ErrorBody, ErrorCode, Expect, GrantStatus, ReleaseVolume},
 };
-use holdfast_http::{Bytes, exchange};
+use exchange::exchange;
 use holdfast_io::net::{Address, Stream, tls};
 use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME, Token, check_issuer, now_s};
+use hyper::body::Bytes;
 use rustls::pki_types::ServerName;
 use std::{
     fmt, io,

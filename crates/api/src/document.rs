@@ -1,4 +1,5 @@
-//! Builds `/openapi.json` (OpenAPI 3.1) from the declarations of the operations.
+//! The test that derives `openapi.json` (OpenAPI 3.1) from the declarations of the operations. The
+//! server embeds the committed file, so that no build of the program compiles the schemas.
 
 use crate::{
     operation::Operation,
@@ -14,6 +15,14 @@ use utoipa::{
 const ABOUT: &str = "Manages a Holdfast cluster. Requests can be sent to any node. In a secure \
     cluster, requests over TCP need TLS and a token with one of the operation's `x-roles`. \
     Otherwise, anyone who can reach the address has full access.";
+
+/// What the document says about an operation besides its route.
+#[derive(Debug)]
+pub(crate) struct Documentation {
+    pub(crate) tag: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) describe: fn(&mut Description),
+}
 
 /// Collects the parameters, bodies and schemas of one operation.
 #[derive(Default)]
@@ -81,13 +90,13 @@ fn describe(operation: &Operation, schemas: &mut Value) -> Value {
     let route = &operation.route;
     let mut parts =
         Description { response: json!({ "description": "" }), ..Description::default() };
-    (operation.describe)(&mut parts);
+    (operation.documentation.describe)(&mut parts);
     let error =
         json!({ "description": "", "content": json_content(parts.reference::<ErrorBody>()) });
     let mut object = json!({
         "operationId": operation.id,
-        "tags": [operation.tag],
-        "summary": operation.summary.trim(),
+        "tags": [operation.documentation.tag],
+        "summary": operation.documentation.summary.trim(),
         "responses": { "200": parts.response, route.error_status: error },
     });
     if !route.public {
@@ -119,9 +128,7 @@ pub(crate) fn extend_schema<T: ToSchema>(schemas: &mut Value, name: &str) {
     }
 }
 
-/// The OpenAPI document.
-#[must_use]
-pub fn openapi() -> Value {
+fn openapi() -> Value {
     let (mut paths, mut schemas) = (Value::Null, Value::Null);
     for operation in operations::all() {
         let object = describe(operation, &mut schemas);
@@ -147,4 +154,13 @@ pub fn openapi() -> Value {
     document["paths"] = paths;
     document["components"]["schemas"] = schemas;
     document
+}
+
+#[test]
+fn the_committed_document_matches_the_declarations() {
+    let document = format!("{:#}\n", openapi());
+    if document != crate::OPENAPI {
+        std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json"), document).unwrap();
+        panic!("crates/api/openapi.json was outdated and has been rewritten; commit it");
+    }
 }

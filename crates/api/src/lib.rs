@@ -8,6 +8,7 @@
 
 mod access_control;
 pub mod client;
+#[cfg(test)]
 mod document;
 pub mod operation;
 pub mod operations;
@@ -17,7 +18,6 @@ pub mod types;
 pub use access_control::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin,
 };
-pub use document::openapi;
 pub use operation::ServiceFuture;
 pub use operations::{
     Service, backups::BackupApi, cluster::ClusterApi, diagnostics::DiagnosticsApi, disks::DiskApi,
@@ -26,6 +26,9 @@ pub use operations::{
 };
 pub use rustls::ServerConfig;
 pub use server::router::router;
+
+/// The OpenAPI document, as JSON.
+pub const OPENAPI: &str = include_str!("../openapi.json");
 
 /// File name of the API's socket in a data directory.
 pub const SOCKET_NAME: &str = "api.sock";

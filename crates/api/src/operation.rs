@@ -12,14 +12,21 @@ pub use paging::{PageKey, Pages};
 pub use reply::{Empty, Json, List, Null, Reply, Text};
 pub use route::{Method, Route};
 
-pub use crate::document::Description;
-
 use crate::{
     Service,
     types::{ErrorBody, ErrorCode, Reason},
 };
 use axum::response::Response;
 use std::pin::Pin;
+
+/// A type in the OpenAPI document. Only the test that writes the document derives the schemas.
+#[cfg(test)]
+pub use utoipa::ToSchema as Documented;
+/// A type in the OpenAPI document. Only the test that writes the document derives the schemas.
+#[cfg(not(test))]
+pub trait Documented {}
+#[cfg(not(test))]
+impl<T> Documented for T {}
 
 /// The result of an operation, as a node computes it.
 pub type ServiceFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ErrorBody>> + Send + 'a>>;
@@ -31,9 +38,8 @@ pub struct Operation {
     pub id: &'static str,
     /// The method, the path and the access rules.
     pub route: Route,
-    pub(crate) tag: &'static str,
-    pub(crate) summary: &'static str,
-    pub(crate) describe: fn(&mut Description),
+    #[cfg(test)]
+    pub(crate) documentation: crate::document::Documentation,
     pub(crate) invoke: for<'a> fn(&'a dyn Service, &'a Call<'a>) -> ServiceFuture<'a, Response>,
 }
 
@@ -105,14 +111,17 @@ macro_rules! operations {
             $crate::operation::Operation {
                 id: $route.id_or(stringify!($name)),
                 route: $route,
-                tag: $tag,
-                summary: concat!($($doc),+),
-                describe: |description| {
-                    $(description.path_parameter(stringify!($segment));)*
-                    $(<$Context as $crate::operation::Input>::describe(description);)*
-                    $(<$Query as $crate::operation::Query>::describe(description);)?
-                    $(description.request::<$Body>();)?
-                    <$Reply as $crate::operation::Reply>::describe(description);
+                #[cfg(test)]
+                documentation: $crate::document::Documentation {
+                    tag: $tag,
+                    summary: concat!($($doc),+),
+                    describe: |description| {
+                        $(description.path_parameter(stringify!($segment));)*
+                        $(<$Context as $crate::operation::Input>::describe(description);)*
+                        $(<$Query as $crate::operation::Query>::describe(description);)?
+                        $(description.request::<$Body>();)?
+                        <$Reply as $crate::operation::Reply>::describe(description);
+                    },
                 },
                 invoke: |service, call| Box::pin(async move {
                     let value = service.$name(

@@ -84,6 +84,10 @@ impl ServedVolume<'_> {
         // The URIs contain no quotes, so they need no escaping.
         let uri = &uris[0];
         let further: String = self.further.iter().map(|line| format!("{line}\n")).collect();
+        let build = match holdfast_node::IS_DEVELOPMENT_BUILD {
+            true => "This is a development build. For benchmarks, use `cargo run --release`.\n",
+            false => "",
+        };
         let console =
             self.api.map(|api| format!("web console http://{api}/\n")).unwrap_or_default();
         format!(
@@ -97,7 +101,7 @@ serving at  {serving}
   nbdcopy -p '{uri}' backup.img
   {attach}
 {initiator}{nvme}
-{further}Ctrl-C stops Holdfast. The data is kept for the next start.
+{build}{further}Ctrl-C stops Holdfast. The data is kept for the next start.
 ready {ready_uris}
 ",
             size = size::show(*size_bytes),
@@ -160,7 +164,7 @@ mod tests {
             "{both}"
         );
         assert_eq!(both.lines().last(), text.lines().last());
-        assert!(both.contains("-T iqn.x:demo -p 127.0.0.1:3260 --login\n\nMore."), "{both}");
+        assert!(both.contains("-T iqn.x:demo -p 127.0.0.1:3260 --login\n\n"), "{both}");
         let without_tcp = ServedVolume { tcp: None, ..served.clone() }.text();
         assert!(without_tcp.contains("nbd-client -unix ./holdfast-data/nbd.sock"), "{without_tcp}");
         assert!(!without_tcp.contains("nbd://") && !without_tcp.contains(" -b "), "{without_tcp}");

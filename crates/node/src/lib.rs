@@ -20,9 +20,12 @@
 //! `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
 //! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
 
-// Mutants are for tests, so a daemon that includes them compiles only with debug assertions.
+/// Whether this build has the `dev` profile, whose control plane is not optimised.
+pub const IS_DEVELOPMENT_BUILD: bool = cfg!(debug_assertions);
+
+// Mutants are for tests, so only a development build may include them.
 const _: () = assert!(
-    cfg!(debug_assertions) || !holdfast_types::mutant::COMPILED_IN,
+    IS_DEVELOPMENT_BUILD || !holdfast_types::mutant::COMPILED_IN,
     "mutants must not be compiled into a release build"
 );
 

@@ -1,8 +1,8 @@
 //! Encodes an operation's arguments as an HTTP request.
 
 use crate::operation::Route;
-use holdfast_http::Bytes;
 use holdfast_trust::Token;
+use hyper::body::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// Everything except the unreserved characters of RFC 3986 §2.3.
@@ -48,8 +48,8 @@ impl Request {
     pub(super) fn into_http(
         self,
         token: Option<&Token>,
-    ) -> Result<holdfast_http::Request<Bytes>, holdfast_http::Error> {
-        let mut request = holdfast_http::Request::builder()
+    ) -> Result<hyper::Request<Bytes>, super::exchange::Error> {
+        let mut request = hyper::Request::builder()
             .method(self.route.method.as_str())
             .uri(self.target)
             .header("host", "holdfast")

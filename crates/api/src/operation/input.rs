@@ -1,6 +1,5 @@
 //! Decodes an operation's arguments from an HTTP request.
 
-use super::Description;
 use crate::{
     Caller, RequestOrigin,
     types::{ErrorBody, ErrorCode, Expect},
@@ -9,11 +8,11 @@ use axum::http::Uri;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::num::NonZeroU32;
-use utoipa::IntoParams;
 
 /// An authorized request.
 #[derive(Debug)]
 pub struct Call<'a> {
+    pub(crate) route: super::Route,
     /// The declared path that the request matched.
     pub(crate) template: &'static str,
     pub(crate) uri: &'a Uri,
@@ -42,10 +41,7 @@ impl Call<'_> {
 
     /// Parses the query string. `remedy` lists the valid parameters.
     pub(crate) fn query<T: DeserializeOwned>(&self, remedy: &str) -> Result<T, ErrorBody> {
-        axum::extract::Query::try_from_uri(self.uri).map(|query| query.0).map_err(|error| {
-            let message = format!("the query is invalid: {}", error.body_text());
-            ErrorBody::new(ErrorCode::Invalid, message, remedy)
-        })
+        parse_query(self.uri, remedy)
     }
 
     /// Parses the body as JSON, whatever its content type. An empty body means `{}`.
@@ -58,6 +54,13 @@ impl Call<'_> {
     }
 }
 
+fn parse_query<T: DeserializeOwned>(uri: &Uri, remedy: &str) -> Result<T, ErrorBody> {
+    axum::extract::Query::try_from_uri(uri).map(|query| query.0).map_err(|error| {
+        let message = format!("the query is invalid: {}", error.body_text());
+        ErrorBody::new(ErrorCode::Invalid, message, remedy)
+    })
+}
+
 /// A `context` argument: the service method receives it, but the client method does not take it.
 pub trait Input: Sized {
     /// Whether the client sends the preconditions set by [`crate::client::Client::expecting`].
@@ -65,17 +68,27 @@ pub trait Input: Sized {
     /// Extracts the argument from a request.
     fn decode(call: &Call<'_>) -> Result<Self, ErrorBody>;
     /// Adds the argument's parameters to the OpenAPI document.
-    fn describe(_: &mut Description) {}
+    #[cfg(test)]
+    fn describe(_: &mut crate::document::Description) {}
 }
 
 impl Input for Expect {
     const IS_PRECONDITION: bool = true;
 
     fn decode(call: &Call<'_>) -> Result<Self, ErrorBody> {
-        call.query("give if_id=, if_free=true, if_node=, if_attachment= or if_epoch=")
+        let remedy = "give if_id=, if_free=true, if_node=, if_attachment= or if_epoch=";
+        if !call.route.was_released_without_query() {
+            return call.query(remedy);
+        }
+        // Other parameters stay ignored, but a misspelled precondition is refused.
+        let pairs = call.uri.query().unwrap_or_default().split('&');
+        let conditions: Vec<_> = pairs.filter(|pair| pair.starts_with("if_")).collect();
+        let uri = Uri::try_from(format!("/?{}", conditions.join("&")));
+        parse_query(uri.as_ref().unwrap_or(call.uri), remedy)
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<Self>();
     }
 }
@@ -102,7 +115,8 @@ pub trait Query {
     /// Extracts the argument from a request.
     fn decode(call: &Call<'_>) -> Result<Self::Value, ErrorBody>;
     /// Adds the argument's parameters to the OpenAPI document.
-    fn describe(description: &mut Description);
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description);
 }
 
 /// Encodes the fields of a flat struct as a query string, and omits those that are `None`.
@@ -117,18 +131,18 @@ pub(crate) fn encode_query(fields: &impl serde::Serialize) -> String {
 }
 
 /// The start of a time range, for a paginated log.
-#[derive(Debug, Default, Deserialize, IntoParams)]
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct Since {
     /// Omits events before this time, in milliseconds since the Unix epoch.
     since_ms: u64,
     // `Pages` documents and applies `limit` and `continue`, but they must not be rejected as
     // unknown here.
-    #[param(ignore, value_type = Option<u32>)]
+    #[cfg_attr(test, param(ignore, value_type = Option<u32>))]
     #[serde(rename = "limit")]
     _limit: Option<NonZeroU32>,
-    #[param(ignore)]
+    #[cfg_attr(test, param(ignore))]
     #[serde(rename = "continue")]
     _after: Option<String>,
 }
@@ -145,14 +159,15 @@ impl Query for Since {
         Ok(call.query::<Self>(remedy)?.since_ms)
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<Self>();
     }
 }
 
 /// The `force` flag of a node's removal.
-#[derive(Debug, IntoParams)]
-#[into_params(parameter_in = Query)]
+#[derive(Debug)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub struct Force {
     /// Set if the node is permanently lost
     pub force: Option<bool>,
@@ -176,7 +191,8 @@ impl Query for Force {
         }
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<Self>();
     }
 }

@@ -1,11 +1,10 @@
 //! Pagination of lists with `limit=` and `continue=`.
 
-use super::{Call, Description, Reply};
+use super::{Call, Documented, Reply};
 use crate::types::{ErrorBody, ErrorCode};
 use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{marker::PhantomData, num::NonZeroU32};
-use utoipa::{IntoParams, ToSchema};
 
 /// The response header with the continuation token. The last page has none.
 const CONTINUE: &str = "holdfast-continue";
@@ -21,7 +20,7 @@ pub trait PageKey {
 #[derive(Debug)]
 pub struct Pages<T>(PhantomData<T>);
 
-impl<T: PageKey + Serialize + DeserializeOwned + ToSchema> Reply for Pages<T> {
+impl<T: PageKey + Serialize + DeserializeOwned + Documented> Reply for Pages<T> {
     type Value = Vec<T>;
 
     fn encode(all: Vec<T>, call: &Call<'_>) -> Result<Response, ErrorBody> {
@@ -33,7 +32,8 @@ impl<T: PageKey + Serialize + DeserializeOwned + ToSchema> Reply for Pages<T> {
         serde_json::from_slice(body)
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<PageQuery>();
         description.list_response::<T>();
         description.response_header(CONTINUE, "Continuation token for the next page");
@@ -41,12 +41,12 @@ impl<T: PageKey + Serialize + DeserializeOwned + ToSchema> Reply for Pages<T> {
 }
 
 /// Without a limit, the whole list is returned.
-#[derive(Debug, Default, Deserialize, IntoParams)]
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default)]
-#[into_params(parameter_in = Query)]
 struct PageQuery {
     /// The maximum number of items to return.
-    #[param(value_type = Option<u32>)]
+    #[cfg_attr(test, param(value_type = Option<u32>))]
     limit: Option<NonZeroU32>,
     /// The continuation token from the previous page's `holdfast-continue` header.
     #[serde(rename = "continue")]

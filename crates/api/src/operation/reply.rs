@@ -1,6 +1,6 @@
 //! The kinds of successful response that an operation can declare. [`super::Pages`] is one more.
 
-use super::{Call, Description};
+use super::{Call, Documented};
 use crate::types::ErrorBody;
 use axum::{
     http::header,
@@ -8,7 +8,6 @@ use axum::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 use std::marker::PhantomData;
-use utoipa::ToSchema;
 
 /// How the server encodes a result, the client decodes it, and the OpenAPI document describes it.
 pub trait Reply {
@@ -19,14 +18,15 @@ pub trait Reply {
     /// Parses the response's body on the client.
     fn decode(body: &[u8]) -> serde_json::Result<Self::Value>;
     /// Adds the response to the OpenAPI document.
-    fn describe(description: &mut Description);
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description);
 }
 
 /// A JSON object.
 #[derive(Debug)]
 pub struct Json<T>(PhantomData<T>);
 
-impl<T: Serialize + DeserializeOwned + ToSchema> Reply for Json<T> {
+impl<T: Serialize + DeserializeOwned + Documented> Reply for Json<T> {
     type Value = T;
 
     fn encode(value: Self::Value, _: &Call<'_>) -> Result<Response, ErrorBody> {
@@ -37,7 +37,8 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Reply for Json<T> {
         serde_json::from_slice(body)
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.response::<T>();
     }
 }
@@ -46,7 +47,7 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Reply for Json<T> {
 #[derive(Debug)]
 pub struct List<T>(PhantomData<T>);
 
-impl<T: Serialize + DeserializeOwned + ToSchema> Reply for List<T> {
+impl<T: Serialize + DeserializeOwned + Documented> Reply for List<T> {
     type Value = Vec<T>;
 
     fn encode(value: Self::Value, _: &Call<'_>) -> Result<Response, ErrorBody> {
@@ -57,7 +58,8 @@ impl<T: Serialize + DeserializeOwned + ToSchema> Reply for List<T> {
         serde_json::from_slice(body)
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.list_response::<T>();
     }
 }
@@ -77,7 +79,8 @@ impl Reply for Null {
         if body.is_empty() { Ok(()) } else { serde_json::from_slice(body) }
     }
 
-    fn describe(_: &mut Description) {}
+    #[cfg(test)]
+    fn describe(_: &mut crate::document::Description) {}
 }
 
 /// No result and no body.
@@ -95,7 +98,8 @@ impl Reply for Empty {
         Ok(())
     }
 
-    fn describe(_: &mut Description) {}
+    #[cfg(test)]
+    fn describe(_: &mut crate::document::Description) {}
 }
 
 /// A page in the Prometheus text format.
@@ -114,7 +118,8 @@ impl Reply for Text {
         Ok(String::from_utf8_lossy(body).into_owned())
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.text_response();
     }
 }

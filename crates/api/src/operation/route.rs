@@ -53,6 +53,7 @@ pub struct Route {
     /// The protocol version from which nodes check the operation's preconditions.
     pub(crate) conditional_since: u16,
     pub(crate) timeout: Duration,
+    #[cfg_attr(not(test), expect(dead_code, reason = "only the OpenAPI document has it"))]
     pub(crate) error_status: &'static str,
     /// A second path, and its operation id.
     pub(crate) alias: Option<(&'static str, &'static str)>,
@@ -100,6 +101,11 @@ impl Route {
     /// the client does not send any to them.
     pub(crate) const fn conditional_since(self, protocol: u16) -> Self {
         Self { conditional_since: protocol, ..self }
+    }
+
+    /// Whether a release served the operation without preconditions, and so ignored its query.
+    pub(crate) fn was_released_without_query(&self) -> bool {
+        self.conditional_since > 1
     }
 
     /// Admits callers without a token. The response must reveal nothing about the cluster.

@@ -10,7 +10,6 @@ use crate::{
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 operations! {
     /// Operations on the cluster as a whole.
@@ -55,7 +54,8 @@ operations! {
 }
 
 /// The settings of a new volume that its creator leaves out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeDefaults {
     /// The `min_replicas` of a volume with three or more replicas: 1 or 2. It starts as 2, or as 1
     /// if the cluster was formed before release 0.7.
@@ -63,7 +63,8 @@ pub struct VolumeDefaults {
 }
 
 /// The caller of a request, as the responding node has authenticated it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CallerStatus {
     /// Its name in the audit log.
     pub name: String,
@@ -78,7 +79,8 @@ pub struct CallerStatus {
 }
 
 /// `POST /v1/cluster/raise-level`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RaiseLevel {
     /// Names or ids of nodes that need not answer. If one returns with an older release, it is
@@ -88,7 +90,8 @@ pub struct RaiseLevel {
 }
 
 /// The cluster's feature level.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct FeatureLevelStatus {
     /// The level in force.
     pub current: u16,

@@ -2,14 +2,13 @@
 //! web console.
 
 use crate::{
-    operation::{Call, Description, Json, Query, Route, encode_query, operations},
+    operation::{Call, Json, Query, Route, encode_query, operations},
     types::{
         Activity, ErrorBody, Explanation, HealthSummary,
         Role::{Operator, Viewer},
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 operations! {
     /// Live figures and diagnoses.
@@ -37,21 +36,22 @@ operations! {
 }
 
 /// Selects the volumes that `GET /v1/activity` lists. Nodes and disks are always listed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct ActivityFilter {
     /// Lists only the volume with this name, even if it is idle or detached.
     pub volume: Option<String>,
     /// The number of volumes to list. The default is 50, and the maximum is 500.
     pub top: Option<u32>,
     /// The figure by which the volumes are ranked. The default is `iops`.
-    #[param(inline)]
+    #[cfg_attr(test, param(inline))]
     pub sort: Option<ActivitySort>,
 }
 
 /// A figure by which volumes are ranked, the highest first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ActivitySort {
     /// Reads plus writes per second.
@@ -78,7 +78,8 @@ impl Query for ActivityFilter {
         )
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<Self>();
     }
 }

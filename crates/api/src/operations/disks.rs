@@ -9,7 +9,6 @@ use crate::{
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 operations! {
     /// Operations on disks.
@@ -56,7 +55,8 @@ impl PageKey for DiskStatus {
 }
 
 /// A disk to add to a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddDisk {
     /// Name or id of the node; the default is the node that receives the request. Another node needs

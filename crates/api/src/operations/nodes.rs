@@ -8,7 +8,6 @@ use crate::{
     },
 };
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 operations! {
     /// Operations on nodes.
@@ -52,7 +51,8 @@ impl PageKey for NodeStatus {
 }
 
 /// Another node's wall clock, relative to that of the responding node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeClock {
     /// The node's name.
     pub node: String,
@@ -65,7 +65,8 @@ pub struct NodeClock {
 }
 
 /// The cluster that the node which receives the request joins.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct JoinCluster {
     /// The peer address (`HOST:PORT`) of any node of that cluster.
@@ -73,7 +74,8 @@ pub struct JoinCluster {
 }
 
 /// A change of a node's scheduling state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetDuty {
     /// The node's new scheduling state. The field may also be named `scheduling_state`, and `full`

@@ -1,9 +1,7 @@
 //! Operations on volumes, and their request bodies.
 
 use crate::{
-    operation::{
-        Call, Description, Json, Null, PageKey, Pages, Query, Route, encode_query, operations,
-    },
+    operation::{Call, Json, Null, PageKey, Pages, Query, Route, encode_query, operations},
     types::{
         ErrorBody, Expect, RecoverVolume, Recovery,
         Role::{Operator, User, Viewer},
@@ -12,7 +10,6 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::{IntoParams, ToSchema};
 
 operations! {
     /// Operations on volumes.
@@ -140,7 +137,8 @@ impl PageKey for StrayVolume {
 }
 
 /// The parameters of a new volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateVolume {
     /// The volume's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
@@ -190,7 +188,8 @@ pub struct CreateVolume {
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AttachVolume {
     /// Name or id of the node to attach it to; the default is the node that receives the request.
@@ -203,7 +202,8 @@ pub struct AttachVolume {
 }
 
 /// The node that a volume is released from.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseVolume {
     /// Name or id of the node that gives up the volume.
@@ -211,7 +211,8 @@ pub struct ReleaseVolume {
 }
 
 /// The node that a volume's engine moves to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct MoveVolume {
     /// Name or id of the node.
@@ -219,7 +220,8 @@ pub struct MoveVolume {
 }
 
 /// The node that starts or stops relaying a volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RelayVolume {
     /// Name or id of the node.
@@ -234,7 +236,8 @@ fn yes() -> bool {
 }
 
 /// A change of a volume's deletion protection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetDeletionProtection {
     /// Whether the cluster refuses to delete the volume.
@@ -242,7 +245,8 @@ pub struct SetDeletionProtection {
 }
 
 /// A volume's new size.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResizeVolume {
     /// The new size, which must be a multiple of 4096. A volume cannot shrink.
@@ -250,7 +254,8 @@ pub struct ResizeVolume {
 }
 
 /// A volume's new replica count.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetReplicas {
     /// The new number of replicas, each on a different node.
@@ -263,7 +268,8 @@ pub struct SetReplicas {
 }
 
 /// The response to a change of a volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Changed {
     /// The volume after the change.
     pub volume: VolumeStatus,
@@ -272,7 +278,8 @@ pub struct Changed {
 }
 
 /// A change of a volume's labels. A volume has at most 16, with 4096 bytes of keys and values.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeLabels {
     /// The new value of each key, or null to remove it. Other labels stay.
@@ -280,9 +287,9 @@ pub struct ChangeLabels {
 }
 
 /// Selects a page of volumes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct VolumeSearch {
     /// Words that must each occur in the volume's name or in the value of a label. ASCII case is
     /// ignored, and without words all volumes match.
@@ -304,13 +311,15 @@ impl Query for VolumeSearch {
         call.query("give text=, offset=, limit= or nothing")
     }
 
-    fn describe(description: &mut Description) {
+    #[cfg(test)]
+    fn describe(description: &mut crate::document::Description) {
         description.query::<Self>();
     }
 }
 
 /// A page of the volumes that match a search.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumePage {
     /// The volumes, by name.
     pub volumes: Vec<VolumeStatus>,

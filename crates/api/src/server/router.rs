@@ -33,10 +33,12 @@ const URI_CHARS_MAX: usize = 250;
 static DOCUMENT: Operation = Operation {
     id: "",
     route: Route::get("/openapi.json").public(),
-    tag: "",
-    summary: "",
-    describe: |_| {},
-    invoke: |_, _| Box::pin(async { Ok(Json(crate::openapi()).into_response()) }),
+    #[cfg(test)]
+    documentation: crate::document::Documentation { tag: "", summary: "", describe: |_| {} },
+    invoke: |_, _| {
+        let response = ([(header::CONTENT_TYPE, "application/json")], crate::OPENAPI);
+        Box::pin(async { Ok(response.into_response()) })
+    },
 };
 
 fn served() -> impl Iterator<Item = &'static Operation> {
@@ -137,14 +139,14 @@ async fn handle(
 
     browser::check(&head.headers, origin, service.advertised())
         .inspect_err(|error| refused("a web page", error))?;
-    let anonymous = Call { template, uri: &head.uri, body: &[], caller: None, origin };
+    let anonymous = Call { route, template, uri: &head.uri, body: &[], caller: None, origin };
     if route.public {
         return target.invoke(&*service, &anonymous).await;
     }
     let caller = service
         .identify(origin, bearer(&head.headers))
         .inspect_err(|error| refused("anybody", error))?;
-    authorize(&caller, &route, &anonymous).inspect_err(|error| refused(&caller.name, error))?;
+    authorize(&caller, &anonymous).inspect_err(|error| refused(&caller.name, error))?;
     connection.mark_authenticated()?;
     let body = read_body(body).await?;
 
@@ -161,7 +163,8 @@ async fn handle(
         event
     });
     let run = async move {
-        let call = Call { template, uri: &head.uri, body: &body, caller: Some(&caller), origin };
+        let call =
+            Call { route, template, uri: &head.uri, body: &body, caller: Some(&caller), origin };
         let Some(event) = event else { return target.invoke(&*service, &call).await };
         let mut entry = service.audit_start(event).await;
         let result = target.invoke(&*service, &call).await;
@@ -180,7 +183,8 @@ async fn handle(
     joined.map_err(|failed| ErrorBody::new(ErrorCode::Internal, failed.to_string(), ""))?
 }
 
-fn authorize(caller: &Caller, route: &Route, call: &Call<'_>) -> Result<(), ErrorBody> {
+fn authorize(caller: &Caller, call: &Call<'_>) -> Result<(), ErrorBody> {
+    let route = &call.route;
     // The parameter is compared without decoding, because a volume's name never needs
     // percent-encoding.
     let names_other = |own: &str| call.parameters().any(|(_, value)| value != own);

@@ -2,12 +2,12 @@
 
 use super::{Condition, FillStatus, Health, HealthState};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// One sample of the cluster's load. Rates are means over the time since the previous sample, which
 /// is between half a second and five seconds. Nodes keep no history of rates, so a chart collects
 /// its own samples.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Activity {
     /// When the sample was taken, in milliseconds since the Unix epoch. Two responses with the same
     /// time contain the same sample.
@@ -31,7 +31,8 @@ pub struct Activity {
 
 /// Client I/O as the engine sees it. A latency runs from a request's arrival at the engine to its
 /// reply, so it does not include the network between the client and the node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct IoRates {
     /// Completed reads per second.
     pub read_iops: f64,
@@ -72,7 +73,8 @@ impl IoRates {
 }
 
 /// The load of a volume.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeActivity {
     /// The volume's name.
     pub name: String,
@@ -89,7 +91,8 @@ pub struct VolumeActivity {
 }
 
 /// A replica that is being rebuilt.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RebuildActivity {
     /// The name of the replica's node.
     pub node: String,
@@ -100,7 +103,8 @@ pub struct RebuildActivity {
 }
 
 /// The load of a node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NodeActivity {
     /// The node's name.
     pub name: String,
@@ -126,7 +130,8 @@ pub struct NodeActivity {
 }
 
 /// The load of a shard, which is one data plane thread of a node.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ShardActivity {
     /// The shard's CPU time, as a percentage of one core and without busy polling.
     pub cpu_percent: Option<f64>,
@@ -139,7 +144,8 @@ pub struct ShardActivity {
 }
 
 /// The load and the space of a disk. Figures are absent while its node does not report them.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DiskActivity {
     /// The disk's id.
     pub id: String,
@@ -174,7 +180,8 @@ pub struct DiskActivity {
 }
 
 /// A summary that answers whether the cluster's data is safe.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct HealthSummary {
     /// When it was computed, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -202,7 +209,8 @@ pub struct HealthSummary {
 }
 
 /// Numbers of volumes by health. Their sum is the number of volumes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct HealthCounts {
     /// The desired number of replicas is in sync.
     pub healthy: u64,
@@ -215,7 +223,8 @@ pub struct HealthCounts {
 }
 
 /// A volume that is not healthy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct UnhealthyVolume {
     /// Its name, or its id if it was deleted and only holds snapshots.
     pub name: String,

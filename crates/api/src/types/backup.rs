@@ -2,13 +2,13 @@
 //! Unix epoch.
 
 use super::{ErrorBody, ScheduleOptions, TimeSpan, VolumeQos, ZoneRule, snapshot::query};
-use crate::operation::{Call, Description, Query, encode_query};
+use crate::operation::{Call, Query, encode_query};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeMap, fmt};
-use utoipa::{IntoParams, ToSchema};
 
 /// A backup target and its secrets. No operation returns the secrets.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddBackupTarget {
     /// The target's name, matching `[a-z0-9][a-z0-9-]{0,62}`.
@@ -68,7 +68,8 @@ impl fmt::Debug for AddBackupTarget {
 }
 
 /// A backup target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupTargetStatus {
     /// Its name.
     pub name: String,
@@ -89,7 +90,8 @@ pub struct BackupTargetStatus {
 }
 
 /// A request to delete all backups and restorable times of a stored volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PurgeStoredVolume {
     /// The stored volume's id. A name is refused, because a live volume can have the same one.
@@ -103,7 +105,8 @@ pub struct PurgeStoredVolume {
 }
 
 /// A request for backups. It names either `sources` or `group`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateBackup {
     /// One snapshot as `VOLUME@NAME`, or volumes. Several volumes are backed up at one
@@ -127,7 +130,8 @@ pub struct CreateBackup {
 }
 
 /// A backup, which is known as `VOLUME@NAME`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupStatus {
     /// The name of its target.
     pub target: String,
@@ -159,9 +163,9 @@ pub struct BackupStatus {
 }
 
 /// Selects the volumes of a target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct VolumeFilter {
     /// Selects the volumes with this name or id.
     pub volume: Option<String>,
@@ -171,7 +175,8 @@ query!(VolumeFilter, "give volume= or nothing");
 
 /// What a target holds of one volume. Several can have one name, for example if a volume was
 /// deleted and created again.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StoredVolume {
     /// The id of the volume that first wrote it.
     pub id: String,
@@ -275,7 +280,8 @@ impl StoredVolume {
 }
 
 /// The settings that are stored with a volume's backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct VolumeSettings {
     /// The volume's name.
@@ -309,7 +315,8 @@ pub struct VolumeSettings {
 }
 
 /// A schedule among a volume's stored settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StoredSchedule {
     /// Its name.
     pub name: String,
@@ -323,7 +330,8 @@ pub struct StoredSchedule {
 }
 
 /// The result of reading a whole backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupVerified {
     /// The data that was downloaded, decrypted and compared with its hashes.
     pub data_bytes: u64,
@@ -332,7 +340,8 @@ pub struct BackupVerified {
 }
 
 /// A request to verify the backups, bases and logs of stored volumes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct VerifyStored {
     /// The name or id of a stored volume. The default is every volume in the target.
@@ -344,7 +353,8 @@ pub struct VerifyStored {
 }
 
 /// The result of verifying one stored volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StoredVerified {
     /// The volume afterwards. It is intact if it has neither `damage` nor an `error`.
     pub volume: StoredVolume,
@@ -353,7 +363,8 @@ pub struct StoredVerified {
 }
 
 /// A request to collect garbage.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CollectGarbage {
     /// Replaces the target's grace period for this run.
@@ -362,7 +373,8 @@ pub struct CollectGarbage {
 }
 
 /// The result of a garbage collection.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct GarbageCollected {
     /// The number of deleted objects.
     pub objects: u64,
@@ -373,7 +385,8 @@ pub struct GarbageCollected {
 }
 
 /// A backup schedule of a volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetBackupSchedule {
     /// The schedule's name, matching `[a-z0-9][a-z0-9-]{0,46}`. Its backups are named
@@ -388,7 +401,8 @@ pub struct SetBackupSchedule {
 }
 
 /// A backup schedule and its progress.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BackupScheduleStatus {
     /// The name of its volume.
     pub volume: String,
@@ -409,7 +423,8 @@ pub struct BackupScheduleStatus {
 }
 
 /// What the catalogue records about a volume's backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct VolumeBackups {
     /// The time of the newest backup in each target.

@@ -6,10 +6,10 @@ use super::{
 };
 use crate::Caller;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The state of the cluster as the responding node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Status {
     /// The Holdfast version of the responding node.
     pub version: String,
@@ -65,7 +65,8 @@ impl Status {
 }
 
 /// The cluster as a whole.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cluster {
     /// The cluster's id; none before the node has formed or joined one.
     pub id: Option<String>,
@@ -79,7 +80,8 @@ pub struct Cluster {
 }
 
 /// A node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct NodeStatus {
     /// The node's id, which is stored in its data directory.
@@ -124,7 +126,8 @@ pub struct NodeStatus {
 }
 
 /// A node's role in the metadata group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeRole {
     /// The voter that currently leads the group.
@@ -138,7 +141,8 @@ pub enum NodeRole {
 }
 
 /// A node's scheduling state.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeDuty {
     /// The node accepts new replicas.
@@ -152,7 +156,8 @@ pub enum NodeDuty {
 }
 
 /// An export of the catalogue.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterExport {
     /// The contents of an export file for `holdfast cluster recover`. Store this JSON text
     /// unmodified.
@@ -162,7 +167,8 @@ pub struct ClusterExport {
 }
 
 /// A node's versions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Version {
     /// The program's version.
     pub version: String,

@@ -2,7 +2,6 @@
 
 use super::HealthState;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The label in which the server of a share reports its state, as `VOLUME_ID/ATTACHMENT/ERROR`. The
 /// error is empty while it serves.
@@ -10,7 +9,8 @@ pub const SHARE_STATE_LABEL: &str = "share-state";
 
 /// Something that is wrong or unfinished. The cluster is healthy if it has no condition above
 /// `info`. All texts are plain text, and may contain names and paths that users chose.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Condition {
     /// The affected resource.
     #[serde(default)]
@@ -69,7 +69,8 @@ impl Condition {
 }
 
 /// The resource that a condition affects.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ConditionSubject {
     /// The kind of object.
     pub kind: SubjectKind,
@@ -78,9 +79,8 @@ pub struct ConditionSubject {
 }
 
 /// The kinds of object that have conditions.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SubjectKind {
     /// A node.
@@ -98,7 +98,8 @@ pub enum SubjectKind {
 }
 
 /// The progress of a drain, in replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DrainProgress {
     /// The replicas that have left.
     pub done: u64,
@@ -107,7 +108,8 @@ pub struct DrainProgress {
 }
 
 /// A figure or a fact, formatted for people.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Measurement {
     /// What was measured, such as `round trip from node1 to node2`.
     pub label: String,
@@ -116,7 +118,8 @@ pub struct Measurement {
 }
 
 /// The severity of a condition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Nothing is wrong, but work is in progress, or this limits the performance.
@@ -128,7 +131,8 @@ pub enum Severity {
 }
 
 /// The kinds of cause. Later releases may add more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     /// A node does not respond.

@@ -1,14 +1,13 @@
 //! The preview of a deletion of snapshots.
 
 use super::{ErrorBody, SnapshotStatus, snapshot::query};
-use crate::operation::{Call, Description, Query, encode_query};
+use crate::operation::{Call, Query, encode_query};
 use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
 
 /// Selects the snapshots of a preview.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct DeletionQuery {
     /// Up to 1024 snapshots, separated by commas: `VOLUME@NAME`, an id, or the inclusive range
     /// `VOLUME@FIRST%LAST`, in which either name can be omitted. In a URL, `%` is written `%25`.
@@ -18,7 +17,8 @@ pub struct DeletionQuery {
 query!(DeletionQuery, "give snapshots=VOLUME@NAME,VOLUME@FIRST%25LAST");
 
 /// What deleting a set of snapshots would free. The figures count data, without block maps.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeletionPreview {
     /// The selected snapshots, as `VOLUME@NAME`.
     pub snapshots: Vec<String>,
@@ -35,7 +35,8 @@ pub struct DeletionPreview {
 }
 
 /// What a deletion would free on one disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct FreedOnDisk {
     /// The name of the disk's node.
     pub node: String,

@@ -2,10 +2,10 @@
 
 use super::{DiskFullness, DiskLimits};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A disk. Fields that its node reports are absent while that node is unreachable.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct DiskStatus {
     /// The disk's id.
@@ -63,7 +63,8 @@ pub struct DiskStatus {
 }
 
 /// What recovery found.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RecoveryStatus {
     /// Records indexed from the write-ahead log.
     pub records: u64,

@@ -1,10 +1,10 @@
 //! Error responses, each with a cause and a remedy.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The body of every error response.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[error("{message}{}", if remedy.is_empty() { String::new() } else { format!("; {remedy}") })]
 pub struct ErrorBody {
     /// The machine-readable class of the error.
@@ -19,7 +19,8 @@ pub struct ErrorBody {
 }
 
 /// The class of an error, which determines the HTTP status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ErrorCode {
     /// 400: the request is invalid.
@@ -46,7 +47,8 @@ pub enum ErrorCode {
 
 /// The machine-readable reason for an error. Later releases may add values, but never change their
 /// meaning.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Reason {
     /// 404: the volume does not exist, or no longer has the expected id.

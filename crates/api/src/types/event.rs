@@ -1,10 +1,10 @@
 //! Entries of the event log.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// Something that happened in the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Event {
     /// The time of the event by its node's clock (RFC 3339).
     pub at: String,

@@ -1,14 +1,13 @@
 //! Preconditions of a change to a volume.
 
 use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
 
 /// Preconditions in the query of an operation that changes a volume. They keep a delayed or
 /// repeated request from undoing another caller's change. Requests are idempotent: a change that has
 /// already been made succeeds again.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct Expect {
     /// The volume must have this id, which rules out a later volume of the same name.
     pub if_id: Option<String>,

@@ -2,11 +2,11 @@
 
 use super::{Condition, Measurement};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// Why a volume or the cluster is slow, degraded or unavailable. All texts are plain text, and may
 /// contain names and paths that users chose.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Explanation {
     /// The name of the volume; absent for the cluster.
     pub volume: Option<String>,

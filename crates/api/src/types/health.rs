@@ -1,10 +1,10 @@
 //! A volume's health, and the progress of scrubs and rebuilds.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// Whether a volume has all its replicas and, if not, why and what happens next.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Health {
     /// The overall health.
     pub state: HealthState,
@@ -13,7 +13,8 @@ pub struct Health {
 }
 
 /// Scrub progress and results, as known to the node that serves the volume.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct ScrubStatus {
     /// The progress of the running scrub, if there is one.
@@ -30,7 +31,8 @@ pub struct ScrubStatus {
 }
 
 /// The progress of a replica's rebuild.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct FillStatus {
     /// The estimated percentage that is done, counting the writes that arrive in the meantime.
     pub percent: u8,
@@ -43,7 +45,8 @@ pub struct FillStatus {
 }
 
 /// How safe a volume's data is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthState {
     /// The desired number of replicas is in sync.

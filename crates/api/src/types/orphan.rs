@@ -1,11 +1,11 @@
 //! Orphaned volumes.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// An orphaned volume, which has replicas on disks but is missing from the
 /// recovered catalogue. It was either created after the catalogue was copied, or deleted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StrayVolume {
     /// The volume's id.
     pub id: String,

@@ -1,10 +1,10 @@
 //! Replica placement: tags, zones, disk usage thresholds and planned moves.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// How strictly a volume's replicas are spread over zones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum ZoneRule {
     /// Replicas are placed in different zones where possible.
@@ -15,7 +15,8 @@ pub enum ZoneRule {
 }
 
 /// The placement rules for a volume's replicas.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Placement {
     /// Tags that each replica's disk, or its node, must have.
     pub tags: Vec<String>,
@@ -30,7 +31,8 @@ pub struct Placement {
 }
 
 /// A change of a volume's placement rules. Omitted fields are unchanged.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetPlacement {
     /// All tags that the replicas' disks or nodes must have from now on.
@@ -45,7 +47,8 @@ pub struct SetPlacement {
 }
 
 /// A change of the tags of a node or a disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ChangeTags {
     /// Tags to add. Each has 1 to 63 characters from `a-z`, `A-Z`, `0-9`, `-`, `_` and `.`.
@@ -57,7 +60,8 @@ pub struct ChangeTags {
 }
 
 /// Which usage threshold a disk has reached.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFullness {
     /// The disk has enough free space for new replicas.
@@ -70,7 +74,8 @@ pub enum DiskFullness {
 }
 
 /// A disk's usage thresholds, in percent of its data capacity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DiskLimits {
     /// The usage at which it stops accepting new replicas; 100 disables the threshold.
     pub nearly_full: u8,
@@ -81,7 +86,8 @@ pub struct DiskLimits {
 }
 
 /// A disk's new thresholds. Omitting both fields restores the configured defaults.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetDiskLimits {
     /// The usage at which it stops accepting new replicas, from 1 to 100 percent. The default is
@@ -95,7 +101,8 @@ pub struct SetDiskLimits {
 }
 
 /// The scope of a rebalance.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceCluster {
     /// Moves only the replicas of this volume.
@@ -107,7 +114,8 @@ pub struct RebalanceCluster {
 }
 
 /// The replica moves that are planned or previewed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MovePlan {
     /// The moves in order, at most 1000.
     pub moves: Vec<PlannedMove>,
@@ -119,7 +127,8 @@ pub struct MovePlan {
 }
 
 /// The planned move of one replica.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PlannedMove {
     /// The name of the volume.
     pub volume: String,
@@ -141,7 +150,8 @@ pub struct PlannedMove {
 }
 
 /// A replica that should move and cannot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StuckReplica {
     /// The name of the volume.
     pub volume: String,

@@ -1,10 +1,10 @@
 //! The limits and the weight of a volume.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A change of a volume's limits and weight. A setting that is absent stays as it is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetQos {
     /// The limit on reads, writes and discards per second: at least 10, or 0 for none.
@@ -31,7 +31,8 @@ impl SetQos {
 }
 
 /// A volume's limits and weight, and their effect.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeQos {
     /// The limit on reads, writes and discards per second, if there is one.
     pub max_iops: Option<u64>,
@@ -46,7 +47,8 @@ pub struct VolumeQos {
 }
 
 /// For how long a volume has had throttled requests, since its engine started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ThrottledTime {
     /// The milliseconds for which requests waited for the volume's limits.
     pub limit_ms: u64,

@@ -1,11 +1,11 @@
 //! Recovery of a volume that has permanently lost a majority of its replicas.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The state of each of a volume's replicas, and what recovering
 /// from that replica alone would lose.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Recovery {
     /// The name of the volume.
     pub volume: String,
@@ -22,7 +22,8 @@ pub struct Recovery {
 
 /// The state of one replica. Fields that its node reports are absent while that node is
 /// unreachable.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct RemainingReplica {
     /// Its id.
@@ -51,7 +52,8 @@ pub struct RemainingReplica {
 }
 
 /// The replica that a volume is recovered from.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct RecoverVolume {
     /// Must be true. Confirms that writes which the chosen replica lacks are permanently lost.

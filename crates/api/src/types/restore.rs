@@ -3,11 +3,11 @@
 
 use super::{ProtectionState, ZoneRule};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// A request to restore a volume, or to create a standby. Without `backup` and `at_ms`, the volume
 /// gets the newest state that the target holds. The optional settings replace the stored ones.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct RestoreVolume {
     /// The name or id of the stored volume. A name that several stored volumes have is refused,
@@ -44,7 +44,8 @@ pub struct RestoreVolume {
 }
 
 /// A request for continuous protection.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ProtectVolume {
     /// The name of the target.
@@ -54,7 +55,8 @@ pub struct ProtectVolume {
 }
 
 /// A span of time, including both ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TimeSpan {
     /// Its start.
     pub from_ms: u64,
@@ -63,7 +65,8 @@ pub struct TimeSpan {
 }
 
 /// The continuous protection of a volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProtectionStatus {
     /// The name of the target.
     pub target: String,
@@ -72,7 +75,7 @@ pub struct ProtectionStatus {
     /// `current`; `starting` while a base backup is being made; `behind` while uploads fail or
     /// trail; `idle` for a detached volume; `superseded` after a standby was promoted; or `unknown`
     /// if the engine's node does not answer.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub state: ProtectionState,
     /// For how long the oldest write that cannot be restored yet has been waiting. It is 0 if there
     /// is none, and absent without an engine.
@@ -91,7 +94,8 @@ impl ProtectionStatus {
 }
 
 /// A request to promote a standby.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct PromoteStandby {
     /// Only reports what would be lost.
@@ -101,7 +105,8 @@ pub struct PromoteStandby {
 }
 
 /// A decision about a restore or a standby that a cluster recovery has left in doubt.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ResolveVolume {
     /// Whether the restore was complete or the standby was promoted, so that the volume stays as it
@@ -110,7 +115,8 @@ pub struct ResolveVolume {
 }
 
 /// What a promotion keeps and loses.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Promotion {
     /// Whether the volume was promoted, and can be attached.
     pub promoted: bool,
@@ -123,7 +129,8 @@ pub struct Promotion {
 }
 
 /// The kinds of transfer between the cluster and a target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum TransferKind {
     /// A backup is being uploaded.
@@ -137,7 +144,8 @@ pub enum TransferKind {
 }
 
 /// A running transfer. It continues on another node if its node fails, and is retried after errors.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Transfer {
     /// The kind of transfer.
     pub kind: TransferKind,

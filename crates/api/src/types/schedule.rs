@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// The calendar and the selector of a schedule. Any of them needs feature level 6.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ScheduleOptions {
     /// The cron expression. `interval_s` is then the longest time between two runs.
@@ -30,7 +30,8 @@ pub struct ScheduleOptions {
 
 /// A schedule. It has either `volume` or `selector`, and either `interval_s` or `cron`. Snapshots
 /// and backups need at least one of the `keep` fields, and stay if any of those keeps them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct PutSchedule {
     /// The schedule's name, matching `[a-z0-9][a-z0-9-]{0,46}`.
@@ -58,7 +59,8 @@ pub struct PutSchedule {
 }
 
 /// A schedule and its progress. It has all fields of `ScheduleStatus` and `BackupScheduleStatus`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(default)]
 pub struct ScheduleDetail {
     /// The name of its volume. A schedule with a selector is listed once with an empty name here,
@@ -93,7 +95,8 @@ pub struct ScheduleDetail {
 }
 
 /// The restore drills of a volume's backups in one target.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DrillStatus {
     /// The name of the volume.
     pub volume: String,
@@ -108,7 +111,8 @@ pub struct DrillStatus {
 }
 
 /// A successful restore drill.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DrillResult {
     /// The name of the backup, or of the base of continuous protection.
     pub backup: String,

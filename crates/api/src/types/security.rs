@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use utoipa::ToSchema;
 
 /// A cluster's security state.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SecurityStatus {
     /// Whether nodes accept only TLS, and TCP clients of the API need a token.
     pub secure: bool,
@@ -24,7 +24,8 @@ pub struct SecurityStatus {
 }
 
 /// A secret that is returned once, and is neither stored on a node nor logged.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Secret(pub String);
 
 impl fmt::Debug for Secret {
@@ -34,7 +35,8 @@ impl fmt::Debug for Secret {
 }
 
 /// The result of securing a cluster or rotating its keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Secured {
     /// The security state after the change.
     pub security: SecurityStatus,
@@ -43,7 +45,8 @@ pub struct Secured {
 }
 
 /// The permissions of a token.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// Lets nodes join the cluster. The API does not accept it.
@@ -74,7 +77,8 @@ impl Role {
 }
 
 /// The parameters of a new token.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields, default)]
 pub struct CreateToken {
     /// The name that identifies it in the audit log; the default is generated.
@@ -90,7 +94,8 @@ pub struct CreateToken {
 }
 
 /// The parameters of a new client certificate.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateClient {
     /// The name that identifies it in the audit log.
@@ -107,7 +112,8 @@ pub struct CreateClient {
 }
 
 /// A token or a client, without its secret.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct GrantStatus {
     /// Its name.
     pub name: String,
@@ -129,7 +135,8 @@ pub struct GrantStatus {
 }
 
 /// A new token.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NewToken {
     /// The token's entry in the token list.
     pub grant: GrantStatus,
@@ -138,7 +145,8 @@ pub struct NewToken {
 }
 
 /// A new client, with its files as PEM.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NewClient {
     /// The client's entry in the client list.
     pub grant: GrantStatus,
@@ -151,7 +159,8 @@ pub struct NewClient {
 }
 
 /// The result of rewrapping an encrypted volume's key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Rewrapped {
     /// Its name.
     pub volume: String,
@@ -162,7 +171,8 @@ pub struct Rewrapped {
 }
 
 /// An audit log entry for an action or an attempt.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct AuditEntry {
     /// The time of the action by its node's clock (RFC 3339).
     pub at: String,

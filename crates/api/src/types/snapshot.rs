@@ -1,13 +1,13 @@
 //! Snapshots, snapshot groups, schedules, and the sources of clones.
 
 use super::ErrorBody;
-use crate::operation::{Call, Description, Query, encode_query};
+use crate::operation::{Call, Query, encode_query};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::{IntoParams, ToSchema};
 
 /// The parameters of a new snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateSnapshot {
     /// The snapshot's name, matching `[a-z0-9][a-z0-9-]{0,62}`. It cannot consist of digits only,
@@ -19,7 +19,8 @@ pub struct CreateSnapshot {
 }
 
 /// A snapshot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SnapshotStatus {
     /// The snapshot's id, which is final once the snapshot is ready.
     pub id: String,
@@ -73,7 +74,8 @@ impl SnapshotStatus {
 }
 
 /// The state of a snapshot or a group. Deleted snapshots are not listed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum SnapshotState {
     /// A request is creating it. It disappears if that request fails.
@@ -84,9 +86,9 @@ pub enum SnapshotState {
 }
 
 /// Selects a page of snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct SnapshotFilter {
     /// Only snapshots of volumes with this name, including deleted volumes.
     pub volume: Option<String>,
@@ -102,7 +104,8 @@ pub struct SnapshotFilter {
 }
 
 /// A page of snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SnapshotPage {
     /// The snapshots.
     pub snapshots: Vec<SnapshotStatus>,
@@ -111,18 +114,18 @@ pub struct SnapshotPage {
 }
 
 /// The optional parts of a snapshot's status.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct SnapshotDetail {
     /// Asks a replica for `exclusive_bytes`, which takes longer for a large snapshot.
     pub usage: bool,
 }
 
 /// Selects a page of changed ranges.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields, default)]
-#[into_params(parameter_in = Query)]
 pub struct DiffQuery {
     /// The snapshot of the same volume to compare with: `NAME`, `VOLUME@NAME` or an id. Without
     /// it, the allocated ranges are listed.
@@ -135,7 +138,8 @@ pub struct DiffQuery {
 
 /// A page of the ranges that differ between two snapshots. It can include ranges that were
 /// rewritten with the same data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SnapshotDiff {
     /// The size of the snapshot.
     pub size_bytes: u64,
@@ -148,7 +152,8 @@ pub struct SnapshotDiff {
 }
 
 /// A range of a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ByteRange {
     /// Its first byte.
     pub offset: u64,
@@ -157,7 +162,8 @@ pub struct ByteRange {
 }
 
 /// The parameters of a new snapshot group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateSnapshotGroup {
     /// The name of the group, which is unique in the cluster, and of each of its snapshots.
@@ -171,7 +177,8 @@ pub struct CreateSnapshotGroup {
 
 /// Snapshots of several volumes at one write-ordered instant: if they contain a write, they contain
 /// every write to any of the volumes that was acknowledged before that write was sent.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SnapshotGroupStatus {
     /// The group's id, which is final once the group is ready.
     pub id: String,
@@ -189,7 +196,8 @@ pub struct SnapshotGroupStatus {
 }
 
 /// A snapshot schedule of a volume.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetSchedule {
     /// The schedule's name, matching `[a-z0-9][a-z0-9-]{0,46}`. Its snapshots are named
@@ -209,7 +217,8 @@ impl SetSchedule {
 }
 
 /// A snapshot schedule and its progress.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ScheduleStatus {
     /// The name of its volume.
     pub volume: String,
@@ -229,7 +238,8 @@ pub struct ScheduleStatus {
 }
 
 /// The data that a new volume starts with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeSource {
     /// A snapshot, as `VOLUME@NAME` or by id.
@@ -239,7 +249,8 @@ pub enum VolumeSource {
 }
 
 /// What a clone was made from. The snapshot and its volume may have been deleted since.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CloneOrigin {
     /// The name of the source volume.
     pub volume: String,
@@ -265,7 +276,8 @@ macro_rules! query {
                 call.query($remedy)
             }
 
-            fn describe(description: &mut Description) {
+            #[cfg(test)]
+            fn describe(description: &mut crate::document::Description) {
                 description.query::<Self>();
             }
         }

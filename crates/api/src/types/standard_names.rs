@@ -9,7 +9,6 @@ use super::{
     ReplicaStatus, ScrubStatus,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use utoipa::ToSchema;
 
 /// Adds fields to the JSON of types that derive their released form with `serde(remote = "Self")`.
 macro_rules! standard_names {
@@ -17,7 +16,8 @@ macro_rules! standard_names {
         $($(#[$about:meta])+ $name:ident: $Field:ty = $value:expr,)+
     })+) => {
         $(
-            #[derive(Serialize, ToSchema)]
+            #[derive(Serialize)]
+            #[cfg_attr(test, derive(utoipa::ToSchema))]
             struct $Names {$($(#[$about])+ $name: $Field,)+}
 
             impl Serialize for $Type {
@@ -48,6 +48,7 @@ macro_rules! standard_names {
         )+
 
         /// Adds the standard names to the OpenAPI schemas.
+        #[cfg(test)]
         pub(crate) fn describe(schemas: &mut serde_json::Value) {$(
             crate::document::extend_schema::<$Names>(schemas, stringify!($Type));
         )+}
@@ -92,7 +93,8 @@ standard_names! {
 }
 
 /// Whether a node accepts new replicas, only keeps its replicas, or has them moved elsewhere.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 enum SchedulingState {
     Schedulable,
@@ -101,7 +103,8 @@ enum SchedulingState {
 }
 
 /// Whether a disk accepts new replicas, only keeps its replicas, or has them moved elsewhere.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 enum UsageLevel {
     Normal,

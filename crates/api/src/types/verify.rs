@@ -1,11 +1,11 @@
 //! The comparison of a volume's replicas.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 /// The result of reading every replica's store and log from its device, and comparing block
 /// presence and checksums at one LSN.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VerifyReport {
     /// The name of the volume.
     pub volume: String,
@@ -26,7 +26,8 @@ pub struct VerifyReport {
 }
 
 /// The result of comparing replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     /// All replicas were read and are identical.
@@ -38,7 +39,8 @@ pub enum Verdict {
 }
 
 /// A replica in a comparison.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VerifiedReplica {
     /// Its id.
     pub id: String,
@@ -53,7 +55,8 @@ pub struct VerifiedReplica {
 }
 
 /// One block in which a replica differs from what most of the others hold.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Difference {
     /// The replica.
     pub replica: String,

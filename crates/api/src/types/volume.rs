@@ -6,11 +6,11 @@ use super::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::ToSchema;
 
 /// A volume. Fields that its engine or a replica's node reports are absent while that node is
 /// unreachable.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeStatus {
     /// The volume's name.
     pub name: String,
@@ -26,7 +26,7 @@ pub struct VolumeStatus {
     /// Whether it is active or being deleted.
     pub phase: VolumePhase,
     /// `serving`, `detached`, `unreachable`, or another state of its engine, with the reason.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub state: VolumeState,
     /// The desired attachment, which is in effect when `state` is `serving`.
     pub attached: Option<Attachment>,
@@ -105,7 +105,8 @@ pub struct VolumeStatus {
 }
 
 /// The connections from one machine to a volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct ClientStatus {
     /// The machine's address, or `this machine` for the node that serves the volume.
@@ -120,7 +121,8 @@ pub struct ClientStatus {
 }
 
 /// A volume's lifecycle phase.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumePhase {
     /// The volume exists and is not being deleted.
@@ -131,7 +133,8 @@ pub enum VolumePhase {
 }
 
 /// A volume as an NVMe/TCP subsystem.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NvmeSubsystem {
     /// The subsystem's NVMe Qualified Name.
     pub nqn: String,
@@ -140,7 +143,8 @@ pub struct NvmeSubsystem {
 }
 
 /// The address at which a node serves NVMe/TCP.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct NvmePath {
     /// An IP address or a host name.
     pub host: String,
@@ -149,7 +153,8 @@ pub struct NvmePath {
 }
 
 /// A volume's desired attachment, which its node restores after every restart.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Attachment {
     /// The name of the node.
     pub node: String,
@@ -181,7 +186,8 @@ pub struct Attachment {
 }
 
 /// A replica.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(remote = "Self")]
 pub struct ReplicaStatus {
     /// The replica's id.
@@ -197,7 +203,7 @@ pub struct ReplicaStatus {
     /// The replica's state according to the engine (`streaming`, `catching-up`, `down` …) or, when none runs,
     /// according to its node: `idle`, `creating`, `lost`, `unreachable`. A replica that is
     /// `at-risk` still serves from a disk that cannot be reopened after a restart.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub state: ReplicaState,
     /// The number of records by which it trails the engine.
     pub lag: Option<u64>,
@@ -226,7 +232,8 @@ impl ReplicaStatus {
 }
 
 /// Operation counts of a volume since its engine started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Counters {
     /// Reads completed.
     pub reads: u64,

@@ -220,6 +220,8 @@ async fn invalid_requests_get_the_standard_error_body() {
         ("DELETE", "/v1/volumes/x", "", 409, "conflict"),
         ("DELETE", "/v1/volumes/x?if_fre=true", "", 400, "if_free=true"),
         ("POST", "/v1/volumes/x/attach?if_attachment=seven", "", 400, "if_attachment="),
+        ("DELETE", "/v1/volumes/x?ifid=1", "", 400, "if_id="),
+        ("POST", "/v1/volumes/x/scrub?trace=1&if_fre=true", "", 400, "if_free=true"),
         ("GET", "/v1/volumes?limit=0", "", 400, "limit=NUMBER"),
         ("GET", "/v1/disks?continue=x", "", 400, "limit=NUMBER"),
         ("POST", "/healthz", "", 400, "does not support this method"),
@@ -236,6 +238,9 @@ async fn invalid_requests_get_the_standard_error_body() {
     assert_eq!(raw(&served.address, "GET", "/healthz", "").await.0, 200);
     let (status, _) = raw(&served.address, "POST", "/v1/volumes/x/attach", "").await;
     assert_eq!(status, 200, "a missing body is treated as an empty one");
+    let (status, text) =
+        raw(&served.address, "POST", "/v1/volumes/x/scrub?trace=1&if_epoch=2", "").await;
+    assert_eq!(status, 200, "release 0.6 ignored the query of this operation: {text}");
     served.stop().await;
 }
 

@@ -2,35 +2,29 @@
 
 use super::{Transit, VaultError};
 use crate::secret_input::{self, Environment};
-use holdfast_http::{Bytes, Request, StatusCode, exchange};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use bytes::Bytes;
+use reqwest::{Certificate, Client, StatusCode, redirect};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
 /// The timeout for a whole request, including the name lookup. It is short, because Vault needs
 /// only milliseconds and a volume is waiting.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit on a response, which normally has a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
-type HttpResponse = (StatusCode, Bytes);
-
-/// Posts `body` to the transit operation `verb`.
+/// Posts `body` to the transit operation `verb`, and returns the response's status and body.
 pub(super) async fn post(
     to: &Transit,
     environment: &Environment,
     verb: &str,
     token: &str,
     body: Zeroizing<String>,
-) -> Result<HttpResponse, VaultError> {
-    let mut request = Request::post(format!("/v1/{}", to.path(verb)))
-        .header("host", &to.authority)
+) -> Result<(StatusCode, Zeroizing<Vec<u8>>), VaultError> {
+    let mut request = client(to, environment)
+        .await?
+        .post(to.url(verb))
         .header("content-type", "application/json")
         // Vault Agent and Vault Proxy may require this header.
         .header("x-vault-request", "true")
@@ -38,47 +32,35 @@ pub(super) async fn post(
     if let Some(namespace) = environment.get("VAULT_NAMESPACE") {
         request = request.header("x-vault-namespace", namespace.as_str());
     }
-    let request = request.body(Bytes::from_owner(body)).map_err(|_| VaultError::Header)?;
-    tokio::time::timeout(RESPONSE_TIMEOUT, send(to, environment, request))
-        .await
-        .map_err(|_| VaultError::TimedOut(RESPONSE_TIMEOUT))?
-}
-
-async fn send(
-    to: &Transit,
-    environment: &Environment,
-    request: Request<Bytes>,
-) -> Result<HttpResponse, VaultError> {
-    let stream =
-        TcpStream::connect((to.host.as_str(), to.port)).await.map_err(VaultError::Connect)?;
-    let answer = if to.tls {
-        let stream = secure(stream, &to.host, environment).await.map_err(VaultError::Tls)?;
-        exchange(stream, request, RESPONSE_BYTES_MAX).await
-    } else {
-        exchange(stream, request, RESPONSE_BYTES_MAX).await
-    };
-    answer.map_err(VaultError::Http)
-}
-
-async fn secure(
-    stream: TcpStream,
-    host: &str,
-    environment: &Environment,
-) -> Result<tokio_rustls::client::TlsStream<TcpStream>, holdfast_http::Error> {
-    let authorities = match environment.get("VAULT_CACERT") {
-        Some(path) => {
-            let text = secret_input::read(Path::new(&*path)).await?;
-            CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect()
+    let mut response = request.body(Bytes::from_owner(body)).send().await?;
+    let mut body = Zeroizing::new(Vec::new());
+    while let Some(chunk) = response.chunk().await? {
+        if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+            return Err(VaultError::Http("the response exceeds its length limit".into()));
         }
-        None => tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?.certs,
+        body.extend_from_slice(&chunk);
+    }
+    Ok((response.status(), body))
+}
+
+/// Builds a client that uses no proxy and follows no redirect, because both would get the token.
+async fn client(to: &Transit, environment: &Environment) -> Result<Client, VaultError> {
+    let tls = |error: &dyn std::error::Error| VaultError::Tls(error.to_string());
+    let builder = Client::builder().no_proxy().redirect(redirect::Policy::none()).http1_only();
+    let builder = match environment.get("VAULT_CACERT") {
+        // Plain HTTP must also work on a machine without certificate authorities.
+        _ if !to.has_tls() => builder.tls_certs_only([]),
+        Some(path) => {
+            let text = secret_input::read(Path::new(&*path)).await.map_err(|it| tls(&it))?;
+            builder.tls_certs_only(
+                Certificate::from_pem_bundle(text.as_bytes()).map_err(|it| tls(&it))?,
+            )
+        }
+        None => builder,
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities);
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let name = ServerName::try_from(host.to_owned())?;
-    Ok(TlsConnector::from(Arc::new(config)).connect(name, stream).await?)
+    // Building the client reads the system's certificate authorities.
+    let built = tokio::task::spawn_blocking(|| builder.timeout(RESPONSE_TIMEOUT).build()).await;
+    built
+        .map_err(|it| tls(&it))?
+        .map_err(|it| VaultError::Tls(super::error::root_cause(&it).to_string()))
 }

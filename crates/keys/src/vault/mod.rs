@@ -15,7 +15,7 @@ use crate::secret_input::{self, Environment};
 use crate::wrapped::WrappedKey;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use error::VaultError;
-use holdfast_http::StatusCode;
+use reqwest::StatusCode;
 use serde::Deserialize;
 use std::path::Path;
 use zeroize::Zeroizing;

@@ -1,10 +1,9 @@
 //! The address of a transit key.
 
 use crate::BadKeySource::{self, VaultUrl};
-use holdfast_http::Uri;
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
+use url::{Host, Url};
 
 /// The maximum length of a transit key's name, which must fit in a wrapped key.
 const NAME_BYTES_MAX: usize = 100;
@@ -12,12 +11,8 @@ const NAME_BYTES_MAX: usize = 100;
 /// The URL of a transit key in Vault's API: `https://HOST:PORT/v1/MOUNT/keys/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Transit {
-    pub(super) tls: bool,
-    /// Host and port as they were written.
-    pub(super) authority: String,
-    /// The host, without the brackets of an IPv6 address.
-    pub(super) host: String,
-    pub(super) port: u16,
+    /// The scheme, the host and the port.
+    server: Url,
     mount: String,
     name: String,
 }
@@ -39,28 +34,32 @@ impl Transit {
         format!("{}/{verb}/{}", self.mount, self.name)
     }
 
-    fn parse(url: &str) -> Option<Transit> {
-        let uri: Uri = url.parse().ok()?;
-        let (tls, usual_port) = match uri.scheme_str()? {
-            "https" => (true, 443),
-            "http" => (false, 80),
-            _ => return None,
-        };
-        let (authority, host) = (uri.authority()?.as_str(), uri.host()?);
-        let port = if authority == host { usual_port } else { uri.port_u16()? };
-        let (mount, name) = uri.path().strip_prefix("/v1/")?.rsplit_once("/keys/")?;
-        (!host.is_empty() && mount.split('/').all(is_name) && is_name(name)).then(|| Transit {
-            tls,
-            authority: authority.into(),
-            host: host.trim_matches(['[', ']']).into(),
-            port,
-            mount: mount.into(),
-            name: name.into(),
-        })
+    /// The URL of an operation on the key.
+    pub(super) fn url(&self, verb: &str) -> String {
+        format!("{}v1/{}", self.server, self.path(verb))
+    }
+
+    pub(super) fn has_tls(&self) -> bool {
+        self.server.scheme() == "https"
+    }
+
+    fn parse(text: &str) -> Option<Transit> {
+        let mut server =
+            Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+        let path = server.path().to_owned();
+        // The parser resolves `..`, which would name another key than the one that was written.
+        let (mount, name) = path.strip_prefix("/v1/")?.rsplit_once("/keys/")?;
+        let is_valid = text.ends_with(&path) && mount.split('/').all(is_name) && is_name(name);
+        server.set_path("/");
+        is_valid.then(|| Transit { server, mount: mount.into(), name: name.into() })
     }
 
     fn is_loopback(&self) -> bool {
-        self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        match self.server.host() {
+            Some(Host::Ipv4(ip)) => ip.is_loopback(),
+            Some(Host::Ipv6(ip)) => ip.is_loopback(),
+            host => host == Some(Host::Domain("localhost")),
+        }
     }
 }
 
@@ -76,7 +75,7 @@ impl FromStr for Transit {
         let transit = Transit::parse(url).ok_or(VaultUrl(
             "name a key in Vault as vault:https://HOST:8200/v1/transit/keys/NAME",
         ))?;
-        if !transit.tls && !transit.is_loopback() {
+        if !transit.has_tls() && !transit.is_loopback() {
             return Err(VaultUrl(
                 "keys would cross the network in the clear; use https beyond loopback",
             ));
@@ -87,7 +86,6 @@ impl FromStr for Transit {
 
 impl fmt::Display for Transit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.tls { "https" } else { "http" };
-        write!(f, "{scheme}://{}/v1/{}", self.authority, self.path("keys"))
+        f.write_str(&self.url("keys"))
     }
 }

@@ -1,24 +1,18 @@
-//! The workspace's HTTP/1.1 client: one request per connection, with a bounded response.
-//!
-//! The caller opens the connection and sets the timeout, because the management API and Vault
-//! differ in both: the API uses unix sockets and verifies the issuer named in a token, and Vault
-//! uses the system's certificate authorities.
-
-pub use hyper::{Request, StatusCode, Uri, body::Bytes};
+//! One HTTP/1.1 request with a bounded response, on a connection that the caller has opened.
 
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::client::conn::http1;
+use hyper::{Request, StatusCode, body::Bytes, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A transport or protocol error, or a response that is too large.
-pub type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends `request` on `stream`, and returns the response's status and body.
 ///
 /// # Errors
 /// The connection fails, the response is not HTTP, or its body exceeds `body_bytes_max`.
-pub async fn exchange(
+pub(super) async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<Bytes>,
     body_bytes_max: usize,
