@@ -141,6 +141,7 @@ impl GroupInner {
                 continue;
             }
             let all = started.elapsed() < GATHER;
+            let mut pause_ms = PAUSE_MS;
             let cause = if forms == BootstrapMode::Never {
                 Some("this node does not form a cluster itself, and is waiting for a seed that belongs to one".to_owned())
             } else if !is_seed {
@@ -151,6 +152,8 @@ impl GroupInner {
             } else if self.is_free_to_propose().await {
                 self.try_bootstrap(&seeds, all).await?.err().map(|cause| cause.to_string())
             } else {
+                // Another node is proposing, and waits for this one to learn the result.
+                pause_ms = POLL_MS;
                 None
             };
             // Nothing is logged at first, while nodes that start together find each other.
@@ -160,7 +163,7 @@ impl GroupInner {
                 }
                 attempts += 1;
             }
-            if self.pause(PAUSE_MS).await {
+            if self.shared.cluster.borrow().is_none() && self.pause(pause_ms).await {
                 return Err(MetaError::Stopped("it was shut down".to_owned()));
             }
         }

@@ -19,6 +19,8 @@ use std::{
 
 /// The interval between two passes.
 const MANAGE_MS: u64 = 400;
+/// The interval while the catalogue lacks the cluster's id, for which every starting node waits.
+const FORMING_MS: u64 = 40;
 /// The timeout for probing a member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A learner that lags by no more entries than this is close enough to vote.
@@ -131,7 +133,11 @@ impl GroupInner {
     /// Runs on every node, but acts only on the leader.
     pub(crate) async fn manage(self: Arc<Self>, tuning: Tuning) {
         let mut silences = SilenceTracker::default();
-        while !self.pause(MANAGE_MS).await {
+        let interval_ms = || match self.catalogue.borrow().cluster() {
+            Some(_) => MANAGE_MS,
+            None => FORMING_MS,
+        };
+        while !self.pause(interval_ms()).await {
             if self.leads() {
                 self.name_cluster(tuning).await;
                 let mut others: BTreeSet<_> = self.members().into_keys().collect();

@@ -34,7 +34,7 @@ impl NetworkContext {
             self.config.seeds.iter().chain(members.values()).chain(contacts).take(ASKED_MAX);
         let mut next: BTreeSet<String> =
             known.filter(|at| *at != here && !at.is_empty()).cloned().collect();
-        if next.is_empty() {
+        if next.is_empty() || self.config.has_new_id {
             return Ok(BTreeSet::new());
         }
         let mut later = BTreeSet::new();

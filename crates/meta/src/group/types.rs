@@ -15,6 +15,8 @@ pub struct MetaConfig {
     pub dir: PathBuf,
     /// This node.
     pub node: NodeId,
+    /// Whether this process drew the node's id, so that no duplicate instance can have it.
+    pub has_new_id: bool,
     /// The node's peer address as `host:port`, spelled as in the seed lists. It is empty for a
     /// single node without peers.
     pub advertise: String,

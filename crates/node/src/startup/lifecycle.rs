@@ -202,6 +202,7 @@ impl RunningNode {
             },
             dir: data.meta(),
             node: data.node(),
+            has_new_id: !data.has_metadata()?,
             advertise: me.peer.clone(),
             seeds: config.seeds.clone(),
             heartbeat_ms: config.timing.heartbeat_ms,

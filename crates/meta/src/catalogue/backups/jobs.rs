@@ -15,7 +15,8 @@ use holdfast_types::VolumeId;
 const JOBS_MAX: usize = 8;
 
 impl Catalogue {
-    /// A volume's jobs for `target` in the order in which they run, each with its view.
+    /// A volume's jobs for `target` in the order in which they run, each with its view. That is
+    /// the order of their snapshots in the volume's log, whatever the clock said.
     #[must_use]
     pub fn backup_jobs(&self, volume: VolumeId, target: &TargetName) -> Vec<(&Volume, &BackupJob)> {
         let mut jobs = Vec::new();
@@ -23,7 +24,8 @@ impl Catalogue {
             let for_target = view.jobs.backups.iter().filter(|job| job.target == *target);
             jobs.extend(for_target.map(|job| (view, job)));
         }
-        jobs.sort_by_key(|(_, job)| (job.started_ms, job.id));
+        let lsn = |view: &Volume| self.snapshot_behind(view).and_then(Snapshot::lsn);
+        jobs.sort_by_key(|(view, _)| lsn(view));
         jobs
     }
 

@@ -17,10 +17,10 @@ fn host(dir: &std::path::Path) -> Host {
     host
 }
 
-/// The body of the child process. It does nothing when run as an ordinary test.
+#[ignore = "is killed; started by the test below"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
-    let Some(dir) = std::env::var_os(DIR) else { return };
+    let dir = std::env::var_os(DIR).unwrap();
     let mut host = host(dir.as_ref());
     host.join(&[]).await;
     propose(&host, put_node(1)).await.unwrap();
@@ -33,7 +33,7 @@ async fn child() {
 
 fn start(dir: &std::path::Path) -> Child {
     Process::new(std::env::current_exe().unwrap())
-        .args(["--exact", "group::tests::crash::child", "--nocapture"])
+        .args(["--exact", "group::tests::crash::child", "--ignored", "--nocapture"])
         .env(DIR, dir)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())

@@ -137,6 +137,7 @@ impl Host {
     async fn try_start(&mut self) -> Result<MetaGroup, MetaError> {
         let config = MetaConfig {
             only_joins: false,
+            has_new_id: false,
             bootstrap_mode: crate::BootstrapMode::Together,
             level_policy: self.level_policy,
             is_compute: self.is_compute,

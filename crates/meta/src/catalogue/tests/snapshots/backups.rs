@@ -57,7 +57,8 @@ pub(super) fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
         kind: BackupKind::Manual,
         group: Vec::new(),
         full: false,
-        started_ms: n as u64,
+        // The clock runs backwards, which must not change the order of jobs.
+        started_ms: 999 - n as u64,
     };
     let view = NewClone { snapshot: id(n), volume, rules: PlacementRules::default() };
     run(catalogue, Change::Begin(vec![(view, job)]));
