@@ -172,16 +172,6 @@ impl KernelLog {
     }
 }
 
-/// Returns whether devices can be created, which needs root, FUSE and loop devices.
-#[must_use]
-pub fn is_possible() -> bool {
-    let possible = ["/dev/fuse", "/dev/loop-control"].iter().all(|path| Path::new(path).exists());
-    if !possible {
-        println!("skipped, no FUSE or no loop devices here");
-    }
-    possible && tools::run(&mut crate::command!("id", "-u")).is_ok_and(|output| output.out == "0\n")
-}
-
 /// A process that is killed when it is dropped.
 #[derive(Debug)]
 pub struct Process(pub std::process::Child);

@@ -1,4 +1,4 @@
-//! Loop devices: raw block devices for tests, where the machine allows them.
+//! Loop devices: raw block devices for tests.
 
 use crate::{Result, command, tools};
 use std::path::{Path, PathBuf};

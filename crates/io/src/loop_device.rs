@@ -188,11 +188,7 @@ mod tests {
         file.seek(SeekFrom::Start(4096)).unwrap();
         file.write_all(b"holdfast").unwrap();
         file.sync_all().unwrap();
-        let device = match lay(&file, "holdfast-test", 4096, true) {
-            Ok(device) => device,
-            // The test is skipped without root, or in a container without loop devices.
-            Err(error) => return eprintln!("skipped: {error}"),
-        };
+        let device = lay(&file, "holdfast-test", 4096, true).unwrap();
         let seen = File::open(&device).and_then(|mut opened| {
             let mut bytes = [0; 8];
             opened.seek(SeekFrom::Start(4096))?;

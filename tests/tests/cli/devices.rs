@@ -1,5 +1,5 @@
 //! Raw devices as disks. Existing contents are overwritten only on request, and then leave no
-//! signature behind. The tests use loop devices, and are skipped where those are unavailable.
+//! signature behind. The tests use loop devices.
 
 use super::refusals::refused;
 use crate::support::serve_once;
@@ -7,7 +7,7 @@ use holdfast_tests::daemon::{Daemon, Options};
 use holdfast_tests::fixture::Fixture;
 use holdfast_tests::loop_device::LoopDevice;
 use holdfast_tests::small_disk::Mounted;
-use holdfast_tests::{Result, command, tools};
+use holdfast_tests::{command, tools};
 use std::fs::{File, read};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -15,11 +15,6 @@ use std::path::{Path, PathBuf};
 const MIB: u64 = 1 << 20;
 /// Enough for the small log and some data.
 const BYTES: u64 = 64 * MIB;
-
-/// Returns the loop device, or reports that the test is skipped.
-fn or_skip(device: Result<LoopDevice>) -> Option<LoopDevice> {
-    device.map_err(|error| println!("skipped, no such loop device here: {error}")).ok()
-}
 
 fn put(file: &Path, at: u64, bytes: &[u8]) {
     File::options().write(true).open(file).unwrap().write_all_at(bytes, at).unwrap();
@@ -61,7 +56,7 @@ fn existing_contents_are_reported_and_preserved() {
     ];
     for (name, at, bytes) in signatures {
         let file = dir.path().join(name);
-        let Some(device) = or_skip(LoopDevice::new(&file, BYTES)) else { return };
+        let device = LoopDevice::new(&file, BYTES).unwrap();
         put(&file, at, bytes);
         let before = read(&file).unwrap();
         let line = refused(&on(device.path(), &dir.path().join("data")));
@@ -70,23 +65,19 @@ fn existing_contents_are_reported_and_preserved() {
     }
 }
 
-/// Creates a device with btrfs, or with only its signatures if `mkfs.btrfs` is missing.
-fn btrfs(dir: &Path, name: &str) -> Option<(LoopDevice, PathBuf)> {
+/// Creates a device with btrfs.
+fn btrfs(dir: &Path, name: &str) -> (LoopDevice, PathBuf) {
     let file = dir.join(name);
-    let device = or_skip(LoopDevice::new(&file, 256 * MIB + 512))?;
-    if tools::succeed(&mut command!("mkfs.btrfs", "--quiet", device.path())).is_err() {
-        put(&file, 65536, name.as_bytes());
-        put(&file, 65600, b"_BHRfS_M");
-        put(&file, 64 * MIB + 64, b"_BHRfS_M");
-    }
-    Some((device, file))
+    let device = LoopDevice::new(&file, 256 * MIB + 512).unwrap();
+    tools::succeed(&mut command!("mkfs.btrfs", "--quiet", device.path())).unwrap();
+    (device, file)
 }
 
 #[test]
 fn overwriting_a_device_needs_the_fingerprint_of_its_contents() {
     let dir = tempfile::tempdir().unwrap();
-    let Some((one, file)) = btrfs(dir.path(), "one") else { return };
-    let Some((other, other_file)) = btrfs(dir.path(), "other") else { return };
+    let (one, file) = btrfs(dir.path(), "one");
+    let (other, other_file) = btrfs(dir.path(), "other");
     // This signature is in the last sector, which is not part of a whole block.
     put(&file, 256 * MIB, b"EFI PART");
     let data = dir.path().join("data");
@@ -117,7 +108,7 @@ fn overwriting_a_partition_table_removes_its_partitions() {
     std::fs::write(&file, b"").unwrap();
     put(&file, 446, &[0, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 0x40, 0, 0]);
     put(&file, 510, &[0x55, 0xaa]);
-    let Some(device) = or_skip(LoopDevice::with(&file, BYTES, &["--partscan"])) else { return };
+    let device = LoopDevice::with(&file, BYTES, &["--partscan"]).unwrap();
     let name = device.path().file_name().unwrap().to_str().unwrap();
     let partition = Path::new("/sys/block").join(name).join(format!("{name}p1"));
     if !partition.exists() {
@@ -139,7 +130,7 @@ fn overwriting_a_partition_table_removes_its_partitions() {
 fn disk_add_overwrites_existing_contents_on_request() {
     let mut fixture = Fixture::start(["--size", "8MiB"]).unwrap();
     let file = fixture.path("device");
-    let Some(device) = or_skip(LoopDevice::new(&file, BYTES)) else { return };
+    let device = LoopDevice::new(&file, BYTES).unwrap();
     put(&file, 32768, b"JFS1");
     let path = device.path().to_str().unwrap();
     let output = fixture.holdfast(&["disk", "add", path]).unwrap();
@@ -159,7 +150,7 @@ fn disk_add_overwrites_existing_contents_on_request() {
 #[test]
 fn a_disk_of_another_cluster_is_overwritten_by_its_id() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(device) = or_skip(LoopDevice::new(&dir.path().join("device"), BYTES)) else { return };
+    let device = LoopDevice::new(&dir.path().join("device"), BYTES).unwrap();
     let (mut first, _) = Daemon::start(&on(device.path(), &dir.path().join("one"))).unwrap();
     first.stop().unwrap();
     let line = refused(&on(device.path(), &dir.path().join("two")));
@@ -177,22 +168,16 @@ fn sectors_larger_than_a_block_are_refused_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let file = dir.path().join("device");
-    let Some(device) = or_skip(LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"]))
-    else {
-        return;
-    };
+    let device = LoopDevice::with(&file, 512 * MIB, &["--sector-size", "8192"]).unwrap();
     let line = refused(&on(device.path(), &data));
     assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
     // A file system on the device has the same minimum write size.
     let mut make = command!("mkfs.xfs", "-q", "-b", "size=8192", device.path());
     let mount = dir.path().join("mount");
-    match tools::succeed(&mut make).and_then(|_| Mounted::new(device.path(), &mount)) {
-        Ok(_mounted) => {
-            let line = refused(&on(&mount.join("disk"), &data));
-            assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
-        }
-        Err(error) => println!("no file system on such a device here: {error}"),
-    }
+    tools::succeed(&mut make).unwrap();
+    let _mounted = Mounted::new(device.path(), &mount).unwrap();
+    let line = refused(&on(&mount.join("disk"), &data));
+    assert!(line.contains("8192 bytes") && line.contains("use another disk"), "{line}");
 }
 
 #[test]
@@ -201,8 +186,7 @@ fn devices_of_odd_sizes_and_sectors() {
     let sizes = [("512", BYTES + 7 * 512), ("1024", BYTES + 3 * 1024), ("4096", BYTES + 4096)];
     for (sector, bytes) in sizes {
         let file = dir.path().join(sector);
-        let device = or_skip(LoopDevice::with(&file, bytes, &["--sector-size", sector]));
-        let Some(device) = device else { return };
+        let device = LoopDevice::with(&file, bytes, &["--sector-size", sector]).unwrap();
         let options = on(device.path(), &dir.path().join(format!("data-{sector}")));
         for _ in 0..2 {
             serve_once(&options, &["write -P 5 0 8M", "read -P 5 0 8M"]);
@@ -211,7 +195,7 @@ fn devices_of_odd_sizes_and_sectors() {
     }
     for bytes in [512, 4096, 5 * 512, MIB, 16 * MIB] {
         let file = dir.path().join(format!("small-{bytes}"));
-        let Some(device) = or_skip(LoopDevice::new(&file, bytes)) else { return };
+        let device = LoopDevice::new(&file, bytes).unwrap();
         let line = refused(&on(device.path(), &dir.path().join("small")));
         assert!(
             line.contains(&format!("has {bytes} bytes")) && line.contains("at least"),

@@ -26,7 +26,8 @@ fn survive(scenario: &Scenario) -> Totals {
         assert!(report.unanswered > 0, "no fault interrupted an operation: {outcome}");
         assert!(outcome.epochs > 1, "the engine never restarted: {outcome}");
         assert!(outcome.blocks_compared > 0, "{outcome}");
-        assert!(outcome.snapshots.created + outcome.snapshots.failed > 0, "{outcome}");
+        let snapshots = outcome.snapshots;
+        assert!(snapshots.created > 0 && snapshots.verified > 0, "{outcome}");
         for (kind, planned) in FaultKind::KINDS.iter().zip(planned(campaign)) {
             let injected = outcome.fault_counts.get(kind).copied().unwrap_or(0);
             assert_eq!(injected, planned, "{kind}: {outcome}");

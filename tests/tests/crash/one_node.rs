@@ -75,13 +75,7 @@ fn kills_lose_nothing_with_blocks_of_4096() {
 #[test]
 fn kills_lose_nothing_on_a_raw_device() {
     in_scratch(|dir| {
-        let device = match LoopDevice::new(&dir.join("device"), 512 << 20) {
-            Ok(device) => device,
-            Err(error) => {
-                println!("skipped, no loop device here: {error}");
-                return;
-            }
-        };
+        let device = LoopDevice::new(&dir.join("device"), 512 << 20).unwrap();
         let options = Options::new(dir.join("data"))
             .with_small_log()
             .with(SHORT_LEASES)

@@ -42,13 +42,7 @@ impl Server for PowerCutDaemon {
 
 fn survives_on(backend: &str, seed: u64) {
     in_scratch(|dir| {
-        let file_system = match PowerCutFs::new(dir, "disk") {
-            Ok(file_system) => file_system,
-            Err(error) => {
-                println!("skipped, no FUSE here: {error}");
-                return;
-            }
-        };
+        let file_system = PowerCutFs::new(dir, "disk").unwrap();
         let args = ["--lease-ms", "100", "--size", "64MiB", "--backend", backend, "--disk"];
         let options = Options::new(dir.join("data")).with_small_log().with(args);
         let daemon = DaemonServer::new(options.with([file_system.path()]));

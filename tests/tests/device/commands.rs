@@ -103,19 +103,9 @@ fn new_file_systems_have_no_features_after_linux_5_8() {
 
 #[test]
 fn an_unprivileged_user_is_told_that_devices_need_root() {
-    let mut command = Command::new(binary().unwrap());
-    // Root switches to the user `nobody`. Any other user is already unprivileged.
-    if tools::succeed(Command::new("id").arg("-u")).unwrap() == "0\n" {
-        command.uid(65534);
-    }
-    match tools::run(command.args(["device", "attach", "db"])) {
-        Ok(output) => {
-            assert!(
-                output.code == 1 && output.err.contains("a block device needs root"),
-                "{output:?}"
-            );
-        }
-        // That user may be unable to access the binary's directory.
-        Err(error) => println!("skipped: {error}"),
-    }
+    // The user `nobody` may be unable to enter the program's directory, but can run an open file.
+    let mut command = Command::new("/proc/self/fd/0");
+    command.stdin(std::fs::File::open(binary().unwrap()).unwrap()).uid(65534);
+    let output = tools::run(command.args(["device", "attach", "db"])).unwrap();
+    output.exits(1, "a block device needs root");
 }

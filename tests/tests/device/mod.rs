@@ -17,19 +17,15 @@ mod takeover;
 
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
-use holdfast_tests::device::is_possible;
 use std::path::Path;
 
-/// Runs `test` on three nodes if this machine supports devices. A failed run keeps its data.
+/// Runs `test` on three nodes. A failed run keeps its data.
 fn on_nodes(test: impl FnOnce(&Cluster)) {
     in_scratch(|dir| test(&started(Cluster::prepare(dir, Setup::three()).unwrap())));
 }
 
 /// Like `on_nodes`, for a test that starts its own nodes.
 fn in_scratch(test: impl FnOnce(&Path)) {
-    if !is_possible() {
-        return;
-    }
     let dir = tempfile::Builder::new().prefix("holdfast-device-").tempdir().unwrap().keep();
     test(&dir);
     std::fs::remove_dir_all(&dir).unwrap();

@@ -16,14 +16,7 @@ const ROUNDS_MAX: usize = 30;
 /// `data_dir` chooses the node's data directory, given the disk and a directory outside it.
 fn fills_up(data_dir: impl Fn(&SmallDisk, &Path) -> std::path::PathBuf) {
     in_scratch(|dir| {
-        let made = SmallDisk::made_by(&["mkfs.btrfs", "-q"], dir, "root", BYTES);
-        let disk = match made {
-            Ok(disk) => disk,
-            Err(error) => {
-                println!("skipped, no btrfs here: {error}");
-                return;
-            }
-        };
+        let disk = SmallDisk::made_by(&["mkfs.btrfs", "-q"], dir, "root", BYTES).unwrap();
         let size = format!("{VOLUME_MIB}MiB");
         let options = Options::new(data_dir(&disk, dir)).with_small_log();
         let options = options.with(["--size", &size, "--lease-ms", "100", "--disk"]);

@@ -10,9 +10,7 @@ use holdfast_tests::{command, tools};
 fn a_device_is_used_to_its_new_size_and_fails_when_it_shrinks() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("device");
-    let Ok(device) = LoopDevice::new(&file, 64 << 20) else {
-        return println!("skipped, there are no loop devices here");
-    };
+    let device = LoopDevice::new(&file, 64 << 20).unwrap();
     let resize = |size: &str| {
         tools::succeed(&mut command!("truncate", "--size", size, &file)).unwrap();
         tools::succeed(&mut command!("losetup", "--set-capacity", device.path())).unwrap();

@@ -106,10 +106,7 @@ fn a_deleted_volume_returns_its_space_to_the_file_system() {
 fn discards_reach_a_raw_device() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("device");
-    let device = match LoopDevice::new(&file, 1 << 30) {
-        Ok(device) => device,
-        Err(error) => return println!("skipped, no loop device here: {error}"),
-    };
+    let device = LoopDevice::new(&file, 1 << 30).unwrap();
     let options = Options::new(dir.path().join("data")).with_small_log();
     let options = options.with(["--size", "1GiB", "--disk"]).with([device.path()]);
     let (mut daemon, serving) = Daemon::start(&options).unwrap();

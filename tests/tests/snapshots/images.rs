@@ -5,7 +5,7 @@ use crate::support::assert_same;
 use holdfast_testkit::nbd::pattern;
 use holdfast_tests::cluster::{API_PORT, Setup, VOLUME};
 use holdfast_tests::loop_device::LoopDevice;
-use holdfast_tests::{command, device, tools};
+use holdfast_tests::{command, tools};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::Read as _;
@@ -71,16 +71,14 @@ fn images_and_block_devices_make_the_round_trip_and_stay_sparse() {
     pipe(&rig, "streamed - --format vhd --compression zstd", "staged -");
     check_detached(&rig, "staged", &live);
 
-    if device::is_possible() {
-        let disk = LoopDevice::new(&file("device"), BYTES as u64).unwrap();
-        fs::write(disk.path(), pattern(1, BYTES)).unwrap();
-        let path = disk.path().display();
-        rig.refuses(&format!("volume export demo {path}"), "--overwrite");
-        rig.refuses(&format!("volume export qcow {path} --overwrite"), "needs");
-        rig.run(&format!("volume export demo {path} --overwrite"));
-        rig.run(&format!("volume import device {path}"));
-        check_detached(&rig, "device", &live);
-    }
+    let disk = LoopDevice::new(&file("device"), BYTES as u64).unwrap();
+    fs::write(disk.path(), pattern(1, BYTES)).unwrap();
+    let path = disk.path().display();
+    rig.refuses(&format!("volume export demo {path}"), "--overwrite");
+    rig.refuses(&format!("volume export qcow {path} --overwrite"), "needs");
+    rig.run(&format!("volume export demo {path} --overwrite"));
+    rig.run(&format!("volume import device {path}"));
+    check_detached(&rig, "device", &live);
     assert_eq!(rig.names("snapshot list"), ["s0"]);
     assert!(rig.show("snapshot show demo@s0")["attached"].is_null());
 }

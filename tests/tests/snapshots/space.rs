@@ -22,9 +22,7 @@ fn overwrite(client: &mut Client, fill: u8) -> usize {
 #[test]
 fn on_a_full_disk_writes_fail_reads_continue_and_deletion_returns_the_space() {
     let dir = tempfile::tempdir().unwrap();
-    let Ok(disk) = SmallDisk::new(dir.path(), "small", DISK_BYTES) else {
-        return println!("skipped, this machine allows no loop mounts");
-    };
+    let disk = SmallDisk::new(dir.path(), "small", DISK_BYTES).unwrap();
     let rig = CliCluster::prepare(nodes(1));
     rig.exchange_disk(0, disk.disk());
     rig.serve(VOLUME_MIB * MIB);

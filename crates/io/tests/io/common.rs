@@ -131,17 +131,15 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
 pub(crate) struct Mounted(pub(crate) PathBuf);
 
 impl Mounted {
-    /// Mounts a new ext4 image below `dir`, if the process is permitted to.
-    pub(crate) fn ext4(dir: &TempDir, bytes: u64, options: &[&str]) -> Option<Self> {
+    /// Mounts a new ext4 image below `dir`. This needs root.
+    pub(crate) fn ext4(dir: &TempDir, bytes: u64, options: &[&str]) -> Self {
         let (image, root) = (dir.path().join("image"), dir.path().join("root"));
         std::fs::File::create(&image).unwrap().set_len(bytes).unwrap();
         std::fs::create_dir(&root).unwrap();
         let made = succeeds(Command::new("mkfs.ext4").args(["-q", "-F"]).args(options).arg(&image))
             && succeeds(Command::new("mount").args(["-o", "loop"]).args([&image, &root]));
-        if !made {
-            eprintln!("skipped, may not mount an ext4 image");
-        }
-        made.then(|| Self(root))
+        assert!(made, "mounting an ext4 image needs root and a loop device");
+        Self(root)
     }
 }
 

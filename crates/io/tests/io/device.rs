@@ -1,5 +1,4 @@
-//! Tests with a raw block device as a disk's root. They use a loop device, and are skipped without
-//! root or `losetup`.
+//! Tests with a raw block device as a disk's root. They use a loop device, and so need root.
 
 use crate::common::{BACKENDS, BLOCK, Bench};
 use holdfast_io::{
@@ -22,24 +21,18 @@ struct Loop {
 }
 
 impl Loop {
-    fn new() -> Option<Self> {
+    fn new() -> Self {
         let dir = tempdir().unwrap();
         let backing = dir.path().join("backing");
         std::fs::File::create(&backing).unwrap().set_len(DEVICE_BYTES).unwrap();
         let output = Command::new("losetup")
             .args(["--find", "--show", "--direct-io=on"])
             .arg(&backing)
-            .output();
-        match output {
-            Ok(output) if output.status.success() => {
-                let path = PathBuf::from(String::from_utf8(output.stdout).unwrap().trim());
-                Some(Self { path, backing, _dir: dir })
-            }
-            other => {
-                eprintln!("skipped, no loop device to be had: {other:?}");
-                None
-            }
-        }
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "no loop device is available: {output:?}");
+        let path = PathBuf::from(String::from_utf8(output.stdout).unwrap().trim());
+        Self { path, backing, _dir: dir }
     }
 }
 
@@ -56,7 +49,7 @@ fn used(path: &Path) -> u64 {
 
 #[test]
 fn a_device_is_one_address_space_on_every_backend() {
-    let Some(device) = Loop::new() else { return };
+    let device = Loop::new();
     for (round, choice) in BACKENDS.into_iter().enumerate() {
         let mut bench = Bench::open(&device.path, choice);
         assert!(bench.disk.is_device());
@@ -94,7 +87,7 @@ fn a_device_is_one_address_space_on_every_backend() {
 
 #[test]
 fn a_device_in_use_is_refused() {
-    let Some(device) = Loop::new() else { return };
+    let device = Loop::new();
     let held = Bench::open(&device.path, BackendChoice::Auto);
     let error = open_disk(&device.path, BackendChoice::Threads, &[]).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::ResourceBusy);
@@ -113,7 +106,7 @@ fn flushes(device: &Path) -> u64 {
 
 #[test]
 fn durable_writes_and_syncs_flush_the_device() {
-    let Some(device) = Loop::new() else { return };
+    let device = Loop::new();
     for choice in BACKENDS {
         let mut bench = Bench::open(&device.path, choice);
         let file = bench.disk.open("data", OpenMode::Existing).unwrap();
@@ -136,7 +129,7 @@ fn durable_writes_and_syncs_flush_the_device() {
 /// All file names on a device share one address space, so syncing one flushes the others' writes.
 #[test]
 fn a_sync_flushes_withheld_writes_of_all_files_on_a_device() {
-    let Some(device) = Loop::new() else { return };
+    let device = Loop::new();
     let inner = open_disk(&device.path, BackendChoice::Threads, &[]).unwrap();
     let disk = FaultDisk::new(inner, FaultConfig::parse("withhold").unwrap()).unwrap();
     let mut bench = Bench { disk: Box::new(disk), pool: BufPool::new(1 << 20) };

@@ -103,10 +103,7 @@ fn buffered_io_is_used_without_o_direct() {
     let dir = tempdir().unwrap();
     let mut mount = Command::new("mount");
     mount.args(["-t", "ramfs", "none"]).arg(dir.path());
-    if !mount.status().is_ok_and(|status| status.success()) {
-        eprintln!("skipped, may not mount a ramfs");
-        return;
-    }
+    assert!(mount.status().unwrap().success(), "mounting a ramfs needs root");
     let _mounted = Mounted(dir.path().to_owned());
     for choice in crate::common::BACKENDS {
         let mut bench = Bench::open(dir.path(), choice);

@@ -70,7 +70,7 @@ fn check(dir: &Path, choice: BackendChoice) {
 fn a_file_is_split_into_parts_at_the_file_system_limit() {
     const END: u64 = (4 << 40) - 2 * MIB;
     let dir = tempdir().unwrap();
-    let Some(mounted) = Mounted::ext4(&dir, 64 * MIB, &["-b", "1024"]) else { return };
+    let mounted = Mounted::ext4(&dir, 64 * MIB, &["-b", "1024"]);
     let root = mounted.0.clone();
     for choice in BACKENDS {
         std::fs::File::create(root.join("data")).unwrap().set_len(END).unwrap();

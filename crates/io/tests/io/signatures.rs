@@ -1,5 +1,4 @@
-//! Checks that the signatures of real tools are detected under their `blkid` names. Tools that are
-//! not installed are skipped, but Debian always has util-linux and e2fsprogs.
+//! Checks that the signatures of real tools are detected under their `blkid` names.
 
 use holdfast_io::signature::{self, HeadAndTail};
 use std::{
@@ -34,12 +33,11 @@ const TOOLS: &[(&str, &str, u64)] = &[
     ("parted --script --align none", "dos", 16),
 ];
 
-/// Runs a tool if it is installed.
-fn run(command: &mut Command) -> Option<Output> {
-    match command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output() {
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        other => Some(other.unwrap()),
-    }
+fn run(command: &mut Command) -> Output {
+    let output = command.env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").output();
+    output.unwrap_or_else(|error| {
+        panic!("cannot run {command:?}, which tests/setup installs: {error}")
+    })
 }
 
 fn found(path: &Path) -> Vec<&'static str> {
@@ -56,7 +54,7 @@ fn found(path: &Path) -> Vec<&'static str> {
     signature::find(&ends).into_iter().map(|found| found.name).collect()
 }
 
-/// Returns the signatures that `blkid` and `wipefs` report, as far as they are installed.
+/// Returns the signatures that `blkid` and `wipefs` report.
 fn known(path: &Path) -> Vec<String> {
     let blkid = ["--probe", "--output", "value", "--match-tag", "TYPE", "--match-tag", "PTTYPE"];
     let wipefs = ["--no-act", "--noheadings", "--output", "TYPE"];
@@ -64,8 +62,7 @@ fn known(path: &Path) -> Vec<String> {
         run(Command::new("blkid").args(blkid).arg(path)),
         run(Command::new("wipefs").args(wipefs).arg(path)),
     ];
-    let texts =
-        outputs.into_iter().flatten().map(|output| String::from_utf8(output.stdout).unwrap());
+    let texts = outputs.into_iter().map(|output| String::from_utf8(output.stdout).unwrap());
     let names =
         texts.flat_map(|text| text.lines().map(|name| name.trim().to_owned()).collect::<Vec<_>>());
     // A GPT's protective MBR is not reported separately.
@@ -75,7 +72,6 @@ fn known(path: &Path) -> Vec<String> {
 #[test]
 fn signatures_written_by_real_tools_are_found() {
     let dir = tempfile::tempdir().unwrap();
-    let mut checked = 0;
     for (words, name, mib) in TOOLS {
         let path = dir.path().join("image");
         // Like that of many partitions, the size is not a multiple of 4096.
@@ -86,17 +82,12 @@ fn signatures_written_by_real_tools_are_found() {
         if *name == "dos" {
             command.args(["mklabel", "msdos", "mkpart", "primary", "2048s", "100%"]);
         }
-        let Some(output) = run(&mut command) else {
-            println!("not installed: {command:?}");
-            continue;
-        };
+        let output = run(&mut command);
         assert!(output.status.success(), "{command:?}: {output:?}");
         let found = found(&path);
         assert!(found.contains(name), "{command:?}: {found:?}");
         for known in known(&path) {
             assert!(found.contains(&&*known), "{command:?}: {known} is known, here {found:?}");
         }
-        checked += 1;
     }
-    assert!(checked >= 5, "{checked}");
 }

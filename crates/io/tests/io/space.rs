@@ -19,7 +19,7 @@ const WAIT: Wait = Wait::new(Duration::from_secs(30), 5);
 #[test]
 fn a_full_file_system_reports_no_space_and_keeps_its_data() {
     let dir = tempdir().unwrap();
-    let Some(mounted) = Mounted::ext4(&dir, 16 << 20, &[]) else { return };
+    let mounted = Mounted::ext4(&dir, 16 << 20, &[]);
     let root = mounted.0.clone();
     for (round, choice) in BACKENDS.into_iter().enumerate() {
         let mut bench = Bench::open(&root, choice);
@@ -100,7 +100,7 @@ fn sleeps_in_the_kernel(process: u32) -> bool {
 #[test]
 fn unfinished_writes_of_a_killed_process_keep_the_file() {
     let dir = tempdir().unwrap();
-    let Some(mounted) = Mounted::ext4(&dir, 16 << 20, &[]) else { return };
+    let mounted = Mounted::ext4(&dir, 16 << 20, &[]);
     let root = mounted.0.clone();
     for (round, choice) in BACKENDS.into_iter().enumerate() {
         let ready = dir.path().join(format!("ready{round}"));

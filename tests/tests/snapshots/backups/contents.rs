@@ -4,7 +4,6 @@ use super::{access, cluster_with_store, finish, has, is_empty, number, second_cl
 use crate::snapshots::rig::{BYTES, CliCluster, KIB, MIB, WAIT, nodes};
 use crate::support::assert_same;
 use holdfast_testkit::nbd::{TRIM, pattern};
-use holdfast_tests::device;
 use holdfast_tests::loop_device::LoopDevice;
 use holdfast_tests::s3::S3Server;
 use std::fs;
@@ -130,13 +129,11 @@ fn clones_and_groups_are_backed_up_whole() {
         rig.check_export(source, &access(&store), expected);
     }
 
-    if device::is_possible() {
-        let disk = LoopDevice::new(&rig.root().join("device"), BYTES as u64).unwrap();
-        fs::write(disk.path(), pattern(1, BYTES)).unwrap();
-        let (path, access) = (disk.path().display(), access(&store));
-        rig.run(&format!("backup export demo {path} --url {access} --overwrite"));
-        assert_same("the device", &fs::read(disk.path()).unwrap(), &model);
-    }
+    let disk = LoopDevice::new(&rig.root().join("device"), BYTES as u64).unwrap();
+    fs::write(disk.path(), pattern(1, BYTES)).unwrap();
+    let (path, access) = (disk.path().display(), access(&store));
+    rig.run(&format!("backup export demo {path} --url {access} --overwrite"));
+    assert_same("the device", &fs::read(disk.path()).unwrap(), &model);
 
     // Two stored volumes now have this name, which resolves to the one that the cluster's current
     // volume writes to.

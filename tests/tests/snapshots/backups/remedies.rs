@@ -137,9 +137,7 @@ fn backups_recover_from_a_lost_mount_marker_key_or_parent() {
 fn a_restore_continues_with_new_credentials_and_with_space_from_a_deleted_volume() {
     const VOLUME_BYTES: usize = 48 * MIB;
     let dir = tempfile::tempdir().unwrap();
-    let Ok(disk) = SmallDisk::new(dir.path(), "small", 224 << 20) else {
-        return println!("skipped, this machine allows no loop mounts");
-    };
+    let disk = SmallDisk::new(dir.path(), "small", 224 << 20).unwrap();
     let (rig, store) = (CliCluster::prepare(nodes(1)), S3Server::start().unwrap());
     rig.exchange_disk(0, disk.disk());
     rig.serve(VOLUME_BYTES);
