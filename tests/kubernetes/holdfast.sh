@@ -8,8 +8,8 @@ find_binary() {
     local top
     top=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
     if [ -z "${HOLDFAST_BIN-}" ]; then
-        (cd "$top" && cargo build --release --bin holdfast)
-        HOLDFAST_BIN=${CARGO_TARGET_DIR:-$top/target}/release/holdfast
+        (cd "$top" && cargo build --bin holdfast)
+        HOLDFAST_BIN=${CARGO_TARGET_DIR:-$top/target}/debug/holdfast
     fi
     HOLDFAST_BIN=$(realpath -e "$HOLDFAST_BIN")
     export HOLDFAST_BIN

@@ -103,6 +103,37 @@ fn every_link_leads_somewhere() {
     assert!(dead.is_empty(), "{dead:#?}");
 }
 
+/// The Markdown files directly in a directory below `docs/`, except for its index.
+fn pages(dir: &str) -> Vec<PathBuf> {
+    let mut pages = documents();
+    pages.retain(|page| page.parent() == Some(&root().join(dir)) && !page.ends_with("README.md"));
+    assert!(!pages.is_empty(), "{dir} has no pages");
+    pages
+}
+
+#[test]
+fn the_indexes_list_every_page() {
+    for (index, dir) in [("docs", "docs"), ("docs", "docs/development"), ("docs/adr", "docs/adr")] {
+        let index = root().join(index);
+        let text = fs::read_to_string(index.join("README.md")).unwrap();
+        for page in pages(dir) {
+            let cell = format!("]({}) |", page.strip_prefix(&index).unwrap().display());
+            assert!(text.contains(&cell), "the index lacks {}", page.display());
+        }
+    }
+}
+
+#[test]
+fn every_decision_record_has_a_status() {
+    for record in pages("docs/adr") {
+        let text = fs::read_to_string(&record).unwrap();
+        let status = text.lines().nth(2).and_then(|line| line.strip_prefix("**Status.** "));
+        let is_known =
+            |status: &str| status.starts_with("Accepted") || status.starts_with("Superseded by");
+        assert!(status.is_some_and(is_known), "{} has no status below its title", record.display());
+    }
+}
+
 #[test]
 fn every_dependency_has_its_reason() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();

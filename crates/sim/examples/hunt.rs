@@ -1,9 +1,9 @@
 //! Runs the simulator with mutants enabled, outside the test suite.
 //!
-//! `cargo run --profile ci -p holdfast-sim --features mutants --example hunt -- …`
+//! `cargo run -p holdfast-sim --features mutants --example hunt -- …`
 //!
 //! - no arguments: runs every mutant, and prints a seed that catches it;
-//! - `--table`: prints the table of `docs/mutants.md`;
+//! - `--table`: prints the table of `docs/development/mutants.md`;
 //! - `MUTANT SCENARIO [SEEDS [FIRST]]`: prints how these seeds detect the mutant.
 
 #[cfg(feature = "mutants")]

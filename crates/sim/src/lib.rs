@@ -1,7 +1,7 @@
 //! A deterministic simulator that runs the production code under seeded faults.
 //!
 //! All randomness comes from a seed, so every failure can be replayed: run
-//! `cargo run --release -p holdfast-sim -- --seeds 1000`, and then
+//! `cargo run -p holdfast-sim -- --seeds 1000`, and then
 //! `-- replica --replay SEED --trace`. Faults are planned before a run begins, so steps can be left
 //! out, and a failing plan can be shrunk to a minimal one.
 //!

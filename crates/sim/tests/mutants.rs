@@ -51,5 +51,9 @@ fn the_mutant_switch_is_thread_local() {
 
 #[test]
 fn the_documented_mutant_table_is_current() {
-    assert!(read("docs/mutants.md").ends_with(&table()), "end the page with:\n{}", table());
+    assert!(
+        read("docs/development/mutants.md").ends_with(&table()),
+        "end the page with:\n{}",
+        table()
+    );
 }

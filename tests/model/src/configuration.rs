@@ -42,7 +42,7 @@ const fn large(name: &'static str, states: usize, bounds: Bounds) -> Configurati
     Configuration { is_large: true, ..small(name, states, bounds) }
 }
 
-/// Every configuration, as listed in `docs/model.md`.
+/// Every configuration, as listed in `docs/development/model.md`.
 pub const CONFIGURATIONS: &[Configuration] = &[
     // Restarts lose unflushed records and promises.
     small("disks", 9_394_806, Bounds { writes: 3, crashes: 2, changes: 1, flushes: true, ..BASE }),

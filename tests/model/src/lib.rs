@@ -2,7 +2,7 @@
 //!
 //! The model is small on purpose: one volume, one block, three replicas, engines on two nodes. Within its
 //! [`Bounds`] every order of events is tried, and the invariants of the design are checked in every
-//! state. `docs/model.md` says which code each [`Action`] stands for, what is left out and why
+//! state. `docs/development/model.md` says which code each [`Action`] stands for, what is left out and why
 //! that is sound.
 
 mod bounds;

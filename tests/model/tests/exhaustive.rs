@@ -22,7 +22,7 @@ fn explore(name: &str) {
     assert_eq!(
         checker.unique_state_count(),
         configuration.states,
-        "{name}: the state count changed; update it in its configuration and in docs/model.md"
+        "{name}: the state count changed; update it in its configuration and in docs/development/model.md"
     );
 }
 
@@ -49,11 +49,11 @@ explorations!(
 
 #[test]
 fn the_manual_lists_the_bounds_and_state_counts() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/model.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/development/model.md");
     let page = std::fs::read_to_string(page).unwrap();
     for Configuration { name, bounds, states, .. } in CONFIGURATIONS {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{name}` |")));
-        let row = row.unwrap_or_else(|| panic!("docs/model.md has no row for {name}"));
+        let row = row.unwrap_or_else(|| panic!("docs/development/model.md has no row for {name}"));
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         let numbers =
             [bounds.members, bounds.engines, bounds.writes, bounds.crashes, bounds.changes]
@@ -66,7 +66,7 @@ fn the_manual_lists_the_bounds_and_state_counts() {
 #[test]
 fn the_page_names_files_that_exist() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-    let page = std::fs::read_to_string(format!("{root}/docs/model.md")).unwrap();
+    let page = std::fs::read_to_string(format!("{root}/docs/development/model.md")).unwrap();
     let quoted = page.split('`').skip(1).step_by(2);
     let tops = ["crates/", "engine/", "replica/", "tests/"];
     let paths: Vec<_> =
@@ -74,5 +74,5 @@ fn the_page_names_files_that_exist() {
     assert!(paths.len() > 30, "{paths:?}");
     let gone: Vec<_> =
         paths.iter().filter(|path| !std::path::Path::new(root).join(path).exists()).collect();
-    assert!(gone.is_empty(), "docs/model.md names items that do not exist: {gone:?}");
+    assert!(gone.is_empty(), "docs/development/model.md names items that do not exist: {gone:?}");
 }

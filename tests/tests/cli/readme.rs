@@ -1,46 +1,51 @@
-//! The README's commands work as written and in order.
+//! The commands of the README and of the tour work as written and in order.
 
 use holdfast_tests::daemon::{Daemon, Options, binary};
-use holdfast_tests::{command, device, tools};
+use holdfast_tests::{command, tools};
 use std::fs;
 
-/// Keeps the README's mount point and device name away from the host, and removes a device that a failure leaves.
+const README: &str = include_str!("../../../README.md");
+const TOUR: &str = include_str!("../../../docs/tour.md");
+
+/// Keeps the mount point and the device name away from the host, and removes a device that a
+/// failure leaves.
 const PRIVATE_MOUNTS: &str = "
 for dir in /srv /run/holdfast /dev/holdfast; do mkdir -p $dir; mount -t tmpfs none $dir; done
-trap 'target/release/holdfast device detach db --force --keep-attached' EXIT
+trap 'target/debug/holdfast device detach db --force --keep-attached' EXIT
 ";
 
-/// The lines of the first shell block under a heading.
-fn block(heading: &str) -> impl Iterator<Item = &'static str> {
-    let lines = include_str!("../../../README.md").lines().skip_while(move |line| *line != heading);
-    lines.skip_while(|line| *line != "```sh").skip(1).take_while(|line| *line != "```")
-}
-
-/// `set -e` alone would ignore a failure on the left of `&&`.
-fn script(lines: impl Iterator<Item = &'static str>) -> String {
+/// The first shell block under a heading. `set -e` alone would ignore a failure on the left of `&&`.
+fn script(page: &str, heading: &str) -> String {
+    let lines = page.lines().skip_while(|line| *line != heading);
+    let lines = lines.skip_while(|line| *line != "```sh").skip(1).take_while(|line| *line != "```");
     let lines: Vec<_> = lines.map(|line| format!("{{ {line}\n}} || exit\n")).collect();
-    assert!(lines.len() > 1, "the README has no such block");
+    assert!(lines.len() > 1, "the page has no block under {heading}");
     lines.concat()
 }
 
-#[test]
-fn use_it_and_look_inside() {
+/// Runs one script while the quick start runs, and another after it has stopped.
+fn run(while_running: &str, after_stop: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let bin = dir.path().join("target/release");
+    let bin = dir.path().join("target/debug");
     fs::create_dir_all(&bin).unwrap();
     std::os::unix::fs::symlink(binary().unwrap(), bin.join("holdfast")).unwrap();
     let options = Options::three(dir.path().join("holdfast-data")).with_small_log();
     let (mut daemon, _) = Daemon::start(&options).unwrap();
-    let is_root = device::is_possible();
     let run = |script: String| {
-        let mut shell = command!("timeout", "120");
-        if is_root {
-            shell.args(["unshare", "--mount"]);
-        }
-        tools::succeed(shell.args(["bash", "-exc", &script]).current_dir(dir.path())).unwrap();
+        let mut shell = command!("timeout", "120", "unshare", "--mount", "bash", "-exc", script);
+        tools::succeed(shell.current_dir(dir.path())).unwrap();
     };
-    let lines = block("## Use it").filter(|line| is_root || !line.contains("# as root"));
-    run(if is_root { PRIVATE_MOUNTS } else { "" }.to_owned() + &script(lines));
+    run(format!("{PRIVATE_MOUNTS}{while_running}"));
     daemon.stop().unwrap();
-    run(script(block("## Use it").take(1).chain(block("## Look inside"))));
+    run(format!("PATH=$PWD/target/debug:$PATH\n{after_stop}"));
+}
+
+#[test]
+fn the_first_session() {
+    run(&script(README, "## A first session"), "");
+}
+
+#[test]
+fn the_tour() {
+    run(&script(TOUR, "## Manage a volume"), &script(TOUR, "## Look inside"));
 }

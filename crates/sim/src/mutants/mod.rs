@@ -65,7 +65,7 @@ pub fn catching_seed(&(mutant, scenario, invariant, recorded): &MutantCase) -> O
     })
 }
 
-/// Returns the table for `docs/mutants.md`.
+/// Returns the table for `docs/development/mutants.md`.
 #[must_use]
 pub fn table() -> String {
     let mut rows = BTreeMap::<_, Vec<_>>::new();

@@ -1,4 +1,4 @@
-//! The simulator's scenarios. `docs/mutants.md` explains what each of them adds to [`cluster`].
+//! The simulator's scenarios. `docs/development/mutants.md` explains what each of them adds to [`cluster`].
 
 pub mod backup;
 pub mod cluster;
