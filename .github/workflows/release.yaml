@@ -16,7 +16,13 @@ defaults:
     shell: bash # The default in a container is sh.
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yaml
+    permissions:
+      contents: read
+
   release:
+    needs: test
     runs-on: ubuntu-24.04
     # The images take their programs from the distribution that builds them.
     container: rust:1-bookworm

@@ -156,6 +156,7 @@ mod tests {
             "ready nbd://127.0.0.1:10809/demo nbd+unix:///demo?socket=./holdfast-data/nbd.sock"
         );
         assert!(text.contains("1GiB") && text.contains("\nMore.\nCtrl-C"), "{text}");
+        assert_eq!(text.contains("development build"), holdfast_node::IS_DEVELOPMENT_BUILD);
         assert!(text.contains("\nweb console http://127.0.0.1:10829/\n"), "{text}");
         let iscsi = Some("iscsi://127.0.0.1:3260/iqn.x:demo/0".to_owned());
         let both = ServedVolume { iscsi, ..served.clone() }.text();

@@ -1,5 +1,5 @@
-//! Rolling upgrades and downgrades between the real previous release and this one, under the
-//! verifying client. `tests/upgrade` builds that release and runs these tests.
+//! Rolling upgrades and downgrades between real earlier releases and this one, under the
+//! verifying client. `tests/upgrade` builds those releases and runs these tests.
 
 use crate::support::{block_on, soon};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// What a node is started with.
 #[derive(Clone, Copy, Debug)]
 enum Release {
-    Previous,
+    /// The release whose program this variable names.
+    Earlier(&'static str),
     /// This release, with this value of `--feature-level`.
     Current(&'static str),
 }
@@ -20,11 +21,14 @@ enum Release {
 /// The newest feature level of this release.
 const NEWEST: u64 = 7;
 const MANUAL: Release = Release::Current("manual");
+const V0_2: Release = Release::Earlier("HOLDFAST_PREVIOUS_BIN");
+const V0_5: Release = Release::Earlier("HOLDFAST_0_5_BIN");
+const V0_6: Release = Release::Earlier("HOLDFAST_0_6_BIN");
 
 fn start(cluster: &Cluster, node: usize, release: Release) {
     let started = match release {
-        Release::Previous => {
-            let program = std::env::var_os("HOLDFAST_PREVIOUS_BIN").expect("run tests/upgrade");
+        Release::Earlier(variable) => {
+            let program = std::env::var_os(variable).expect("run tests/upgrade");
             cluster.set_program(node, Some(PathBuf::from(program)));
             cluster.start(node)
         }
@@ -81,12 +85,12 @@ fn first_disk(cluster: &Cluster) -> String {
 
 type Step = (&'static str, fn(&Cluster));
 
-/// Forms a cluster of the previous release and takes the steps under load. After each step the
+/// Forms a cluster of an earlier release and takes the steps under load. After each step the
 /// whole volume is read and checked, and its replicas are compared.
-fn run(setup: Setup, steps: &[Step]) {
+fn run(setup: Setup, from: Release, steps: &[Step]) {
     let cluster = Arc::new(Cluster::temporary(setup));
     let start_previous = |node| {
-        start(&cluster, node, Release::Previous);
+        start(&cluster, node, from);
         Ok(())
     };
     cluster.bootstrap(start_previous).unwrap();
@@ -125,7 +129,7 @@ const THERE_AND_BACK: &[Step] = &[
         add_volume(cluster, 1, "away");
         let drain = ["disk", "drain", &first_disk(cluster)];
         assert_refused(cluster, 1, &drain, "node3 does not answer");
-        start(cluster, 2, Release::Previous);
+        start(cluster, 2, V0_2);
         wait_follows(cluster, 2, "away");
     }),
     ("upgrade node1 and node3, and stay at level 2", |cluster| {
@@ -144,7 +148,7 @@ const THERE_AND_BACK: &[Step] = &[
     ("downgrade every node", |cluster| {
         // The engine's node goes last, as docs/upgrading.md says. The other replicas catch up from
         // that node.
-        (0..3).rev().for_each(|node| replace(cluster, node, Release::Previous));
+        (0..3).rev().for_each(|node| replace(cluster, node, V0_2));
         (0..3).for_each(|node| wait_follows(cluster, node, "upgraded"));
     }),
     ("upgrade node1 and node2 again", |cluster| {
@@ -156,7 +160,7 @@ const THERE_AND_BACK: &[Step] = &[
         assert_refused(cluster, 0, &["cluster", "raise-level"], "node3 does not answer");
         cluster.run_at(0, "cluster raise-level --without node3");
         assert_eq!(level(cluster, 0), NEWEST);
-        start(cluster, 2, Release::Previous);
+        start(cluster, 2, V0_2);
         wait_logged(cluster, &[0, 1], "node node3 runs an older release");
         wait_logged(cluster, &[2], "node node3 runs an older release");
         replace(cluster, 2, MANUAL);
@@ -166,19 +170,19 @@ const THERE_AND_BACK: &[Step] = &[
 ];
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs release 0.2: run tests/upgrade"]
 fn a_cluster_is_upgraded_downgraded_and_raised_on_command() {
-    run(Setup::three(), THERE_AND_BACK);
+    run(Setup::three(), V0_2, THERE_AND_BACK);
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs release 0.2: run tests/upgrade"]
 fn a_secure_cluster_is_upgraded_downgraded_and_raised_on_command() {
-    run(Setup { secure: true, first_address: 3, ..Setup::three() }, THERE_AND_BACK);
+    run(Setup { secure: true, first_address: 3, ..Setup::three() }, V0_2, THERE_AND_BACK);
 }
 
 #[test]
-#[ignore = "needs the previous release: run tests/upgrade"]
+#[ignore = "needs release 0.2: run tests/upgrade"]
 fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
     const AUTO: Release = Release::Current("auto");
     let steps: &[Step] = &[
@@ -193,11 +197,54 @@ fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
         }),
         ("the previous release refuses the metadata of node3", |cluster| {
             cluster.stop(2).unwrap();
-            start(cluster, 2, Release::Previous);
+            start(cluster, 2, V0_2);
             wait_logged(cluster, &[2], "upgrade holdfast");
             start(cluster, 2, AUTO);
             cluster.wait_formed().unwrap();
         }),
     ];
-    run(Setup { first_address: 6, ..Setup::three() }, steps);
+    run(Setup { first_address: 6, ..Setup::three() }, V0_2, steps);
+}
+
+/// Upgrades every node, and leaves the feature level as it was.
+fn upgrade_all(cluster: &Cluster) {
+    let before = level(cluster, 0);
+    (0..3).for_each(|node| replace(cluster, node, MANUAL));
+    cluster.run_at(0, &format!("snapshot create demo new-{}", cluster.pids().unwrap()[0]));
+    assert_eq!(level(cluster, 0), before);
+}
+
+fn downgrade_all(cluster: &Cluster, to: Release) {
+    (0..3).rev().for_each(|node| replace(cluster, node, to));
+    assert_eq!(cluster.show_at(0, "volume show demo")["min_replicas"], 1);
+    assert!(cluster.run_at(0, "snapshot list").contains("new-"));
+}
+
+fn raise(cluster: &Cluster) {
+    cluster.run_at(0, "cluster raise-level");
+    assert_eq!(level(cluster, 0), NEWEST);
+}
+
+#[test]
+#[ignore = "needs release 0.5: run tests/upgrade"]
+fn release_0_5_is_upgraded_downgraded_and_raised() {
+    let steps: &[Step] = &[
+        ("upgrade", upgrade_all),
+        ("downgrade", |cluster| downgrade_all(cluster, V0_5)),
+        ("upgrade again", upgrade_all),
+        ("raise the level", raise),
+    ];
+    run(Setup { first_address: 9, ..Setup::three() }, V0_5, steps);
+}
+
+#[test]
+#[ignore = "needs release 0.6: run tests/upgrade"]
+fn release_0_6_is_upgraded_downgraded_and_raised() {
+    let steps: &[Step] = &[
+        ("upgrade", upgrade_all),
+        ("downgrade", |cluster| downgrade_all(cluster, V0_6)),
+        ("upgrade again", upgrade_all),
+        ("raise the level", raise),
+    ];
+    run(Setup { secure: true, first_address: 12, ..Setup::three() }, V0_6, steps);
 }
