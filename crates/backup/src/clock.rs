@@ -76,15 +76,26 @@ impl Target {
         self.host.now_ms().min(self.host.cluster_ms())
     }
 
-    /// Adds the store's clock to `now`. The store reveals it as the date of a new object.
+    /// Adds the store's clock to `now`.
     pub(crate) async fn confirm(&self, now: Now) -> Result<Now> {
+        Ok(self.store_ms().await?.map_or(now, |store_ms| now.with(store_ms)))
+    }
+
+    /// How long ago an object was written, if the store has a clock.
+    pub(crate) async fn age_ms(&self, name: &str) -> Result<Option<u64>> {
+        let Some(written_ms) = self.modified_ms(name).await? else { return Ok(None) };
+        Ok(self.store_ms().await?.map(|now_ms| now_ms.saturating_sub(written_ms)))
+    }
+
+    /// Reads the store's clock, which it reveals as the date of a new object.
+    async fn store_ms(&self) -> Result<Option<u64>> {
         let name = format!("{PROBES}/{}", hex::encode(self.host.random()));
         self.overwrite(&name, vec![Bytes::from("the time")]).await?;
         let dates = try_join(self.modified_ms(&name), self.modified_ms(MARKER)).await;
         self.delete(vec![name]).await?;
         // A store that gives every object the same date has no clock.
         let (store_ms, marker_ms) = dates?;
-        Ok(store_ms.filter(|_| store_ms != marker_ms).map_or(now, |store_ms| now.with(store_ms)))
+        Ok(store_ms.filter(|_| store_ms != marker_ms))
     }
 
     async fn modified_ms(&self, name: &str) -> Result<Option<u64>> {

@@ -8,7 +8,7 @@ use crate::{
     clock::{SKEW_MS, is_future},
     damage::unless_lost,
     log::Summary,
-    root::Run,
+    root::{Mark, Run},
 };
 use std::collections::BTreeMap;
 
@@ -55,6 +55,18 @@ impl Timeline {
                 && !is_future(run.clock_offset_ms.abs_diff(last.clock_offset_ms), leap_ms)
         };
         self.runs.iter().rfind(is_resumed).unwrap_or(last).clock_offset_ms
+    }
+
+    /// Whether the time from `head` to `start_ms`, a new engine's first date, is longer than the
+    /// store's clock allows. One of the two engines then has a wrong clock, and their run would
+    /// offer times that never passed.
+    pub(crate) async fn is_silence_refuted(&self, head: Mark, start_ms: u64) -> Result<bool> {
+        let excess_ms = start_ms.saturating_sub(head.time_ms).saturating_sub(SILENCE_MAX_MS);
+        let Some(last) = head.next.checked_sub(1).filter(|_| excess_ms > 0) else {
+            return Ok(false);
+        };
+        let age = self.repository.target.age_ms(&self.repository.log_name(last)).await;
+        Ok(matches!(unless_lost(age)?, Ok(Some(age_ms)) if age_ms < excess_ms))
     }
 
     /// Whether the log has no later date than `time_ms`, apart from dates in the future.

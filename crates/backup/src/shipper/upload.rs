@@ -204,7 +204,9 @@ impl Uploader<'_> {
                 break (timeline, None);
             };
             if continues(&head, summary) {
-                let has_same_clock = clock_offset_ms == offset_in(&timeline);
+                let is_new_engine = self.last_run.is_none();
+                let has_same_clock = clock_offset_ms == offset_in(&timeline)
+                    && !(is_new_engine && timeline.is_silence_refuted(head, start_ms).await?);
                 break (timeline, has_same_clock.then_some((run, head)));
             }
             if waited_for.replace(head.next) != Some(head.next) {

@@ -142,6 +142,23 @@ async fn a_restore_is_exact_or_refused_after_a_clock_has_jumped_and_returned() {
     }
 }
 
+/// No earlier run contradicts the first engine's dates, so only the store can tell a wrong clock
+/// from a volume that was detached for a year.
+#[tokio::test]
+async fn a_silence_between_engines_is_restorable_only_if_the_store_has_seen_it() {
+    for (written_s, expected) in [(-YEAR_S + 10, Some(10)), (10, None)] {
+        let rig = Rig::new().await;
+        rig.ship(1, 0, &[-YEAR_S]).await;
+        rig.back_up(Purpose::Base, 1, -YEAR_S).await;
+        rig.store.log_ms.store(at(written_s), Relaxed);
+        rig.ship(2, 10, &[0]).await;
+        rig.back_up(Purpose::Base, 11, 0).await;
+        assert_eq!([rig.restored(-100).await, rig.restored(15).await], [expected, Some(15)]);
+        let spans = rig.timeline().await.spans();
+        assert_eq!(spans.iter().any(|span| span.contains(&at(-100))), expected.is_some());
+    }
+}
+
 #[tokio::test]
 async fn no_time_is_restored_from_an_engine_whose_clock_is_ahead() {
     let rig = Rig::new().await;

@@ -37,6 +37,8 @@ pub(super) struct TestStore {
     pub(super) cluster_ms: AtomicU64,
     pub(super) steady_ms: AtomicU64,
     pub(super) store_ms: AtomicU64,
+    /// The date that the store reports for log objects, unless it is 0.
+    pub(super) log_ms: AtomicU64,
 }
 
 impl TestStore {
@@ -54,6 +56,7 @@ impl TestStore {
             cluster_ms,
             steady_ms,
             store_ms,
+            log_ms: 0.into(),
         })
     }
 
@@ -110,6 +113,9 @@ impl Store for TestStore {
 
     fn modified_ms(&self, name: String) -> StoreFuture<'_, Option<u64>> {
         Box::pin(async move {
+            if name.contains("/log/") {
+                return Ok(Some(self.log_ms.load(Relaxed)).filter(|it| *it > 0));
+            }
             let set_ms = name.starts_with("probes/").then(|| self.store_ms.load(Relaxed));
             Ok(self.counted().modified_ms(name).await?.map(|real_ms| set_ms.unwrap_or(real_ms)))
         })
