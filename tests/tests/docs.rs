@@ -134,6 +134,22 @@ fn every_decision_record_has_a_status() {
     }
 }
 
+/// nextest does not notice a name that matches nothing, so a renamed test would leave the default run.
+#[test]
+fn every_process_test_of_the_default_run_exists() {
+    let config = fs::read_to_string(root().join(".config/nextest.toml")).unwrap();
+    let list = config.split_once("+ binary(system) & (\n").unwrap().1.split_once("\n)").unwrap().0;
+    assert!(list.lines().count() > 20, "{list}");
+    for line in list.lines() {
+        let path = line.split_once("test(#").and_then(|it| it.1.strip_suffix(')')).expect(line);
+        let (module, name) = path.rsplit_once("::").expect(line);
+        let module = root().join("tests/tests").join(module.replace("::", "/"));
+        let source = fs::read_to_string(module.with_extension("rs"));
+        let source = source.or_else(|_| fs::read_to_string(module.join("mod.rs"))).expect(line);
+        assert!(name == "*" || source.contains(&format!("fn {name}(")), "{path} does not exist");
+    }
+}
+
 #[test]
 fn every_dependency_has_its_reason() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();

@@ -53,7 +53,7 @@ mod tests {
         assert_eq!(
             others,
             EXCUSED.map(|(id, _)| id),
-            "add a step (docs/operate.md), or an entry to EXCUSED"
+            "add a step (docs/development/whole-product-test.md), or an entry to EXCUSED"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The model-based test of the whole product, which `docs/operate.md` describes.
+//! The model-based test of the whole product, which `docs/development/whole-product-test.md` describes.
 //!
 //! A campaign runs two clusters and a bucket through phases. In each phase, *tenants* operate
 //! their volumes concurrently among the faults of [`chaos`] and of the bucket. An [`Event`]

@@ -240,7 +240,7 @@ async fn invalid_requests_get_the_standard_error_body() {
     assert_eq!(status, 200, "a missing body is treated as an empty one");
     let (status, text) =
         raw(&served.address, "POST", "/v1/volumes/x/scrub?trace=1&if_epoch=2", "").await;
-    assert_eq!(status, 200, "release 0.6 ignored the query of this operation: {text}");
+    assert!(text.contains("the cause"), "release 0.6 ignored this query: {status} {text}");
     served.stop().await;
 }
 

@@ -113,7 +113,7 @@ fn a_released_response_gains_the_standard_names_and_keeps_its_own() {
     }
     assert_eq!(current["scheduling_state"], "schedulable");
     assert_eq!(current["metadata_fault"], "no space");
-    let document: Value = serde_json::from_str(holdfast_api::OPENAPI).unwrap();
+    let document: serde_json::Value = serde_json::from_str(holdfast_api::OPENAPI).unwrap();
     let described = document["components"]["schemas"]["NodeStatus"]["properties"].as_object();
     assert!(described.unwrap().keys().eq(current.as_object().unwrap().keys()));
     assert_eq!(serde_json::from_value::<NodeStatus>(current).unwrap(), node);

@@ -131,8 +131,8 @@ fn clones_and_groups_are_backed_up_whole() {
 
     let disk = LoopDevice::new(&rig.root().join("device"), BYTES as u64).unwrap();
     fs::write(disk.path(), pattern(1, BYTES)).unwrap();
-    let (path, access) = (disk.path().display(), access(&store));
-    rig.run(&format!("backup export demo {path} --url {access} --overwrite"));
+    let (path, url) = (disk.path().display(), access(&store));
+    rig.run(&format!("backup export demo {path} --url {url} --overwrite"));
     assert_same("the device", &fs::read(disk.path()).unwrap(), &model);
 
     // Two stored volumes now have this name, which resolves to the one that the cluster's current
