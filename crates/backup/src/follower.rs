@@ -26,11 +26,9 @@ use std::{ops::Range, sync::OnceLock};
 /// The interval between reads of the root, which need a costly listing. In between, the follower
 /// only polls for the next log object.
 const ROOT_INTERVAL_MS: u64 = 15_000;
-/// The interval at which the position within a run is persisted. After a failover, the new engine
-/// repeats up to this much replay.
+/// The interval at which the position is persisted while the follower works through a backlog. After
+/// a failover, the new engine repeats up to this much replay.
 const POSITION_INTERVAL_MS: u64 = 30_000;
-/// A position is also stored when no log object has followed it for this long.
-const QUIET_MS: u64 = 6_000;
 /// The maximum number of concurrent writes while a log object is replayed.
 const WRITES_MAX: usize = 64;
 
@@ -60,11 +58,9 @@ pub struct Follower<'a> {
     /// The run that was still open when this follower was promoted.
     fenced: Option<u64>,
     stored: Held,
-    /// The monotonic times of the last read of the root, the last stored position, and the last
-    /// applied log object.
+    /// The monotonic times of the last read of the root and of the last stored position.
     root_ms: Option<u64>,
     stored_ms: Option<u64>,
-    applied_ms: u64,
 }
 
 impl<'a> Follower<'a> {
@@ -90,7 +86,6 @@ impl<'a> Follower<'a> {
             stored: held,
             root_ms: None,
             stored_ms: None,
-            applied_ms: 0,
         }
     }
 
@@ -99,6 +94,13 @@ impl<'a> Follower<'a> {
     #[must_use]
     pub fn state(&self) -> Option<Held> {
         (!self.is_partly_applied).then_some(self.held)
+    }
+
+    /// Returns the state that a new engine would start from. Only this one may be promised, because
+    /// the volume returns to it after a crash.
+    #[must_use]
+    pub fn stored(&self) -> Held {
+        self.stored
     }
 
     /// Whether the volume had a newer state than the repository, when its root was last read.
@@ -136,11 +138,8 @@ impl<'a> Follower<'a> {
             Ok(true)
         }
         .await;
-        // Persist the position if the log is idle or unreadable. The repository may have been lost,
-        // in which case a new engine could not replay these changes.
-        if polled.is_err() || now_ms >= self.applied_ms + QUIET_MS {
-            self.store().await?;
-        }
+        // The repository may be lost at any time, and a new engine could then not replay these changes.
+        self.store().await?;
         polled
     }
 
@@ -333,9 +332,9 @@ impl<'a> Follower<'a> {
             if !is_future(summary.until_ms, repository.target.present_ms()) {
                 self.held.time_ms = summary.until_ms;
             }
-            self.applied_ms = repository.target.host.monotonic_ms();
             self.held.version.iter_mut().for_each(|(_, lsn)| *lsn = summary.last_lsn);
-            let is_due = |at_ms| self.applied_ms >= at_ms + POSITION_INTERVAL_MS;
+            let now_ms = repository.target.host.monotonic_ms();
+            let is_due = |at_ms| now_ms >= at_ms + POSITION_INTERVAL_MS;
             if summary.stopped || self.stored_ms.is_none_or(is_due) {
                 self.store().await?;
             }

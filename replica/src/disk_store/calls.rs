@@ -3,5 +3,6 @@
 mod open;
 mod queries;
 mod rebuild;
+mod sharing;
 mod snapshots;
 pub(super) mod usage;

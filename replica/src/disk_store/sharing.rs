@@ -7,7 +7,6 @@ mod reference;
 #[cfg(test)]
 mod tests;
 
-use super::DiskStore;
 use background::{BackgroundPacer, ClientState};
 use fair::FairShares;
 use holdfast_types::VolumeId;
@@ -29,7 +28,7 @@ pub(crate) struct DiskSharing {
 }
 
 impl DiskSharing {
-    fn report(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+    pub(super) fn report(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.background.note_load(&load);
         let depth = self.volumes.report(volume, load, now_ms);
         DiskShare { depth, background_bytes_per_s: self.background.rate() }
@@ -46,30 +45,5 @@ impl DiskSharing {
             None => ClientState::Absent,
         };
         self.background.adjust(clients, now_ms);
-    }
-}
-
-impl DiskStore {
-    /// Records the load of a volume, and returns its share of the disk.
-    pub fn report_load(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
-        self.sharing.report(volume, load, now_ms)
-    }
-
-    /// Advances the clock of rebuilds and scrubs, which is finer than that of [`Self::tick`].
-    /// Returns whether paced work is due, which the next [`Self::flush`] starts.
-    pub fn pace_background(&mut self, now_ms: u64) -> bool {
-        self.sharing.background.advance(now_ms)
-    }
-
-    /// Returns the time at which [`Self::pace_background`] must be called, if any work waits.
-    #[must_use]
-    pub fn background_due_ms(&self) -> Option<u64> {
-        self.sharing.background.due_ms()
-    }
-
-    /// Returns the current limit on rebuilds, scrubs and backups, in bytes per second.
-    #[must_use]
-    pub fn background_rate(&self) -> Option<u64> {
-        self.sharing.background.rate()
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct BackgroundPacer {
 
 impl BackgroundPacer {
     /// Returns the limit in bytes per second, if there is one.
-    pub(super) fn rate(&self) -> Option<u64> {
+    pub(crate) fn rate(&self) -> Option<u64> {
         self.found.map(|rate| if self.is_probing { RATE_MIN } else { rate })
     }
 
@@ -136,7 +136,7 @@ impl BackgroundPacer {
         is_due
     }
 
-    pub(super) fn due_ms(&self) -> Option<u64> {
+    pub(crate) fn due_ms(&self) -> Option<u64> {
         self.waiting.front().copied()
     }
 }

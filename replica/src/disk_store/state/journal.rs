@@ -1,5 +1,5 @@
 //! Combines the WAL with the writes in progress, both entries (`wal_queue`) and fresh-slot data
-//! (`direct`), and derives the backpressure limits from the size of the ring.
+//! (`fresh`), and derives the backpressure limits from the size of the ring.
 
 use crate::disk_store::state::{
     control_op::ControlOp,

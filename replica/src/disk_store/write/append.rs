@@ -1,8 +1,8 @@
 //! The start of a replica's write path. Records enter the in-memory log and the index at once, go
-//! to the WAL at the end of the turn (`wal_queue`), and are acknowledged once durable (`journal`).
+//! to the WAL at the end of the turn (`submit`), and are acknowledged once durable (`journal`).
 //!
 //! Small writes are stored in the WAL with their payload. Writes of whole slots go directly to
-//! newly allocated slots in the data area (`direct`).
+//! newly allocated slots in the data area (`fresh`).
 
 use crate::disk_store::{
     rebuild::tasks::PeerTasks,

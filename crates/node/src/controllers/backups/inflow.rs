@@ -26,7 +26,15 @@ pub(super) async fn follow(
         let transfer =
             &engine.backups.registry.add(engine.volume, TransferRole::Inflow, Transfer::default());
         let (is_marked, markers) = (cluster.catalogue().marks_inflows(), Mutex::default());
-        let task = Task { engine, inflow, transfer, touched: touched.clone(), is_marked, markers };
+        let task = Task {
+            engine,
+            inflow,
+            transfer,
+            touched: touched.clone(),
+            is_marked,
+            markers,
+            advanced: Mutex::default(),
+        };
         let run = async {
             match (&inflow.stage, demands) {
                 (InflowStage::Restore { point, done_bytes, .. }, Some(demands)) => {
@@ -63,6 +71,8 @@ struct Task<'a> {
     is_marked: bool,
     /// The markers that the replicas may hold, oldest first.
     markers: Mutex<VecDeque<SnapshotId>>,
+    /// When a standby last gave its position to the catalogue.
+    advanced: Mutex<Option<tokio::time::Instant>>,
 }
 
 impl Task<'_> {

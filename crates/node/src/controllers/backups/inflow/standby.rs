@@ -13,10 +13,12 @@ use holdfast_backup::{
 use holdfast_meta::{BackupChange, Command, Inflow, InflowGuard, InflowStage, Volume};
 use holdfast_types::{Backoff, VolumeId};
 use std::{sync::Arc, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often a standby looks for the next log object.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the catalogue learns a standby's position in the log. The marker has the current one.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a standby waits for its engine to grow.
 const GROW_MAX: Duration = Duration::from_secs(30);
 /// The timeout for reading the root when a promotion can proceed without it.
@@ -93,8 +95,8 @@ impl Task<'_> {
                 repository.root().await.map(Some)
             };
             let step = self.check(step.await);
+            self.report(follower.stored());
             if let Some(held) = follower.state() {
-                self.report(held);
                 if follower.is_ahead() && !was_ahead {
                     engine.note(format!(
                         "{} no longer has the state of {}, so the standby keeps it until a newer one arrives",
@@ -214,7 +216,13 @@ impl Standby for Task<'_> {
                 Position::Unknown => Ok(()),
                 _ => {
                     self.mark(stage(held)).await?;
-                    self.advance(stage(held)).await
+                    let is_recent =
+                        self.advanced.lock().is_some_and(|at| at.elapsed() < ADVANCE_INTERVAL);
+                    if !is_recent || !matches!(held.position, Position::Log { .. }) {
+                        self.advance(stage(held)).await?;
+                        *self.advanced.lock() = Some(Instant::now());
+                    }
+                    Ok(())
                 }
             }
         })
