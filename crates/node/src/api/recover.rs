@@ -60,7 +60,43 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
 }
 
 /// Recovers a volume from one replica. Returns a notice that describes the possible data loss.
+///
+/// The views of its snapshots are on the same disks, and have lost their quorums too. Those of backups
+/// and drills are hidden from the operator. A view has no writes of its own to lose.
 pub(super) async fn recover(
+    context: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    recover: RecoverVolume,
+) -> Result<String, ErrorBody> {
+    let mut notice = recover_one(context, name, expect, recover).await?;
+    let catalogue = context.cluster.catalogue();
+    let source = catalogue.find_volume(name).into_iter();
+    let snapshots = source.flat_map(|volume| catalogue.snapshots_of(volume.id));
+    let views: Vec<_> = snapshots.filter_map(|it| catalogue.snapshot_view_of(it.id)).collect();
+    for view in views {
+        if let Err(error) = recover_view(context, view.name.as_str()).await {
+            notice += &format!(
+                "; the snapshot {0} cannot be read yet ({1}), so run `holdfast volume recover {0}`, \
+                 or cancel its backup or drill",
+                view.name, error.message
+            );
+        }
+    }
+    Ok(notice)
+}
+
+async fn recover_view(context: &NodeContext, name: &str) -> Result<(), ErrorBody> {
+    let Recovery { needed, best, reason, .. } = show(context, name).await?;
+    if !needed {
+        return Ok(());
+    }
+    let from = best.ok_or_else(|| ErrorBody::new(ErrorCode::Conflict, reason, ""))?;
+    let recover = RecoverVolume { accept_data_loss: true, from };
+    Box::pin(recover_one(context, name, &Expect::default(), recover)).await.map(drop)
+}
+
+async fn recover_one(
     context: &NodeContext,
     name: &str,
     expect: &Expect,

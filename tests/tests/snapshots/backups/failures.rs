@@ -170,6 +170,35 @@ fn an_interrupted_command_leaves_the_backup_running_and_a_deletion_cancels_it() 
 }
 
 #[test]
+fn a_running_backup_continues_when_its_volume_is_recovered_from_the_last_disk() {
+    let (rig, store) = cluster_with_store(nodes(3), BYTES);
+    let model = rig.fill();
+    rig.identical(0).unwrap();
+    store.set(|faults| faults.hold_from_bytes = Some(MIB));
+    rig.run("backup create demo --name one --no-wait");
+    WAIT.until("the upload", || store.counts().held > 0);
+    let disks = rig.show("disk list");
+    for node in [1, 2] {
+        rig.kill(node).unwrap();
+        let empty = rig.root().join(format!("empty{node}"));
+        fs::create_dir(&empty).unwrap();
+        rig.exchange_disk(node, empty);
+    }
+    [1, 2].into_iter().for_each(|node| rig.start(node).unwrap());
+    rig.until("volume recover demo", |recovery| recovery["needed"] == true);
+    WAIT.until("the recovery", || {
+        rig.try_run("volume recover demo --accept-data-loss --from node1").code == 0
+    });
+    store.set(|faults| faults.hold_from_bytes = None);
+    for lost in disks.as_array().unwrap().iter().filter(|disk| disk["node"] != "node1") {
+        let remove = format!("disk remove {}", lost["id"].as_str().unwrap());
+        WAIT.until(&remove, || rig.try_run(&remove).code == 0);
+    }
+    rig.until("backup status", |transfers| transfers.as_array().unwrap().is_empty());
+    rig.check_restore("demo@one", &model);
+}
+
+#[test]
 fn a_limited_backup_resumes_on_another_node_after_its_node_is_killed() {
     const LEAVES: usize = 5;
     const RATE: usize = MIB;

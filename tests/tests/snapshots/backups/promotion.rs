@@ -36,6 +36,28 @@ fn a_standby_that_loses_its_target_during_a_copy_returns_to_its_last_state() {
 }
 
 #[test]
+fn a_standby_has_what_it_reported_after_a_crash_and_the_loss_of_its_target() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    old.protect();
+    let mut model = old.fill();
+    new.run("standby create demo");
+    for round in 1..=2 {
+        old.change(0, "demo", &mut model, round);
+        let before = moment();
+        // A record after that moment makes the log reach it, without a change of the contents.
+        old.run(&format!("snapshot create demo s{round}"));
+        wait_for_standby(&new, before);
+    }
+    new.kill(0).unwrap();
+    store.set(|faults| faults.expired_key = Some(super::ACCESS_KEY_ID.to_owned()));
+    new.start_with(0, &[]).unwrap();
+    new.until("standby list", |all| all[0]["error"].is_string());
+    new.run("standby promote demo --accept-data-loss");
+    new.check_attached("demo", &model);
+}
+
+#[test]
 fn a_standby_keeps_a_deleted_backup_and_a_rehearsal_does_not_affect_the_owner() {
     let (old, store) = cluster_with_store(nodes(1), BYTES);
     let new = second_cluster(&store);
