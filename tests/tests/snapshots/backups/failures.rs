@@ -178,13 +178,14 @@ fn a_running_backup_continues_when_its_volume_is_recovered_from_the_last_disk() 
     rig.run("backup create demo --name one --no-wait");
     WAIT.until("the upload", || store.counts().held > 0);
     let disks = rig.show("disk list");
+    // The first node restarts too, because its upload has already read all the data.
+    (0..3).for_each(|node| rig.kill(node).unwrap());
     for node in [1, 2] {
-        rig.kill(node).unwrap();
         let empty = rig.root().join(format!("empty{node}"));
         fs::create_dir(&empty).unwrap();
         rig.exchange_disk(node, empty);
     }
-    [1, 2].into_iter().for_each(|node| rig.start(node).unwrap());
+    (0..3).for_each(|node| rig.start(node).unwrap());
     rig.until("volume recover demo", |recovery| recovery["needed"] == true);
     WAIT.until("the recovery", || {
         rig.try_run("volume recover demo --accept-data-loss --from node1").code == 0

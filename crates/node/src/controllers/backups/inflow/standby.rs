@@ -96,14 +96,12 @@ impl Task<'_> {
             };
             let step = self.check(step.await);
             self.report(follower.stored());
-            if let Some(held) = follower.state() {
-                if follower.is_ahead() && !was_ahead {
-                    engine.note(format!(
+            if let Some(held) = follower.state().filter(|_| follower.is_ahead() && !was_ahead) {
+                engine.note(format!(
                         "{} no longer has the state of {}, so the standby keeps it until a newer one arrives",
                         self.inflow.target,
                         format_time(held.time_ms)
                     ));
-                }
             }
             if let Some(date_ms) = follower.future_ms().filter(|_| !was_misdated) {
                 engine.note(format!(
