@@ -4,7 +4,7 @@
 
 macro_rules! mutants {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// A deliberate bug. `docs/mutants.md` names the check that catches each one.
+        /// A deliberate bug. `docs/development/mutants.md` names the check that catches each one.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
         pub enum Mutant {
             $($(#[$doc])* $name,)*

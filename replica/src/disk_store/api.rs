@@ -416,8 +416,8 @@ pub struct VolumeReport {
     pub replica_label: Arc<[u8]>,
 }
 
-/// Maximum number of slots in one [`DiskStore::digest`] (4 GiB of data). It bounds the reply (5 MiB)
-/// and the duration of the call.
+/// Maximum number of slots in one [`digest`](super::DiskStore::digest) (4 GiB of data). It bounds the
+/// reply (5 MiB) and the duration of the call.
 pub const DIGEST_SLOTS_MAX: u64 = 65536;
 
 /// Maximum duration of a hold. It is far longer than a comparison takes between two renewals.

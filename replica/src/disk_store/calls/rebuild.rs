@@ -113,8 +113,9 @@ impl DiskStore {
     /// Stops applying above the current settled LSN, and returns that LSN. Writes continue.
     ///
     /// The hold lasts until [`Self::release`] or until `until_ms` on the clock of [`Self::tick`],
-    /// but at most [`HOLD_MS_MAX`]. A second call only changes the deadline. The hold ends early if
-    /// it leaves the WAL or the volume without space, or if it blocks a catch-up.
+    /// but at most [`HOLD_MS_MAX`](crate::disk_store::HOLD_MS_MAX). A second call only changes the
+    /// deadline. The hold ends early if it leaves the WAL or the volume without space, or if it
+    /// blocks a catch-up.
     pub fn hold(&mut self, volume: VolumeId, until_ms: u64) -> Result<Lsn, Refusal> {
         let replica_no = self.replicas.find_trusted(&self.health, volume)?;
         self.replicas.hold(replica_no, until_ms, self.clock.now_ms())
@@ -126,10 +127,10 @@ impl DiskStore {
     }
 
     /// Computes digests as of LSN `at` for `count` slots starting at `from`, up to
-    /// [`DIGEST_SLOTS_MAX`]. The data is read from the slots or the WAL on the device and verified
-    /// against the stored checksums. Empty slots are omitted. If `at` is settled, the call waits
-    /// until it is durable and any revert before it is applied. Answered by
-    /// [`Event::Digest`](crate::disk_store::Event::Digest).
+    /// [`DIGEST_SLOTS_MAX`](crate::disk_store::DIGEST_SLOTS_MAX). The data is read from the slots
+    /// or the WAL on the device and verified against the stored checksums. Empty slots are omitted.
+    /// If `at` is settled, the call waits until it is durable and any revert before it is applied.
+    /// Answered by [`Event::Digest`](crate::disk_store::Event::Digest).
     pub fn digest(&mut self, tag: Tag, volume: VolumeId, at: Lsn, from: SlotNo, count: u64) {
         self.snapshot_handler().take(tag, volume, SnapshotWork::HeadDigest { at, from, count });
     }
