@@ -157,11 +157,18 @@ impl<'a> Follower<'a> {
     /// state. `epoch` is that of the standby's engine.
     ///
     /// # Errors
-    /// The same as for [`Self::poll`].
+    /// The same as for [`Self::poll`], or a later engine of the volume owns the repository.
     pub async fn promote(&mut self, me: Owner, epoch: u64) -> Result<Held> {
         let repository = self.repository;
+        // A deposed engine may resume at any step. It must not fence its successor's log.
+        let check_epoch = |root: &crate::Root| {
+            let is_deposed = root.owner == Some(me) && root.epoch > epoch;
+            if is_deposed { Err(Error::Superseded) } else { Ok(()) }
+        };
+        let check = |root: &crate::Root| root.check_owner(me).and_then(|()| check_epoch(root));
         // From this commit on, the old owner can neither publish a backup nor start a run.
         let take_over = |root: &mut crate::Root| {
+            check_epoch(root)?;
             if root.promotion.is_none_or(|it| it.owner != me) {
                 let next = Promotion::rank(root.promotion).saturating_add(1);
                 let generation = next.max(repository.target.host.now_ms());
@@ -176,6 +183,7 @@ impl<'a> Follower<'a> {
         // creating the object that it would write next.
         let mut timeline = repository.timeline().await?;
         while let Some(run) = timeline.runs.last().filter(|run| !run.closed).cloned() {
+            check(&timeline.root)?;
             self.fenced = Some(run.id);
             let mut summary =
                 Summary { salt: repository.target.host.random(), ..Summary::default() };
@@ -183,7 +191,7 @@ impl<'a> Follower<'a> {
             let fence = vec![repository.seal_summary(timeline.next_free, &summary), index];
             if repository.target.create(&repository.log_name(timeline.next_free), fence).await? {
                 let close = |root: &mut crate::Root| {
-                    root.check_owner(me)?;
+                    check(root)?;
                     root.close_run(&run);
                     Ok(())
                 };
@@ -191,7 +199,7 @@ impl<'a> Follower<'a> {
             }
             timeline = repository.timeline().await?;
         }
-        timeline.root.check_owner(me)?;
+        check(&timeline.root)?;
         self.catch_up(&timeline, true).await?;
         // A clean-stop marker proves that no write was lost only if this promotion fenced its run.
         // Otherwise a later engine or owner may have accepted writes.
@@ -201,8 +209,7 @@ impl<'a> Follower<'a> {
                 && self.held.position == Position::Log { run: run.id, next: run.head.next }
         });
         let taken_over = Some((self.held.time_ms, is_complete));
-        let note =
-            |root: &mut crate::Root| root.check_owner(me).map(|()| root.taken_over = taken_over);
+        let note = |root: &mut crate::Root| check(root).map(|()| root.taken_over = taken_over);
         repository.update(note).await.map(|()| self.held)
     }
 
