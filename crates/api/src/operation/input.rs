@@ -41,7 +41,22 @@ impl Call<'_> {
 
     /// Parses the query string. `remedy` lists the valid parameters.
     pub(crate) fn query<T: DeserializeOwned>(&self, remedy: &str) -> Result<T, ErrorBody> {
-        parse_query(self.uri, remedy)
+        match self.route.was_released_without_query() {
+            true => self.query_part(false, remedy),
+            false => parse_query(self.uri, remedy),
+        }
+    }
+
+    /// Parses either the preconditions in the query string, or its other parameters.
+    fn query_part<T: DeserializeOwned>(
+        &self,
+        preconditions: bool,
+        remedy: &str,
+    ) -> Result<T, ErrorBody> {
+        let pairs = self.uri.query().unwrap_or_default().split('&');
+        let pairs: Vec<_> = pairs.filter(|pair| pair.starts_with("if_") == preconditions).collect();
+        let uri = Uri::try_from(format!("/?{}", pairs.join("&")));
+        parse_query(uri.as_ref().unwrap_or(self.uri), remedy)
     }
 
     /// Parses the body as JSON, whatever its content type. An empty body means `{}`.
@@ -81,10 +96,7 @@ impl Input for Expect {
             return call.query(remedy);
         }
         // Other parameters stay ignored, but a misspelled precondition is refused.
-        let pairs = call.uri.query().unwrap_or_default().split('&');
-        let conditions: Vec<_> = pairs.filter(|pair| pair.starts_with("if_")).collect();
-        let uri = Uri::try_from(format!("/?{}", conditions.join("&")));
-        parse_query(uri.as_ref().unwrap_or(call.uri), remedy)
+        call.query_part(true, remedy)
     }
 
     #[cfg(test)]

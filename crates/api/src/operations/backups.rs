@@ -44,8 +44,10 @@ operations! {
 
     /// Starts backups, and returns at once. A volume that already has a complete or running backup
     /// of that name gets no other, and that backup is returned.
-    fn create_backup(path target, body create: CreateBackup) -> List<BackupStatus>
-        = Route::post("/v1/backup-targets/{target}/backups").roles(&[Operator]);
+    fn create_backup(path target, context expect: Expect, body create: CreateBackup)
+        -> List<BackupStatus>
+        = Route::post("/v1/backup-targets/{target}/backups").roles(&[Operator])
+            .conditional_since(7);
 
     /// Returns one backup, complete or running.
     fn backup(path target, path backup) -> Json<BackupStatus>

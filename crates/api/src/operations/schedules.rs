@@ -19,13 +19,17 @@ operations! {
 
     /// Adds a schedule to a volume or to all volumes with certain labels, or replaces the schedule
     /// of that name.
-    fn put_schedule(path action, body put: PutSchedule) -> Json<ScheduleDetail>
-        = Route::post("/v1/schedules/{action}").roles(&[Operator]);
+    fn put_schedule(path action, context expect: Expect, body put: PutSchedule)
+        -> Json<ScheduleDetail>
+        = Route::post("/v1/schedules/{action}").roles(&[Operator]).conditional_since(7);
 
     /// Removes a volume's schedule or, without `volume`, a schedule with a selector. Its snapshots
     /// or backups stay.
-    fn remove_schedule(path action, path schedule, query filter: VolumeFilter) -> Null
-        = Route::delete("/v1/schedules/{action}/{schedule}").roles(&[Operator]);
+    fn remove_schedule(
+        path action, path schedule, context expect: Expect, query filter: VolumeFilter
+    ) -> Null
+        = Route::delete("/v1/schedules/{action}/{schedule}").roles(&[Operator])
+            .conditional_since(7);
 
     /// Lists the state and the last result of restore drills.
     fn drills(query filter: VolumeFilter) -> List<DrillStatus>

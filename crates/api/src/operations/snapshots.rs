@@ -71,8 +71,9 @@ operations! {
 
     /// Creates snapshots of several volumes at one write-ordered instant, or creates none. If a
     /// group of that name already covers the same volumes, that group is returned.
-    fn create_snapshot_group(body create: CreateSnapshotGroup) -> Json<SnapshotGroupStatus>
-        = Route::post("/v1/snapshot-groups").roles(&[Operator]);
+    fn create_snapshot_group(context expect: Expect, body create: CreateSnapshotGroup)
+        -> Json<SnapshotGroupStatus>
+        = Route::post("/v1/snapshot-groups").roles(&[Operator]).conditional_since(7);
 
     /// Lists all snapshot groups.
     fn snapshot_groups() -> Pages<SnapshotGroupStatus>

@@ -66,9 +66,12 @@ impl BackupApi for ApiService {
     fn create_backup(
         &self,
         target: String,
+        expect: Expect,
         create: CreateBackup,
     ) -> ServiceFuture<'_, Vec<BackupStatus>> {
-        Box::pin(async move { create::create(&open(&self.context, &target).await?, create).await })
+        Box::pin(async move {
+            create::create(&open(&self.context, &target).await?, &expect, create).await
+        })
     }
 
     fn backup(&self, target: String, backup: String) -> ServiceFuture<'_, BackupStatus> {

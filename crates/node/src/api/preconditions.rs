@@ -25,9 +25,15 @@ pub(super) async fn require(
     name: &str,
     expect: &Expect,
 ) -> Result<Volume, ErrorBody> {
-    let found = volume(cluster, name, expect).await?;
-    compare(cluster, &found, expect)?;
+    let found = current(cluster, name).await?;
+    check(cluster, &found, expect)?;
     Ok(found)
+}
+
+/// Checks all conditions against the local catalogue.
+pub(super) fn check(cluster: &Cluster, volume: &Volume, expect: &Expect) -> Result<(), ErrorBody> {
+    check_id(volume, expect)?;
+    compare(cluster, volume, expect)
 }
 
 pub(super) fn check_id(volume: &Volume, expect: &Expect) -> Result<(), ErrorBody> {

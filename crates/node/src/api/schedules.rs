@@ -29,27 +29,27 @@ impl ScheduleApi for ApiService {
         Box::pin(async move { Ok(list(&*latest(&self.context).await, parse_action(&action)?)) })
     }
 
-    fn put_schedule(&self, action: String, put: PutSchedule) -> ServiceFuture<'_, ScheduleDetail> {
-        Box::pin(async move {
-            set(&self.context.cluster, parse_action(&action)?, &Expect::default(), put).await
-        })
+    fn put_schedule(
+        &self,
+        action: String,
+        expect: Expect,
+        put: PutSchedule,
+    ) -> ServiceFuture<'_, ScheduleDetail> {
+        Box::pin(
+            async move { set(&self.context.cluster, parse_action(&action)?, &expect, put).await },
+        )
     }
 
     fn remove_schedule(
         &self,
         action: String,
         schedule: String,
+        expect: Expect,
         filter: VolumeFilter,
     ) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
-            remove(
-                &self.context.cluster,
-                parse_action(&action)?,
-                filter.volume,
-                &Expect::default(),
-                &schedule,
-            )
-            .await
+            remove(&self.context.cluster, parse_action(&action)?, filter.volume, &expect, &schedule)
+                .await
         })
     }
 
@@ -99,6 +99,9 @@ async fn find(
 ) -> Result<Option<Volume>, ErrorBody> {
     match name {
         Some(name) => preconditions::volume(cluster, &name, expect).await.map(Some),
+        None if *expect != Expect::default() => Err(invalid(
+            "a schedule with a selector has no volume that a precondition could apply to",
+        )),
         None => errors::catch_up(cluster).await.map(|_| None),
     }
 }

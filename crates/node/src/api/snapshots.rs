@@ -106,9 +106,10 @@ impl SnapshotApi for ApiService {
 
     fn create_snapshot_group(
         &self,
+        expect: Expect,
         create: CreateSnapshotGroup,
     ) -> ServiceFuture<'_, SnapshotGroupStatus> {
-        Box::pin(groups::create(&self.context.cluster, create))
+        Box::pin(groups::create(&self.context.cluster, expect, create))
     }
 
     fn snapshot_groups(&self) -> ServiceFuture<'_, Vec<SnapshotGroupStatus>> {

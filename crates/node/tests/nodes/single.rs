@@ -5,7 +5,7 @@ use holdfast_api::{
     client::ClientError,
     types::{
         AttachVolume, ErrorCode, Expect, NodeRole, Reason, ResizeVolume, SetPlacement, SetReplicas,
-        Verdict, VolumePhase, VolumeState,
+        Verdict, VolumeFilter, VolumePhase, VolumeState,
     },
 };
 use holdfast_node::NodeError;
@@ -177,6 +177,38 @@ async fn a_disk_can_be_added_and_removed() {
     let held = refused(node.client.remove_disk(&left[0].id).await);
     assert!(held.0 == ErrorCode::Conflict && held.1.contains("pg"), "{}", held.1);
     assert_eq!(refused(node.client.remove_disk("nonsense").await).0, ErrorCode::NotFound);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preconditions_apply_to_volumes_that_are_named_outside_the_path() {
+    fn body<T: serde::de::DeserializeOwned>(text: &str) -> T {
+        serde_json::from_str(text).unwrap()
+    }
+    let [dir, bucket] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let node = Running::up(config(dir.path())).await;
+    let id = node.client.create_volume(&create("pg", 4 << 20)).await.unwrap().volume.id;
+    let (path, key) = (bucket.path().display(), "0123456789abcdef".repeat(4));
+    let target = format!(r#"{{"name":"t","url":"file://{path}","key":"{key}"}}"#);
+    node.client.add_backup_target(&body(&target)).await.unwrap();
+    let [right, wrong] = [id, "another".to_owned()]
+        .map(|id| node.client.expecting(Expect { if_id: Some(id), ..Expect::default() }));
+
+    let put = body(r#"{"name":"s","volume":"pg","interval_s":3600,"keep":1}"#);
+    assert_eq!(reason(wrong.put_schedule("snapshot", &put).await), Reason::NoVolume);
+    right.put_schedule("snapshot", &put).await.unwrap();
+    let pg = || VolumeFilter { volume: Some("pg".to_owned()) };
+    assert_eq!(reason(wrong.remove_schedule("snapshot", "s", pg()).await), Reason::NoVolume);
+    right.remove_schedule("snapshot", "s", pg()).await.unwrap();
+    let of_selector = right.remove_schedule("snapshot", "s", VolumeFilter::default()).await;
+    assert_eq!(refused(of_selector).0, ErrorCode::Invalid);
+
+    let group = body(r#"{"name":"g","volumes":["pg"]}"#);
+    assert_eq!(reason(wrong.create_snapshot_group(&group).await), Reason::NoVolume);
+    right.create_snapshot_group(&group).await.unwrap();
+    let backup = body(r#"{"sources":["pg"]}"#);
+    assert_eq!(reason(wrong.create_backup("t", &backup).await), Reason::NoVolume);
+    right.create_backup("t", &backup).await.unwrap();
     node.stop().await;
 }
 

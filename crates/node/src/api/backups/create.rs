@@ -2,11 +2,11 @@
 
 use super::{Opened, failed, invalid, propose, stored};
 use crate::{
-    api::{errors, snapshots},
+    api::{errors, preconditions, snapshots},
     clock::{compact_time, now_s},
     controllers::backups::start::{self, BackupRequest},
 };
-use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, ErrorCode, Reason};
+use holdfast_api::types::{BackupStatus, CreateBackup, ErrorBody, ErrorCode, Expect, Reason};
 use holdfast_meta::{
     BackupChange, BackupKind, FeatureLevel, GROUP_VOLUMES_MAX, Snapshot, SnapshotName, Volume,
 };
@@ -14,11 +14,13 @@ use holdfast_types::VolumeId;
 
 pub(super) async fn create(
     opened: &Opened<'_>,
+    expect: &Expect,
     create: CreateBackup,
 ) -> Result<Vec<BackupStatus>, ErrorBody> {
     let context = opened.context;
     opened.writable()?;
     let (mut volumes, snapshots) = sources(opened, &create)?;
+    volumes.iter().try_for_each(|it| preconditions::check(&context.cluster, it, expect))?;
     if create.fork {
         for volume in &mut volumes {
             fork(opened, volume).await?;

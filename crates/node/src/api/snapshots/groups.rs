@@ -1,14 +1,20 @@
 //! Snapshot groups. A group has no record of its own: it is the snapshots that carry its id.
 
 use super::{failed, latest, not_found, propose, status};
-use crate::{api::errors, cluster::Cluster, context::NodeContext, controllers::snapshots::create};
-use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, SnapshotGroupStatus};
+use crate::{
+    api::{errors, preconditions},
+    cluster::Cluster,
+    context::NodeContext,
+    controllers::snapshots::create,
+};
+use holdfast_api::types::{CreateSnapshotGroup, ErrorBody, ErrorCode, Expect, SnapshotGroupStatus};
 use holdfast_meta::{Catalogue, FeatureLevel, GROUP_VOLUMES_MAX, SnapshotChange, SnapshotLabel};
 use holdfast_types::SnapshotId;
 use std::collections::BTreeSet;
 
 pub(super) async fn create(
     cluster: &Cluster,
+    expect: Expect,
     create: CreateSnapshotGroup,
 ) -> Result<SnapshotGroupStatus, ErrorBody> {
     let name = errors::parse(&create.name)?;
@@ -19,7 +25,10 @@ pub(super) async fn create(
     }
     errors::catch_up(cluster).await?;
     errors::require_level(cluster, FeatureLevel::V4).await?;
-    let id = |name: &String| errors::volume(cluster, name).map(|volume| volume.id);
+    let id = |name: &String| {
+        let volume = errors::volume(cluster, name)?;
+        preconditions::check(cluster, &volume, &expect).map(|()| volume.id)
+    };
     let volumes = names.into_iter().map(id).collect::<Result<Vec<_>, _>>()?;
     let is_new = cluster.catalogue().group_by_name(&name).is_none();
     let (group, labels) = (Some(SnapshotId::default()), create.labels);
