@@ -13,9 +13,12 @@ use crate::store::SlotStore;
 use holdfast_types::SnapshotId;
 use holdfast_wire::{catchup::SourceState, snapshot::FrozenMap};
 
-/// How long a clone waits for an origin's replica that receives no slots, before it fetches a copy
-/// of its own. It is several times the interval at which an engine retries a catch-up.
-const ORIGIN_WAIT_MS: u64 = 30_000;
+/// How long a clone waits for an engine to order a catch-up of the origin's replica, before it
+/// fetches a copy of its own. It is several times the interval at which an engine retries. No order
+/// ever comes for a replica that has left its volume.
+const ORDER_WAIT_MS: u64 = 10_000;
+/// How long the clone waits for a catch-up that was ordered but receives no slots.
+const SLOTS_WAIT_MS: u64 = 30_000;
 
 impl FillHandler<'_> {
     /// Freezes the head of another local replica if that is the best base for the next pass of `at`.
@@ -55,11 +58,14 @@ impl FillHandler<'_> {
             freeze_hidden(origin, &mut self.storage.store);
             return if self.storage.store.can_add_map() { Ok(()) } else { Err(FillError::Full) };
         }
-        let fetched_ms = origin.sink_times.fetched_ms.map_or(0, |(_, latest)| latest);
+        let (times, stream) = (origin.sink_times, origin.log.stream());
+        let fetched_ms = times.fetched_ms.map_or(0, |(_, latest)| latest + SLOTS_WAIT_MS);
+        // An engine opens its stream before it orders a catch-up.
+        let wait_ms = if stream.is_some() { SLOTS_WAIT_MS } else { ORDER_WAIT_MS };
         let now_ms = self.clock.now_ms();
         let Some(clone) = self.replicas.get_mut(replica_no) else { return Ok(()) };
         let since_ms = *clone.sink_times.awaits_origin_ms.get_or_insert(now_ms);
-        match now_ms < since_ms.max(fetched_ms) + ORIGIN_WAIT_MS {
+        match now_ms < (since_ms + wait_ms).max(fetched_ms) {
             true => Err(FillError::AwaitsOrigin),
             false => Ok(()),
         }

@@ -136,6 +136,30 @@ fn a_clone_shares_the_data_of_an_origin_that_missed_its_snapshot() {
 }
 
 #[test]
+fn a_clone_waits_only_briefly_for_an_origin_that_no_engine_reaches() {
+    for has_engine in [true, false] {
+        let [mut source, mut sink] =
+            [1, 2].map(|it| TestStore::with(it, 64 * MIB, small_options()));
+        let mut origin = filled(&mut source, 4);
+        origin.add_replica(&mut sink);
+        origin.stream(&mut sink, usize::MAX);
+        sink.drain();
+        origin.write(&mut source, 0, 16);
+        let snapshot = origin.snapshot(&mut source);
+        let mut clone = origin.clone_of(&mut source, snapshot, 2);
+        if !has_engine {
+            sink.crash();
+        }
+        // A grant keeps the origin's head from being frozen.
+        assert!(sink.reserve(origin.id, range(5 * 16, 1)).1);
+        clone.add_replica(&mut sink);
+        assert_eq!(fetch(&mut clone, &mut source, &mut sink), None);
+        sink.disk_store.tick(sink.disk_store.clock.now_ms() + 11_000);
+        assert_eq!(fetch(&mut clone, &mut source, &mut sink).is_none(), has_engine);
+    }
+}
+
+#[test]
 fn a_rebuild_that_does_not_fit_returns_its_space_and_pauses() {
     let (mut source, mut sink, subject) = in_sync();
     let used = sink.collect().data_slots;
