@@ -16,12 +16,12 @@
 //! [`LEASE_MARGIN_DIVISOR`](holdfast_wire::peer::LEASE_MARGIN_DIVISOR) sets the tolerated drift.
 
 use holdfast_types::{
-    Epoch, NodeId, VolumeId,
+    Epoch, IdMap, NodeId, VolumeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -49,8 +49,9 @@ pub const fn held_ms(lease_ms: u64) -> u64 {
 /// clock time ([`holdfast_io::BootClock`]) and must never decrease.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseHolder {
-    peers: HashMap<NodeId, PeerLease>,
+    peers: IdMap<NodeId, PeerLease>,
     last_seq: u64,
+    version: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -126,6 +127,7 @@ impl LeaseHolder {
             };
             let until_ms = from_ms.saturating_add(held_ms(grant.lease_ms));
             peer.until_ms = peer.until_ms.max(until_ms);
+            self.version += 1;
         }
         peer.to_confirm.clone_from(&grant.fenced);
         grant.fenced.clone()
@@ -155,6 +157,7 @@ impl LeaseHolder {
         let peer = self.peers.entry(update.from).or_default();
         peer.until_ms = peer.until_ms.max(update.until_ms);
         peer.last_grant_ms = peer.last_grant_ms.max(update.last_grant_ms);
+        self.version += 1;
         update.unapplied.fetch_sub(1, Ordering::Release);
     }
 
@@ -162,6 +165,11 @@ impl LeaseHolder {
     #[must_use]
     pub fn until_ms(&self, node: NodeId) -> u64 {
         self.peers.get(&node).map_or(0, |peer| peer.until_ms)
+    }
+
+    /// Returns a number that changes whenever [`Self::until_ms`] does for any node.
+    pub(crate) fn version(&self) -> u64 {
+        self.version
     }
 
     /// Returns the nodes to which renewals have been sent.
@@ -186,6 +194,7 @@ impl LeaseHolder {
     /// Removes a node that has left the cluster.
     pub fn forget(&mut self, node: NodeId) {
         self.peers.remove(&node);
+        self.version += 1;
     }
 }
 

@@ -59,6 +59,7 @@ impl Session {
     }
 
     /// Returns the next completion to the frontend, or `None` if the queue is empty.
+    #[inline]
     pub fn try_next(&self) -> Option<Completion> {
         self.completions.borrow_mut().pop_front()
     }

@@ -122,6 +122,7 @@ pub struct BufMut {
 impl BufMut {
     /// Converts the buffer into a shareable, read-only one.
     #[must_use]
+    #[inline]
     pub fn freeze(self) -> Buf {
         Buf { memory: self.memory }
     }
@@ -145,6 +146,7 @@ impl Buf {
     /// # Panics
     /// If `range` leaves the view.
     #[must_use]
+    #[inline]
     pub fn slice(&self, range: Range<usize>) -> Buf {
         Buf { memory: self.memory.clone().narrow(range) }
     }
@@ -159,6 +161,7 @@ impl Buf {
     /// # Panics
     /// Panics if `len` exceeds 256 KiB.
     #[must_use]
+    #[inline]
     pub fn zeroes(len: usize) -> Buf {
         Buf { memory: BufferRef::zeroes().narrow(0..len) }
     }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 
 /// The number of consecutive closely spaced turns after which a thread counts as busy.
 const BUSY_TURNS: u32 = 8;
-/// The maximum gap between turns that counts as closely spaced.
-const BUSY_GAP: Duration = Duration::from_micros(500);
+/// The maximum gap between turns that counts as closely spaced. It covers the time that one
+/// database client spends between two commits.
+const BUSY_GAP: Duration = Duration::from_millis(2);
 /// A yield that takes longer than this has lost a time slice to another thread.
 const CONTENDED_YIELD: Duration = Duration::from_micros(600);
 /// Each lost time slice adds this multiple of its length to the backoff, which bounds the fraction
@@ -87,7 +88,8 @@ mod tests {
     #[test]
     fn only_a_busy_shard_polls_and_only_for_the_configured_time() {
         assert!((0.24..0.25).contains(&share_awake(50 * US, 1000, 150 * US, US)));
-        assert!(share_awake(50 * US, 1000, 1000 * US, US) <= 0.0);
+        assert!((0.04..0.05).contains(&share_awake(50 * US, 1000, 1000 * US, US)));
+        assert!(share_awake(50 * US, 1000, 3000 * US, US) <= 0.0);
         assert!(share_awake(Duration::ZERO, 1000, 150 * US, US) <= 0.0);
     }
 

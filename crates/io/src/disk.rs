@@ -194,6 +194,7 @@ impl IoQueue {
     }
 
     /// Adds an operation.
+    #[inline]
     pub fn push(&mut self, token: Token, op: Op) {
         self.ops.push((token, op));
     }
@@ -210,7 +211,16 @@ impl IoQueue {
         self.ops.is_empty()
     }
 
+    /// Moves all operations of `other` to the end of this queue.
+    #[inline]
+    pub fn append(&mut self, other: &mut Self) {
+        if !other.is_empty() {
+            self.ops.append(&mut other.ops);
+        }
+    }
+
     /// Removes all operations in insertion order, keeping the capacity.
+    #[inline]
     pub fn drain(&mut self) -> std::vec::Drain<'_, (Token, Op)> {
         self.ops.drain(..)
     }
@@ -276,6 +286,12 @@ pub trait Disk {
 
     /// Operations submitted and not yet returned by `poll` or `wait`.
     fn in_flight(&self) -> usize;
+
+    /// Whether [`Self::poll`] has work that [`Self::wake_fd`] does not announce. A caller must not
+    /// sleep on that descriptor while this holds.
+    fn wants_poll(&self) -> bool {
+        false
+    }
 
     /// Becomes readable when completions wait; `None` where there is no such
     /// descriptor (the simulator). See [`DiskWake`].

@@ -474,6 +474,10 @@ impl Disk for FaultDisk {
         self.outstanding
     }
 
+    fn wants_poll(&self) -> bool {
+        self.inner.wants_poll()
+    }
+
     fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
         self.wake.as_ref().map(AsFd::as_fd)
     }

@@ -225,6 +225,7 @@ std::thread_local! {
 /// Whether `mutant` is switched on in this thread.
 #[cfg(feature = "mutants")]
 #[must_use]
+#[inline]
 pub fn active(mutant: Mutant) -> bool {
     ACTIVE.get() == Some(mutant)
 }

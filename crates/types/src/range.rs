@@ -103,16 +103,15 @@ impl BlockRange {
 
     /// The slots that the run touches, in address order, each with the mask of
     /// the blocks in it.
+    #[inline]
     pub fn slots(self) -> impl Iterator<Item = (SlotNo, BlockMask)> {
-        let (start, end) = (self.start.0, self.end().0);
-        let per = SLOT_BLOCKS as u64;
-        // An empty range touches no slot, even if it starts in the middle of one.
-        let end_slot = if self.count == 0 { start / per } else { end.div_ceil(per) };
-        (start / per..end_slot).map(move |slot| {
-            let first = start.max(slot * per) - slot * per;
-            let last = end.min((slot + 1) * per) - slot * per;
-            let mask = ((1u32 << last) - (1u32 << first)) as BlockMask;
-            (SlotNo(slot), mask)
+        let (mut next, end) = (self.start.0, self.end().0);
+        std::iter::from_fn(move || {
+            let per = SLOT_BLOCKS as u64;
+            let (slot, first) = (next / per, next % per);
+            let count = (end - next).min(per - first);
+            next += count;
+            (count > 0).then_some((SlotNo(slot), (((1_u32 << count) - 1) << first) as BlockMask))
         })
     }
 }

@@ -89,11 +89,9 @@ impl Entry<'_> {
     /// Appends the entry's header to `out`; see docs/format/wal.md.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
-        out.extend_from_slice(&(self.meta.len() as u16).to_le_bytes());
-        out.extend_from_slice(&(self.crcs.len() as u16).to_le_bytes());
-        out.extend_from_slice(&((self.payload_bytes() / BLOCK_BYTES) as u16).to_le_bytes());
-        out.push(if self.external { FLAG_EXTERNAL } else { 0 });
-        out.push(0);
+        let flags = if self.external { FLAG_EXTERNAL.into() } else { 0 };
+        let fields = [self.meta.len(), self.crcs.len(), self.payload_bytes() / BLOCK_BYTES, flags];
+        out.extend_from_slice(fields.map(|field| (field as u16).to_le_bytes()).as_flattened());
         for crc in self.crcs {
             out.extend_from_slice(&crc.to_le_bytes());
         }
@@ -114,6 +112,7 @@ pub(crate) struct EntryHeader<'a> {
 
 impl<'a> EntryHeader<'a> {
     /// Splits the first entry header off `bytes`; `None` if it is malformed.
+    #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let fixed = bytes.get(..FIXED_BYTES)?;
         let field = |at: usize| u16::from_le_bytes([fixed[at], fixed[at + 1]]);

@@ -31,6 +31,7 @@ impl RingSpace {
     }
 
     /// Returns the exclusive upper bound on writable positions.
+    #[inline]
     pub(crate) fn limit(&self) -> Position {
         self.floor.plus(self.config.ring_bytes())
     }
@@ -46,6 +47,7 @@ impl RingSpace {
 
     /// Returns how many bytes of single-entry frames are guaranteed to fit between `head` and the
     /// limit, allowing for unused space at the end of each segment.
+    #[inline]
     pub(crate) fn usable(&self, head: Position) -> u64 {
         let segment = self.config.segment();
         let free = self.limit().since(head);

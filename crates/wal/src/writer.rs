@@ -219,24 +219,29 @@ impl Wal {
 
     /// Ring space available to [`Self::append`], measured as in [`Entry::ring_bytes`].
     #[must_use]
+    #[inline]
     pub fn free_bytes(&self) -> u64 {
         self.free_above(self.headroom())
     }
 
     /// As [`Self::free_bytes`], for [`Self::append_reserved`].
     #[must_use]
+    #[inline]
     pub fn free_reserved_bytes(&self) -> u64 {
         self.free_above(self.headroom_marks())
     }
 
+    #[inline]
     fn headroom(&self) -> u64 {
         HEADROOM_SEGMENTS * self.ring.config.segment()
     }
 
+    #[inline]
     fn headroom_marks(&self) -> u64 {
         self.ring.config.segment() / HEADROOM_MARKS_DIVISOR
     }
 
+    #[inline]
     fn free_above(&self, headroom: u64) -> u64 {
         self.space.usable(self.head).saturating_sub(self.waiting_bytes + headroom)
     }
@@ -339,7 +344,9 @@ impl Wal {
             let bytes = entry.payload_bytes();
             self.waiting_bytes -= Entry::ring_bytes(bytes);
             payload_at = payload_at.plus(bytes);
-            bufs.extend(entry.payload);
+            if let Some(payload) = entry.payload {
+                bufs.push(payload);
+            }
         }
         self.launch(&header, bufs, queue);
     }

@@ -56,6 +56,7 @@ impl<'a> BodyReader<'a> {
         if value >= COUNTER_MAX { Err(format!("a counter of {value}")) } else { Ok(value) }
     }
 
+    #[inline]
     pub(crate) fn lsn(&mut self) -> Result<Lsn, BodyError> {
         self.counter().map(Lsn::new)
     }

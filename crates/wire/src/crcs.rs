@@ -58,6 +58,7 @@ impl BlockCrcs {
     /// Returns whether the authentication metadata suits the volume: one entry per block if it is
     /// `encrypted`, and none otherwise.
     #[must_use]
+    #[inline]
     pub fn suit(&self, encrypted: bool) -> bool {
         self.1.len() == if encrypted { self.len() } else { 0 }
     }
@@ -121,6 +122,7 @@ impl Default for BlockCrcs {
 impl Deref for BlockCrcs {
     type Target = [u32];
 
+    #[inline]
     fn deref(&self) -> &[u32] {
         match &self.0 {
             Repr::Inline(len, crcs) => &crcs[..usize::from(*len)],
@@ -152,7 +154,17 @@ impl fmt::Debug for BlockCrcs {
 }
 
 impl Drop for BlockCrcs {
+    #[inline]
     fn drop(&mut self) {
+        if matches!(self.0, Repr::Shared(_)) {
+            self.recycle();
+        }
+    }
+}
+
+impl BlockCrcs {
+    /// Returns the list to the pool unless a clone shares it.
+    fn recycle(&mut self) {
         let last = std::mem::replace(&mut self.0, Repr::Inline(0, [0; INLINE]));
         let Repr::Shared(mut list) = last else { return };
         if Rc::get_mut(&mut list).is_none() {

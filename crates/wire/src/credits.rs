@@ -24,6 +24,7 @@ impl Credits {
 
     /// Returns the cost of a record. Its range may come from a peer and be arbitrarily large.
     #[must_use]
+    #[inline]
     pub fn of(op: &RecordOp) -> Self {
         match op {
             RecordOp::Write { range, .. } => Self::of_write(*range),
@@ -34,6 +35,7 @@ impl Credits {
 
     /// Returns the cost of a write.
     #[must_use]
+    #[inline]
     pub fn of_write(range: BlockRange) -> Self {
         let per = SLOT_BLOCKS as u64;
         Self {
@@ -44,6 +46,7 @@ impl Credits {
 
     /// Returns the cost of a discard.
     #[must_use]
+    #[inline]
     pub fn of_discard(range: BlockRange) -> Self {
         let blocks = range.count.min(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64);
         Self { slots: 0, wal_bytes: Self::discard_wal_bytes(blocks) }
@@ -58,6 +61,7 @@ impl Credits {
 
     /// Returns the saturating sum of both.
     #[must_use]
+    #[inline]
     pub fn plus(self, other: Self) -> Self {
         Self {
             slots: self.slots.saturating_add(other.slots),
@@ -67,6 +71,7 @@ impl Credits {
 
     /// Returns what remains after `spent`, saturating at zero.
     #[must_use]
+    #[inline]
     pub fn less(self, spent: Self) -> Self {
         Self {
             slots: self.slots.saturating_sub(spent.slots),

@@ -22,10 +22,13 @@ pub(crate) struct PayloadReceiver {
     filling: VecDeque<BufMut>,
     /// Bytes received.
     filled: usize,
+    /// The first incomplete piece, and the bytes that it has received.
+    cursor: (usize, usize),
 }
 
 impl PayloadReceiver {
     /// Registers an expected piece with these checksums, and returns an empty placeholder for it.
+    #[inline]
     pub(crate) fn expect(&mut self, crcs: &[u32]) -> Buf {
         debug_assert!((1..=PIECE_BLOCKS_MAX).contains(&crcs.len()));
         self.crcs.extend_from_slice(crcs);
@@ -41,7 +44,7 @@ impl PayloadReceiver {
     /// Allocates a buffer for each expected piece.
     pub(crate) fn begin(&mut self, pool: &BufPool) {
         debug_assert!(self.filling.is_empty());
-        self.filled = 0;
+        (self.filled, self.cursor) = (0, (0, 0));
         let pieces = self.blocks.drain(..);
         self.filling.extend(pieces.map(|blocks| pool.alloc(usize::from(blocks) * BLOCK_BYTES)));
     }
@@ -51,7 +54,7 @@ impl PayloadReceiver {
         self.crcs.clear();
         self.blocks.clear();
         self.filling.clear();
-        self.filled = 0;
+        (self.filled, self.cursor) = (0, (0, 0));
     }
 
     pub(crate) fn missing(&self) -> usize {
@@ -60,19 +63,19 @@ impl PayloadReceiver {
 
     /// Returns the unfilled parts of the buffers, in order.
     pub(crate) fn rest(&mut self) -> impl Iterator<Item = &mut [u8]> {
-        let mut skip = self.filled;
-        self.filling.iter_mut().filter_map(move |piece| {
-            let skipped = skip.min(piece.len());
-            skip -= skipped;
-            let rest = &mut piece[skipped..];
-            (!rest.is_empty()).then_some(rest)
-        })
+        let (first, mut skip) = self.cursor;
+        self.filling.range_mut(first..).map(move |piece| &mut piece[std::mem::take(&mut skip)..])
     }
 
     /// Records that `bytes` more bytes have been written to the buffers.
     pub(crate) fn received(&mut self, bytes: usize) {
         assert!(bytes <= self.missing(), "more bytes were received than were missing");
         self.filled += bytes;
+        let (at, held) = &mut self.cursor;
+        *held += bytes;
+        while let Some(piece) = self.filling.get(*at).filter(|piece| piece.len() <= *held) {
+            (*at, *held) = (*at + 1, *held - piece.len());
+        }
     }
 
     /// Compares every block with its checksum.

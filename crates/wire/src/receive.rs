@@ -104,10 +104,17 @@ impl Decoder {
     ///
     /// # Errors
     /// The received bytes are not a valid frame of a kind that this connection accepts.
+    #[inline]
     pub fn frame(&mut self) -> Result<Option<Frame>, FrameError> {
-        if self.partial.is_none() && !self.begin()? {
-            return Ok(None);
+        match self.partial {
+            Some(_) => self.receive_payload(),
+            None if self.start == self.end => Ok(None),
+            None => self.begin(),
         }
+    }
+
+    /// Continues the partial frame, and returns it once its payload is complete and verified.
+    fn receive_payload(&mut self) -> Result<Option<Frame>, FrameError> {
         self.fill();
         if self.payload.missing() > 0 {
             return Ok(None);
@@ -129,16 +136,15 @@ impl Decoder {
         }
     }
 
-    /// Decodes the header and the body of the next frame. Returns `false` if they are still
-    /// incomplete.
-    fn begin(&mut self) -> Result<bool, FrameError> {
+    /// Decodes the next header and body if both have arrived. Returns the frame if it is complete.
+    fn begin(&mut self) -> Result<Option<Frame>, FrameError> {
         let unread = &self.buffer[self.start..self.end];
         let Some((head, rest)) = unread.split_first_chunk::<HEADER_BYTES>() else {
-            return Ok(false);
+            return Ok(None);
         };
         let header = Header::parse(head, self.kinds)?;
         let Some(body) = rest.get(..header.body_bytes) else {
-            return Ok(false);
+            return Ok(None);
         };
         header.verify(head, body)?;
         let kind = header.kind;
@@ -146,19 +152,20 @@ impl Decoder {
             Kind::Append | Kind::Records => self.spare.pop().unwrap_or_default(),
             _ => Vec::new(),
         };
-        let frame = message::take(kind, body, &mut self.payload, records)
-            .and_then(|frame| bounds::check(&frame).map(|()| frame))
-            .and_then(|frame| match self.payload.bytes() {
-                bytes if bytes == header.payload_bytes => Ok(frame),
-                bytes => Err(format!("{bytes} bytes of payload in {}", header.payload_bytes)),
-            });
         self.start += HEADER_BYTES + header.body_bytes;
-        match frame {
-            Ok(frame) => self.partial = Some(frame),
-            Err(why) => return Err(FrameError::Malformed { kind, why }),
+        let malformed = |why| FrameError::Malformed { kind, why };
+        let frame = message::take(kind, body, &mut self.payload, records).map_err(malformed)?;
+        bounds::check(&frame).map_err(malformed)?;
+        let bytes = self.payload.bytes();
+        if bytes != header.payload_bytes {
+            return Err(malformed(format!("{bytes} bytes of payload in {}", header.payload_bytes)));
         }
+        if bytes == 0 {
+            return Ok(Some(frame));
+        }
+        self.partial = Some(frame);
         self.payload.begin(&self.pool);
-        Ok(true)
+        self.receive_payload()
     }
 
     /// Copies the payload bytes that are in the receive buffer to the payload's own buffers.

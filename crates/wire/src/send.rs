@@ -3,7 +3,7 @@
 //! to the size of a turn's output.
 
 use crate::{
-    frame::{Frame, FrameError, Header},
+    frame::{Frame, FrameError, HEADER_BYTES, Header},
     message,
 };
 use holdfast_io::{
@@ -28,15 +28,16 @@ impl SendQueue {
     pub fn push(&mut self, frame: &Frame) -> Result<(), FrameError> {
         let Self { body, payload, .. } = self;
         body.clear();
+        body.extend_from_slice(&[0; HEADER_BYTES]);
         payload.clear();
         message::put(frame, body, |piece| payload.push(piece.clone()));
         let payload_bytes: usize = payload.iter().map(|piece| piece.len()).sum();
-        let header = Header::make(frame.kind(), body, payload_bytes);
+        let header = Header::make(frame.kind(), &body[HEADER_BYTES..], payload_bytes);
         let Ok(header) = header else {
             payload.clear();
             return header.map(|_| ());
         };
-        self.outbox.push(&header);
+        body[..HEADER_BYTES].copy_from_slice(&header);
         self.outbox.push(&self.body);
         self.payload.drain(..).for_each(|piece| self.outbox.push_shared(piece));
         Ok(())
@@ -56,6 +57,7 @@ impl SendQueue {
 
     /// Returns the slices for the next vectored write, and their total length.
     #[must_use]
+    #[inline]
     pub fn gather(&self) -> (WriteSlices<'_>, usize) {
         self.outbox.gather()
     }

@@ -171,6 +171,7 @@ impl Admission<'_> {
 }
 
 /// Builds a write that first reads its first and last block if it covers them only partially.
+#[inline]
 fn partial_write(offset: u64, len: u64, body: WriteBody) -> Write {
     const BLOCK: u64 = BLOCK_BYTES as u64;
     let range = if len == 0 {

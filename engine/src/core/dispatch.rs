@@ -13,7 +13,7 @@ use super::{
 };
 use holdfast_types::Lsn;
 use holdfast_wire::catchup::CatchUpError;
-use holdfast_wire::{Promise, Refusal, StreamSession};
+use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::Instant;
 
 impl EngineCore {
@@ -24,7 +24,9 @@ impl EngineCore {
             EngineEvent::Truncated { member, result } => self.truncated(member, result)?,
             EngineEvent::Ack { member, ack } => {
                 if self.committer().ack(member, ack)? == VoteChange::Changed {
-                    self.advance_commit();
+                    if ack.durable_lsn > self.log.acknowledged().min(self.log.commit()) {
+                        self.advance_commit();
+                    }
                     self.trim();
                 }
             }
@@ -54,11 +56,9 @@ impl EngineCore {
                 }
             }
             EngineEvent::Credits { member, as_of, credits } => {
-                if self.members.credits(member, as_of, credits, self.log.window()) {
-                    self.requests.timeout_timer.note_progress(self.time.now);
-                }
+                self.set_credits(member, as_of, credits)
             }
-            EngineEvent::Lease { member, until_ms } => self.members.lease(member, until_ms),
+            EngineEvent::Lease { member, until_ms } => self.set_lease(member, until_ms),
             EngineEvent::CaughtUp { member, session, result } => {
                 self.caught_up(member, session, result)?
             }
@@ -88,7 +88,7 @@ impl EngineCore {
                 let verdict = self.fencer().member_lost(member, refusal)?;
                 self.apply_verdict(member, verdict);
             }
-            EngineEvent::Tick { now, boot_ms } => self.tick(now, boot_ms)?,
+            EngineEvent::Tick { now, boot_ms } => self.tick(now, boot_ms),
             EngineEvent::Detach { deadline } => self.detach(deadline)?,
             EngineEvent::Qos(config) => self.requests.throttle.configure(config),
             EngineEvent::LiftThrottle { until } => self.requests.throttle.lift(until),
@@ -107,7 +107,9 @@ impl EngineCore {
             self.admission().start_repairs();
         }
         self.admission().unpark();
-        self.reader().retry_stalled();
+        if !self.requests.queues.stalled.is_empty() {
+            self.reader().retry_stalled();
+        }
         self.sequence();
         self.sequencer().sequence_size();
         if self.snapshot_sequencer().advance() {
@@ -115,10 +117,12 @@ impl EngineCore {
             self.sequence();
         }
         self.send();
-        self.catch_up_driver().drive_catch_up();
-        self.recovery().begin_to_serve();
-        let votes = self.set_changer().change_set();
-        self.after_abandoned_change(votes);
+        if self.state.name() != StateName::Serving || !self.set.is_steady(&self.members) {
+            self.catch_up_driver().drive_catch_up();
+            self.recovery().begin_to_serve();
+            let votes = self.set_changer().change_set();
+            self.after_abandoned_change(votes);
+        }
         self.poller().send_polls();
         let drained = self.requests.are_drained() && self.log.all_is_committed();
         if self.state.name() == StateName::Draining && drained {
@@ -138,12 +142,41 @@ impl EngineCore {
         self.time = Time { now: Some(attach.now), boot_ms: attach.boot_ms };
     }
 
-    fn tick(&mut self, now: Instant, boot_ms: u64) -> Result<(), StopReason> {
-        self.time = Time { now: Some(now), boot_ms };
+    /// Handles [`EngineEvent::Credits`].
+    pub(crate) fn set_credits(&mut self, member: MemberId, as_of: Lsn, credits: Credits) {
+        if self.state.name() != StateName::Stopped
+            && self.members.credits(member, as_of, credits, self.log.window())
+        {
+            self.requests.timeout_timer.note_progress(self.time.now);
+        }
+    }
+
+    /// Handles [`EngineEvent::Lease`].
+    pub(crate) fn set_lease(&mut self, member: MemberId, until_ms: u64) {
+        self.members.lease(member, until_ms);
+    }
+
+    /// Handles [`EngineEvent::Tick`].
+    pub(crate) fn tick(&mut self, now: Instant, boot_ms: u64) {
+        if self.state.name() == StateName::Stopped {
+            return;
+        }
+        let before = std::mem::replace(&mut self.time, Time { now: Some(now), boot_ms });
         self.requests.measure_load(now, &self.members, &mut self.out);
         if self.requests.timeout_timer.is_due(now) {
             self.io_timeout().expire(now);
         }
+        if boot_ms != before.boot_ms {
+            self.review_members(now);
+        }
+        if self.state.is_overdue(now) {
+            self.stop(StopReason::Detached);
+        }
+    }
+
+    /// Runs the members' timers, none of which is finer than a millisecond.
+    #[inline(never)]
+    fn review_members(&mut self, now: Instant) {
         self.refence(self.members.due_for_fence(self.time.now));
         self.members.update_slow_flags(now, self.set.shrink_after());
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
@@ -155,14 +188,12 @@ impl EngineCore {
             self.set.shrink_after(),
         );
         throttle.limit_writes(limit);
-        if self.state.is_overdue(now) {
-            return Err(StopReason::Detached);
-        }
-        Ok(())
     }
 
     fn sequence(&mut self) {
-        while let Some(reservation) = self.sequencer().sequence() {
+        while !self.requests.queues.ready.is_empty()
+            && let Some(reservation) = self.sequencer().sequence()
+        {
             self.ask_for_space(reservation);
         }
     }

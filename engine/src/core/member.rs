@@ -1,7 +1,7 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{MemberId, convergence::Convergence, lag::LagTracker};
+use super::{MemberId, MemberSet, convergence::Convergence, lag::LagTracker};
 use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -67,6 +67,8 @@ const TRANSITIONS: &[(LinkState, LinkState)] = {
 #[derive(Debug)]
 pub(super) struct MemberProgress {
     pub(super) id: MemberId,
+    /// The set of this member alone.
+    pub(super) alone: MemberSet,
     link: LinkState,
     /// The current stream session. Each fence starts a new one.
     pub(super) session: StreamSession,
@@ -82,8 +84,8 @@ pub(super) struct MemberProgress {
     pub(super) next: Lsn,
     /// The last commit LSN sent to the member.
     pub(super) commit_sent: Lsn,
-    /// The time at which `commit_sent` was sent.
-    pub(super) commit_sent_at: Option<Instant>,
+    /// The boot clock time from which a newer commit LSN is sent in a notice of its own.
+    pub(super) commit_due_ms: u64,
     /// An append was sent on this stream, which tells the member that its log matches the engine's.
     pub(super) introduced: bool,
     /// The cumulative record cost up to which the member has space (see `credits`).
@@ -121,6 +123,7 @@ impl MemberProgress {
     pub(super) fn new(id: MemberId, now: Instant) -> Self {
         Self {
             id,
+            alone: [id].into_iter().collect(),
             link: LinkState::Down,
             session: StreamSession::default(),
             promise: None,
@@ -129,7 +132,7 @@ impl MemberProgress {
             matched: Lsn::ZERO,
             next: Lsn::ZERO,
             commit_sent: Lsn::ZERO,
-            commit_sent_at: None,
+            commit_due_ms: 0,
             introduced: false,
             limit: Credits::NONE,
             has_limit: false,

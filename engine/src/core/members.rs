@@ -25,6 +25,10 @@ impl Members {
         self.all = ids.iter().map(|id| MemberProgress::new(*id, now)).collect();
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
     pub(super) fn get(&self, id: MemberId) -> Option<&MemberProgress> {
         self.all.iter().find(|member| member.id == id)
     }
@@ -53,7 +57,21 @@ impl Members {
 
     /// Returns the members that satisfy `test`.
     pub(super) fn which(&self, test: impl Fn(&MemberProgress) -> bool) -> MemberSet {
-        self.all.iter().filter(|member| test(member)).map(|member| member.id).collect()
+        self.which_each(|member| [test(member)])[0]
+    }
+
+    /// Returns the members that satisfy each of several `tests`, in one pass.
+    #[inline]
+    pub(super) fn which_each<const N: usize>(
+        &self,
+        tests: impl Fn(&MemberProgress) -> [bool; N],
+    ) -> [MemberSet; N] {
+        self.all.iter().fold([MemberSet::EMPTY; N], |sets, member| {
+            let passed = tests(member);
+            std::array::from_fn(
+                |at| if passed[at] { sets[at].union(member.alone) } else { sets[at] },
+            )
+        })
     }
 
     /// Returns the members that are streaming, including learners.

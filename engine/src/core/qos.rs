@@ -203,8 +203,8 @@ impl Throttle {
 
     /// Reports the load to every member that has promised, and drops the shares that have expired.
     pub(super) fn report(&mut self, members: &Members, now: Instant, out: &mut CommandBuffer) {
-        self.apply_shares(now);
         let Some(config) = self.config else { return };
+        self.apply_shares(now);
         let has_background = std::mem::take(&mut self.has_background);
         let Some(sample) = self.meter.take_sample(has_background) else { return };
         let reader = members.iter().find(|it| it.is(LinkState::Streaming)).map(|it| it.id);

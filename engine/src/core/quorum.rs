@@ -3,7 +3,6 @@
 use super::MemberId;
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
-use smallvec::SmallVec;
 
 /// The maximum number of members of a volume, counting both the old and the new set of a change.
 pub const MEMBERS_MAX: u8 = 16;
@@ -120,41 +119,60 @@ impl Quorums {
         self.current.union(self.next.unwrap_or_default())
     }
 
-    fn sets(self) -> impl Iterator<Item = MemberSet> {
-        let only_new = self.next.is_some() && active(Mutant::JointAsksNewSet);
-        std::iter::once(self.current).filter(move |_| !only_new).chain(self.next)
+    /// Evaluates `of` for each set that needs a quorum, and combines the results with `both`.
+    #[inline]
+    fn joint<T>(self, of: impl Fn(MemberSet) -> T, both: impl Fn(T, T) -> T) -> T {
+        match self.next {
+            None => of(self.current),
+            Some(next) if active(Mutant::JointAsksNewSet) => of(next),
+            Some(next) => both(of(self.current), of(next)),
+        }
+    }
+
+    fn in_all_sets(self, test: impl Fn(MemberSet) -> bool) -> bool {
+        self.joint(test, |current, next| current && next)
     }
 
     /// Whether `have` contains a commit quorum.
     #[must_use]
     pub fn commits(self, have: MemberSet) -> bool {
-        self.sets().all(|set| set.and(have).len() >= majority(set))
+        self.in_all_sets(|set| set.and(have) == set || set.and(have).len() >= majority(set))
     }
 
     /// Whether `have` contains a commit quorum, and at least `minimum` members of each set.
     pub(super) fn commits_on(self, have: MemberSet, minimum: u32) -> bool {
-        self.sets().all(|set| set.and(have).len() >= majority(set).max(minimum))
+        self.in_all_sets(|set| set.and(have).len() >= majority(set).max(minimum))
     }
 
     /// Whether `have` shares a member with every commit quorum of each set:
     /// N − W + 1 members.
     #[must_use]
     pub fn intersects_every_quorum(self, have: MemberSet) -> bool {
-        self.sets().all(|set| set.and(have).len() > set.len() - majority(set))
+        self.in_all_sets(|set| set.and(have).len() > set.len() - majority(set))
     }
 
     /// Returns how much of the log the members hold, given the last LSN of each.
     pub(super) fn held(self, minimum: u32, matched: impl Fn(MemberId) -> Lsn) -> Held {
-        let mut held = Held { by_quorum: Lsn::new(u64::MAX), by_minimum: Lsn::new(u64::MAX) };
-        for set in self.sets() {
-            let mut lsns: SmallVec<[Lsn; MEMBERS_MAX as usize]> =
-                set.iter().map(&matched).collect();
-            lsns.sort_unstable_by(|a, b| b.cmp(a));
-            let held_by = |count: u32| lsns.get(count as usize - 1).copied().unwrap_or(Lsn::ZERO);
-            held.by_quorum = held.by_quorum.min(held_by(majority(set)));
-            held.by_minimum = held.by_minimum.min(held_by(majority(set).max(minimum)));
-        }
-        held
+        let of_set = |set: MemberSet| {
+            let mut descending = [Lsn::ZERO; MEMBERS_MAX as usize];
+            for (mut at, lsn) in set.iter().map(&matched).enumerate() {
+                while at > 0 && descending[at - 1] < lsn {
+                    descending[at] = descending[at - 1];
+                    at -= 1;
+                }
+                descending[at] = lsn;
+            }
+            let held_by =
+                |count: u32| descending.get(count as usize - 1).copied().unwrap_or(Lsn::ZERO);
+            Held {
+                by_quorum: held_by(majority(set)),
+                by_minimum: held_by(majority(set).max(minimum)),
+            }
+        };
+        self.joint(of_set, |current, next| Held {
+            by_quorum: current.by_quorum.min(next.by_quorum),
+            by_minimum: current.by_minimum.min(next.by_minimum),
+        })
     }
 }
 

@@ -116,7 +116,10 @@ impl ReadHandler<'_> {
                 }
                 OpPart::Whole => {
                     let lead = (offset - range.start.offset()) as usize;
-                    let data = trim(segments.data, lead, len as usize);
+                    let data = match len == range.bytes() {
+                        true => segments.data,
+                        false => trim(segments.data, lead, len as usize),
+                    };
                     self.responder().finish(id, Ok(Reply::Data(data)));
                     // A good copy exists, so repair the corrupt one. A read-modify-write needs no
                     // repair, because it rewrites the block.

@@ -113,6 +113,13 @@ impl Committer<'_> {
     }
 }
 
+impl MemberProgress {
+    fn note_commit_sent(&mut self, commit: Lsn, now_ms: u64) {
+        self.commit_sent = commit;
+        self.commit_due_ms = now_ms + COMMIT_NOTICE_AFTER.as_millis() as u64;
+    }
+}
+
 /// Sends the log to the members.
 pub(super) struct LogSender<'a> {
     pub(super) volume: &'a VolumeSettings,
@@ -129,12 +136,13 @@ impl LogSender<'_> {
     /// `true` if a new stream started, whose member may now serve stalled reads.
     #[must_use]
     pub(super) fn send(&mut self) -> bool {
-        for id in self.members.streaming().iter() {
+        let last = self.log.last();
+        for id in self.members.which(|m| m.next <= last && m.is(LinkState::Streaming)).iter() {
             while let Some(records) = self.next_batch(id) {
                 self.append_records(id, records);
             }
-            self.send_commit_notice(id);
         }
+        self.send_commit_notices();
         self.send_first_appends()
     }
 
@@ -142,22 +150,18 @@ impl LogSender<'_> {
     /// a local member (the notice is a function call), to a member that must apply records before
     /// it can accept more, while draining, after a snapshot record, and after a burst of writes
     /// has ended.
-    fn send_commit_notice(&mut self, id: MemberId) {
-        let (now, last) = (self.time.now, self.log.last());
-        let draining = self.state.name() == StateName::Draining;
-        let Some(member) = self.members.get_mut(id) else { return };
-        if !member.introduced || member.commit_sent >= self.log.commit() {
-            return;
-        }
-        let waited = match (now, member.commit_sent_at) {
-            (Some(now), Some(at)) => now.saturating_duration_since(at) >= COMMIT_NOTICE_AFTER,
-            _ => true,
-        };
-        let has_snapshot = member.commit_sent < self.log.last_snapshot();
-        if waited || draining || has_snapshot || member.is_local() || member.next <= last {
-            member.commit_sent = self.log.commit();
-            member.commit_sent_at = now;
-            self.out.push(EngineCommand::Commit { member: id, lsn: self.log.commit() });
+    fn send_commit_notices(&mut self) {
+        let (now_ms, commit) = (self.time.boot_ms, self.log.commit());
+        for member in self.members.iter_mut().filter(|member| member.commit_sent < commit) {
+            let is_due = member.is_local()
+                || now_ms >= member.commit_due_ms
+                || member.next <= self.log.last()
+                || member.commit_sent < self.log.last_snapshot()
+                || self.state.name() == StateName::Draining;
+            if is_due && member.introduced && member.is(LinkState::Streaming) {
+                member.note_commit_sent(commit, now_ms);
+                self.out.push(EngineCommand::Commit { member: member.id, lsn: commit });
+            }
         }
     }
 
@@ -175,8 +179,9 @@ impl LogSender<'_> {
                 RecordOp::Snapshot(_) => SNAPSHOT_RECORD_WEIGHT,
                 _ => payload_bytes(record),
             };
-            let counts = member.has_limit && Credits::of(&record.op).wal_bytes > 0;
-            let full = counts && spent.wal_bytes > member.limit.wal_bytes;
+            let full = spent.wal_bytes > member.limit.wal_bytes
+                && member.has_limit
+                && Credits::of(&record.op).wal_bytes > 0;
             if full || (bytes > APPEND_BYTES_MAX && !records.is_empty()) {
                 break;
             }
@@ -210,8 +215,7 @@ impl LogSender<'_> {
         let Some(member) = self.members.get_mut(id) else { return };
         let Some(prev_lsn) = member.next.prev() else { unreachable!("LSNs start at 1") };
         member.next = Lsn::new(member.next.get() + records.len() as u64);
-        member.commit_sent = self.log.commit();
-        member.commit_sent_at = self.time.now;
+        member.note_commit_sent(self.log.commit(), self.time.boot_ms);
         member.introduced = true;
         let append = Append {
             volume: self.volume.id,

@@ -7,6 +7,7 @@ use super::{
 };
 use super::{Members, qos::Throttle, queues::Queues, sessions::SessionQueues, stats::VolumeStats};
 use holdfast_types::BlockRange;
+use smallvec::SmallVec;
 use std::time::Instant;
 
 #[derive(Debug, Default)]
@@ -64,18 +65,24 @@ impl Requests {
     /// Returns whether no request is queued inside the engine, so that all in flight wait for
     /// members.
     pub(super) fn nothing_queued(&self) -> bool {
-        self.queues.are_empty()
+        self.queues.are_empty() && !self.has_unsequenced()
+    }
+
+    /// Returns whether a write may become ready, or is ready, without a new request or reservation.
+    pub(super) fn has_unsequenced(&self) -> bool {
+        !(self.queues.ready.is_empty()
             && self.conflicts.is_empty()
             && self.sessions.backlog_is_empty()
-            && self.repairs.is_empty()
+            && self.repairs.is_empty())
     }
 
     /// Freezes a write whose data is complete, and queues it for sequencing.
     pub(super) fn make_ready(&mut self, id: OpId) {
         let Some(write) = self.ops.write_mut(id) else { return };
         if let WriteBody::Filling(pieces) = &mut write.body {
-            write.body =
-                WriteBody::Data(pieces.drain(..).map(holdfast_io::BufMut::freeze).collect());
+            let mut frozen = SmallVec::with_capacity(pieces.len());
+            std::mem::take(pieces).into_iter().for_each(|piece| frozen.push(piece.freeze()));
+            write.body = WriteBody::Data(frozen);
         }
         write.stage = WriteStage::Ready;
         self.queues.ready.push_back(id);

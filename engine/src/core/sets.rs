@@ -103,9 +103,14 @@ impl ReplicaSet {
     pub(super) fn matches_target(&self, members: &Members, able: MemberSet) -> bool {
         let current = self.quorums.current();
         current == able
-            && able == members.which(|_| true)
+            && able.len() as usize == members.len()
             && current.len() <= u32::from(self.target.replicas)
             && self.target.leaving.is_empty()
+    }
+
+    /// Returns whether every member is a responsive voter, and no change is wanted or under way.
+    pub(super) fn is_steady(&self, members: &Members) -> bool {
+        !self.is_changing() && self.matches_target(members, members.responsive_members())
     }
 
     /// The number of members that must hold a write before it is acknowledged.
@@ -274,7 +279,7 @@ impl SetChanger<'_> {
                     return self.set.abandon_change();
                 }
             }
-            None if self.set.matches_target(self.members, self.members.responsive_members()) => {}
+            None if self.set.is_steady(self.members) => {}
             None => return self.begin_change(streaming),
         }
         VoteChange::Same

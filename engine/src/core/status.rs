@@ -177,9 +177,19 @@ impl EngineCore {
             && self.set.matches_target(&self.members, all)
     }
 
+    /// Returns whether anything that the engine holds may have yet to be sequenced or sent.
+    #[must_use]
+    pub fn awaits_credits(&self) -> bool {
+        let last = self.log.last();
+        self.requests.has_unsequenced()
+            || !self.snapshots.is_idle()
+            || self.members.iter().any(|member| member.next <= last)
+    }
+
     /// Returns whether only unencrypted reads are in flight and none is queued inside the engine.
     /// While that holds, reads and their replies need neither credits nor [`Self::flush`].
     #[must_use]
+    #[inline]
     pub fn only_reads(&self) -> bool {
         self.state.name() == StateName::Serving
             && self.log.all_is_committed()

@@ -67,6 +67,7 @@ impl LogWindow {
     /// # Panics
     ///
     /// Panics if `record` does not have the next LSN.
+    #[inline]
     pub(super) fn push(&mut self, record: Record) {
         assert_eq!(record.lsn, self.last().next(), "LSNs have no gaps");
         self.bytes += payload_bytes(&record);
@@ -86,6 +87,7 @@ impl LogWindow {
     }
 
     /// The records from `from` to `last`, both included.
+    #[inline]
     pub(super) fn between(&self, from: Lsn, last: Lsn) -> impl Iterator<Item = &Record> {
         self.from(from).take((last.get() - from.get() + 1) as usize).map(|(record, _)| record)
     }

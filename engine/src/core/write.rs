@@ -6,8 +6,8 @@
 
 use super::ops::{OpId, Write, WriteBody, WriteStage};
 use super::{
-    CommandBuffer, EncryptionState, Lifecycle, Log, MemberSet, Members, ReplicaSet, Requests,
-    VolumeSettings,
+    CommandBuffer, EncryptionState, Lifecycle, LinkState, Log, MemberSet, Members, ReplicaSet,
+    Requests, VolumeSettings,
 };
 use super::{space::ReserveRequest, split};
 use holdfast_io::Buf;
@@ -175,18 +175,25 @@ impl Sequencer<'_> {
             if !self.log.has_capacity_for(cost.wal_bytes) {
                 return SequenceOutcome::Stalled;
             }
-            let (streaming, spent) = (self.members.streaming(), self.log.window().spent());
-            let wal_space = self.members.which(|m| m.limit.less(spent).wal_bytes >= cost.wal_bytes);
-            if !self.set.acknowledges(streaming.and(wal_space)) {
-                return SequenceOutcome::Stalled;
-            }
+            let spent = self.log.window().spent();
+            let [streaming, wal_space, space, settled] = self.members.which_each(|m| {
+                let left = m.limit.less(spent);
+                [
+                    m.is(LinkState::Streaming),
+                    left.wal_bytes >= cost.wal_bytes,
+                    left.slots >= cost.slots,
+                    m.unreserved <= m.matched,
+                ]
+            });
             let (granted, denied) = match record.range.end() <= write.reserve.until {
                 true => (write.reserve.granted, write.reserve.denied),
                 false => (MemberSet::EMPTY, MemberSet::EMPTY),
             };
-            let space = self.members.which(|m| m.limit.less(spent).slots >= cost.slots);
             let space = space.union(granted);
             if !self.set.acknowledges(streaming.and(wal_space).and(space)) {
+                if !self.set.acknowledges(streaming.and(wal_space)) {
+                    return SequenceOutcome::Stalled;
+                }
                 let short = streaming.and(self.set.quorums().voters()).without(space);
                 if short.without(denied).is_empty() && self.set.acknowledges(streaming.and(space)) {
                     // A quorum has free slots, but some of its members lack WAL space, which frees
@@ -208,7 +215,7 @@ impl Sequencer<'_> {
             // A member may still refuse an earlier record for which it promised no slots, and then
             // cannot accept this one either. If the quorum depends on such a member, wait until it
             // has acknowledged that record.
-            let certain = space.and(self.members.which(|m| m.unreserved <= m.matched));
+            let certain = space.and(settled);
             if certain != space && cost.slots > 0 && !self.set.acknowledges(streaming.and(certain))
             {
                 return SequenceOutcome::Stalled;

@@ -157,9 +157,9 @@ impl Drop for DiskBackend {
 pub(super) struct DiskBackends(Vec<Option<DiskBackend>>);
 
 impl DiskBackends {
-    /// Returns whether completed reads are waiting for a turn.
-    pub(super) fn has_deferred_reads(&self) -> bool {
-        self.iter().any(|(_, device)| !device.ended.is_empty())
+    /// Returns whether a disk needs a turn for which it will not wake the driver.
+    pub(super) fn want_turn(&self) -> bool {
+        self.iter().any(|(_, device)| !device.ended.is_empty() || device.disk.wants_poll())
     }
 
     pub(super) fn in_flight(&self) -> usize {

@@ -159,6 +159,7 @@ impl ShardState {
         let inner = self.clone();
         spawn_local(async move { inner.alarm.run(&inner.run_queue).await });
         let mut busy_poll = BusyPoll::new(Duration::from_micros(self.poll_us), Instant::now());
+        let mut disks_want_turn = false;
         loop {
             let sleeps = !self.run_queue.is_awake();
             poll_fn(|cx| self.run_queue.poll_awake(cx)).await;
@@ -172,8 +173,13 @@ impl ShardState {
             }
             // Let the connection tasks send their replies.
             yield_to_tasks().await;
-            if self.devices.borrow().has_deferred_reads() {
-                poll_sockets().await;
+            let wanted_before =
+                std::mem::replace(&mut disks_want_turn, self.devices.borrow().want_turn());
+            if disks_want_turn {
+                // A lone operation continues at once, but the sockets never miss two turns.
+                if wanted_before || self.devices.borrow().in_flight() != 1 {
+                    poll_sockets().await;
+                }
                 self.run_queue.wake();
             } else if self.may_benefit_from_polling() {
                 self.poll_until_due(&mut busy_poll).await;
@@ -217,12 +223,12 @@ impl ShardState {
         }
     }
 
-    /// Passes disk completions to the core. Returns whether there were any.
+    /// Passes disk completions to the core. Returns whether a turn is due.
     fn take_completions(&self, now: Instant) -> bool {
         let (mut done, mut any) = (self.done.borrow_mut(), false);
         for (disk_index, device) in self.devices.borrow_mut().iter_mut() {
             device.poll(now, &mut done);
-            any |= !done.is_empty();
+            any |= !done.is_empty() || device.disk.wants_poll();
             self.core.borrow_mut().complete(disk_index, &mut done);
         }
         any

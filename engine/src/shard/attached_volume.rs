@@ -60,6 +60,9 @@ pub(super) struct AttachedVolume {
     pub(super) request_queue: Rc<RequestQueue>,
     pub(super) engine: EngineCore,
     epoch: Epoch,
+    /// The [version](LeaseHolder::version) of the leases that the engine has, or `None` if it may
+    /// have gained a member since.
+    lease_version: Option<u64>,
     /// The members, indexed by [`MemberId`].
     pub(super) members: Vec<AttachedVolumeMember>,
     /// The generation of the latest replica list that the shard has received.
@@ -138,6 +141,7 @@ impl AttachedVolume {
         Ok(Self {
             request_queue: Rc::new(request_queue),
             engine,
+            lease_version: None,
             epoch: attach.epoch,
             members: members
                 .into_iter()
@@ -229,7 +233,7 @@ impl AttachedVolume {
                 let held = disk_store.credits_of(self.request_queue.volume());
                 let slots = held.slots.saturating_sub(server.slots_lent(disk_store.disk_id()));
                 let (as_of, credits) = (self.engine.last_lsn(), Credits { slots, ..held });
-                self.engine.handle(EngineEvent::Credits { member, as_of, credits });
+                self.engine.set_credits(member, as_of, credits);
             }
         }
     }
@@ -295,19 +299,26 @@ impl AttachedVolume {
 
     /// Passes the current lease expiry times to the engine. Call it before running the engine or
     /// reading its status.
+    #[inline]
     pub(super) fn update_leases(&mut self, leases: &LeaseHolder) {
+        if self.lease_version.replace(leases.version()) == Some(leases.version()) {
+            return;
+        }
         for (id, member) in (0..).map(MemberId).zip(&self.members) {
             if !matches!(member.route, Route::Here(_) | Route::Gone) {
                 let until_ms = leases.until_ms(member.spec.node);
-                self.engine.handle(EngineEvent::Lease { member: id, until_ms });
+                self.engine.set_lease(id, until_ms);
             }
         }
     }
 
     /// Passes the queued events to the engine.
     pub(super) fn deliver_queued_events(&mut self, observer: &mut impl ShardObserver) {
-        let Self { request_queue, engine, .. } = self;
+        let Self { request_queue, engine, lease_version, .. } = self;
         request_queue.drain_events(|event| {
+            if matches!(event, EngineEvent::MembershipUpdate(_) | EngineEvent::MemberUp { .. }) {
+                *lease_version = None;
+            }
             observer.on_engine_event(engine, &event);
             engine.handle(event);
         });

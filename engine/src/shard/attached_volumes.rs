@@ -83,6 +83,7 @@ impl AttachedVolumes {
     }
 
     /// Returns a volume whose engine is about to run, and counts it as active.
+    #[inline]
     pub(super) fn activate(&mut self, no: AttachedVolumeNo) -> Option<&mut AttachedVolume> {
         let attached_volume = self.by_no.get_mut(&no)?;
         if attached_volume.is_idle.take() {

@@ -1,7 +1,7 @@
 //! Routes the connections of the replica server: streams from remote engines, and catch-up
 //! connections in both directions. The server holds the protocol logic.
 
-use super::{ShardCore, ShardIo, TurnTime};
+use super::{ShardCore, ShardIo, TurnTime, turn::PendingWork};
 use crate::core::EngineEvent;
 use holdfast_replica::{ConnId, PullId, ServerOutput};
 use holdfast_types::{DiskId, IdMap, NodeId, ReplicaId, VolumeId};
@@ -99,13 +99,20 @@ impl ShardCore {
         self.run_queue.wake();
     }
 
-    /// Passes the queued input to the server. Returns whether there was any.
-    pub(super) fn take_arrivals(&mut self, now: TurnTime, io: &mut impl ShardIo) -> bool {
-        let any = !self.inbound.arrivals.is_empty();
+    /// Passes the queued input to the server.
+    pub(super) fn take_arrivals(&mut self, now: TurnTime, io: &mut impl ShardIo) -> PendingWork {
+        let mut work = PendingWork::Nothing;
         while let Some(arrival) = self.inbound.arrivals.pop_front() {
+            work |= match &arrival {
+                ServerInput::Message(
+                    _,
+                    ToReplica::Append(_) | ToReplica::Commit(_) | ToReplica::Read { .. },
+                ) => PendingWork::Writes,
+                _ => PendingWork::More,
+            };
             self.take_arrival(arrival, now.boot_ms, io);
         }
-        any
+        work
     }
 
     fn take_arrival(&mut self, arrival: ServerInput, now_ms: u64, io: &mut impl ShardIo) {
@@ -139,11 +146,11 @@ impl ShardCore {
         }
     }
 
-    /// Executes the server's output. Returns whether there was any.
-    pub(super) fn handle_server_output(&mut self, io: &mut impl ShardIo) -> bool {
+    /// Executes the server's output.
+    pub(super) fn handle_server_output(&mut self, io: &mut impl ShardIo) -> PendingWork {
         let mut outputs = std::mem::take(&mut self.buffers.outputs);
         self.server.take(&mut outputs);
-        let any = !outputs.is_empty();
+        let only_sends = outputs.iter().all(|output| matches!(output, ServerOutput::Send(..)));
         for output in outputs.drain(..) {
             match output {
                 ServerOutput::EngineFenced { volume, promised } => {
@@ -173,6 +180,6 @@ impl ShardCore {
             }
         }
         self.buffers.outputs = outputs;
-        any
+        if only_sends { PendingWork::Writes } else { PendingWork::More }
     }
 }

@@ -134,6 +134,7 @@ impl RequestQueue {
     }
 
     /// Queues an event for the engine and schedules the volume.
+    #[inline]
     pub(super) fn queue_event(&self, event: EngineEvent) {
         // With no writes in flight, a flush changes nothing and can take the read fast path.
         self.schedule_for(match &event {
@@ -142,6 +143,7 @@ impl RequestQueue {
                 ..
             }
             | EngineEvent::ReadDone { result: Ok(_), .. } => PendingWork::Reads,
+            EngineEvent::Ack { .. } => PendingWork::Writes,
             _ => PendingWork::More,
         });
         self.inbox.borrow_mut().push_back(event);
@@ -152,6 +154,7 @@ impl RequestQueue {
         self.schedule_for(PendingWork::More);
     }
 
+    #[inline]
     fn schedule_for(&self, what: PendingWork) {
         if self.scheduled.replace(self.scheduled.get().max(what)) == PendingWork::Nothing {
             self.run_queue.add(self.attached_volume);

@@ -17,6 +17,8 @@ pub struct AttachedVolumeNo(pub u16);
 pub struct RunQueue {
     attached_volumes: RefCell<VecDeque<AttachedVolumeNo>>,
     awake: Cell<bool>,
+    /// A turn is running, and will take every volume that is queued before it ends.
+    pub(super) in_turn: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -47,10 +49,13 @@ impl RunQueue {
     /// Queues a volume. The caller must ensure that it is not queued already.
     pub(super) fn add(&self, attached_volume: AttachedVolumeNo) {
         self.attached_volumes.borrow_mut().push_back(attached_volume);
-        self.wake();
+        if !self.in_turn.get() {
+            self.wake();
+        }
     }
 
     /// Dequeues the next volume.
+    #[inline]
     pub(super) fn next(&self) -> Option<AttachedVolumeNo> {
         self.attached_volumes.borrow_mut().pop_front()
     }

@@ -29,12 +29,15 @@ impl ShardCore {
 
     /// Schedules the engines whose deadline has passed. Returns whether a disk store has paced work
     /// that is due.
+    #[inline]
     pub(super) fn fire_timers(&mut self, now: TurnTime) -> bool {
-        self.timers.0.retain(|(no, at)| {
-            let due = self.attached_volumes.get(*no).filter(|_| *at <= now.instant);
-            due.inspect(|volume| volume.request_queue.schedule());
-            *at > now.instant
-        });
+        if !self.timers.0.is_empty() {
+            self.timers.0.retain(|(no, at)| {
+                let due = self.attached_volumes.get(*no).filter(|_| *at <= now.instant);
+                due.inspect(|volume| volume.request_queue.schedule());
+                *at > now.instant
+            });
+        }
         let disks = self.disks.iter_mut();
         disks.fold(false, |any, (_, disk_store)| disk_store.pace_background(now.boot_ms) | any)
     }

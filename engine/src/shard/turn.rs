@@ -20,8 +20,8 @@
 //!   engine, the local engine learns of it before it can serve another read.
 //! - **Disk I/O comes last,** so that each iteration needs one WAL operation and one system call
 //!   per disk. Streams send first because a commit waits for a remote node, which takes longer.
-//! - **Reads take a fast path.** While there are only reads, engines and disk stores skip all other
-//!   work. The periodic tick starts time-driven work, as it does on an idle shard.
+//! - **A turn visits only what its input can have affected** ([`PendingWork`]). The periodic tick
+//!   starts time-driven work, as it does on an idle shard.
 //!
 //! A turn never blocks. Client tasks collect their completions after it ends.
 
@@ -29,7 +29,7 @@ use super::{
     AttachedVolumeNo, DiskIndex, ShardCore, ShardIo, TurnTime, attached_volume::Route,
     commands::member_of,
 };
-use crate::core::{EngineCommand, EngineEvent, StateName, StopReason};
+use crate::core::{EngineCommand, StateName, StopReason};
 use holdfast_io::Completion;
 use holdfast_replica as replica;
 
@@ -49,18 +49,37 @@ pub enum TurnEnd {
     IterationLimit,
 }
 
-/// The kind of work that is pending: none, only reads, or anything else.
+/// The kind of work that is pending. Each kind includes those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PendingWork {
     #[default]
     Nothing,
+    /// Local reads have started or completed.
     Reads,
+    /// Records were appended, became durable or were committed.
+    Writes,
+    /// Anything may have changed.
     More,
 }
 
 impl PendingWork {
-    fn by(is_read: bool) -> Self {
-        if is_read { Self::Reads } else { Self::More }
+    #[inline]
+    fn after_completion(completion: &Completion) -> Self {
+        match completion {
+            _ if replica::DiskStore::ends_read(completion) => Self::Reads,
+            _ if replica::DiskStore::ends_frame(completion) => Self::Writes,
+            _ => Self::More,
+        }
+    }
+
+    #[inline]
+    fn after_command(command: &EngineCommand) -> Self {
+        match command {
+            EngineCommand::Reply { .. } => Self::Nothing,
+            EngineCommand::Read { .. } => Self::Reads,
+            EngineCommand::Append { .. } | EngineCommand::Commit { .. } => Self::Writes,
+            _ => Self::More,
+        }
     }
 
     fn more_if(any: bool) -> Self {
@@ -69,17 +88,23 @@ impl PendingWork {
 }
 
 impl std::ops::BitOrAssign for PendingWork {
+    #[inline]
     fn bitor_assign(&mut self, other: Self) {
-        *self = other.max(*self);
+        if other as u8 > *self as u8 {
+            *self = other;
+        }
     }
 }
 
 impl ShardCore {
     /// Passes a disk's completions to its disk store, draining `done`. Call it before a turn.
     pub fn complete(&mut self, disk_index: DiskIndex, done: &mut Vec<Completion>) {
+        if done.is_empty() {
+            return;
+        }
         let mut disk_store = self.disks.get_mut(disk_index);
         for completion in done.drain(..) {
-            self.touched |= PendingWork::by(replica::DiskStore::ends_read(&completion));
+            self.touched |= PendingWork::after_completion(&completion);
             if let Some(disk_store) = &mut disk_store {
                 disk_store.complete(completion);
             }
@@ -88,12 +113,21 @@ impl ShardCore {
 
     /// Processes all pending input until no work remains, performing I/O through `io`.
     pub fn turn(&mut self, now: TurnTime, io: &mut impl ShardIo) -> TurnEnd {
+        self.run_queue.in_turn.set(true);
+        let end = self.run_until_quiet(now, io);
+        self.run_queue.in_turn.set(false);
+        end
+    }
+
+    fn run_until_quiet(&mut self, now: TurnTime, io: &mut impl ShardIo) -> TurnEnd {
         let mut work = std::mem::take(&mut self.touched);
         work |= PendingWork::more_if(self.fire_timers(now));
-        work |= PendingWork::more_if(self.take_arrivals(now, io));
+        work |= self.take_arrivals(now, io);
         for _ in 0..ITERATIONS_MAX {
             work |= self.route_disk_store_events(now, io);
-            work |= PendingWork::more_if(self.handle_server_output(io));
+            if self.server.has_output() {
+                work |= self.handle_server_output(io);
+            }
             while let Some(attached_volume) = self.run_queue.next() {
                 work |= self.run_engine(attached_volume, now, io);
             }
@@ -106,10 +140,10 @@ impl ShardCore {
             io.flush_streams();
             let queue = &mut self.buffers.queue;
             for (disk_index, disk_store) in self.disks.iter_mut() {
-                if round == PendingWork::Reads {
-                    disk_store.flush_reads(queue);
-                } else {
-                    disk_store.flush(queue);
+                match round {
+                    PendingWork::Nothing | PendingWork::Reads => disk_store.flush_reads(queue),
+                    PendingWork::Writes => disk_store.flush_writes(queue),
+                    PendingWork::More => disk_store.flush(queue),
                 }
                 if !queue.is_empty() {
                     io.submit(disk_index, queue);
@@ -124,18 +158,18 @@ impl ShardCore {
     fn route_disk_store_events(&mut self, now: TurnTime, io: &mut impl ShardIo) -> PendingWork {
         let (mut work, mut changed) = (PendingWork::Nothing, false);
         let events = &mut self.buffers.events;
-        for (disk_index, disk_store) in self.disks.iter_mut() {
+        for (disk_index, disk_store) in self.disks.iter_mut().filter(|(_, it)| it.has_events()) {
             disk_store.drain_events(events);
             for event in events.drain(..) {
                 io.on_disk_store_event(disk_index, disk_store, &event);
                 changed |= matches!(event, replica::Event::VolumeChanged { .. });
+                work |= match event {
+                    replica::Event::Read { result: Ok(_), .. } => PendingWork::Reads,
+                    replica::Event::Ack(_) => PendingWork::Writes,
+                    _ => PendingWork::More,
+                };
                 // The server takes the events for remote engines and returns those for local ones.
-                let here = self.server.event(event, disk_store, now.boot_ms);
-                work |= PendingWork::by(matches!(
-                    here,
-                    Some(replica::Event::Read { result: Ok(_), .. })
-                ));
-                if let Some(event) = here {
+                if let Some(event) = self.server.event(event, disk_store, now.boot_ms) {
                     let granter = (&self.server, self.node);
                     self.attached_volumes
                         .route_disk_store_event(disk_index, event, granter, now, io);
@@ -159,10 +193,11 @@ impl ShardCore {
         let Some(attached_volume) = attached_volumes.activate(attached_volume) else {
             return PendingWork::Nothing;
         };
-        let fast_path = attached_volume.request_queue.mark_unscheduled() == PendingWork::Reads
-            && attached_volume.engine.only_reads();
-        attached_volume.engine.handle(EngineEvent::Tick { now: now.instant, boot_ms: now.boot_ms });
-        if !fast_path {
+        let scheduled = attached_volume.request_queue.mark_unscheduled();
+        let fast_path = scheduled == PendingWork::Reads && attached_volume.engine.only_reads();
+        attached_volume.engine.tick(now.instant, now.boot_ms);
+        // A new write schedules `More`.
+        if scheduled == PendingWork::More || !fast_path && attached_volume.engine.awaits_credits() {
             attached_volume.update_credits(disks, server);
         }
         attached_volume.update_leases(leases);
@@ -184,11 +219,9 @@ impl ShardCore {
             // next engine may succeed.
             attached_volume.request_queue.close_sessions();
         }
-        let is_of_read = |it: &EngineCommand| {
-            matches!(it, EngineCommand::Read { .. } | EngineCommand::Reply { .. })
-        };
-        let work = PendingWork::by(fast_path && commands.iter().all(is_of_read));
+        let mut work = PendingWork::Nothing;
         for command in commands.drain(..) {
+            work |= PendingWork::after_command(&command);
             let Some(member) = member_of(&command) else {
                 attached_volume.execute_non_member(command, io);
                 continue;

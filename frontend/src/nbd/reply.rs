@@ -184,35 +184,35 @@ impl Encoder {
     /// A chunk's header: "Structured reply chunk message" or its extended form.
     fn chunk(&self, echo: Echo, kind: u16, last: bool, len: u64) -> Bytes {
         let flags = if last { chunk::FLAG_DONE } else { 0 };
-        let mut bytes = Bytes::new();
+        let (flags, kind) = (&flags.to_be_bytes(), &kind.to_be_bytes());
+        let (cookie, offset) = (&echo.cookie.to_be_bytes(), &echo.offset.to_be_bytes());
         match self.mode {
             Mode::Structured => {
-                bytes.extend_from_slice(&STRUCTURED_REPLY_MAGIC.to_be_bytes());
-                bytes.extend_from_slice(&flags.to_be_bytes());
-                bytes.extend_from_slice(&kind.to_be_bytes());
-                bytes.extend_from_slice(&echo.cookie.to_be_bytes());
-                bytes.extend_from_slice(&(len as u32).to_be_bytes());
+                let magic = &STRUCTURED_REPLY_MAGIC.to_be_bytes();
+                header([magic, flags, kind, cookie, &(len as u32).to_be_bytes()])
             }
             Mode::Extended => {
-                bytes.extend_from_slice(&EXTENDED_REPLY_MAGIC.to_be_bytes());
-                bytes.extend_from_slice(&flags.to_be_bytes());
-                bytes.extend_from_slice(&kind.to_be_bytes());
-                bytes.extend_from_slice(&echo.cookie.to_be_bytes());
-                bytes.extend_from_slice(&echo.offset.to_be_bytes());
-                bytes.extend_from_slice(&len.to_be_bytes());
+                let magic = &EXTENDED_REPLY_MAGIC.to_be_bytes();
+                header([magic, flags, kind, cookie, offset, &len.to_be_bytes()])
             }
             Mode::Simple => unreachable!("simple replies have no chunks"),
         }
-        bytes
     }
 }
 
 fn simple(error: u32, echo: Echo) -> Bytes {
-    let mut bytes = Bytes::new();
-    bytes.extend_from_slice(&SIMPLE_REPLY_MAGIC.to_be_bytes());
-    bytes.extend_from_slice(&error.to_be_bytes());
-    bytes.extend_from_slice(&echo.cookie.to_be_bytes());
-    bytes
+    header([&SIMPLE_REPLY_MAGIC.to_be_bytes(), &error.to_be_bytes(), &echo.cookie.to_be_bytes()])
+}
+
+/// Concatenates the fields of a header.
+#[inline]
+fn header<const N: usize>(fields: [&[u8]; N]) -> Bytes {
+    let (mut bytes, mut len) = ([0; _], 0);
+    for field in fields {
+        bytes[len..][..field.len()].copy_from_slice(field);
+        len += field.len();
+    }
+    Bytes::from_buf_and_len(bytes, len)
 }
 
 /// Merges adjacent extents of the same state, drops empty ones, and truncates at `limit` bytes.

@@ -292,9 +292,11 @@ impl Transmission {
         let mut any = false;
         self.full = false;
         while self.leaving.is_none() && !self.paused {
-            match self.take_payload(now) {
-                PayloadProgress::Missing => break,
-                PayloadProgress::On { submitted } => any |= submitted,
+            if !matches!(self.partial, PartialRequest::None) {
+                match self.take_payload(now) {
+                    PayloadProgress::Missing => break,
+                    PayloadProgress::On { submitted } => any |= submitted,
+                }
             }
             if self.suspending {
                 self.full = true;

@@ -204,6 +204,7 @@ impl EntryMeta {
     }
 
     /// Encodes the metadata into `out`, replacing its contents.
+    #[inline]
     pub(super) fn encode<'a>(&self, out: &'a mut Vec<u8>) -> &'a [u8] {
         let kind = match &self.body {
             EntryBody::Record { op: MetaOp::Write { .. }, .. } => KIND_WRITE,
@@ -230,9 +231,8 @@ impl EntryMeta {
         let number = |out: &mut Vec<u8>, n: u64| out.extend_from_slice(&n.to_le_bytes());
         match &self.body {
             EntryBody::Record { lsn, epoch, committed, op } => {
-                number(out, lsn.get());
-                number(out, epoch.get());
-                number(out, committed.get());
+                let numbers = [lsn.get(), epoch.get(), committed.get()];
+                out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
                 match op {
                     MetaOp::Write { range } | MetaOp::Discard { range } => {
                         number(out, range.start.get());

@@ -81,6 +81,8 @@ pub struct DiskStore {
     clock: TickClock,
     health: DiskStoreHealth,
     out: OutputQueues,
+    /// The [backlog](state::cache::UnappliedTotals::backlog) at the last [`Self::flush`].
+    reviewed_backlog: u64,
 }
 
 impl DiskStore {
@@ -355,6 +357,13 @@ impl DiskStore {
         }
     }
 
+    /// Whether [`Self::drain_events`] may yield anything.
+    #[must_use]
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        self.out.has_events() || self.replicas.has_due_acks()
+    }
+
     /// Moves the events since the last call into `into`, in order.
     pub fn drain_events(&mut self, into: &mut Vec<Event>) {
         self.replicas.emit_acks(&mut self.out);
@@ -412,6 +421,7 @@ impl DiskStore {
     /// Whether the apply pass can make progress without waiting for I/O. If so, the shard should
     /// run another turn as soon as other work has had its own.
     #[must_use]
+    #[inline]
     pub fn wants_turn(&self) -> bool {
         self.pace().wants_turn()
     }

@@ -17,6 +17,10 @@ use crate::store::{self, LeafNo, MapId, StoreEvent};
 use holdfast_io::{Completion, DiskError, IoQueue, OpResult};
 use holdfast_wal::EntryId;
 
+/// The growth of the backlog after which the thresholds of background work are checked again. It
+/// corresponds to 16 small writes.
+const REVIEW_BACKLOG_BYTES: u64 = 256 << 10;
+
 impl DiskStore {
     /// Handles a completed disk operation.
     pub fn complete(&mut self, mut completion: Completion) {
@@ -43,8 +47,16 @@ impl DiskStore {
 
     /// Whether `completion` is a successful disk read for [`Self::read`].
     #[must_use]
+    #[inline]
     pub fn ends_read(completion: &Completion) -> bool {
         is_for(IoPurpose::Read, completion.token) && completion.result.is_ok()
+    }
+
+    /// Whether `completion` is a successful write of the WAL.
+    #[must_use]
+    #[inline]
+    pub fn ends_frame(completion: &Completion) -> bool {
+        holdfast_wal::Wal::owns(completion.token) && completion.result.is_ok()
     }
 
     /// Ends a turn: batches the appended records into frames and queues every disk operation that
@@ -63,19 +75,59 @@ impl DiskStore {
         self.turn_snapshots();
         self.awaiter().turn_applied();
         self.peers.jumps.reject_impossible(&self.replicas, &self.health, &mut self.out);
-        self.replicas.trim_cache();
+        self.replicas.trim_cache(&self.out.pool);
         self.flush_journal(queue);
         self.storage.flush(queue);
         self.out.flush(queue);
         self.flush_held(queue);
-        let credits = self.creditor().credits_now();
-        self.storage.space.compare_credits(credits, &mut self.out);
+        self.review_credits();
+        self.reviewed_backlog = self.replicas.totals().backlog();
+    }
+
+    /// A cheaper [`Self::flush`] for turns with only appends, commits, reads and completed frames.
+    /// It leaves the start of background work to a later turn, at the latest that of the next tick.
+    pub fn flush_writes(&mut self, queue: &mut IoQueue) {
+        if self.journal.wal_queue.has_outgoing() {
+            self.logger().empty_outbox();
+        }
+        if self.replicas.totals().backlog() >= self.reviewed_backlog + REVIEW_BACKLOG_BYTES
+            || self.is_log_awaited()
+        {
+            return self.flush(queue);
+        }
+        self.flush_journal(queue);
+        self.flush_reads(queue);
+        if self.storage.space.lacks_credits() {
+            self.review_credits();
+        }
     }
 
     /// A cheaper [`Self::flush`] for turns in which only reads started or completed.
     pub fn flush_reads(&mut self, queue: &mut IoQueue) {
-        self.storage.store.flush(queue);
+        if !self.snapshots.is_empty() {
+            return self.flush(queue);
+        }
+        self.storage.store.flush_reads(queue);
         self.out.flush(queue);
+    }
+
+    /// Whether any background work may proceed when a record is logged, durable or committed.
+    fn is_log_awaited(&self) -> bool {
+        !self.apply_pass.is_idle()
+            || self.apply_pass.is_draining()
+            || self.journal.wal_queue.is_blocked()
+            || self.log_migration.is_leaving()
+            || self.storage.is_space_wanted()
+            || self.replicas.has_snapshot_ops()
+            || !self.snapshots.is_empty()
+            || self.peers.is_fetching()
+            || !self.peers.awaited.is_empty()
+            || self.health.full.holds()
+    }
+
+    fn review_credits(&mut self) {
+        let credits = self.creditor().credits_now();
+        self.storage.space.compare_credits(credits, &mut self.out);
     }
 
     /// Advances the clock. Call this a few times per second. After an idle period, the store
@@ -221,7 +273,6 @@ impl DiskStore {
         let yields = self.pace().holds_frames();
         self.journal.wal.set_yielding(yields);
         self.journal.wal_queue.flush(&mut self.journal.wal, &mut self.replicas, queue);
-        self.durable_advanced();
         self.journal.fresh.start(Some(self.journal.wal_queue.framed_upto()), &mut self.out);
     }
 

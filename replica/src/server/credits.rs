@@ -195,8 +195,11 @@ impl ReplicaServer {
         now_ms: u64,
         always: bool,
     ) {
+        if !always && self.stream(conn).is_some_and(|it| !it.balance.may_update(now_ms)) {
+            return;
+        }
         self.send_credits_if(conn, disk_store, now_ms, |balance, now| {
-            always || balance.is_outdated(now, now_ms)
+            always || balance.is_outdated(now)
         });
     }
 
@@ -262,13 +265,17 @@ impl StreamCredits {
     }
 
     /// Whether `now` differs enough from the balance to justify an update.
-    fn is_outdated(&self, now: Credits, now_ms: u64) -> bool {
+    fn is_outdated(&self, now: Credits) -> bool {
         let differ = |now: u64, left: u64, advertised: u64| now.abs_diff(left) > advertised / 4;
-        let differs = differ(now.wal_bytes, self.left.wal_bytes, self.advertised.wal_bytes)
-            || differ(now.slots, self.left.slots, self.advertised.slots);
+        differ(now.wal_bytes, self.left.wal_bytes, self.advertised.wal_bytes)
+            || differ(now.slots, self.left.slots, self.advertised.slots)
+    }
+
+    /// Whether the rate limit allows an update. It does not apply to a balance that is half spent.
+    fn may_update(&self, now_ms: u64) -> bool {
         let short = self.left.wal_bytes < self.advertised.wal_bytes / 2
             || self.left.slots < self.advertised.slots / 2;
         let is_due = self.sent_ms.is_none_or(|sent_ms| now_ms >= sent_ms + CREDITS_EVERY_MS);
-        differs && (short || is_due)
+        short || is_due
     }
 }

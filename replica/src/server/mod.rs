@@ -238,6 +238,13 @@ impl ReplicaServer {
         self.tick_pulls(now_ms);
     }
 
+    /// Whether [`Self::take`] would yield anything.
+    #[must_use]
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        !self.out.is_empty() || !self.fenced.is_empty()
+    }
+
     /// Appends the pending outputs to `into`, in the order in which they must be executed.
     pub fn take(&mut self, into: &mut Vec<ServerOutput>) {
         into.append(&mut self.fenced);

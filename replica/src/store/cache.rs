@@ -6,7 +6,7 @@ use super::{
     page::{BODY_BYTES, HEADER_BYTES, PAGE_BYTES},
 };
 use holdfast_types::IdMap;
-use std::ops::Range;
+use std::{cell::Cell, ops::Range};
 
 /// Identifies a leaf by the volume's catalogue index and the leaf's number in its map.
 pub(super) type LeafKey = (u32, u64);
@@ -42,6 +42,8 @@ impl CachedLeaf {
 pub(super) struct LeafCache {
     frames: Vec<CachedLeaf>,
     by_key: IdMap<LeafKey, u32>,
+    /// The entry of `by_key` that was found last. Applying a slot looks it up several times.
+    recent: Cell<Option<(LeafKey, u32)>>,
     unused: Vec<u32>,
     hand: usize,
     limit: usize,
@@ -70,7 +72,22 @@ impl LeafCache {
     }
 
     pub(super) fn contains(&self, key: LeafKey) -> bool {
-        self.by_key.contains_key(&key)
+        self.frame_of(key).is_some()
+    }
+
+    #[inline]
+    fn frame_of(&self, key: LeafKey) -> Option<usize> {
+        match self.recent.get() {
+            Some((recent, at)) if recent == key => Some(at as usize),
+            _ => self.find(key),
+        }
+    }
+
+    #[inline(never)]
+    fn find(&self, key: LeafKey) -> Option<usize> {
+        let at = *self.by_key.get(&key)?;
+        self.recent.set(Some((key, at)));
+        Some(at as usize)
     }
 
     /// Returns a leaf and marks it as accessed.
@@ -80,7 +97,8 @@ impl LeafCache {
 
     /// Marks a leaf dirty, and returns it with a flag that is set if it was clean.
     pub(super) fn get_mut(&mut self, key: LeafKey) -> Option<(&mut [u8], bool)> {
-        let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
+        let at = self.frame_of(key)?;
+        let frame = &mut self.frames[at];
         (frame.fresh_in, frame.referenced) = (0, true);
         let was_clean = std::mem::replace(&mut frame.changed_in, self.interval) != self.interval;
         if was_clean {
@@ -111,7 +129,8 @@ impl LeafCache {
     }
 
     fn access(&mut self, key: LeafKey) -> Option<&mut CachedLeaf> {
-        let frame = &mut self.frames[*self.by_key.get(&key)? as usize];
+        let at = self.frame_of(key)?;
+        let frame = &mut self.frames[at];
         frame.fresh_in = 0;
         frame.referenced = true;
         Some(frame)
@@ -123,13 +142,13 @@ impl LeafCache {
     }
 
     pub(super) fn pin(&mut self, key: LeafKey) {
-        let Some(at) = self.by_key.get(&key) else { unreachable!("pin of a leaf not in memory") };
-        self.frames[*at as usize].pins += 1;
+        let Some(at) = self.frame_of(key) else { unreachable!("pin of a leaf not in memory") };
+        self.frames[at].pins += 1;
     }
 
     pub(super) fn unpin(&mut self, key: LeafKey) {
-        let Some(at) = self.by_key.get(&key) else { unreachable!("unpin of a leaf not in memory") };
-        let pins = &mut self.frames[*at as usize].pins;
+        let Some(at) = self.frame_of(key) else { unreachable!("unpin of a leaf not in memory") };
+        let pins = &mut self.frames[at].pins;
         assert!(*pins > 0, "unpin without pin");
         *pins -= 1;
     }
@@ -170,6 +189,7 @@ impl LeafCache {
     pub(super) fn remove(&mut self, key: LeafKey) {
         let Some(at) = self.by_key.remove(&key) else { return };
         let frame = &mut self.frames[at as usize];
+        self.recent.take();
         frame.live = false;
         self.annexes -= frame.annexes();
         if frame.changed_in == self.interval {

@@ -13,6 +13,7 @@ use super::{
 };
 use holdfast_io::DiskError;
 use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
+use std::cell::Cell;
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
 /// The maximum number of maps on a disk. It is more than twice a cluster's limit on snapshots.
@@ -147,6 +148,8 @@ pub(super) struct Volumes {
     unused: BTreeSet<u32>,
     /// The indexes of the replicas that are not being removed.
     by_id: IdMap<VolumeId, u32>,
+    /// The entry of `by_id` that was found last. One request looks it up several times.
+    recent: Cell<Option<(VolumeId, u32)>>,
     /// The indexes of the staging heads, and of the frozen maps that may be read or forked.
     by_name: IdMap<MapId, u32>,
     /// All frozen maps, by volume and LSN.
@@ -164,6 +167,7 @@ impl Volumes {
             entries: Vec::new(),
             unused: BTreeSet::new(),
             by_id: IdMap::default(),
+            recent: Cell::default(),
             by_name: IdMap::default(),
             frozen: BTreeSet::new(),
             dirty: SortedSet::default(),
@@ -172,9 +176,22 @@ impl Volumes {
         }
     }
 
+    #[inline]
     pub(super) fn index(&self, map: impl Into<MapId>) -> Option<u32> {
-        match map.into() {
-            MapId::Head(volume) => self.by_id.get(&volume).copied(),
+        match (map.into(), self.recent.get()) {
+            (MapId::Head(volume), Some((recent, index))) if volume == recent => Some(index),
+            (map, _) => self.find(map),
+        }
+    }
+
+    #[inline(never)]
+    fn find(&self, map: MapId) -> Option<u32> {
+        match map {
+            MapId::Head(volume) => {
+                let index = *self.by_id.get(&volume)?;
+                self.recent.set(Some((volume, index)));
+                Some(index)
+            }
             other => self.by_name.get(&other).copied(),
         }
     }
@@ -309,7 +326,10 @@ impl Volumes {
         match map.frozen.as_deref().map(|frozen| (frozen.retention, frozen.cursor)) {
             None if map.removing => {}
             None if map.staging => drop(self.by_name.insert(name, index)),
-            None => drop(self.by_id.insert(volume, index)),
+            None => {
+                self.recent.take();
+                self.by_id.insert(volume, index);
+            }
             Some((retention, cursor)) => {
                 self.frozen.insert((volume, lsn, index));
                 if cursor.is_none()
@@ -326,7 +346,10 @@ impl Volumes {
         let Some(name) = self.get(index).map(StoredReplica::name) else { return };
         match name {
             _ if self.index(name) != Some(index) => {}
-            MapId::Head(volume) => drop(self.by_id.remove(&volume)),
+            MapId::Head(volume) => {
+                self.recent.take();
+                self.by_id.remove(&volume);
+            }
             _ => drop(self.by_name.remove(&name)),
         }
     }

@@ -95,6 +95,7 @@ impl LeafFormat {
     }
 
     /// Decodes the record of `slot` from its leaf.
+    #[inline]
     pub(super) fn record(self, slot: SlotNo, leaf: &[u8]) -> Option<MapRecord> {
         let mut record = MapRecord::decode(&leaf[self.record_at(slot)])?;
         if leaf.len() > PAGE_BYTES {

@@ -300,6 +300,7 @@ impl SlotStore {
         self.cache.unpin(key);
     }
 
+    #[inline]
     fn make_resident(&mut self, key: LeafKey) {
         if !self.cache.contains(key) {
             assert!(!self.has_leaf(key), "leaf {key:?} is not in memory");

@@ -425,6 +425,14 @@ impl SlotStore {
         self.collector.has_finished()
     }
 
+    /// Queues only the loads of map pages.
+    pub(crate) fn flush_reads(&mut self, queue: &mut IoQueue) {
+        if !self.load_queue.is_empty() || !self.frozen_loads.is_idle() {
+            self.flush_loads(queue);
+            self.flush_frozen_loads(queue);
+        }
+    }
+
     /// Queues every operation that can start: leaf loads, the next checkpoint step, growth and
     /// removal. Call this once per turn.
     pub(crate) fn flush(&mut self, queue: &mut IoQueue) {
@@ -432,8 +440,7 @@ impl SlotStore {
             self.collect();
             self.scan_counts();
         }
-        self.flush_loads(queue);
-        self.flush_frozen_loads(queue);
+        self.flush_reads(queue);
         if self.failure.is_none() {
             self.flush_checkpoint(queue);
             self.flush_growth(queue);

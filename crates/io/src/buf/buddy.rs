@@ -5,6 +5,11 @@
 //! after the run stays free. Freeing decomposes the run into aligned power-of-two blocks and merges
 //! each with its free buddies. Free blocks of an order form a doubly linked list through the page
 //! table: every step is O(orders), nothing allocates after construction.
+//!
+//! Single pages are cut one after another from a block that is set aside, so that the most frequent
+//! allocation splits nothing.
+
+use std::ops::Range;
 
 /// A free block has at most 2^6 pages, 256 KiB: the payload of one record.
 pub(super) const ORDER_MAX: usize = 6;
@@ -30,7 +35,10 @@ pub(super) struct BuddyAllocator {
     pages: Box<[BuddyPage]>,
     /// First free block of each order.
     heads: [u32; ORDER_MAX + 1],
+    /// The pages that are in no free block, including `singles`.
     used: u32,
+    /// The next pages for allocations of one page.
+    singles: Range<u32>,
 }
 
 impl BuddyAllocator {
@@ -40,6 +48,7 @@ impl BuddyAllocator {
             pages: vec![page; pages as usize].into_boxed_slice(),
             heads: [NONE; ORDER_MAX + 1],
             used: pages,
+            singles: 0..0,
         };
         buddy.free(0, pages);
         buddy
@@ -47,26 +56,45 @@ impl BuddyAllocator {
 
     /// The number of allocated pages.
     pub(super) fn used(&self) -> u32 {
-        self.used
+        self.used - self.singles.len() as u32
     }
 
     /// Allocates a run of `count` ≤ [`RUN_PAGES_MAX`] pages, and returns its first page.
+    #[inline]
     pub(super) fn alloc(&mut self, count: u32) -> Option<u32> {
+        if count == 1 {
+            if self.singles.is_empty() {
+                self.singles = self.take_block(1)?;
+            }
+            return self.singles.next();
+        }
+        let block = self.take_block(count).or_else(|| {
+            let singles = std::mem::take(&mut self.singles);
+            self.free(singles.start, singles.len() as u32);
+            self.take_block(count)
+        })?;
+        self.free(block.start + count, block.len() as u32 - count);
+        Some(block.start)
+    }
+
+    /// Allocates the whole of the smallest free block that has `count` pages.
+    fn take_block(&mut self, count: u32) -> Option<Range<u32>> {
         assert!((1..=RUN_PAGES_MAX).contains(&count), "run of {count} pages");
         let wanted = count.next_power_of_two().trailing_zeros() as usize;
         let order = (wanted..=ORDER_MAX).find(|&order| self.heads[order] != NONE)?;
         let first = self.heads[order];
         self.unlink(first);
-        let whole = 1u32 << order;
-        self.used += whole;
-        self.free(first + count, whole - count);
-        Some(first)
+        self.used += 1 << order;
+        Some(first..first + (1 << order))
     }
 
     /// Frees the run of `count` pages that starts at `first`.
     pub(super) fn free(&mut self, first: u32, count: u32) {
         assert!(count <= self.used, "more pages were freed than are in use");
         self.used -= count;
+        if count == 1 {
+            return self.free_block(first, 0);
+        }
         let (mut at, end) = (first, first + count);
         while at < end {
             let aligned = if at == 0 { ORDER_MAX as u32 } else { at.trailing_zeros() };
@@ -142,6 +170,13 @@ mod tests {
             assert_eq!(buddy.used(), 0);
             assert_eq!((0..).map_while(|_| buddy.alloc(64)).count() as u32, pages / 64);
         }
+    }
+
+    #[test]
+    fn pages_that_are_set_aside_also_serve_a_run() {
+        let mut buddy = BuddyAllocator::new(64);
+        assert_eq!([1, 1, 32].map(|count| buddy.alloc(count)), [0, 1, 32].map(Some));
+        assert_eq!(buddy.used(), 34);
     }
 
     #[test]

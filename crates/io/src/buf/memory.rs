@@ -115,6 +115,11 @@ impl Arena {
         }
         BufferRef::whole(BufferBacking::Heap(Rc::new(HeapBuffer::new(bytes, self))))
     }
+
+    #[inline(never)]
+    fn free(&self, first: u32, pages: u32) {
+        self.buddy.borrow_mut().free(first, pages);
+    }
 }
 
 impl Drop for Arena {
@@ -157,6 +162,7 @@ const ZEROES_BYTES: usize = RUN_PAGES_MAX as usize * ALIGN;
 
 /// Returns the shared zero region. It is never written, because [`BufferRef::is_unique`] is always
 /// false for it.
+#[inline]
 fn zeroes() -> &'static MmapRaw {
     static ZEROES: OnceLock<MmapRaw> = OnceLock::new();
     ZEROES.get_or_init(|| map(ZEROES_BYTES))
@@ -180,6 +186,7 @@ enum BufferBacking {
 }
 
 impl BufferRef {
+    #[inline]
     fn whole(backing: BufferBacking) -> Self {
         let (base, len) = match &backing {
             BufferBacking::Arena { arena, first } => (
@@ -192,6 +199,7 @@ impl BufferRef {
         Self { backing, base, len }
     }
 
+    #[inline]
     pub(super) fn zeroes() -> Self {
         Self::whole(BufferBacking::Zeroes)
     }
@@ -267,13 +275,14 @@ impl Clone for BufferBacking {
 }
 
 impl Drop for BufferBacking {
+    #[inline]
     fn drop(&mut self) {
         if let Self::Arena { arena, first } = self {
             let run = &arena.runs[*first as usize];
             let left = run.references.get() - 1;
             run.references.set(left);
             if left == 0 {
-                arena.buddy.borrow_mut().free(*first, run.pages.get());
+                arena.free(*first, run.pages.get());
             }
         }
     }

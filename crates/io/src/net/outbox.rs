@@ -100,10 +100,14 @@ impl<M> Outbox<M> {
         (pieces, total + run)
     }
 
+    #[inline]
     fn gather_ring<'a>(&'a self, at: usize, len: usize, pieces: &mut WriteSlices<'a>) {
+        if len == 0 {
+            return;
+        }
         let (first, second) = self.ring.as_slices();
         let end = at + len;
-        if at < first.len() && len > 0 {
+        if at < first.len() {
             pieces.push(IoSlice::new(&first[at..end.min(first.len())]));
         }
         if end > first.len() {

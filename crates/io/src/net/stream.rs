@@ -44,6 +44,9 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of unanswered probes after which the kernel drops the connection.
 const KEEPALIVE_PROBES: u32 = 6;
+/// The send buffer of a Unix socket, which does not grow by itself as TCP's does. With the default
+/// size, the sender and the receiver of a large reply take turns instead of running in parallel.
+const UNIX_SEND_BYTES: usize = 1 << 20;
 
 /// A connected socket, registered with the runtime of the thread that made it.
 #[derive(Debug)]
@@ -118,8 +121,11 @@ impl Stream {
     /// Wraps a Unix socket connection.
     ///
     /// # Errors
-    /// The runtime's reactor refuses the socket.
+    /// A socket option could not be set, or the reactor refused the socket.
     pub fn unix(stream: UnixStream) -> io::Result<Self> {
+        // Without `CAP_NET_ADMIN`, the kernel limits the size to `net.core.wmem_max`.
+        sockopt::set_socket_send_buffer_size_force(&stream, UNIX_SEND_BYTES)
+            .or_else(|_| sockopt::set_socket_send_buffer_size(&stream, UNIX_SEND_BYTES))?;
         DetachedStream { socket: Arc::new(stream.into_std()?.into()), tls: None }.attach()
     }
 

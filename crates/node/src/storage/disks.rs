@@ -31,9 +31,9 @@ const ARENA_BYTES: usize = 128 << 20;
 /// All arenas together use at most the process's memory limit divided by this.
 const ARENA_DIVISOR: u64 = 8;
 /// Each disk's payload cache is limited to the arena size divided by this. The cache serves reads
-/// of data that was just written. It could never hold all unapplied records, and requests in flight
+/// of data that was just written, and saves apply passes from reading the log. Requests in flight
 /// need the rest of the arena.
-const PAYLOAD_DIVISOR: usize = 8;
+const PAYLOAD_DIVISOR: usize = 2;
 /// By default, all map caches together are limited to the process's memory limit divided by this.
 const MAP_CACHE_DIVISOR: u64 = 16;
 

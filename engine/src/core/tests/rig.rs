@@ -322,7 +322,7 @@ impl TestEngine {
     pub(super) fn turn(&mut self) -> Vec<String> {
         for member in 0..self.members {
             if let Some(member) = self.core.members.get_mut(MemberId(member)) {
-                member.commit_sent_at = None;
+                member.commit_due_ms = 0;
             }
         }
         self.turn_at_once()

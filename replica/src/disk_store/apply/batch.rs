@@ -159,7 +159,9 @@ impl ApplyBatch {
         &mut self,
     ) -> Option<(ReplicaNo, SmallVec<[SlotNo; PREFETCHED]>)> {
         let leaf = self.order.get(self.next).filter(|_| self.prefetched <= self.dispatched)?;
-        let numbers = (0..u64::BITS).filter(|nth| leaf.slots & 1 << nth != 0);
+        let numbers =
+            std::iter::successors(Some(leaf.slots), |left| Some(left & left.checked_sub(1)?));
+        let numbers = numbers.take_while(|left| *left != 0).map(u64::trailing_zeros);
         let slots: SmallVec<_> =
             numbers.take(PREFETCHED).map(|nth| leaf.format.slot(leaf.leaf, nth)).collect();
         self.prefetched = self.dispatched + slots.len();

@@ -90,24 +90,37 @@ pub(crate) struct Readback {
 }
 
 impl Readback {
-    /// Takes over a slot whose new blocks are all in `runs`. They are written in place unless there
-    /// are `pool_blocks` for them.
+    /// Takes over a slot. Its new blocks are read from `runs` and written in place, unless they are
+    /// `redirected`. That lists a pool block for each, with its index and data if it is cached and
+    /// therefore not in `runs`.
     pub(super) fn add(
         &mut self,
         update: SlotUpdate,
         runs: &[LogRun],
-        pool_blocks: impl IntoIterator<Item = PhysBlock>,
+        redirected: impl IntoIterator<Item = (PhysBlock, Option<(usize, Buf)>)>,
     ) {
         if self.is_empty() {
             self.added = (0, 0);
         }
         self.added = (self.added.0 + 1, self.added.1 + runs.len());
-        let before = self.pool_blocks.len();
-        self.pool_blocks.extend(pool_blocks);
-        let blocks = self.pool_blocks.len() - before;
+        let (key, mut blocks) = (self.slots.vacant_key() as u32, 0);
+        for (pool_block, cached) in redirected {
+            blocks += 1;
+            self.pool_blocks.push_back(pool_block);
+            if let Some((i, data)) = cached {
+                self.to_pack.push_back((key, i, data));
+                self.ahead += 1;
+                self.added.1 += 1;
+            }
+        }
         let (left, is_redirected) = (blocks.max(runs.len()) as u32, blocks > 0);
-        let key = self.slots.insert(PlannedSlot { update, left, is_redirected }) as u32;
-        self.unread.extend(runs.iter().map(|run| LowestFirst((*run, key))));
+        self.slots.insert(PlannedSlot { update, left, is_redirected });
+        runs.iter().for_each(|run| self.unread.push(LowestFirst((*run, key))));
+    }
+
+    /// Whether so many redirected blocks are in memory that planning should wait for their writes.
+    pub(super) fn has_enough_to_pack(&self, at_a_time: usize) -> bool {
+        self.to_pack.len() >= PACKED_BLOCKS_MAX.max(READ_AHEAD * at_a_time)
     }
 
     /// Whether any redirected block has yet to be written.
@@ -188,7 +201,7 @@ impl Applier<'_> {
     }
 
     /// Starts one write for each run of adjacent pool blocks, until `at_a_time` are in flight.
-    fn write_redirected(&mut self, at_a_time: usize) {
+    pub(super) fn write_redirected(&mut self, at_a_time: usize) {
         let Self { readback, out, storage, .. } = self;
         while readback.writes < at_a_time && !readback.to_pack.is_empty() {
             let (first, mut keys, mut bufs) =

@@ -67,12 +67,14 @@ pub(super) struct SlotUpdate {
     /// The volume id to which the checksums in `outcome` are bound.
     family: VolumeId,
     outcome: MapUpdate,
+    /// Whether the batch has records for the slot, which is otherwise only folded.
+    has_records: bool,
 }
 
 impl SlotUpdate {
     /// Returns the physical slot that receives the data.
     pub(super) fn phys(&self) -> Option<PhysSlot> {
-        match self.outcome {
+        match &self.outcome {
             MapUpdate::Becomes(record) => record.phys,
             MapUpdate::Stays(_) => None,
         }
@@ -168,6 +170,7 @@ impl Applier<'_> {
         while self.tasks.len() < at_a_time
             && self.batch.copies < COPIES_IN_FLIGHT_MAX
             && !self.awaits_redirects()
+            && !self.readback.has_enough_to_pack(at_a_time)
             && started - planned + planned / PLANNED_PER_APPLIED < APPLY_IN_TURN_MAX
         {
             if let Some((replica_no, slots)) = self.batch.slots_to_prefetch() {
@@ -188,13 +191,16 @@ impl Applier<'_> {
             }
             let family = self.storage.store.family(replica.volume);
             let outcome = MapUpdate::Stays(false);
-            let update = SlotUpdate { replica_no, slot, target, family, outcome };
+            let update =
+                SlotUpdate { replica_no, slot, target, family, outcome, has_records: false };
             let task = self.tasks.insert(SlotTask::new(update));
             self.start_apply(task)?;
             planned = self.readback.slots() - planned_before;
         }
         if self.batch.is_fully_started() || self.awaits_redirects() {
             self.read_back(at_a_time.saturating_sub(self.tasks.len()));
+        } else if self.readback.has_enough_to_pack(at_a_time) {
+            self.write_redirected(at_a_time.saturating_sub(self.tasks.len()));
         }
         Ok(())
     }
@@ -229,10 +235,13 @@ impl Applier<'_> {
         // The blocks whose payload is in the WAL, and those of them that are not cached.
         let (mut logged, mut uncached): (BlockMask, BlockMask) = (0, 0);
         let mut offsets = [0; SLOT_BLOCKS];
+        // The cached records that no later slot needs. Each supplies a block, so the list is short.
+        let mut used_up = SmallVec::<[Lsn; SLOT_BLOCKS]>::new();
         for (lsn, covers) in self.replicas.chain(replica, slot, target) {
             let Some(record) = replica.log.record(lsn) else {
                 unreachable!("the index refers only to records in the log")
             };
+            task.update.has_records = true;
             let take = merge.take(lsn, covers);
             match &record.op {
                 LogOp::Write { range, crcs, payload } => {
@@ -241,6 +250,10 @@ impl Applier<'_> {
                         unreachable!("only durable records are applied")
                     };
                     logged |= take;
+                    let slot_end = slot.first_block().get() + SLOT_BLOCKS as u64;
+                    if payload.is_some() && take != 0 && range.end().get() <= slot_end {
+                        used_up.push(lsn);
+                    }
                     uncached |= if payload.is_none() { take } else { 0 };
                     for i in bits(take) {
                         let block = BlockNo::new(slot.first_block().get() + i as u64);
@@ -281,16 +294,18 @@ impl Applier<'_> {
                 }
             }
         }
+        used_up.iter().for_each(|lsn| self.replicas.evict(replica_no, *lsn));
         if merge.needs_phys() {
             if task.superseded.is_empty() && merge.fits_redirects() && self.storage.can_redirect() {
                 task.update.outcome = merge.outcome();
-                task.find_runs(logged, &offsets);
+                task.find_runs(uncached, &offsets);
                 let store = &mut self.storage.store;
                 store.prepare_update(id, slot);
                 self.readback.add(
                     task.update,
                     &task.reads,
-                    bits(logged).map(|_| store.alloc_block()),
+                    bits(logged)
+                        .map(|i| (store.alloc_block(), task.data[i].take().map(|it| (i, it)))),
                 );
                 self.tasks.remove(number);
                 return Ok(());
@@ -448,8 +463,7 @@ impl Applier<'_> {
             }
         };
         self.storage.store.unpin(replica.volume, slot);
-        // A slot that is only folded has no records in the batch.
-        if self.replicas.chain(replica, slot, target).next().is_some() {
+        if update.has_records {
             self.replicas.slot_applied(replica_no, slot, target);
             self.storage.space.settle(self.replicas, replica_no, slot, has_phys);
         }

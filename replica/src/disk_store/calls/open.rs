@@ -77,6 +77,7 @@ impl DiskStore {
             readers: ClientQueries::default(),
             peers: PeerTasks::new(options.slots_bytes_max),
             snapshots: SnapshotTasks::default(),
+            reviewed_backlog: 0,
             sharing: Default::default(),
             clock: TickClock::default(),
             health: DiskStoreHealth::new(damaged),

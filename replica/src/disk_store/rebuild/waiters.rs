@@ -55,6 +55,10 @@ impl ApplyWaiters {
         });
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.opens.is_empty() && self.settling.is_empty()
+    }
+
     pub(crate) fn has_sources(&self) -> bool {
         !self.opens.is_empty()
     }

@@ -5,13 +5,15 @@ use crate::disk_store::state::{
     replica::{ReplicaNo, carry_charge, is_logged},
     replicas::ReplicasByNumber,
 };
-use holdfast_io::Buf;
+use holdfast_io::{Buf, PoolStats};
 use holdfast_types::Lsn;
 use holdfast_wal::EntryId;
 use std::collections::VecDeque;
 
 /// Length that the list of evictable payloads must reach before it is first swept.
 const CACHE_SWEEP_MIN: usize = 4096;
+/// The cache leaves the size of the buffer arena divided by this for new requests.
+const ARENA_FREE_DIVISOR: usize = 3;
 
 /// Payload of unapplied records in memory.
 #[derive(Debug)]
@@ -47,6 +49,11 @@ pub(crate) struct ReplicaTotals {
 }
 
 impl UnappliedTotals {
+    /// Returns a sum that grows by a record's charge when it arrives, and again when it settles.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.unapplied + self.settled
+    }
+
     /// Accounts for a new, unsettled record, and returns its charge.
     pub(crate) fn add(&mut self, totals: &mut ReplicaTotals, op: &LogOp) -> u64 {
         if let LogOp::Write { payload: Some(payload), .. } = op {
@@ -101,10 +108,18 @@ impl PayloadCache {
         }
     }
 
-    /// Drops payload that can be read back from the WAL, oldest first, until the
-    /// rest fits the cache.
-    pub(crate) fn trim(&mut self, all: &mut ReplicasByNumber, counts: &mut UnappliedTotals) {
-        while counts.cached > self.bytes_max {
+    /// Drops payload that can be read back from the WAL, oldest first, until the rest fits the
+    /// cache. The cache shrinks while requests or other disks need the buffers of `pool`.
+    pub(crate) fn trim(
+        &mut self,
+        all: &mut ReplicasByNumber,
+        counts: &mut UnappliedTotals,
+        pool: PoolStats,
+    ) {
+        let wanted = pool.arena_bytes_used + pool.arena_bytes / ARENA_FREE_DIVISOR;
+        let missing = wanted.saturating_sub(pool.arena_bytes) as u64;
+        let bytes_max = self.bytes_max.min(counts.cached.saturating_sub(missing));
+        while counts.cached > bytes_max {
             let Some((replica_no, lsn, entry)) = self.droppable.pop_front() else { break };
             if let Some(payload) = cached_payload(all, replica_no, lsn, entry) {
                 let bytes = payload.take().map_or(0, |payload| payload.len() as u64);

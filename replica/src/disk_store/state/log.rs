@@ -351,6 +351,7 @@ impl ReplicaLog {
     /// # Panics
     /// If the step violates that order. The caller must first validate it with [`Self::accept`],
     /// [`Self::accept_truncate`] or the watermarks.
+    #[inline(always)]
     pub(crate) fn step(&mut self, step: LogTransition) {
         match step {
             LogTransition::Match(session, lsn) => {
@@ -494,10 +495,18 @@ impl ReplicaLog {
 
     fn check(&self) {
         let last = self.last();
-        assert!(self.applied <= self.floor && self.floor <= self.settled, "{self:?}");
-        assert!(self.floor <= self.known() && self.known <= self.settled, "{self:?}");
-        assert!(self.floor <= self.durable && self.durable <= last, "{self:?}");
-        assert!(self.settled <= last, "{self:?}");
+        let is_ordered = (self.applied <= self.floor && self.floor <= self.settled)
+            && (self.floor <= self.known() && self.known <= self.settled)
+            && (self.floor <= self.durable && self.durable <= last)
+            && self.settled <= last;
+        if !is_ordered {
+            self.panic_unordered();
+        }
+    }
+
+    #[cold]
+    fn panic_unordered(&self) -> ! {
+        panic!("the log's watermarks are out of order: {self:?}")
     }
 }
 

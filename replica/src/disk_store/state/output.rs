@@ -30,14 +30,16 @@ impl OutputQueues {
         self.events.push(event);
     }
 
+    pub(crate) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     pub(crate) fn drain_events(&mut self, into: &mut Vec<Event>) {
         into.append(&mut self.events);
     }
 
     pub(crate) fn flush(&mut self, queue: &mut IoQueue) {
-        for (token, op) in self.ops.drain() {
-            queue.push(token, op);
-        }
+        queue.append(&mut self.ops);
     }
 
     /// An empty list for the buffers of a write.

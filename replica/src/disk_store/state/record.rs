@@ -126,6 +126,7 @@ pub(crate) fn charge_on_arrival(op: &RecordOp) -> u64 {
 }
 
 /// Builds the WAL metadata for a record.
+#[inline]
 pub(crate) fn record_meta(
     replica: ReplicaId,
     lsn: Lsn,

@@ -19,6 +19,7 @@ use crate::disk_store::{
         storage::Storage,
     },
 };
+use holdfast_io::BufPool;
 use holdfast_types::{Epoch, IdMap, Lsn, SlotNo, SnapshotId, VolumeId};
 use holdfast_wal::EntryId;
 use holdfast_wire::{Refusal, snapshot::SnapshotOp};
@@ -141,6 +142,7 @@ impl ReplicaTable {
     }
 
     /// Iterates over a replica's records for a slot at or below `seen`, newest first.
+    #[inline]
     pub(crate) fn chain<'a>(&'a self, replica: &'a Replica, slot: SlotNo, seen: Lsn) -> Chain<'a> {
         replica.index.chain(&self.nodes, slot, seen)
     }
@@ -358,6 +360,10 @@ impl ReplicaTable {
         }
     }
 
+    pub(crate) fn has_due_acks(&self) -> bool {
+        !self.acks_due.is_empty()
+    }
+
     /// Emits one acknowledgement per volume for everything that became durable since the last one.
     pub(crate) fn emit_acks(&mut self, out: &mut OutputQueues) {
         while let Some(replica_no) = self.acks_due.pop() {
@@ -386,8 +392,16 @@ impl ReplicaTable {
     }
 
     /// Drops payload from memory until the rest fits the cache.
-    pub(crate) fn trim_cache(&mut self) {
-        self.cache.trim(&mut self.all, &mut self.totals);
+    pub(crate) fn trim_cache(&mut self, pool: &BufPool) {
+        self.cache.trim(&mut self.all, &mut self.totals, pool.stats());
+    }
+
+    /// Drops the payload of a durable record from memory.
+    pub(crate) fn evict(&mut self, replica_no: ReplicaNo, lsn: Lsn) {
+        let record = self.all.get_mut(replica_no).and_then(|replica| replica.log.record_mut(lsn));
+        if let Some(LogRecord { op: LogOp::Write { payload, .. }, .. }) = record {
+            self.totals.cached -= payload.take().map_or(0, |payload| payload.len() as u64);
+        }
     }
 
     /// Removes a slot's records up to `target` from the index, after they have been applied.

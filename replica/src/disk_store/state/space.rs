@@ -24,14 +24,19 @@ use crate::disk_store::{
     },
 };
 use crate::store::{PhysSlot, SlotStore};
-use holdfast_types::SlotNo;
+use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, SlotNo};
 use holdfast_wal::EntryId;
 use holdfast_wire::{Credits, Refusal};
 
-/// The credit levels below which the disk store reports every increase. The slots cover 32 of the
+/// The credit levels below which the disk store reports increases. The slots cover 32 of the
 /// largest client requests, and the WAL bytes cover one such request.
 const SHORT_SLOTS: u64 = 16384;
 const SHORT_WAL_BYTES: u64 = 32 << 20;
+/// With fewer WAL bytes than two of the largest records take, a writer may have to wait although
+/// it has nothing in flight. Every increase is then reported. Otherwise an increase must be as
+/// large as this, because each commit causes a small one.
+const LACKING_WAL_BYTES: u64 =
+    2 * Credits::discard_wal_bytes(DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64);
 
 /// Slots that are reserved or cannot be reused yet.
 #[derive(Debug, Default)]
@@ -45,7 +50,7 @@ pub(crate) struct SlotReservations {
     held: Vec<(EntryId, PhysSlot)>,
     /// Whether an append was rejected for lack of slots and will be retried.
     refused: bool,
-    /// Credits at the end of the last turn.
+    /// The credits at the last comparison.
     advertised: Option<Credits>,
     /// Whether a volume's WAL quota was low and has grown since the last turn.
     wal_quota_grew: bool,
@@ -196,7 +201,7 @@ impl SlotReservations {
 
     /// Records that a volume's WAL quota has grown from `bytes`.
     pub(crate) fn wal_quota_grew_from(&mut self, bytes: u64) {
-        self.wal_quota_grew |= bytes < SHORT_WAL_BYTES;
+        self.wal_quota_grew |= bytes < LACKING_WAL_BYTES;
     }
 
     /// Records that a volume's WAL quota was low and has grown.
@@ -204,13 +209,20 @@ impl SlotReservations {
         self.wal_quota_grew = true;
     }
 
+    /// Whether a writer may be waiting for the WAL bytes that a commit frees.
+    pub(crate) fn lacks_credits(&self) -> bool {
+        self.wal_quota_grew || self.advertised.is_none_or(|it| it.wal_bytes < LACKING_WAL_BYTES)
+    }
+
     /// Emits `Event::CreditsGrew` if credits were low and have increased.
     pub(crate) fn compare_credits(&mut self, now: Credits, out: &mut OutputQueues) {
         let mut grew = std::mem::take(&mut self.wal_quota_grew);
         if let Some(advertised) = self.advertised.replace(now) {
             let slots = advertised.slots < SHORT_SLOTS && now.slots > advertised.slots;
-            let bytes =
-                advertised.wal_bytes < SHORT_WAL_BYTES && now.wal_bytes > advertised.wal_bytes;
+            let least =
+                if advertised.wal_bytes < LACKING_WAL_BYTES { 1 } else { LACKING_WAL_BYTES };
+            let bytes = advertised.wal_bytes < SHORT_WAL_BYTES
+                && now.wal_bytes >= advertised.wal_bytes + least;
             grew |= slots || bytes;
         }
         if grew {

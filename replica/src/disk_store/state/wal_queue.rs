@@ -146,11 +146,13 @@ impl WalQueue {
         queue: &mut IoQueue,
     ) {
         wal.flush(queue, &mut self.locations);
-        for placed in self.locations.drain(..) {
-            let found = self.pending.binary_search_by_key(&placed.entry, |(entry, _)| *entry);
-            let Ok(found) = found else { unreachable!("{} is not pending", placed.entry) };
+        let Some(first) = self.locations.first() else { return };
+        let first = self.pending.partition_point(|(entry, _)| *entry < first.entry);
+        for (at, placed) in (first..).zip(self.locations.drain(..)) {
+            let (entry, pending) = &mut self.pending[at];
+            assert!(*entry == placed.entry, "a framed entry is not pending");
             self.framed_upto = placed.entry;
-            match &mut self.pending[found].1 {
+            match pending {
                 PendingWalEntry::Record { replica_no, lsn, .. } => {
                     if let Some(replica) = replicas.get_mut(*replica_no)
                         && let Some(record) = replica.log.record_mut(*lsn)

@@ -6,7 +6,7 @@ use crate::disk_store::{
     apply::pace::APPLY_IN_TURN_MAX,
     state::{apply_phase::ApplyPhase, output::APPLY_IN_FLIGHT_MAX},
 };
-use holdfast_io::{BufPool, Disk as _};
+use holdfast_io::{BufPool, Disk as _, IoQueue};
 use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};
 use holdfast_wire::RecordOp;
 
@@ -207,4 +207,26 @@ fn a_light_writer_does_not_wait_for_long_groups_because_of_a_backlog() {
         groups.push(most);
     }
     assert!(groups[22..].iter().all(|writes| (1..=5).contains(writes)), "{groups:?}");
+}
+
+#[test]
+fn turns_with_only_writes_start_a_pass_and_keep_buffers_free() {
+    let options = DiskStoreOptions::new(16 * MIB, 16 * MIB, MIB);
+    let mut rig = TestStore::with_log(7, 128 * MIB, 16, options);
+    rig.create(VOLUME, 1 << 16);
+    let mut writer = Writer::start(&mut rig, VOLUME, 1);
+    let (pool, mut queue, mut done) = (BufPool::new(1 << 20), IoQueue::new(), Vec::new());
+    rig.disk_store.out.pool = pool.clone();
+    while rig.disk_store.apply_pass.is_idle() {
+        assert!(writer.last < 16 * MIB / 8192 / 3 + 32, "no pass has started");
+        writer.commit = writer.append(&mut rig, vec![write_op(&pool, writer.last % 16, 1, 1)]);
+        rig.disk_store.flush_writes(&mut queue);
+        rig.disk.submit(&mut queue);
+        while rig.disk.in_flight() > 0 {
+            rig.disk.poll(&mut done);
+        }
+        done.drain(..).for_each(|completion| rig.disk_store.complete(completion));
+    }
+    assert!(writer.last > 512 && rig.disk_store.replicas.totals().cached > MIB / 2);
+    assert_eq!(pool.stats().overflow_total, 0);
 }

@@ -60,6 +60,21 @@ fn fill_up(rig: &mut TestStore, left: u64) -> Subject {
     other
 }
 
+/// The log's copies of the newest blocks are damaged, so reading one back would fail the disk. The
+/// oldest blocks have left the cache, and share their slots with cached ones.
+#[test]
+fn cached_blocks_are_redirected_without_reading_the_log() {
+    let (mut rig, mut subject, _) = shared(1, 200);
+    (0..400).for_each(|nth| subject.write(&mut rig, nth % 200 * 16 + nth / 200, 1));
+    let newest: Vec<_> =
+        (0..200).map(|slot| subject.head[&(slot * 16 + 1)].to_le_bytes()).collect();
+    assert_eq!(rig.disk.damage("wal", |block| newest.iter().any(|it| block.starts_with(it))), 200);
+    rig.drain();
+    assert!(rig.disk_store.failure().is_none());
+    rig.crash();
+    subject.check(&mut rig);
+}
+
 #[test]
 fn scattered_writes_after_a_snapshot_take_one_block_each_and_share_their_requests() {
     let (mut rig, mut subject, snapshot) = shared(1, 200);

@@ -12,7 +12,9 @@ use crate::disk_store::{
 };
 use crate::store::MapLookup;
 use holdfast_types::SLOT_BLOCKS;
-use holdfast_wire::{ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal, snapshot::SnapshotOp};
+use holdfast_wire::{
+    Credits, ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal, snapshot::SnapshotOp,
+};
 use std::collections::BTreeSet;
 
 /// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
@@ -81,7 +83,7 @@ impl Appender<'_> {
             })
         };
         let spare = SPARE_SLOTS.min(self.storage.store.slots() / SPARE_PART);
-        if writes().map(|range| range.slots().count() as u64).sum::<u64>() + spare <= available {
+        if writes().map(|range| Credits::of_write(range).slots).sum::<u64>() + spare <= available {
             return Ok(true);
         }
         let Some(replica) = self.replicas.get(replica_no) else {

@@ -46,7 +46,7 @@ impl Appender<'_> {
         let accepted = replica.log.accept(replica.history, append)?;
         self.may_take(replica_no, replica, &append.records[accepted.known..])?;
         let ranges = append.records[accepted.known..].iter().filter_map(Record::range);
-        replica.index.prefetch(ranges.filter_map(|range| Some(range.slots().next()?.0)));
+        replica.index.prefetch(ranges.map(|range| range.start.slot()));
         let plenty = self.has_slots_for(replica_no, &append.records[accepted.known..])?;
         if append.records.len() > accepted.known
             && let Some(replica) = self.replicas.get_mut(replica_no)
