@@ -30,6 +30,9 @@ pub(crate) const QEMU_ISCSI: Prerequisites =
 /// An iSCSI target in user space.
 pub(crate) const TGT: Prerequisites =
     Prerequisites { programs: &["tgtd", "tgtadm"], packages: &["tgt"] };
+/// The tool that passes packets to a netfilter queue.
+pub(crate) const IPTABLES: Prerequisites =
+    Prerequisites { programs: &["iptables"], packages: &["iptables"] };
 /// The tool that counts system calls.
 pub(crate) const PERF: Prerequisites =
     Prerequisites { programs: &["perf"], packages: &["linux-perf"] };

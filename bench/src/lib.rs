@@ -9,6 +9,7 @@
 
 mod ceph;
 pub mod cli;
+mod delay;
 mod fio;
 pub mod floor;
 mod install;

@@ -92,6 +92,19 @@ fn bridged_servers_have_rates_in_time_slices() {
 }
 
 #[test]
+fn a_delay_between_the_nodes_reaches_their_writes() {
+    let table = measure("network");
+    for row in
+        ["Round trip, µs", "4k-randwrite-qd1, p50 µs", "Third replica at 20 ms, write p99 µs"]
+    {
+        assert!(table.get(row, "Delayed") >= Some(1000.0), "{table:?}");
+    }
+    for row in ["4k-randread-qd1, p50 µs", "1m-write-qd8, MB/s", "Rebuild, MB/s"] {
+        assert!(table.get(row, "Ratio") > Some(0.0), "{table:?}");
+    }
+}
+
+#[test]
 fn every_part_of_scale_has_figures() {
     let table = measure("scale");
     for row in [

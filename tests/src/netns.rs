@@ -92,7 +92,10 @@ impl Network {
     }
 
     /// Opens a socket in a node's namespace.
-    pub(crate) fn within<T: Send>(
+    ///
+    /// # Errors
+    /// The namespace cannot be entered, or `open` fails.
+    pub fn within<T: Send>(
         &self,
         index: usize,
         open: impl FnOnce() -> std::io::Result<T> + Send,

@@ -79,7 +79,7 @@ fn loss(nodes: &Nodes, table: &mut Table) -> Result<()> {
 }
 
 /// Adds a third replica, and returns the milliseconds from its creation until it is in sync.
-fn rebuild(nodes: &Nodes) -> Result<f64> {
+pub(super) fn rebuild(nodes: &Nodes) -> Result<f64> {
     nodes.cluster.cli(0, &["volume", "replicas", VOLUME, "3"])?;
     wait("a new replica", || Ok(count(&nodes.show(VOLUME)?, |_| true) == 3))?;
     Ok(timed(|| wait_healthy(nodes, 3))?.1)
@@ -116,7 +116,7 @@ fn shell(dir: &Path, line: &str) -> Result<String> {
     tools::succeed(command!("sh", "-c", line).current_dir(dir))
 }
 
-fn wait_healthy(nodes: &Nodes, replicas: usize) -> Result<()> {
+pub(super) fn wait_healthy(nodes: &Nodes, replicas: usize) -> Result<()> {
     wait("a healthy volume", || {
         let volume = nodes.show(VOLUME)?;
         Ok(volume["health"]["state"] == "healthy" && count(&volume, |_| true) == replicas)

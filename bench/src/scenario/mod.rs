@@ -5,6 +5,7 @@ mod backups;
 mod compare;
 mod device;
 mod heal;
+mod network;
 mod qos;
 mod ratios;
 mod scale;
@@ -31,6 +32,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     compare::SCENARIO,
     ratios::SCENARIO,
     device::SCENARIO,
+    network::SCENARIO,
     qos::SCENARIO,
     snapshots::SCENARIO,
     heal::SCENARIO,
