@@ -188,7 +188,8 @@ async fn preconditions_apply_to_volumes_that_are_named_outside_the_path() {
     let [dir, bucket] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let node = Running::up(config(dir.path())).await;
     let id = node.client.create_volume(&create("pg", 4 << 20)).await.unwrap().volume.id;
-    let (path, key) = (bucket.path().display(), "0123456789abcdef".repeat(4));
+    let path = bucket.path().display();
+    let key = "5f1c9ae274b0d8366e42c7f9013dab8592e6407bd1c8fa3527b94e60ac1d73f8";
     let target = format!(r#"{{"name":"t","url":"file://{path}","key":"{key}"}}"#);
     node.client.add_backup_target(&body(&target)).await.unwrap();
     let [right, wrong] = [id, "another".to_owned()]
