@@ -38,9 +38,16 @@ pub(super) fn intact_backups(stored: &Value) -> Vec<&Value> {
 
 /// The real time of the newest state that a stored volume offers.
 pub(super) fn newest_ms(stored: &Value) -> Option<u64> {
+    newest_date(stored).map(real_ms)
+}
+
+/// The date of that state, as its node has reported it.
+pub(super) fn newest_date(stored: &Value) -> Option<&Value> {
     let counts = |backup: &&Value| !text(&backup["name"]).starts_with(FORMER);
     let times = intact_backups(stored).into_iter().filter(counts).map(|it| &it["taken_ms"]);
-    times.chain(items(&stored["restorable"]).iter().map(|it| &it["until_ms"])).map(real_ms).max()
+    times
+        .chain(items(&stored["restorable"]).iter().map(|it| &it["until_ms"]))
+        .max_by_key(|it| real_ms(it))
 }
 
 impl Tenant<'_> {

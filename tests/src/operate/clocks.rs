@@ -56,6 +56,13 @@ impl WrongPeriods {
         self.began_ms..uncorrected.map_or(now_ms() + 1, |it| it.start)
     }
 
+    /// Waits until no clock is wrong.
+    pub(super) async fn corrected(&self) {
+        while self.end_of(now_ms()) == Some(u64::MAX) {
+            sleep(JUMP_DELAY).await;
+        }
+    }
+
     /// The end of the period that contains `at_ms`, if some clock was wrong then.
     pub(super) fn end_of(&self, at_ms: u64) -> Option<u64> {
         self.periods_ms.borrow().iter().find(|it| it.contains(&at_ms)).map(|it| it.end)

@@ -1,11 +1,11 @@
 //! A tenant's steps with standbys: creation, promotion and failback.
 
-use super::backups::{Point, newest_ms};
+use super::backups::{Point, newest_date, newest_ms};
 use super::clocks::real_ms;
 use super::expiry::Offered;
 use super::failure::{Checked, eventually, require};
 use super::model::{History, now_ms};
-use super::site::{NONE, items, text};
+use super::site::{NONE, items, number, text};
 use super::snapshots::Snapshot;
 use super::tenant::Tenant;
 use super::volume::Volume;
@@ -36,7 +36,16 @@ impl Tenant<'_> {
 
     /// Waits until the standby has the newest state that the bucket offers now.
     pub(super) async fn wait_for_standby(&mut self) -> Checked {
-        let stored = self.stored().await?;
+        let mut stored = self.stored().await?;
+        // A standby reports no date in the future, so only a later backup can show its progress.
+        while self.standby.is_some()
+            && newest_date(&stored).is_some_and(|it| number(it) > real_ms(it))
+        {
+            self.world.wrong_periods.corrected().await;
+            let name = self.start_backup(None, false).await?;
+            self.wait_for_backup(&name).await?;
+            stored = self.stored().await?;
+        }
         let (Some(volume), Some(_), Some(newest_ms)) =
             (&self.secondary, &self.standby, newest_ms(&stored))
         else {
