@@ -104,7 +104,7 @@ fn a_drain_moves_the_engine_and_waits_for_the_nodes_clients() {
 /// A replica whose disk is much slower than the others is demoted, so that it cannot delay writes.
 #[test]
 fn a_replica_on_a_slow_disk_is_demoted() {
-    let args = ["--replace-after", "2s", "--shrink-after-ms", "500", "--rebalance", "asked"];
+    let args = ["--shrink-after-ms", "500", "--rebalance", "asked"];
     let setup = Setup { nodes: 4, ..Setup::three().with(args) };
     let cluster = &demo_cluster(setup);
     let slow = cluster.holders(0).unwrap().into_iter().find(|holder| *holder != 0).unwrap();
