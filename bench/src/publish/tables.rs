@@ -22,24 +22,28 @@ fn is_rate(row: &str) -> bool {
     row.ends_with(if row.starts_with("1m") { "MB/s" } else { "IOPS" })
 }
 
-const STEADY: &str = "sustain --peers holdfast-x1 --rows uniform --seconds 60 --keep 1 --exact";
+const TMPFS: Option<&str> = Some("/dev/shm/holdfast-bench");
+const STEADY: &str = "sustain --peers holdfast-x3 --rows uniform --area 5GiB --seconds 30 --keep 1 \
+    --exact -- --wal-segment-mib 16 --wal-segments 64";
 const BURSTS: &str = "compare --peers floor,holdfast-x3 --area 1GiB --seconds 2 --logged 0 \
     --no-syscalls --jobs 4k-randwrite-qd1,4k-randwrite-qd32,4k-randread,1m \
     -- --wal-segment-mib 16 --wal-segments 64";
 const CPU: &str = "compare --peers floor,holdfast-x3 --area 256MiB --seconds 1 --rounds 7 \
-    --logged 0 --no-syscalls --jobs 4k-randwrite-qd32 -- --wal-segment-mib 16 --wal-segments 64";
+    --logged 0 --no-syscalls --jobs 4k-randwrite-qd1,4k-randwrite-qd32 \
+    -- --wal-segment-mib 16 --wal-segments 64";
 const SECURITY: &str = "ratios --peers holdfast-x3,holdfast-tls,holdfast-encrypted --area 256MiB \
     --seconds 1 --jobs 4k-randwrite-qd32,1m -- --wal-segment-mib 16 --wal-segments 32";
 
 /// The most important tables come first, because a slow machine may not reach the last ones.
 pub(super) const TABLES: &[Published] = &[
-    Published { plot: Some("Writes in each second"), ..table("steady", 13, STEADY) },
+    Published { plot: Some("Writes in each second"), ..table("steady", 6, STEADY) },
     Published { shows: is_rate, plot: Some("Ratios to the floor"), ..table("bursts", 3, BURSTS) },
     Published {
-        dir: Some("/dev/shm/holdfast-bench"),
+        dir: TMPFS,
         shows: |row| is_rate(row) || row.ends_with("CPU µs"),
-        ..table("cpu", 1, CPU)
+        ..table("cpu", 2, CPU)
     },
+    Published { dir: TMPFS, ..table("network", 2, "network --rounds 5") },
     Published {
         shows: |row| !row.ends_with("per transaction"),
         ..table("device", 2, "device --pgbench-scale 10")
@@ -60,7 +64,7 @@ pub(super) const HEADLINES: &[(&str, [&str; 3])] = &[
     ("pgbench, 1 client, ratio to the local disk", ["device", "pgbench, 1 client, TPS", "Ratio"]),
     ("pgbench, 8 clients, ratio to the local disk", ["device", "pgbench, 8 clients, TPS", "Ratio"]),
     (
-        "Steady 4k random writes with snapshots, depth 32, **one replica**, IOPS",
+        "Steady 4k random writes with snapshots, depth 32, IOPS",
         ["steady", "IOPS until applied", "With snapshots"],
     ),
     ("The same without snapshots, IOPS", ["steady", "IOPS until applied", "Without snapshots"]),
