@@ -20,13 +20,13 @@ use holdfast_wire::{
     Frame, KindSet,
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
 };
-use std::{
+use std::{sync::Arc, 
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
     time::Duration,
 };
-use tokio::{
+use tokio::{sync::Notify, 
     task::{AbortHandle, spawn_local},
     time::{sleep, timeout},
 };
@@ -55,6 +55,8 @@ struct PeerNode {
     alive: bool,
     /// The time at which `alive` last changed.
     since_ms: u64,
+/// Notified when the peer starts to renew its leases here, as it does after a restart.
+returned: Arc<Notify>,
 }
 
 impl Peers {
@@ -62,7 +64,14 @@ impl Peers {
         self.known.borrow().contains_key(&node)
     }
 
-    /// Returns the address of `node` and the greeting to send to it.
+    /// Resolves when `node` next shows that it is running. It counts from this call, not from the
+/// first poll.
+fn next_return(&self, node: NodeId) -> impl Future<Output = ()> + use<> {
+let known = self.known.borrow();
+known.get(&node).map(|peer| peer.returned.clone()).unwrap_or_default().notified_owned()
+}
+
+/// Returns the address of `node` and the greeting to send to it.
     fn hello(
         &self,
         me: NodeId,
@@ -140,7 +149,8 @@ impl ShardState {
             let start = || spawn_local(maintain_lease(self.clone(), node)).abort_handle();
             let task = self.siblings.renews().then(start);
             let since_ms = self.clock.now_ms();
-            known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms });
+            let returned = Arc::default();
+known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms, returned });
         }
     }
 
@@ -188,10 +198,13 @@ impl ShardState {
         let task = spawn_local(async move {
             let accepted = Welcome::Accepted { node: inner.node };
             let mut outcome = greeting::welcome(&mut stream, accepted).await;
-            let mut bytes = Vec::new();
-            while outcome.is_ok() {
-                outcome = inner.grant_once(&mut stream, from, &mut bytes).await;
-            }
+            let (mut bytes, mut is_new) = (Vec::new(), true);
+while outcome.is_ok() {
+outcome = inner.grant_once(&mut stream, from, &mut bytes).await;
+if std::mem::take(&mut is_new) && outcome.is_ok() && let Some(peer) = inner.peers.known.borrow().get(&from) {
+peer.returned.notify_waiters();
+}
+}
             if let Err(error) = outcome {
                 tracing::debug!(peer = %from, %error, "the peer stopped renewing its leases");
             }
@@ -245,7 +258,8 @@ async fn maintain_lease(inner: Rc<ShardState>, node: NodeId) {
     let mut backoff = peer_backoff();
     let mut bytes = Vec::new();
     loop {
-        let error = match inner.connect(node, HelloPurpose::Pair).await {
+        let returned = inner.peers.next_return(node);
+let error = match inner.connect(node, HelloPurpose::Pair).await {
             Ok(mut stream) => loop {
                 if let Err(error) = renew(&inner, &mut stream, node, &mut bytes).await {
                     break error;
@@ -256,7 +270,8 @@ async fn maintain_lease(inner: Rc<ShardState>, node: NodeId) {
         };
         inner.core.borrow_mut().disconnected(node);
         inner.set_peer_alive(node, false, Some(error.to_string()));
-        sleep(backoff.next_delay()).await;
+        // A node counts as down until this connection works, so no engine would move to it meanwhile.
+let _ = timeout(backoff.next_delay(), returned).await;
     }
 }
 

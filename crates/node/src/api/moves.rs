@@ -26,7 +26,9 @@ pub(super) async fn move_engine(
     preconditions::propose(cluster, &volume, expect, command).await?;
     let began = Instant::now();
     loop {
-        let attached = cluster.volume(volume.id).and_then(|now| now.attached);
+        // Both facts come from one version, because the handover changes them together.
+let catalogue = cluster.catalogue();
+let attached = catalogue.volume(volume.id).and_then(|now| now.attached);
         let has_arrived = attached.is_some_and(|attached| attached.node == to);
         if has_arrived
             && let Ok(report) = cluster.volume_report(to, volume.id).await
@@ -34,7 +36,7 @@ pub(super) async fn move_engine(
         {
             return Ok(());
         }
-        let is_moving = cluster.catalogue().moves_to(volume.id) == Some(to);
+        let is_moving = catalogue.moves_to(volume.id) == Some(to);
         if !has_arrived && !is_moving {
             let message = "the volume was attached elsewhere or detached meanwhile";
             let overtaken = ErrorBody::new(ErrorCode::Conflict, message, "");
