@@ -49,6 +49,14 @@ table() {
     awk '{ times = sprintf("%8.1f %8.1f", $1, $2 + $3); $1 = $2 = $3 = ""; print times substr($0, 2) }'
 }
 
+# Repeats the first messages of the failed tests, because CI systems may keep only the end of a log.
+failure_messages() {
+    {
+        grep -hs -A2 "^ *thread '.* panicked at" "$work"/beside.* | head -n 12
+        grep -hs -A18 -E '^ *(not ok|✖ failing tests)' "$work"/beside.* | head -n 24
+    } | cut -c 1-400 || true
+}
+
 report() {
     local status=$?
     # shellcheck disable=SC2046 # Each job is one word.
@@ -60,7 +68,7 @@ report() {
     fi
     printf '\nThe run took %d min %d s.\n' $((SECONDS / 60)) $((SECONDS % 60))
     cat "$work/skipped" "$work/failed"
-    [ ! -s "$work/failed" ] || status=1
+    [ ! -s "$work/failed" ] || { status=1 && failure_messages; }
     rm -rf "$work"
     exit "$status"
 }
