@@ -9,6 +9,7 @@
 
 pub mod cipher;
 pub mod core;
+pub mod cut;
 mod error;
 pub mod lease;
 pub mod runtime;

@@ -104,6 +104,17 @@ impl Setup {
         self.with(["--shards", "2"])
     }
 
+    /// Divides each node's directory into `count` disks, each with its own shard.
+    #[must_use]
+    pub fn divided(self, count: usize) -> Setup {
+        self.with(["--disk-parts", &count.to_string(), "--shards", &count.to_string()])
+    }
+
+    fn disk_parts(&self) -> usize {
+        let value = self.args.iter().skip_while(|it| *it != "--disk-parts").nth(1);
+        value.and_then(|it| it.to_str()?.parse().ok()).unwrap_or(1)
+    }
+
     /// Runs each node in its own network namespace.
     #[must_use]
     pub fn in_namespaces(mut self) -> Setup {
@@ -487,7 +498,10 @@ impl Cluster {
             };
             let votes = |node: &Value| matches!(node["role"].as_str(), Some("voter" | "leader"));
             let formed = count(&|node| node["online"] == true) == all && count(&votes) == voters;
-            formed && status["disks"].as_array().is_some_and(|disks| disks.len() == all)
+            formed
+                && status["disks"]
+                    .as_array()
+                    .is_some_and(|disks| disks.len() == all * self.setup.disk_parts())
         };
         for index in 0..all {
             self.wait(index, &["status"], COME_UP_MAX, "a formed cluster", formed)?;

@@ -45,18 +45,23 @@ export const createVolume = () => ({
       hint: 'The default is 3, or the number of nodes if that is smaller.',
     },
     {
+      name: 'stripes', label: 'Stripes', type: 'number', optional: true, range: [1, 32],
+      hint: 'Several stripes let the volume use several disks and cores. The default is 1.',
+    },
+    {
       name: 'tags', label: 'Tags', optional: true,
       hint: 'Replicas go only to disks with all these tags, such as ssd,room-2.',
     },
     { name: 'encrypted', label: 'Encrypt the volume', type: 'checkbox', hint: 'The nodes need a wrapping key.' },
   ],
-  plan: ({ name, replicas, ...values }) => {
+  plan: ({ name, replicas, stripes, ...values }) => {
     const { size_bytes, argument } = size(values.size);
     const [tags, encrypted] = [parseList(values.tags), values.encrypted !== ''];
-    const options = { size: argument, replicas, tags: tags.join(','), encrypted };
+    const options = { size: argument, replicas, stripes, tags: tags.join(','), encrypted };
+    const counts = { replicas: Number(replicas) || undefined, stripes: Number(stripes) || undefined };
     return {
       command: command('volume create', [name || 'NAME'], options),
-      request: { body: { name, size_bytes, replicas: Number(replicas) || undefined, tags, encrypted } },
+      request: { body: { name, size_bytes, ...counts, tags, encrypted } },
       done: `Created ${name}.`,
       next: volumeLink(name),
     };

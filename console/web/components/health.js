@@ -34,10 +34,20 @@ export function replicaState({ state, voter, rebuild }) {
   return [state === 'slow' || state === 'at-risk' ? 'warn' : 'bad', text];
 }
 
-/** The used space of the volume's largest replica. @param {Api.VolumeStatus} volume */
-export function usedBytes({ replicas }) {
-  const known = replicas.flatMap((replica) => replica.used_bytes ?? []);
-  return known.length > 0 ? Math.max(...known) : undefined;
+/** The replicas of each stripe. @param {Api.VolumeStatus} volume */
+const byStripe = ({ replicas, stripes }) =>
+  Array.from({ length: stripes ?? 1 }, (_, index) => replicas.filter((it) => (it.stripe ?? 0) === index));
+
+/** The replicas of the stripe that has the fewest in sync. @param {Api.VolumeStatus} volume */
+export function weakestStripe(volume) {
+  const inSync = (/** @type {Api.ReplicaStatus[]} */ all) => all.filter((it) => replicaState(it)[0] === 'good').length;
+  return byStripe(volume).toSorted((a, b) => inSync(a) - inSync(b) || b.length - a.length)[0];
+}
+
+/** The used space of one copy: the largest replica of each stripe. @param {Api.VolumeStatus} volume */
+export function usedBytes(volume) {
+  const largest = byStripe(volume).map((all) => Math.max(...all.flatMap((it) => it.used_bytes ?? [])));
+  return largest.every(Number.isFinite) ? largest.reduce((sum, it) => sum + it) : undefined;
 }
 
 /** @param {{ progress: Api.FillStatus }} props */

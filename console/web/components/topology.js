@@ -2,13 +2,13 @@
 
 import { bytes, count, plural } from '../lib/format.js';
 import { html } from '../lib/html.js';
-import { Rebuild, replicaState } from './health.js';
+import { Rebuild, replicaState, weakestStripe } from './health.js';
 import { Badge, Icon } from './widgets.js';
 
 /** @param {{ volume: Api.VolumeStatus, nodes: Api.NodeStatus[] }} props */
 export function Topology({ volume, nodes }) {
   const zoneOf = (/** @type {string} */ name) => nodes.find((node) => node.name === name)?.zone ?? '';
-  const replicas = volume.replicas.toSorted(
+  const replicas = weakestStripe(volume).toSorted(
     (a, b) => zoneOf(a.node).localeCompare(zoneOf(b.node)) || a.node.localeCompare(b.node),
   );
   const zones = [...new Set(replicas.map((replica) => zoneOf(replica.node)))];
@@ -58,6 +58,7 @@ function Engine({ volume: { attached, state, sessions, relays = [], moves_to } }
 function Replica({ replica }) {
   const [tone, text] = replicaState(replica);
   const details = [
+    replica.stripe != null && `stripe ${replica.stripe}`,
     replica.used_bytes != null && `${bytes(replica.used_bytes)} used`,
     !replica.voter && 'learner',
     tone !== 'good' && replica.lag && `${count(replica.lag)} records behind`,

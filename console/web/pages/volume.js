@@ -91,7 +91,7 @@ function facts(volume) {
   const used = usedBytes(volume);
   return [
     ['Size', `${bytes(volume.size_bytes)}${used === undefined ? '' : `, ${bytes(used)} used${volume.snapshots ? ' with its snapshots' : ''}`}`],
-    ['Replicas', `${volume.replicas_wanted}, minimum ${volume.min_replicas}`],
+    ['Replicas', `${volume.replicas_wanted}, minimum ${volume.min_replicas}${volume.stripes ? `, for each of ${volume.stripes} stripes` : ''}`],
     ['Namespace', namespace],
     ['Claim', claim],
     ['Pod', pods ?? (claim && 'None known')],

@@ -3,7 +3,7 @@
 import { actionsOn } from '../actions/several.js';
 import { createVolume } from '../actions/volumes.js';
 import { ActionButton } from '../components/action.js';
-import { HealthBadge, replicaState, usedBytes } from '../components/health.js';
+import { HealthBadge, replicaState, usedBytes, weakestStripe } from '../components/health.js';
 import { Badge, Icon, PageHeader, Paged, Pager, Search, Segments, loaded, table } from '../components/widgets.js';
 import { useTargets } from '../lib/backups.js';
 import { useActivity, useHealth } from '../lib/data.js';
@@ -114,12 +114,13 @@ const nameCell = ({ name, wrapped_by, deletion_protection, labels = {} }) => htm
     </small>`}`;
 
 /** @param {Api.VolumeStatus} volume */
-function replicaDots({ replicas, replicas_wanted }) {
+function replicaDots(volume) {
+  const replicas = weakestStripe(volume);
   const states = replicas.map(replicaState);
   return html`
     <span class="dots">
       ${states.map(([tone, text], index) => html`<i class="dot ${tone}" title="${replicas[index].node}: ${text}" />`)}
-      <span class="muted">${states.filter(([tone]) => tone === 'good').length} of ${replicas_wanted}</span>
+      <span class="muted">${states.filter(([tone]) => tone === 'good').length} of ${volume.replicas_wanted}</span>
     </span>`;
 }
 

@@ -11,12 +11,19 @@
 //! This cannot fence a connection whose close has not reached the server yet.
 //! [`SessionGenerations`](crate::SessionGenerations) does that for the clients that identify themselves.
 
-use crate::Session;
-use holdfast_io::net::{Hangup, Stream};
+use crate::{Session, session::SessionLink};
+use holdfast_io::net::{Hangup, ShutdownHandle, Stream};
+use parking_lot::Mutex;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool, AtomicU64, AtomicUsize,
+            Ordering::{self, SeqCst},
+        },
+    },
     time::Duration,
 };
 
@@ -30,6 +37,11 @@ pub trait PeerProbe {
     fn silence(&self) -> Option<Duration> {
         None
     }
+
+    /// Returns the socket, through which other threads can see a hang-up.
+    fn socket(&self) -> Option<ShutdownHandle> {
+        None
+    }
 }
 
 impl PeerProbe for Stream {
@@ -39,6 +51,10 @@ impl PeerProbe for Stream {
 
     fn silence(&self) -> Option<Duration> {
         Stream::silence(self)
+    }
+
+    fn socket(&self) -> Option<ShutdownHandle> {
+        Some(self.cutter())
     }
 }
 
@@ -56,60 +72,86 @@ impl ArrivalOrder {
     }
 }
 
-/// The connections that may write to one device, across all frontends. Clones are cheap and share
-/// state.
+/// The connections that may write to one device, across all frontends and threads. Clones are cheap
+/// and share state.
+#[derive(Clone, Default)]
+pub struct SharedWriters(Arc<WritersState>);
+
+/// One thread's view of [`SharedWriters`]. Clones are cheap and share state.
 #[derive(Clone, Default)]
 pub struct Writers {
-    shared: Rc<WritersState>,
+    shared: Arc<WritersState>,
+    /// This thread's connections. Their probes also know what TLS has read.
+    local: Rc<RefCell<Vec<LocalPeer>>>,
 }
+
+type LocalPeer = (Arc<WriterEntry>, Rc<dyn PeerProbe>);
 
 #[derive(Default)]
 struct WritersState {
-    entries: RefCell<Vec<Rc<WriterEntry>>>,
-    /// The newest connection that has written, even if it has since closed.
-    newest_writer: Cell<Option<ArrivalOrder>>,
+    list: Mutex<WriterList>,
     /// The number of registered connections whose peer hung up without an orderly disconnect.
-    hung_up: Cell<usize>,
+    hung_up: AtomicUsize,
+}
+
+#[derive(Default)]
+struct WriterList {
+    entries: Vec<Arc<WriterEntry>>,
+    /// The newest connection that has written, even if it has since closed.
+    newest_writer: Option<ArrivalOrder>,
 }
 
 struct WriterEntry {
-    arrival: ArrivalOrder,
-    peer: Rc<dyn PeerProbe>,
-    session: Rc<Session>,
-    wrote: Cell<bool>,
-    disconnected_cleanly: Cell<bool>,
-    hung_up: Cell<bool>,
+    socket: Option<ShutdownHandle>,
+    session: SessionLink,
+    disconnected_cleanly: AtomicBool,
+    hung_up: AtomicBool,
 }
 
 /// One connection's entry in `Writers`. Dropping it closes the connection's session.
 pub struct Writer {
-    shared: Rc<WritersState>,
-    entry: Rc<WriterEntry>,
+    writers: Writers,
+    entry: Arc<WriterEntry>,
+    session: Rc<Session>,
+    arrival: ArrivalOrder,
+    wrote: Cell<bool>,
+}
+
+impl From<SharedWriters> for Writers {
+    fn from(shared: SharedWriters) -> Self {
+        Self { shared: shared.0, local: Rc::default() }
+    }
 }
 
 impl Writers {
     /// Registers a connection. Its session is closed immediately if its peer has already hung up
     /// and a newer connection has written.
-    #[must_use]
     pub fn join(
         &self,
         arrival: ArrivalOrder,
         peer: Rc<dyn PeerProbe>,
         session: Rc<Session>,
     ) -> Writer {
-        if self.shared.newest_writer.get() > Some(arrival) && peer.hangup() != Hangup::No {
+        let mut list = self.shared.list.lock();
+        if list.newest_writer > Some(arrival) && peer.hangup() != Hangup::No {
             session.close();
         }
-        let entry = Rc::new(WriterEntry {
-            arrival,
-            peer,
-            session,
-            wrote: Cell::new(false),
-            disconnected_cleanly: Cell::new(false),
-            hung_up: Cell::new(false),
+        let entry = Arc::new(WriterEntry {
+            socket: peer.socket(),
+            session: session.link().clone(),
+            disconnected_cleanly: false.into(),
+            hung_up: false.into(),
         });
-        self.shared.entries.borrow_mut().push(entry.clone());
-        Writer { shared: self.shared.clone(), entry }
+        list.entries.push(entry.clone());
+        self.local.borrow_mut().push((entry.clone(), peer));
+        Writer { writers: self.clone(), entry, session, arrival, wrote: Cell::new(false) }
+    }
+
+    fn hangup(&self, entry: &Arc<WriterEntry>) -> Hangup {
+        match self.local.borrow().iter().find(|(local, _)| Arc::ptr_eq(local, entry)) {
+            Some((_, peer)) => peer.hangup(),
+            None => entry.socket.as_ref().map_or(Hangup::No, ShutdownHandle::hangup),
+        }
     }
 }
 
@@ -117,23 +159,27 @@ impl Writer {
     /// Returns the connection's arrival order.
     #[must_use]
     pub fn arrival(&self) -> ArrivalOrder {
-        self.entry.arrival
+        self.arrival
     }
 
     /// Closes the sessions of abandoned connections. Call it before submitting each request that
     /// modifies data.
+    #[inline]
     pub fn before_write(&self) {
-        let first = !self.entry.wrote.replace(true);
-        if !first && self.shared.hung_up.get() == 0 {
-            return;
+        let is_first = !self.wrote.replace(true);
+        if is_first || self.writers.shared.hung_up.load(SeqCst) > 0 {
+            self.close_abandoned(is_first);
         }
-        let newest = self.shared.newest_writer.get().max(Some(self.entry.arrival));
-        self.shared.newest_writer.set(newest);
-        for other in self.shared.entries.borrow().iter() {
-            if Rc::ptr_eq(other, &self.entry) || other.disconnected_cleanly.get() {
+    }
+
+    fn close_abandoned(&self, probes: bool) {
+        let mut list = self.writers.shared.list.lock();
+        list.newest_writer = list.newest_writer.max(Some(self.arrival));
+        for other in &list.entries {
+            if Arc::ptr_eq(other, &self.entry) || other.disconnected_cleanly.load(SeqCst) {
                 continue;
             }
-            if other.hung_up.get() || (first && other.peer.hangup() != Hangup::No) {
+            if other.hung_up.load(SeqCst) || (probes && self.writers.hangup(other) != Hangup::No) {
                 other.session.close();
             }
         }
@@ -141,29 +187,31 @@ impl Writer {
 
     /// Records an orderly disconnect, which exempts the connection's requests from fencing.
     pub fn mark_clean_disconnect(&self) {
-        self.entry.disconnected_cleanly.set(true);
+        self.entry.disconnected_cleanly.store(true, SeqCst);
     }
 
     /// Records that the peer hung up without an orderly disconnect.
     pub fn hang_up(&self) {
-        if !self.entry.hung_up.replace(true) {
-            self.shared.hung_up.set(self.shared.hung_up.get() + 1);
+        if !self.entry.hung_up.swap(true, SeqCst) {
+            self.writers.shared.hung_up.fetch_add(1, SeqCst);
         }
     }
 
     /// Returns whether [`Self::hang_up`] was called.
     #[must_use]
     pub fn has_hung_up(&self) -> bool {
-        self.entry.hung_up.get()
+        self.entry.hung_up.load(SeqCst)
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.entry.session.close();
-        if self.entry.hung_up.get() {
-            self.shared.hung_up.set(self.shared.hung_up.get() - 1);
+        self.session.close();
+        let Writers { shared, local } = &self.writers;
+        if self.has_hung_up() {
+            shared.hung_up.fetch_sub(1, SeqCst);
         }
-        self.shared.entries.borrow_mut().retain(|entry| !Rc::ptr_eq(entry, &self.entry));
+        shared.list.lock().entries.retain(|entry| !Arc::ptr_eq(entry, &self.entry));
+        local.borrow_mut().retain(|(entry, _)| !Arc::ptr_eq(entry, &self.entry));
     }
 }

@@ -4,16 +4,22 @@
 //! A frontend opens a [`Session`] for each client connection, submits [`Request`]s, and collects
 //! [`Completion`]s from the session in any order. Both sides run on the same shard thread. In
 //! steady state, this layer takes no locks and does not allocate per request.
+//!
+//! A [`StripedDevice`] combines several devices, and a [`channel`] reaches one on another thread.
 
 mod generations;
 mod late_writes;
+mod remote;
 mod request;
 mod session;
+mod striped;
 
 pub use generations::{ClientIdentity, SessionGenerations};
-pub use late_writes::{ArrivalOrder, PeerProbe, Writer, Writers};
+pub use late_writes::{ArrivalOrder, PeerProbe, SharedWriters, Writer, Writers};
+pub use remote::{ClientEnd, ServerEnd, channel};
 pub use request::{BlockError, Context, Extent, Op, Payload, Reply, Request, Segments};
 pub use session::{Completion, Session, SessionId};
+pub use striped::StripedDevice;
 
 use std::rc::Rc;
 
@@ -40,6 +46,11 @@ pub trait BlockDevice {
     /// Opens a session. Closing or dropping it discards the requests that are not sequenced yet,
     /// that is, have no log sequence number (LSN). Sequenced writes still take effect.
     fn open(&self) -> Rc<Session>;
+
+    /// Opens a session whose requests use only the disk capacity that clients leave idle.
+    fn open_background(&self) -> Rc<Session> {
+        self.open()
+    }
 
     /// Submits a request. Its completion is delivered to `session` exactly once, unless the session
     /// is closed first. The call never blocks, so the caller must limit its requests in flight (see

@@ -126,6 +126,31 @@ impl Payload {
         Self { pieces, lead, len }
     }
 
+    /// Like [`Self::alloc`], filled with `bytes`.
+    #[must_use]
+    pub fn copy_of(pool: &BufPool, offset: u64, mut bytes: &[u8]) -> Self {
+        let mut payload = Self::alloc(pool, offset, bytes.len());
+        for part in payload.parts_mut() {
+            let (head, rest) = bytes.split_at(part.len());
+            part.copy_from_slice(head);
+            bytes = rest;
+        }
+        payload
+    }
+
+    /// Removes and returns the first `len` bytes, which must end with a buffer or with the payload.
+    pub(crate) fn split_to(&mut self, len: usize) -> Self {
+        let (lead, mut reached) = (std::mem::take(&mut self.lead), 0);
+        let is_needed = |piece: &&holdfast_io::BufMut| {
+            let start = reached;
+            reached += piece.len();
+            start < lead + len
+        };
+        let count = self.pieces.iter().take_while(is_needed).count();
+        self.len -= len;
+        Self { pieces: self.pieces.drain(..count).collect(), lead, len }
+    }
+
     /// Converts the payload into read-only segments, without the padding.
     #[must_use]
     pub fn into_segments(self) -> Segments {

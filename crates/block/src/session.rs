@@ -1,9 +1,17 @@
 //! Sessions, which represent client connections to a device.
 
 use crate::{BlockError, Reply};
+use parking_lot::Mutex;
 use std::{
+    cell::OnceCell,
     cell::{Cell, RefCell},
     collections::VecDeque,
+    fmt,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     task::{Context, Poll, Waker},
 };
 
@@ -20,13 +28,37 @@ pub struct Completion {
     pub result: Result<Reply, BlockError>,
 }
 
+/// Closes a session from any thread, together with the sessions that [act for it](Session::act_for).
+/// All of them see the close at the same instant, so no thread sequences one of their requests after
+/// a request that was submitted later.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SessionLink(Arc<(AtomicBool, Mutex<Option<Waker>>)>);
+
+impl SessionLink {
+    pub(crate) fn close(&self) {
+        let (closed, waker) = &*self.0;
+        closed.store(true, SeqCst);
+        waker.lock().take().into_iter().for_each(Waker::wake);
+    }
+}
+
 /// The completion queue of one client connection.
-#[derive(Debug)]
 pub struct Session {
     id: SessionId,
     closed: Cell<bool>,
     completions: RefCell<VecDeque<Completion>>,
     waker: RefCell<Option<Waker>>,
+    link: OnceCell<SessionLink>,
+    /// A copy of the waker in `link`, which spares the lock while the same task polls.
+    link_waker: RefCell<Option<Waker>>,
+    /// Receives the completions in place of the queue.
+    sink: OnceCell<Box<dyn Fn(Completion)>>,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Session({})", self.id.0)
+    }
 }
 
 impl Session {
@@ -38,6 +70,23 @@ impl Session {
             closed: Cell::new(false),
             completions: RefCell::new(VecDeque::new()),
             waker: RefCell::new(None),
+            link: OnceCell::new(),
+            link_waker: RefCell::new(None),
+            sink: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn link(&self) -> &SessionLink {
+        self.link.get_or_init(SessionLink::default)
+    }
+
+    /// Makes this new session a part of the one that has `link`: closing either closes both, and
+    /// completions go to `sink`.
+    pub(crate) fn act_for(&self, link: &SessionLink, sink: impl Fn(Completion) + 'static) {
+        let is_new = self.link.set(link.clone()).is_ok() && self.sink.set(Box::new(sink)).is_ok();
+        assert!(is_new, "the session is already in use");
+        if self.closed.get() {
+            link.close();
         }
     }
 
@@ -49,8 +98,11 @@ impl Session {
 
     /// Delivers a completion from the device. It is discarded if the session is closed.
     pub fn complete(&self, completion: Completion) {
-        if self.closed.get() {
+        if self.is_closed() {
             return;
+        }
+        if let Some(sink) = self.sink.get() {
+            return sink(completion);
         }
         self.completions.borrow_mut().push_back(completion);
         if let Some(waker) = self.waker.borrow_mut().take() {
@@ -61,12 +113,18 @@ impl Session {
     /// Returns the next completion to the frontend, or `None` if the queue is empty.
     #[inline]
     pub fn try_next(&self) -> Option<Completion> {
-        self.completions.borrow_mut().pop_front()
+        self.completions.borrow_mut().pop_front().filter(|_| !self.is_closed())
     }
 
     /// Returns `Ready` when a completion is queued or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.closed.get() || !self.completions.borrow().is_empty() {
+        if let Some(link) = self.link.get()
+            && !self.link_waker.borrow().as_ref().is_some_and(|it| it.will_wake(cx.waker()))
+        {
+            *link.0.1.lock() = Some(cx.waker().clone());
+            self.link_waker.replace(Some(cx.waker().clone()));
+        }
+        if self.is_closed() || !self.completions.borrow().is_empty() {
             return Poll::Ready(());
         }
         let mut waker = self.waker.borrow_mut();
@@ -81,13 +139,21 @@ impl Session {
     /// session.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed.get()
+        self.closed.get() || self.link.get().is_some_and(|link| link.0.0.load(SeqCst))
+    }
+
+    /// Whether the session is closed, or its frontend has dropped it. The caller is the device, which
+    /// holds one reference.
+    #[must_use]
+    pub fn is_gone(self: &Rc<Self>) -> bool {
+        self.is_closed() || Rc::strong_count(self) == 1
     }
 
     /// Closes the session, discards queued completions and wakes the waiting task. Either side may
     /// call it.
     pub fn close(&self) {
         self.closed.set(true);
+        self.link.get().into_iter().for_each(SessionLink::close);
         self.completions.borrow_mut().clear();
         if let Some(waker) = self.waker.borrow_mut().take() {
             waker.wake();

@@ -15,7 +15,7 @@ const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
-                     maxIops, maxBandwidth, burstSeconds, weight";
+                     maxIops, maxBandwidth, burstSeconds, weight, stripes";
 const MUTABLE: &str =
     "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight";
 /// The parameter and volume context key that holds options for `mkfs`.
@@ -33,6 +33,7 @@ pub(crate) struct Parameters {
     pub(crate) tags: Option<BTreeSet<String>>,
     pub(crate) zones: Option<ZoneRule>,
     pub(crate) block_bytes: Option<u32>,
+    pub(crate) stripes: Option<u8>,
     pub(crate) local: Option<bool>,
     pub(crate) qos: SetQos,
     pub(crate) snapshot_schedules: Vec<SetSchedule>,
@@ -51,6 +52,7 @@ impl Parameters {
         let mut found = Self { backups: BackupPolicy::of(fixed)?, ..Self::default() };
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(SIDECAR_PREFIX)) {
             match name.as_str() {
+                "stripes" => found.stripes = Some(number(name, value)?),
                 "blockSize" => found.block_bytes = Some(number(name, value)?),
                 "snapshotSchedules" => {
                     found.snapshot_schedules =
@@ -124,10 +126,14 @@ impl Parameters {
         // A volume starts with a lower minimum in a cluster that is too small for the requested one.
         let is_other_minimum = |it: u8| {
             it < volume.min_replicas
-                || it > volume.min_replicas && volume.replicas.len() >= usize::from(it)
+                || it > volume.min_replicas
+                    && volume.by_stripe().all(|stripe| stripe.replicas.len() >= usize::from(it))
         };
         differs(self.replicas.is_some_and(|it| it != volume.replicas_wanted), "number of replicas")
             .or_else(|| differs(self.min_replicas.is_some_and(is_other_minimum), "minReplicas"))
+            .or_else(|| {
+                differs(self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1)), "stripes")
+            })
             .or_else(|| differs(self.tags.as_ref().is_some_and(|it| *it != tags()), "tags"))
             .or_else(|| differs(self.zones.is_some_and(|it| it != volume.placement.zones), "zones"))
             .or_else(|| {

@@ -63,8 +63,7 @@ impl Check {
                 volume.replicas.iter().any(|copy| copy.node != status.name && !copy.holds_all())
             }
             Self::Healthy => {
-                let in_sync = volume.replicas.iter().filter(|copy| copy.holds_all()).count();
-                in_sync
+                volume.replicas_in_sync()
                     < status
                         .nodes
                         .iter()

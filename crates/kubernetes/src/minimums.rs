@@ -42,7 +42,7 @@ async fn reconcile(kube: &kube::Client, client: &Client) -> Result<(), Error> {
         let Some(volume) = volumes.iter().find(is_it) else { continue };
         let minimum = minimum.min(volume.replicas_wanted);
         // Writes would wait if the minimum rose before the replicas can meet it.
-        let in_sync = volume.replicas.iter().filter(|it| it.voter && it.holds_all()).count();
+        let in_sync = volume.replicas_in_sync();
         if in_sync < usize::from(minimum) {
             continue;
         }

@@ -423,6 +423,8 @@ pub enum Command {
         /// The node to remove.
         node: NodeId,
     },
+    /// Adds a volume with several stripes.
+    CreateStriped(Box<crate::NewStripedVolume>),
 }
 
 impl Command {

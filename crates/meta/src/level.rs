@@ -25,7 +25,7 @@ impl FeatureLevel {
     /// protection, redirected blocks, compute nodes, and the markers of restores and standbys.
     pub const V6: Self = Self(6);
     /// Release 0.7: preconditions on every command, default minimums, listings of backup targets,
-    /// and conditions about clocks.
+    /// conditions about clocks, and striped volumes.
     pub const V7: Self = Self(7);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self::V7;
@@ -110,7 +110,8 @@ impl Command {
             | Self::SetDeletionProtection { .. } => FeatureLevel::V6,
             Self::SetReplicasWithDefaultMinimum { .. }
             | Self::SetDefaults { .. }
-            | Self::ForgetNode { .. } => FeatureLevel::V7,
+            | Self::ForgetNode { .. }
+            | Self::CreateStriped(_) => FeatureLevel::V7,
             Self::Snapshot(_) => FeatureLevel::V4,
             Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
             Self::Backup(change) => change.minimum_level(),

@@ -5,7 +5,7 @@ use crate::{
     Catalogue, Disk, Fullness, PlacementRules, Rejected, ReplicaMember, SchedulingState, Volume,
     ZonePolicy, tag::listed,
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::collections::BTreeSet;
 
 /// The maximum number of zones that an error message lists.
@@ -33,10 +33,56 @@ pub fn choose(
     near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<ReplicaMember>, Rejected> {
-    let selected = select_disks_near(catalogue, request, near, usable)?;
+    Ok(choose_stripes(catalogue, request, 1, near, usable)?.concat())
+}
+
+/// Like [`choose`], for each of `count` stripes. The size in `request` is that of one stripe.
+///
+/// # Errors
+/// As for [`choose`].
+pub fn choose_stripes(
+    catalogue: &Catalogue,
+    request: PlacementRequest<'_>,
+    count: u8,
+    near: Option<NodeId>,
+    usable: &dyn Fn(&Disk) -> bool,
+) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
     let member =
         |(node, disk)| ReplicaMember { replica: ReplicaId::random(), node, disk, ready: false };
-    Ok(selected.into_iter().map(member).collect())
+    let mut siblings = Siblings { replicas: Vec::new(), unlisted_bytes: request.size_bytes };
+    let place = |index| {
+        let selected =
+            select_disks_near(catalogue, request, &siblings, near.filter(|_| index == 0), usable)?;
+        siblings.replicas.extend(&selected);
+        Ok(selected.into_iter().map(member).collect())
+    };
+    (0..count).map(place).collect()
+}
+
+/// The replicas of a volume's other stripes.
+#[derive(Default)]
+pub(crate) struct Siblings {
+    replicas: Vec<(NodeId, DiskId)>,
+    /// The size of each, if the catalogue does not count them yet.
+    unlisted_bytes: u64,
+}
+
+impl Siblings {
+    pub(crate) fn of(catalogue: &Catalogue, stripe: VolumeId) -> Self {
+        let others =
+            catalogue.stripes(stripe).filter(|it| it.id != stripe).flat_map(|it| it.set.all());
+        Self { replicas: others.map(|it| (it.node, it.disk)).collect(), unlisted_bytes: 0 }
+    }
+
+    fn on_disk(&self, disk: &Disk) -> usize {
+        self.replicas.iter().filter(|(_, it)| *it == disk.id).count()
+    }
+
+    /// Ranks a disk for a stripe, the best lowest. Stripes keep to the same nodes, because each further
+    /// node is another way to lose the volume. Within those they take different disks, and so threads.
+    pub(crate) fn distance(&self, disk: &Disk) -> (bool, usize) {
+        (self.replicas.iter().all(|(node, _)| *node != disk.node), self.on_disk(disk))
+    }
 }
 
 /// The disks on which [`choose`] would place a volume, best first. The result is deterministic.
@@ -48,12 +94,13 @@ pub fn select_disks(
     request: PlacementRequest<'_>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
-    select_disks_near(catalogue, request, None, usable)
+    select_disks_near(catalogue, request, &Siblings::default(), None, usable)
 }
 
 fn select_disks_near(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
+    siblings: &Siblings,
     near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
@@ -68,7 +115,7 @@ fn select_disks_near(
         let best = |on: Option<NodeId>| {
             let fits =
                 |disk: &Disk| usable(disk) && !taken(disk) && on.is_none_or(|on| on == disk.node);
-            around.best(request.size_bytes, free_space, |_| 0, fits)
+            around.best(request.size_bytes, siblings, free_space, |_| 0, fits)
         };
         let best = best(near).or_else(|| best(None));
         let Some(best) = best else {
@@ -236,6 +283,7 @@ impl PlacementContext<'_> {
     pub(crate) fn best(
         &self,
         size_bytes: u64,
+        siblings: &Siblings,
         free_space: impl Fn(DiskId) -> Option<u64>,
         needed_bytes: impl Fn(DiskId) -> u64,
         usable: impl Fn(&Disk) -> bool,
@@ -244,7 +292,9 @@ impl PlacementContext<'_> {
         let best = self.catalogue.disks().filter(fits).min_by_key(|disk| {
             // The space that is left when every volume on the disk fills up; it may be negative.
             let provisioned = self.catalogue.disk_totals(disk.id).size_bytes.cast_signed();
-            let promised = i128::from(disk.capacity_bytes) - provisioned;
+            let promised = i128::from(disk.capacity_bytes)
+                - provisioned
+                - i128::from(siblings.unlisted_bytes) * siblings.on_disk(disk) as i128;
             let free = free_space(disk.id)
                 .map_or(promised, |free_space| promised.min(i128::from(free_space)));
             // Volumes are thin, so a disk that is too small is ranked lower but not excluded. Ties
@@ -254,6 +304,7 @@ impl PlacementContext<'_> {
                 self.replicas_in_zone(disk.node),
                 needed_bytes(disk.id),
                 free < i128::from(size_bytes),
+                siblings.distance(disk),
                 -free,
                 location,
             )

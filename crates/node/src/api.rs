@@ -29,6 +29,7 @@ mod rebuild_progress;
 mod recover;
 mod schedules;
 mod snapshots;
+mod stripes;
 mod survey;
 mod verify;
 mod view;

@@ -5,6 +5,7 @@ pub(crate) mod events;
 mod failures;
 mod queries;
 mod reports;
+mod snapshot_changes;
 mod snapshot_queries;
 pub(crate) mod work;
 

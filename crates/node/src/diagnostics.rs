@@ -99,7 +99,13 @@ impl Diagnostics {
                 )
             }
             DiagnosticsQuery::Throttled(volume) => {
-                let engine = cluster.shard.status_of(vec![volume]).await?.volumes.pop();
+                let engine = cluster
+                    .shard
+                    .status_of(volume.stripes().collect())
+                    .await?
+                    .with_whole_volumes()
+                    .volumes
+                    .pop();
                 let time =
                     engine.map(|it| ThrottledSample::between(Default::default(), it.counters));
                 DiagnosticsResponse::Throttled(time)

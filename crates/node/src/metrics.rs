@@ -84,8 +84,10 @@ impl Metrics {
         context: &NodeContext,
         detail: Detail,
     ) -> Result<String, ShardGone> {
-        let (shard, catalogue) =
-            (context.cluster.shard.status().await?, context.cluster.catalogue());
+        let (shard, catalogue) = (
+            context.cluster.shard.status().await?.with_whole_volumes(),
+            context.cluster.catalogue(),
+        );
         let idle = self.track_idle(&shard, &catalogue);
         let sources = MetricSources {
             me: context.cluster.me.id,

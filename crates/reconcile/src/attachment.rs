@@ -26,6 +26,8 @@ pub struct DesiredAttachment {
     pub replicas: ReplicaList,
     /// The limits that the engine should enforce.
     pub qos: QosConfig,
+    /// The same for each further stripe, which differs in its history and its replicas.
+    pub further: Vec<Self>,
 }
 
 /// How a node serves a volume. Any change restarts the engine.
@@ -72,8 +74,29 @@ impl DesiredAttachment {
     /// The desired state on node `me`, or `None` if that node does not serve the volume.
     #[must_use]
     pub fn of(volume: &Volume, catalogue: &Catalogue, me: NodeId) -> Option<Self> {
-        Some(Self {
-            access: access(volume, catalogue, me)?,
+        let access = access(volume, catalogue, me).filter(|_| volume.id.is_whole())?;
+        let further =
+            catalogue.stripes(volume.id).skip(1).map(|it| Self::of_stripe(it, catalogue, access));
+        Some(Self { further: further.collect(), ..Self::of_stripe(volume, catalogue, access) })
+    }
+
+    /// The desired state of each stripe, in order.
+    pub fn stripes(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.further)
+    }
+
+    /// Whether engines that are starting for `earlier` may continue. A resize needs no restart,
+    /// because it is applied once they serve.
+    #[must_use]
+    pub fn continues(&self, earlier: &Self) -> bool {
+        self.access == earlier.access
+            && self.stripes().map(|it| it.history).eq(earlier.stripes().map(|it| it.history))
+    }
+
+    fn of_stripe(volume: &Volume, catalogue: &Catalogue, access: AttachMode) -> Self {
+        Self {
+            access,
+            further: Vec::new(),
             moves_to: catalogue.moves_to(volume.id),
             relays: catalogue.relays(volume.id).collect(),
             history: volume.history,
@@ -83,7 +106,7 @@ impl DesiredAttachment {
                 qos: volume.qos,
                 reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
             },
-        })
+        }
     }
 
     /// Whether an engine may keep running that was started in mode `access` for `granted`. It must

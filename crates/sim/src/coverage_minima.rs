@@ -24,6 +24,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Forgery => FORGERY,
         Scenario::Backups => BACKUPS,
         Scenario::Nvme => NVME,
+        Scenario::Stripes => STRIPES,
     }
 }
 
@@ -212,6 +213,14 @@ const FORGERY: &[(&str, u64)] = &[
     ("damage_answered", 1_500),
     ("polls", 60_000),
     ("cuts", 2_500),
+];
+
+const STRIPES: &[(&str, u64)] = &[
+    ("writes_acked", 100_000),
+    ("discards", 10_000),
+    ("writes_abandoned", 5_000),
+    ("snapshots_compared", 5_000),
+    ("snapshots_refused", 100),
 ];
 
 const NVME: &[(&str, u64)] = &[

@@ -37,6 +37,8 @@ pub enum Scenario {
     Backups,
     /// An NVMe host that fails over between paths while its commands are delayed.
     Nvme,
+    /// The engines of a striped volume, whose threads run in any order.
+    Stripes,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -46,7 +48,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -56,6 +58,7 @@ impl Scenario {
         Self::Forgery,
         Self::Backups,
         Self::Nvme,
+        Self::Stripes,
     ];
 
     /// Runs one seed.
@@ -76,6 +79,7 @@ impl Scenario {
             Self::Forgery => scenario::forgery::plan(trim),
             Self::Backups => scenario::backup::plan(seed, trim),
             Self::Nvme => scenario::nvme::plan(trim),
+            Self::Stripes => scenario::stripes::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -100,6 +104,7 @@ impl Scenario {
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
             Self::Backups => scenario::backup::run_seed(seed, trim, trace),
             Self::Nvme => scenario::nvme::run_seed(seed, trim, trace),
+            Self::Stripes => scenario::stripes::run_seed(seed, trim),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -120,6 +125,7 @@ impl fmt::Display for Scenario {
             Self::Forgery => "forgery",
             Self::Backups => "backups",
             Self::Nvme => "nvme",
+            Self::Stripes => "stripes",
         })
     }
 }

@@ -16,6 +16,7 @@ mod range;
 pub mod reservations;
 mod rng;
 pub mod size;
+mod stripes;
 pub mod text;
 
 pub use backoff::Backoff;
@@ -26,6 +27,7 @@ pub use ids::{ClusterId, DiskId, HistoryId, NodeId, ReplicaId, SnapshotId, Volum
 pub use qos::{Qos, QosError};
 pub use range::{BlockMask, BlockNo, BlockRange, SlotNo};
 pub use rng::Rng;
+pub use stripes::{STRIPE_UNIT_BYTES, STRIPES_MAX, Stripe};
 
 /// Bytes in a block: the unit of checksums and of the presence mask.
 pub const BLOCK_BYTES: usize = 4096;

@@ -194,6 +194,14 @@ mutants! {
     TailWaitsForSpace,
     /// A committed write is acknowledged, even if fewer replicas hold it than the volume's minimum.
     AckBelowMinimum,
+    /// The stripes of a volume log a snapshot without pausing their writes first.
+    StripesCutApart,
+    /// A stripe resumes its writes before the others have committed the snapshot.
+    StripeResumesEarly,
+    /// A stripe reports a discard for continuous protection together with other stripes' units.
+    StripeShipsForeignDiscard,
+    /// A client's new connection fences its old one only on the first stripe.
+    OneStripeFenced,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.

@@ -97,7 +97,7 @@ pub use member::LinkState;
 pub use membership::{Colocated, MembershipUpdate, ReplicaTarget};
 pub use message::{Attach, CatchUp, EngineCommand, EngineConfig, EngineEvent};
 pub use ops::{OPS_MAX, OpTag};
-pub use qos::{BACKGROUND_SESSION, QosConfig, THROTTLE_WAIT_MAX};
+pub use qos::{BACKGROUND_SESSION, QosConfig, SharedLimits, THROTTLE_WAIT_MAX};
 pub use quorum::{MEMBERS_MAX, MemberSet, Quorums};
 pub use read::STATUS_BYTES_MAX;
 pub use replicate::APPEND_BYTES_MAX;
@@ -123,7 +123,7 @@ use responder::Responder;
 use sets::ReplicaSet;
 use snapshots::{Barrier, Snapshots};
 use state::Lifecycle;
-use std::{cell::RefCell, fmt, rc::Weak, time::Instant};
+use std::{fmt, time::Instant};
 use time::Time;
 use volume::VolumeSettings;
 
@@ -148,7 +148,7 @@ pub struct EngineCore {
     encryption: EncryptionState,
     requests: Requests,
     snapshots: Snapshots,
-    tap: Weak<RefCell<CommitTap>>,
+    tap: tap::TapWriter,
     out: CommandBuffer,
 }
 
@@ -166,7 +166,7 @@ impl EngineCore {
             encryption: EncryptionState::new(config.encryption, config.volume, config.salt),
             requests: Requests::default(),
             snapshots: Snapshots::default(),
-            tap: Weak::new(),
+            tap: tap::TapWriter::default(),
             out: CommandBuffer::default(),
         }
     }

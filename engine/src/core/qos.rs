@@ -8,14 +8,19 @@ mod bucket;
 mod meter;
 
 use super::{
-    CommandBuffer, EngineCommand, LinkState, MEMBERS_MAX, MemberId, Members, stats::VolumeStats,
+    CommandBuffer, EngineCommand, EngineCore, LinkState, MEMBERS_MAX, MemberId, Members,
+    stats::VolumeStats,
 };
 use bucket::TokenBucket;
 use holdfast_block::{Op, Request, SessionId};
 use holdfast_types::Qos;
 use holdfast_wire::{ClientLoad, DiskShare, REQUEST_DEPTH};
 use meter::{Direction, LoadMeter};
-use std::time::{Duration, Instant};
+use parking_lot::Mutex;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// A request that has waited this long starts regardless of limits and shares. Together with a
 /// token bucket's longest delay (`DEBT_MAX`), this stays below the 30 s after which SCSI initiators
@@ -50,13 +55,24 @@ pub(super) enum ThrottleCause {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadCharge(Option<(Direction, u32)>);
 
+/// The token buckets of a volume's limits on requests and on bytes. All its stripes draw on them, so
+/// that a load on one stripe gets the whole allowance. A volume without limits never takes the lock.
+#[derive(Clone, Debug, Default)]
+pub struct SharedLimits(Arc<Mutex<[TokenBucket; 2]>>);
+
+impl EngineCore {
+    pub(crate) fn share_limits(&mut self, limits: SharedLimits) {
+        self.requests.throttle.limits = limits;
+    }
+}
+
 /// The limits, shares and measured load of one volume.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// The settings. The engine reports no load until it has received them.
     config: Option<QosConfig>,
-    requests: TokenBucket,
-    bytes: TokenBucket,
+    limits: SharedLimits,
+    has_limits: bool,
     background_bytes: TokenBucket,
     /// The limit on writes that lets a member catch up (`convergence`).
     writes: TokenBucket,
@@ -81,8 +97,10 @@ impl Throttle {
     pub(super) fn configure(&mut self, config: QosConfig) {
         let Qos { max_iops, max_bytes_per_s, burst_seconds, .. } = config.qos;
         let burst = Duration::from_secs(burst_seconds.into());
-        self.requests.configure(max_iops, burst);
-        self.bytes.configure(max_bytes_per_s, burst);
+        let [requests, bytes] = &mut *self.limits.0.lock();
+        requests.configure(max_iops, burst);
+        bytes.configure(max_bytes_per_s, burst);
+        self.has_limits = requests.is_limited() || bytes.is_limited();
         self.config = Some(config);
     }
 
@@ -117,8 +135,7 @@ impl Throttle {
     /// Returns whether a request may start now. If not, it notes the cause and the time to retry.
     #[inline]
     pub(super) fn allows(&mut self, session: SessionId, request: &Request) -> bool {
-        let is_limited =
-            self.requests.is_limited() || self.bytes.is_limited() || self.writes.is_limited();
+        let is_limited = self.has_limits || self.writes.is_limited();
         if !is_limited && self.depth_max.is_none() && !is_background(session) {
             return true;
         }
@@ -134,7 +151,8 @@ impl Throttle {
         }
         let in_debt_until = match is_background(session) {
             true => self.background_bytes.in_debt_until(now),
-            false => self.requests.in_debt_until(now).max(self.bytes.in_debt_until(now)),
+            false if !self.has_limits => None,
+            false => self.limits.0.lock().iter().filter_map(|it| it.in_debt_until(now)).max(),
         };
         self.retry_at = self.retry_at.into_iter().chain(in_debt_until).min();
         if is_background(session) {
@@ -166,8 +184,11 @@ impl Throttle {
             self.background_bytes.take(bytes, now);
             return LoadCharge(None);
         }
-        self.requests.take(1, now);
-        self.bytes.take(bytes, now);
+        if self.has_limits {
+            let [of_requests, of_bytes] = &mut *self.limits.0.lock();
+            of_requests.take(1, now);
+            of_bytes.take(bytes, now);
+        }
         if let (Direction::Write, depth) = cost {
             let writes = u64::from(depth / REQUEST_DEPTH);
             self.written += writes;

@@ -1,6 +1,6 @@
 //! The snapshot operations that the control plane asks of an engine, and their results.
 
-use holdfast_types::{Epoch, HistoryId, Lsn, SnapshotId};
+use holdfast_types::{Epoch, HistoryId, Lsn, SnapshotId, Stripe};
 
 /// The longest that an engine holds back writes for a snapshot group.
 pub const PAUSE_MS_MAX: u64 = 10_000;
@@ -48,6 +48,20 @@ pub enum SnapshotAction {
         /// The id of the pause.
         id: SnapshotId,
     },
+}
+
+impl SnapshotAction {
+    /// The same operation for the engine of `stripe`.
+    #[must_use]
+    pub fn on(mut self, stripe: Stripe) -> Self {
+        let (Self::Create { id, .. }
+        | Self::Delete { id }
+        | Self::Revert { id, .. }
+        | Self::Pause { id, .. }
+        | Self::Resume { id }) = &mut self;
+        *id = id.on(stripe);
+        self
+    }
 }
 
 /// The position of an operation's committed record. For a pause or resume, which log nothing, it is

@@ -283,7 +283,12 @@ impl SnapshotSequencer<'_> {
             }
             (SnapshotAction::Pause { .. }, None, _) => {
                 self.snapshots.pause_of(id)?.confirmed = true;
-                self.point(self.log.commit())
+                // The commit tap must have a stripe's last writes before any stripe logs the snapshot.
+                self.point(if self.volume.id.is_striped() {
+                    self.log.last()
+                } else {
+                    self.log.commit()
+                })
             }
         };
         Some(Ok(point))

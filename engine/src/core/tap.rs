@@ -2,14 +2,21 @@
 //!
 //! The buffer is bounded and the engine never waits for its reader. When it overflows, or the
 //! volume is reverted, its contents are dropped, and the reader sees that by a jump in the LSNs.
+//!
+//! The engines of a striped volume share one buffer. Each adds a change before it acknowledges it, so
+//! every prefix is a state that a crash could have left. The LSNs here are then
+//! [positions](Stripe::position), summed over the stripes (ADR 0098).
 
 use super::{EncryptionState, EngineCore};
-use holdfast_types::{BlockRange, Lsn};
+use holdfast_types::{
+    BLOCK_BYTES, BlockNo, BlockRange, Lsn, Stripe,
+    mutant::{Mutant, active},
+};
 use holdfast_wire::{Record, RecordOp, snapshot::SnapshotOp};
+use parking_lot::Mutex;
 use std::{
-    cell::RefCell,
     collections::VecDeque,
-    rc::Rc,
+    sync::{Arc, Weak},
     task::{Context, Poll, Waker},
 };
 
@@ -36,7 +43,7 @@ pub struct TappedChange {
 }
 
 /// Every change after `after`, up to and including `last`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Commits {
     /// The exclusive lower bound of the covered LSNs.
     pub after: Lsn,
@@ -46,11 +53,16 @@ pub struct Commits {
     pub changes: Vec<TappedChange>,
     /// The plaintext of all writes in `changes`.
     pub data: Vec<u8>,
+    /// The volume's size in blocks at `last`.
+    pub blocks: u64,
 }
 
 impl Commits {
-    fn after(lsn: Lsn) -> Self {
-        Self { after: lsn, last: lsn, changes: Vec::new(), data: Vec::new() }
+    /// Returns the changes so far, and continues after them.
+    fn take(&mut self) -> Self {
+        let rest =
+            Self { after: self.last, last: self.last, blocks: self.blocks, ..Self::default() };
+        std::mem::replace(self, rest)
     }
 
     fn bytes(&self) -> usize {
@@ -58,45 +70,69 @@ impl Commits {
     }
 }
 
-/// The buffer between an engine and its reader. It outlives the engine, and the engine stops
-/// copying when it is dropped.
-#[derive(Debug)]
-pub struct CommitTap {
+/// The buffer between a volume's engines and their reader. It outlives the engines, and they stop
+/// copying when its last clone is dropped.
+#[derive(Clone, Debug, Default)]
+pub struct CommitTap(Arc<Mutex<Buffer>>);
+
+#[derive(Debug, Default)]
+struct Buffer {
     commits: Commits,
-    /// The last LSN and the time of each turn whose records are not all committed.
-    turns: VecDeque<(Lsn, u64)>,
+    /// The engines that have not drained, and the time at which the first of the others did.
+    running: usize,
     drained_ms: Option<u64>,
     reader: Option<Waker>,
 }
 
+/// One engine's end of a [`CommitTap`].
+#[derive(Debug, Default)]
+pub(super) struct TapWriter {
+    buffer: Weak<Mutex<Buffer>>,
+    /// The last LSN and the time of each turn whose records are not all committed.
+    turns: VecDeque<(Lsn, u64)>,
+}
+
 impl CommitTap {
     /// Removes and returns what has been committed.
-    pub fn take(&mut self) -> Commits {
-        let empty = Commits::after(self.commits.last);
-        std::mem::replace(&mut self.commits, empty)
+    #[must_use]
+    pub fn take(&self) -> Commits {
+        self.0.lock().commits.take()
     }
 
-    /// Returns the time at which the engine stopped cleanly, with a valid lease and all records
+    /// Returns the time at which the engines stopped cleanly, with a valid lease and all records
     /// committed. Otherwise returns `None`.
     #[must_use]
     pub fn drained_ms(&self) -> Option<u64> {
-        self.drained_ms
+        let buffer = self.0.lock();
+        buffer.drained_ms.filter(|_| buffer.running == 0)
     }
 
     /// Returns `Ready` when the buffer should be emptied without delay.
-    pub fn poll_filling(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.commits.bytes() >= WAKE_BYTES {
+    pub fn poll_filling(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut buffer = self.0.lock();
+        if buffer.commits.bytes() >= WAKE_BYTES {
             return Poll::Ready(());
         }
-        self.reader = Some(cx.waker().clone());
+        buffer.reader = Some(cx.waker().clone());
         Poll::Pending
     }
+}
 
-    fn push(&mut self, record: &Record, encryption: &mut EncryptionState, now_ms: u64) {
-        while self.turns.pop_front_if(|(last, _)| *last < record.lsn).is_some() {}
-        let (lsn, boot_ms) = (record.lsn, self.turns.front().map_or(now_ms, |(_, at_ms)| *at_ms));
+fn plus(lsn: Lsn, positions: u64) -> Lsn {
+    Lsn::new(lsn.get() + positions)
+}
+
+impl Buffer {
+    fn push(
+        &mut self,
+        stripe: Stripe,
+        record: &Record,
+        encryption: &mut EncryptionState,
+        boot_ms: u64,
+    ) {
         let commits = &mut self.commits;
-        commits.last = lsn;
+        let mut lsn = commits.last.next();
+        commits.last = plus(commits.last, stripe.position(Lsn::new(1)));
         let is_intact = match &record.op {
             // An engine without the key only repairs, which changes no contents.
             RecordOp::Write { .. } if encryption.is_locked() => true,
@@ -106,15 +142,32 @@ impl CommitTap {
                 commits.changes.push(TappedChange { lsn, boot_ms, range, data: Some(at) });
                 encryption.decrypt_own(range, crcs.auth(), &mut commits.data[at..])
             }
-            &RecordOp::Discard { range } => {
-                commits.changes.push(TappedChange { lsn, boot_ms, range, data: None });
+            RecordOp::Discard { range } => {
+                const BLOCK: u64 = BLOCK_BYTES as u64;
+                let owner = if active(Mutant::StripeShipsForeignDiscard) {
+                    Stripe::at(0, 1)
+                } else {
+                    stripe
+                };
+                for part in owner.parts(range.start.get() * BLOCK..range.end().get() * BLOCK) {
+                    let range = BlockRange::new(
+                        BlockNo::new(part.start / BLOCK),
+                        (part.end - part.start) / BLOCK,
+                    );
+                    commits.changes.push(TappedChange { lsn, boot_ms, range, data: None });
+                    lsn = lsn.next();
+                }
                 true
             }
             RecordOp::Snapshot(op) => !matches!(op, SnapshotOp::Revert { .. }),
-            RecordOp::EpochStart | RecordOp::Resize { .. } => true,
+            RecordOp::Resize { blocks } => {
+                commits.blocks = commits.blocks.max(*blocks);
+                true
+            }
+            RecordOp::EpochStart => true,
         };
         if !is_intact || commits.bytes() > BYTES_MAX {
-            *commits = Commits::after(lsn);
+            commits.take();
         }
         if let Some(reader) = self.reader.take_if(|_| commits.bytes() >= WAKE_BYTES) {
             reader.wake();
@@ -123,43 +176,50 @@ impl CommitTap {
 }
 
 impl EngineCore {
-    /// Starts to copy what this serving engine commits, in place of any earlier tap. With
-    /// `unchanged`, the caller knows that the engine has had no request yet, so the tap covers its
-    /// whole epoch.
-    pub fn start_tap(&mut self, unchanged: bool) -> Rc<RefCell<CommitTap>> {
-        let mut commits = Commits::after(self.log.commit());
-        if let Some(before) = self.log.epoch_history().epoch_start().prev().filter(|_| unchanged) {
-            commits.after = before;
+    /// Starts to copy what this serving engine commits to `tap`, in place of any earlier one. The tap
+    /// may be read once the engine of every stripe has started. With `unchanged`, the caller knows
+    /// that the engine has had no request yet, so the tap covers its whole epoch.
+    pub fn start_tap(&mut self, tap: &CommitTap, unchanged: bool) {
+        let (stripe, mut buffer) = (self.volume.id.stripe(), tap.0.lock());
+        buffer.running += 1;
+        let (commits, reached) = (&mut buffer.commits, stripe.position(self.log.commit()));
+        commits.last = plus(commits.last, reached);
+        commits.blocks = commits.blocks.max(self.log.size().committed());
+        commits.changes.iter_mut().for_each(|change| change.lsn = plus(change.lsn, reached));
+        match self.log.epoch_history().epoch_start().prev().filter(|_| unchanged) {
+            Some(before) => commits.after = plus(commits.after, stripe.position(before)),
+            None => drop(commits.take()),
         }
-        let tap = CommitTap { commits, turns: VecDeque::new(), drained_ms: None, reader: None };
-        let tap = Rc::new(RefCell::new(tap));
-        self.tap = Rc::downgrade(&tap);
+        self.tap = TapWriter { buffer: Arc::downgrade(&tap.0), turns: VecDeque::new() };
         self.tap_sequenced();
-        tap
     }
 
     /// Notes the time of the records that this turn has sequenced.
     pub(super) fn tap_sequenced(&mut self) {
-        let Some(tap) = self.tap.upgrade() else { return };
-        let (turns, last) = (&mut tap.borrow_mut().turns, self.log.last());
-        if turns.back().is_none_or(|(noted, _)| *noted < last) {
+        let (TapWriter { buffer, turns }, last) = (&mut self.tap, self.log.last());
+        if buffer.strong_count() > 0 && turns.back().is_none_or(|(noted, _)| *noted < last) {
             turns.push_back((last, self.time.boot_ms));
         }
     }
 
     /// Copies the newly committed records, which start at `from`.
     pub(super) fn tap_committed(&mut self, from: Lsn) {
-        let Some(tap) = self.tap.upgrade() else { return };
-        let mut tap = tap.borrow_mut();
+        let Some(buffer) = self.tap.buffer.upgrade() else { return };
+        let (mut buffer, turns) = (buffer.lock(), &mut self.tap.turns);
         for record in self.log.window().between(from, self.log.commit()) {
-            tap.push(record, &mut self.encryption, self.time.boot_ms);
+            while turns.pop_front_if(|(last, _)| *last < record.lsn).is_some() {}
+            let boot_ms = turns.front().map_or(self.time.boot_ms, |(_, at_ms)| *at_ms);
+            buffer.push(self.volume.id.stripe(), record, &mut self.encryption, boot_ms);
         }
     }
 
     /// Notes that the engine is about to release its leases with nothing in flight.
     pub(super) fn tap_drained(&mut self) {
-        if let Some(tap) = self.tap.upgrade().filter(|_| self.has_lease(self.time.boot_ms)) {
-            tap.borrow_mut().drained_ms = Some(self.time.boot_ms);
+        let buffer = std::mem::take(&mut self.tap).buffer.upgrade();
+        if let Some(buffer) = buffer.filter(|_| self.has_lease(self.time.boot_ms)) {
+            let mut buffer = buffer.lock();
+            buffer.running -= 1;
+            buffer.drained_ms.get_or_insert(self.time.boot_ms);
         }
     }
 }

@@ -1,76 +1,94 @@
-//! Reads an engine's [`CommitTap`] on the shard's thread.
+//! Reads the [`CommitTap`] of a volume's engines from any thread.
 
-use super::{RequestQueue, Shard, attached::VolumeRuntime};
+use super::{Shard, ShardHandle, attached::VolumeRuntime};
 use crate::core::{CommitTap, Commits};
+use futures_util::future::{BoxFuture, Fuse, FusedFuture, FutureExt};
 use holdfast_types::{Epoch, VolumeId};
-use std::{cell::RefCell, future::poll_fn, rc::Rc, time::Duration};
+use std::{future::poll_fn, rc::Rc, time::Duration};
 
-/// What an engine has committed, with times on the boot clock.
+/// What a volume's engines have committed, with times on the boot clock.
 #[derive(Debug)]
 pub struct CommitBatch {
     /// The changes since the previous batch.
     pub commits: Commits,
-    /// The volume's size in blocks.
-    pub blocks: u64,
     /// No engine acknowledged a write beyond this batch before this time. `None` if that is unknown
-    /// because the engine has no lease.
+    /// because an engine has no lease.
     pub until_ms: Option<u64>,
-    /// Whether the engine has stopped, so that this is the last batch.
+    /// Whether the engines have stopped, so that this is the last batch.
     pub is_last: bool,
 }
 
-/// The committed changes of one engine. Dropping the feed ends the copying.
+/// The committed changes of one epoch. Dropping the feed ends the copying.
 pub struct CommitFeed {
-    shard: Shard,
-    attached: Rc<VolumeRuntime>,
-    tap: Rc<RefCell<CommitTap>>,
+    shards: ShardHandle,
+    volume: VolumeId,
+    epoch: Epoch,
+    tap: CommitTap,
+    /// Resolves when the engines of all stripes have stopped.
+    stopped: Fuse<BoxFuture<'static, ()>>,
 }
 
-impl Shard {
-    /// Like [`Self::volume`], if the engine has `epoch`.
-    #[must_use]
-    pub fn volume_at(&self, volume: VolumeId, epoch: Epoch) -> Option<Rc<RequestQueue>> {
-        self.inner.attached(volume).filter(|it| it.epoch == epoch).and_then(|_| self.volume(volume))
-    }
-
-    /// Follows the commits of the engine that has `epoch`, if that is serving. For `unchanged`, see
+impl ShardHandle {
+    /// Follows the commits of the engines that have `epoch`, if they are serving. For `unchanged`, see
     /// [`EngineCore::start_tap`](crate::core::EngineCore::start_tap).
-    #[must_use]
-    pub fn commit_feed(
+    pub async fn commit_feed(
         &self,
         volume: VolumeId,
         epoch: Epoch,
         unchanged: bool,
     ) -> Option<CommitFeed> {
-        let number = self.volume_at(volume, epoch)?.attached_volume();
-        let tap = self.inner.core.borrow_mut().start_tap(number, unchanged)?;
-        Some(CommitFeed { shard: self.clone(), attached: self.inner.attached(volume)?, tap })
+        let (tap, shards) = (CommitTap::default(), self.clone());
+        let shared = tap.clone();
+        let start = move |shard: Shard, id| async move {
+            let number = shard.running(id, epoch).and(shard.volume(id))?.attached_volume();
+            shard.inner.core.borrow_mut().start_tap(number, &shared, unchanged);
+            Some(())
+        };
+        self.each_stripe(volume, start).await.ok()?.into_iter().collect::<Option<()>>()?;
+        let stop = move |shard: Shard, id| async move {
+            if let Some(attached) = shard.running(id, epoch) {
+                attached.stopped().await;
+            }
+        };
+        let stopped = async move { drop(shards.each_stripe(volume, stop).await) }.boxed().fuse();
+        Some(CommitFeed { shards: self.clone(), volume, epoch, tap, stopped })
+    }
+}
+
+impl Shard {
+    fn running(&self, volume: VolumeId, epoch: Epoch) -> Option<Rc<VolumeRuntime>> {
+        self.inner.attached(volume).filter(|it| it.epoch == epoch && !it.is_stopped())
+    }
+
+    /// Returns the time, if the engine of `epoch` has a lease.
+    fn leased_now_ms(&self, volume: VolumeId, epoch: Epoch) -> Option<u64> {
+        let number = self.running(volume, epoch)?.attached_volume();
+        let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
+        core.update_leases(number);
+        core.engine(number)?.has_lease(now_ms).then_some(now_ms)
     }
 }
 
 impl CommitFeed {
-    /// Waits for `interval`, or less if the buffer is filling or the engine stops.
-    pub async fn wait(&self, interval: Duration) {
+    /// Waits for `interval`, or less if the buffer is filling or the engines stop.
+    pub async fn wait(&mut self, interval: Duration) {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
-            () = self.attached.stopped() => {}
-            () = poll_fn(|cx| self.tap.borrow_mut().poll_filling(cx)) => {}
+            () = &mut self.stopped => {}
+            () = poll_fn(|cx| self.tap.poll_filling(cx)) => {}
         }
     }
 
     /// Removes and returns what has been committed.
-    #[must_use]
-    pub fn take(&self) -> CommitBatch {
-        let (inner, mut tap) = (&self.shard.inner, self.tap.borrow_mut());
-        let (now_ms, is_last) = (inner.clock.now_ms(), self.attached.is_stopped());
+    pub async fn take(&mut self) -> CommitBatch {
+        let (epoch, is_last) = (self.epoch, self.stopped.is_terminated());
+        // The time is read before the changes, so that they include all that was acknowledged by then.
         let until_ms = if is_last {
-            tap.drained_ms()
+            self.tap.drained_ms()
         } else {
-            let (mut core, number) = (inner.core.borrow_mut(), self.attached.attached_volume());
-            core.update_leases(number);
-            core.engine(number).filter(|engine| engine.has_lease(now_ms)).map(|_| now_ms)
+            let now_ms = move |shard: Shard, id| async move { shard.leased_now_ms(id, epoch) };
+            self.shards.each_stripe(self.volume, now_ms).await.into_iter().flatten().min().flatten()
         };
-        let blocks = self.attached.request_queue.blocks();
-        CommitBatch { commits: tap.take(), blocks, until_ms, is_last }
+        CommitBatch { commits: self.tap.take(), until_ms, is_last }
     }
 }

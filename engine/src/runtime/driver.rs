@@ -14,6 +14,7 @@ use super::{
     remote::{self, RemoteMember},
     runtime_io::RuntimeIo,
     siblings::Siblings,
+    stripes::StripedVolume,
     wake::{poll_sockets, yield_to_tasks},
 };
 use crate::{
@@ -55,6 +56,8 @@ pub(super) struct ShardState {
     pub(super) core: RefCell<ShardCore>,
     pub(super) devices: RefCell<DiskBackends>,
     pub(super) attached: RefCell<IdMap<AttachedVolumeNo, Rc<VolumeRuntime>>>,
+    /// The striped volumes whose engines serve on this node.
+    pub(super) striped: RefCell<IdMap<VolumeId, Rc<StripedVolume>>>,
     pub(super) peers: Peers,
     pub(super) inbound: ServerSockets,
     pub(super) outgoing: Rc<PendingLinks>,
@@ -105,6 +108,7 @@ impl ShardState {
             core: RefCell::new(core),
             devices: RefCell::new(devices),
             attached: RefCell::default(),
+            striped: RefCell::default(),
             peers: Peers::default(),
             inbound: ServerSockets::default(),
             outgoing: PendingLinks::new(SEND_QUEUE_BYTES_MAX),

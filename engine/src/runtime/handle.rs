@@ -12,7 +12,8 @@ use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_io::{BufPool, net::DetachedStream};
 use holdfast_replica::{NewVolume, ReadError, SlotDigest};
 use holdfast_types::{
-    BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
+    BLOCK_BYTES, BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo,
+    VolumeId,
 };
 use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::sync::Arc;
@@ -77,6 +78,12 @@ impl ShardHandle {
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.threads.len()
+    }
+
+    /// Returns all shards, in order.
+    #[must_use]
+    pub fn all(&self) -> &[ShardThread] {
+        &self.0.threads
     }
 
     /// Returns the first shard, which renews and grants the node's leases.
@@ -269,23 +276,32 @@ impl ShardHandle {
     /// sessions. It returns when every responsive replica has received the release. It also removes
     /// an engine that has stopped by itself.
     pub async fn detach(&self, volume: VolumeId) -> Result<(), DetachError> {
-        self.of_volume(volume).run(move |shard| async move { shard.detach(volume).await }).await?
+        let ended =
+            self.each_stripe(volume, |shard, id| async move { shard.detach(id).await }).await?;
+        self.disconnect_stripes(volume).await?;
+        ended.into_iter().collect()
     }
 
     /// Stops a volume's engine immediately and closes its sessions without replies, as if it had
     /// been fenced. Use it for a volume that is to be served elsewhere or by a new engine.
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<(), DetachError> {
-        self.of_volume(volume)
-            .run(move |shard| async move { shard.stop_engine(volume).await })
-            .await?
+        let ended = self
+            .each_stripe(volume, |shard, id| async move { shard.stop_engine(id).await })
+            .await?;
+        self.disconnect_stripes(volume).await?;
+        ended.into_iter().collect()
     }
 
     /// Grows an attached volume, and returns once the new size is committed. NBD clients see the
     /// size when they reconnect.
     pub async fn resize(&self, volume: VolumeId, blocks: u64) -> Result<(), ResizeError> {
-        self.of_volume(volume)
-            .run(move |shard| async move { shard.resize(volume, blocks).await })
-            .await?
+        let grown = self
+            .each_stripe(volume, move |shard, id| async move { shard.resize(id, blocks).await });
+        grown.await?.into_iter().collect::<Result<(), _>>()?;
+        let announce = move |shard: Shard| async move {
+            shard.striped(volume).iter().for_each(|it| it.device.grow(blocks * BLOCK_BYTES as u64))
+        };
+        Ok(self.each_with_clients(volume, announce).await.map(drop)?)
     }
 
     /// Passes the catalogue's replica list to the volume's engine, if there is one on this shard.

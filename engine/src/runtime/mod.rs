@@ -28,8 +28,10 @@ mod shard;
 mod siblings;
 mod snapshots;
 mod status;
+mod stripes;
 mod thread;
 mod wake;
+mod whole_status;
 
 pub use crate::{
     core::{

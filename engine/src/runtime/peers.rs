@@ -20,13 +20,15 @@ use holdfast_wire::{
     Frame, KindSet,
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
 };
-use std::{sync::Arc, 
+use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
-use tokio::{sync::Notify, 
+use tokio::{
+    sync::Notify,
     task::{AbortHandle, spawn_local},
     time::{sleep, timeout},
 };
@@ -55,8 +57,8 @@ struct PeerNode {
     alive: bool,
     /// The time at which `alive` last changed.
     since_ms: u64,
-/// Notified when the peer starts to renew its leases here, as it does after a restart.
-returned: Arc<Notify>,
+    /// Notified when the peer starts to renew its leases here, as it does after a restart.
+    returned: Arc<Notify>,
 }
 
 impl Peers {
@@ -65,13 +67,13 @@ impl Peers {
     }
 
     /// Resolves when `node` next shows that it is running. It counts from this call, not from the
-/// first poll.
-fn next_return(&self, node: NodeId) -> impl Future<Output = ()> + use<> {
-let known = self.known.borrow();
-known.get(&node).map(|peer| peer.returned.clone()).unwrap_or_default().notified_owned()
-}
+    /// first poll.
+    fn next_return(&self, node: NodeId) -> impl Future<Output = ()> + use<> {
+        let known = self.known.borrow();
+        known.get(&node).map(|peer| peer.returned.clone()).unwrap_or_default().notified_owned()
+    }
 
-/// Returns the address of `node` and the greeting to send to it.
+    /// Returns the address of `node` and the greeting to send to it.
     fn hello(
         &self,
         me: NodeId,
@@ -150,7 +152,10 @@ impl ShardState {
             let task = self.siblings.renews().then(start);
             let since_ms = self.clock.now_ms();
             let returned = Arc::default();
-known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms, returned });
+            known.insert(
+                node,
+                PeerNode { address, task, error: None, alive: false, since_ms, returned },
+            );
         }
     }
 
@@ -199,12 +204,15 @@ known.insert(node, PeerNode { address, task, error: None, alive: false, since_ms
             let accepted = Welcome::Accepted { node: inner.node };
             let mut outcome = greeting::welcome(&mut stream, accepted).await;
             let (mut bytes, mut is_new) = (Vec::new(), true);
-while outcome.is_ok() {
-outcome = inner.grant_once(&mut stream, from, &mut bytes).await;
-if std::mem::take(&mut is_new) && outcome.is_ok() && let Some(peer) = inner.peers.known.borrow().get(&from) {
-peer.returned.notify_waiters();
-}
-}
+            while outcome.is_ok() {
+                outcome = inner.grant_once(&mut stream, from, &mut bytes).await;
+                if std::mem::take(&mut is_new)
+                    && outcome.is_ok()
+                    && let Some(peer) = inner.peers.known.borrow().get(&from)
+                {
+                    peer.returned.notify_waiters();
+                }
+            }
             if let Err(error) = outcome {
                 tracing::debug!(peer = %from, %error, "the peer stopped renewing its leases");
             }
@@ -259,7 +267,7 @@ async fn maintain_lease(inner: Rc<ShardState>, node: NodeId) {
     let mut bytes = Vec::new();
     loop {
         let returned = inner.peers.next_return(node);
-let error = match inner.connect(node, HelloPurpose::Pair).await {
+        let error = match inner.connect(node, HelloPurpose::Pair).await {
             Ok(mut stream) => loop {
                 if let Err(error) = renew(&inner, &mut stream, node, &mut bytes).await {
                     break error;
@@ -271,7 +279,7 @@ let error = match inner.connect(node, HelloPurpose::Pair).await {
         inner.core.borrow_mut().disconnected(node);
         inner.set_peer_alive(node, false, Some(error.to_string()));
         // A node counts as down until this connection works, so no engine would move to it meanwhile.
-let _ = timeout(backoff.next_delay(), returned).await;
+        let _ = timeout(backoff.next_delay(), returned).await;
     }
 }
 

@@ -11,15 +11,20 @@ use tokio::sync::oneshot;
 impl ShardHandle {
     /// Has the volume's engine perform a snapshot operation, if the engine has `epoch`. Returns
     /// once the operation's record is committed, and waits indefinitely for a quorum. An operation
-    /// continues when its caller stops waiting.
+    /// continues when its caller stops waiting. The id of a whole volume addresses all its stripes.
     pub async fn snapshot_action(
         &self,
         volume: VolumeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<SnapshotPoint, SnapshotError> {
-        let done =
-            self.of_volume(volume).run(move |shard| shard.snapshot_action(volume, epoch, action));
+        let shards = (volume.is_striped() && volume.is_whole()).then(|| self.clone());
+        let done = self.of_volume(volume).run(move |shard| async move {
+            match shards {
+                Some(shards) => shard.striped_snapshot_action(shards, volume, epoch, action).await,
+                None => shard.snapshot_action(volume, epoch, action).await,
+            }
+        });
         done.await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
@@ -149,7 +154,7 @@ impl ShardHandle {
 }
 
 impl Shard {
-    async fn snapshot_action(
+    pub(super) async fn snapshot_action(
         self,
         volume: VolumeId,
         epoch: Epoch,

@@ -6,12 +6,12 @@ use super::{
 };
 use crate::{
     cipher::{Encryption, Salt},
-    core::{CommitTap, EngineCore, EngineEvent, MemberId, QosConfig},
+    core::{CommitTap, EngineCore, EngineEvent, MemberId, QosConfig, SharedLimits},
     error::AttachError,
 };
 use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
 use holdfast_wire::FromReplica;
-use std::{cell::RefCell, rc::Rc, time::Instant};
+use std::{rc::Rc, time::Instant};
 
 /// Describes one replica of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,9 +211,19 @@ impl ShardCore {
     pub fn start_tap(
         &mut self,
         attached_volume: AttachedVolumeNo,
+        tap: &CommitTap,
         unchanged: bool,
-    ) -> Option<Rc<RefCell<CommitTap>>> {
-        self.attached_volumes.get_mut(attached_volume).map(|it| it.engine.start_tap(unchanged))
+    ) {
+        if let Some(attached) = self.attached_volumes.get_mut(attached_volume) {
+            attached.engine.start_tap(tap, unchanged);
+        }
+    }
+
+    /// Makes a stripe's engine draw on the limits of its volume. Call it before [`Self::set_qos`].
+    pub fn share_limits(&mut self, attached_volume: AttachedVolumeNo, limits: SharedLimits) {
+        if let Some(attached) = self.attached_volumes.get_mut(attached_volume) {
+            attached.engine.share_limits(limits);
+        }
     }
 
     /// Updates an engine's leases, so that its status is current.

@@ -104,12 +104,6 @@ impl RequestQueue {
         self.inbox.borrow().len()
     }
 
-    /// Opens a session whose requests use only the disk capacity that clients leave idle.
-    #[must_use]
-    pub fn open_background(&self) -> Rc<Session> {
-        self.open_marked(BACKGROUND_SESSION)
-    }
-
     fn open_marked(&self, mark: u64) -> Rc<Session> {
         self.last_session.set(self.last_session.get() + 1);
         let id = SessionId(self.last_session.get() | mark);
@@ -168,14 +162,14 @@ impl RequestQueue {
 
     /// Returns whether a session has ended without the engine having been told.
     pub(super) fn has_unreported_close(&self) -> bool {
-        self.sessions.borrow().values().any(is_gone)
+        self.sessions.borrow().values().any(Session::is_gone)
     }
 
     /// Passes the queued events to `deliver`. Closed sessions are reported first, so that none of
     /// their requests is sequenced after those of a newer session.
     pub(super) fn drain_events(&self, mut deliver: impl FnMut(EngineEvent)) {
         self.sessions.borrow_mut().retain(|id, session| {
-            let gone = is_gone(session);
+            let gone = session.is_gone();
             if gone {
                 deliver(EngineEvent::SessionClosed { session: *id });
             }
@@ -226,11 +220,6 @@ impl RequestQueue {
     }
 }
 
-/// Returns whether the session is closed or its frontend has dropped it.
-fn is_gone(session: &Rc<Session>) -> bool {
-    session.is_closed() || Rc::strong_count(session) == 1
-}
-
 impl BlockDevice for RequestQueue {
     fn geometry(&self) -> Geometry {
         Geometry {
@@ -248,6 +237,10 @@ impl BlockDevice for RequestQueue {
 
     fn open(&self) -> Rc<Session> {
         self.open_marked(0)
+    }
+
+    fn open_background(&self) -> Rc<Session> {
+        self.open_marked(BACKGROUND_SESSION)
     }
 
     fn submit(&self, session: &Rc<Session>, request: Request) {

@@ -10,7 +10,9 @@
 //!   see only a short delay, except that an identified connection is closed and must reconnect.
 
 use super::memory::{DeviceUsage, MemoryBudget, MemoryPool, STALLED_MAX, StallWatcher};
-use holdfast_block::{ArrivalOrder, BlockDevice, PeerProbe, Session, Writer, Writers};
+use holdfast_block::{
+    ArrivalOrder, BlockDevice, PeerProbe, Session, SharedWriters, Writer, Writers,
+};
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
@@ -100,9 +102,14 @@ impl Connections {
     /// Creates an empty registry whose requests share `memory` with other devices.
     #[must_use]
     pub fn sharing(memory: &MemoryPool) -> Self {
-        Self {
-            shared: Rc::new(RegistryState { memory: memory.clone(), ..RegistryState::default() }),
-        }
+        Self::among(memory, SharedWriters::default())
+    }
+
+    /// Like [`Self::sharing`], for a device that also has the connections in `writers` on other shards.
+    #[must_use]
+    pub fn among(memory: &MemoryPool, writers: SharedWriters) -> Self {
+        let (memory, writers) = (memory.clone(), writers.into());
+        Self { shared: Rc::new(RegistryState { memory, writers, ..RegistryState::default() }) }
     }
 
     /// Returns the number of registered connections.

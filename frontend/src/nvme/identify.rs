@@ -83,7 +83,11 @@ impl Namespace {
     /// Encodes Identify Controller, which counts one field in this namespace's logical blocks.
     pub(super) fn controller(&self, id: u16) -> Vec<u8> {
         let mut data = controller(id, Some(&self.subsystem));
-        let blocks = FUSED_BYTES_MAX as u32 / self.geometry.logical_block_bytes;
+        // A longer fused operation could span two stripes.
+        let blocks = match self.subsystem.volume.is_striped() {
+            true => 1,
+            false => FUSED_BYTES_MAX as u32 / self.geometry.logical_block_bytes,
+        };
         data.put_u16(532, (blocks - 1) as u16); // ACWU
         data
     }

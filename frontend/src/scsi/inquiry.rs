@@ -49,7 +49,7 @@ pub(super) fn page(page: u8, identity: &UnitIdentity, geometry: &Geometry) -> Op
         0x80 => identity.volume.to_string().into_bytes(),
         0x83 => designators(identity),
         0x86 => extended(),
-        0xb0 => limits(geometry),
+        0xb0 => limits(identity, geometry),
         0xb1 => characteristics(),
         // Thin provisioning: UNMAP and both WRITE SAME commands deallocate, and unmapped blocks
         // read as zeroes.
@@ -77,11 +77,12 @@ fn characteristics() -> Vec<u8> {
 }
 
 /// The Block Limits page (SBC-3, 6.6.3).
-fn limits(geometry: &Geometry) -> Vec<u8> {
+fn limits(identity: &UnitIdentity, geometry: &Geometry) -> Vec<u8> {
     let blocks = |bytes: u32| (bytes / geometry.logical_block_bytes).to_be_bytes();
     let preferred = blocks(geometry.preferred_block_bytes);
     let mut body = vec![0; LONG_PAGE_BYTES];
-    body[1] = COMPARE_BLOCKS_MAX;
+    // A longer COMPARE AND WRITE could span two stripes.
+    body[1] = if identity.volume.is_striped() { 1 } else { COMPARE_BLOCKS_MAX };
     body[2..4].copy_from_slice(&preferred[2..]);
     body[4..8].copy_from_slice(&blocks(TRANSFER_BYTES_MAX));
     // The number of blocks in an UNMAP is unlimited.

@@ -1,6 +1,5 @@
 //! A tenant's steps with backups, protection and restores.
 
-use super::DAY_S;
 use super::clocks::real_ms;
 use super::failure::{Checked, eventually, require};
 use super::model::{History, now_ms, time};
@@ -8,6 +7,7 @@ use super::site::{NONE, items, number, text};
 use super::tenant::Tenant;
 use super::volume::Volume;
 use super::world::TARGET;
+use super::{DAY_S, volume::with_stripes};
 use serde_json::{Value, json};
 use std::ops::Range;
 
@@ -238,6 +238,7 @@ impl Tenant<'_> {
             "source": stored["id"], "name": self.copy_name(), "replicas": site.replicas(),
             "encrypted": site.injector.campaign.secure,
         });
+        request = with_stripes(request, self.stripes(1));
         match &point {
             Point::Newest if !self.world.is_upgraded.get() => self.delete_copy().await?,
             Point::Newest => {}

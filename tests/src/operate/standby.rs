@@ -1,6 +1,5 @@
 //! A tenant's steps with standbys: creation, promotion and failback.
 
-use super::backups::{Point, newest_date, newest_ms};
 use super::clocks::real_ms;
 use super::expiry::Offered;
 use super::failure::{Checked, eventually, require};
@@ -10,6 +9,10 @@ use super::snapshots::Snapshot;
 use super::tenant::Tenant;
 use super::volume::Volume;
 use super::world::TARGET;
+use super::{
+    backups::{Point, newest_date, newest_ms},
+    volume::with_stripes,
+};
 use serde_json::{Value, json};
 
 /// After this many attempts at a planned switch, the operator accepts a loss.
@@ -80,6 +83,7 @@ impl Tenant<'_> {
             "source": stored["id"], "standby": true, "overwrite": is_failback, "with_schedules": true,
             "replicas": site.replicas(), "encrypted": site.injector.campaign.secure,
         });
+        let request = with_stripes(request, self.stripes(1).filter(|_| !is_failback));
         let volume = Volume::new(site, &site.must("restore_volume", &[TARGET], request).await?);
         self.stored_ids.insert(volume.id.clone());
         self.standby = Some(Standby { source: stored["id"].clone(), until_ms: 0, is_failback });

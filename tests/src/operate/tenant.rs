@@ -138,6 +138,11 @@ impl<'a> Tenant<'a> {
         format!("{}-copy", self.name)
     }
 
+    /// Draws at least `least` stripes for a volume of every second tenant.
+    pub(super) fn stripes(&self, least: u64) -> Option<u64> {
+        (self.number % 2 == 1 && self.world.is_upgraded.get()).then(|| self.random.within(least..5))
+    }
+
     fn draw(&self) -> Step {
         // Some steps have weight zero before the upgrade, because the previous release has known
         // bugs and only has to build up state.
@@ -204,10 +209,15 @@ impl<'a> Tenant<'a> {
 
     pub(super) async fn create(&mut self) -> Checked {
         let site = &self.primary.site;
-        let (layout, regions) =
-            self.random.weighted(&[(2, (Layout::Dense, 1)), (1, (Layout::Wide, 2))]);
+        // A dense volume lies within one stripe.
+        let stripes = self.stripes(2);
+        let (layout, regions) = self.random.weighted(&[
+            (2 * usize::from(stripes.is_none()), (Layout::Dense, 1)),
+            (1, (Layout::Wide, 2)),
+        ]);
         let size_bytes = layout.size_bytes(regions * MIB_BLOCKS);
-        self.primary = Volume::create(site, &self.name, size_bytes, site.replicas()).await?;
+        self.primary =
+            Volume::create_striped(site, &self.name, size_bytes, site.replicas(), stripes).await?;
         for first in (0..regions).filter(|_| layout == Layout::Wide).map(|it| it * MIB_BLOCKS) {
             self.primary.change(wire::CMD_WRITE, first..first + MIB_BLOCKS).await?;
         }

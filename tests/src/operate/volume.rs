@@ -27,6 +27,12 @@ pub(super) fn write_at(offset: usize, data: &[u8]) -> Request<'_> {
     Request { command: wire::CMD_WRITE, flags: 0, offset, len, data }
 }
 
+/// Adds `stripes` to a request. An earlier release refuses the field even if it is null.
+pub(super) fn with_stripes(mut request: Value, stripes: Option<u64>) -> Value {
+    stripes.into_iter().for_each(|count| request["stripes"] = count.into());
+    request
+}
+
 pub(super) struct Volume {
     pub(super) site: Site,
     pub(super) name: String,
@@ -61,12 +67,25 @@ impl Volume {
         size_bytes: usize,
         replicas: usize,
     ) -> Checked<Volume> {
+        Self::create_striped(site, name, size_bytes, replicas, None).await
+    }
+
+    pub(super) async fn create_striped(
+        site: &Site,
+        name: &str,
+        size_bytes: usize,
+        replicas: usize,
+        stripes: Option<u64>,
+    ) -> Checked<Volume> {
         let campaign = &site.injector.campaign;
         let create = json!({
             "name": name, "size_bytes": size_bytes, "replicas": replicas,
             "logical_block_bytes": campaign.block_bytes, "encrypted": campaign.secure,
         });
-        let volume = Volume::new(site, &site.must("create_volume", &[], create).await?);
+        let volume = Volume::new(
+            site,
+            &site.must("create_volume", &[], with_stripes(create, stripes)).await?,
+        );
         volume.changed(vec![0; regions(size_bytes).count() * MIB_BLOCKS].into(), 0);
         Ok(volume)
     }

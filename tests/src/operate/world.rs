@@ -182,7 +182,10 @@ impl<'a> World<'a> {
                     items(&status["volumes"]).iter().filter(|it| !text(&it["name"]).contains('@'))
                 {
                     let is_healthy = it["health"]["state"] == "healthy"
-                        && it["replicas_wanted"] == items(&it["replicas"]).len();
+                        && it["replicas_wanted"]
+                            .as_u64()
+                            .map(|count| count * it["stripes"].as_u64().unwrap_or(1))
+                            == Some(items(&it["replicas"]).len() as u64);
                     let serves = it["attached"].is_null() || it["state"] == "serving";
                     require!(is_healthy && serves, Progress, "a volume does not recover: {it}");
                 }

@@ -1,9 +1,12 @@
 //! PostgreSQL loses a table and then its whole cluster, and is restored from SeaweedFS.
 
-use super::client::{Database, Progress};
 use super::databases::{check_postgres, load};
 use super::kinds::POSTGRES;
-use super::{in_scratch, started, until, volume};
+use super::{
+    client::{Database, Progress},
+    striped_volume,
+};
+use super::{in_scratch, started, until};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, wrapping_key};
 use holdfast_tests::device::Device;
 use holdfast_tests::seaweedfs::{ACCESS_KEY_ID, SECRET_ACCESS_KEY, SeaweedFs};
@@ -19,9 +22,9 @@ use std::time::Duration;
 const ROWS: u64 = 50;
 
 /// Starts a cluster in `dir/name` that has the store as its target.
-fn cluster(dir: &Path, name: &str, store: &SeaweedFs) -> Cluster {
+fn cluster(dir: &Path, name: &str, store: &SeaweedFs, setup: &Setup) -> Cluster {
     fs::create_dir(dir.join(name)).unwrap();
-    let cluster = started(Cluster::prepare(&dir.join(name), Setup::with_defaults()).unwrap());
+    let cluster = started(Cluster::prepare(&dir.join(name), setup.clone()).unwrap());
     cluster.until_at(0, "status", |status| status["feature_level"]["current"].as_u64() >= Some(5));
     let [key, secret] = ["key", "secret"].map(|file| dir.join(file).display().to_string());
     let add = ["backup", "target", "add", "vault", "s3://backups", "--key-file", &key];
@@ -32,14 +35,24 @@ fn cluster(dir: &Path, name: &str, store: &SeaweedFs) -> Cluster {
 
 #[test]
 fn a_dropped_table_is_restored_to_the_second_before_in_a_new_cluster() {
+    restore_dropped_table(&Setup::with_defaults(), 1);
+}
+
+#[test]
+fn a_dropped_table_on_stripes_is_restored_to_the_second_before() {
+    restore_dropped_table(&Setup::three().divided(4), 4);
+}
+
+fn restore_dropped_table(setup: &Setup, stripes: usize) {
     in_scratch(|dir| {
         // The user postgres has to reach its directory.
         tools::succeed(&mut command!("chmod", "a+x", dir)).unwrap();
         fs::write(dir.join("key"), wrapping_key()).unwrap();
         fs::write(dir.join("secret"), SECRET_ACCESS_KEY).unwrap();
         let store = SeaweedFs::start(&dir.join("store"), "backups").unwrap();
-        let (old, mount) = (cluster(dir, "old", &store), dir.join("mount"));
-        let (name, mounted) = (volume(&old, "pitr", "1GiB"), ["--mount", mount.to_str().unwrap()]);
+        let (old, mount) = (cluster(dir, "old", &store, setup), dir.join("mount"));
+        let (name, mounted) =
+            (striped_volume(&old, "pitr", "1GiB", stripes), ["--mount", mount.to_str().unwrap()]);
         let device = Device::attach(&old, 0, &name, &mounted).unwrap();
         let mut database = Database::make(&POSTGRES, &mount);
         old.run_at(0, &format!("volume protect {name} --keep 7d"));
@@ -92,7 +105,8 @@ fn a_dropped_table_is_restored_to_the_second_before_in_a_new_cluster() {
         drop(old);
         fs::remove_dir_all(dir.join("old")).unwrap();
 
-        let (new, at) = (cluster(dir, "new", &store), second.strftime("%F %T UTC").to_string());
+        let (new, at) =
+            (cluster(dir, "new", &store, setup), second.strftime("%F %T UTC").to_string());
         new.cli(0, &["volume", "restore", "--all", "--at", &at]).unwrap();
         let device = Device::attach(&new, 0, &name, &mounted).unwrap();
         let mut database = Database::existing(&POSTGRES, &mount);

@@ -131,7 +131,7 @@ fn attach<'a>(cluster: &'a Cluster, node: usize, mounts: &[(String, PathBuf)]) -
 
 /// Unmounts and removes the mount points. The removal also drops the copies of the mounts in the
 /// namespaces of nodes that were started later.
-fn unmount(mounts: &[(String, PathBuf)]) {
+pub(super) fn unmount(mounts: &[(String, PathBuf)]) {
     for (_, mount) in mounts {
         let unmount = || tools::succeed(&mut command!("umount", "--no-canonicalize", mount));
         Wait::new(COME_UP_MAX, 20).retry(unmount).unwrap();

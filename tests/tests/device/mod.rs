@@ -9,6 +9,7 @@ mod handover;
 mod kinds;
 mod late;
 mod node_faults;
+mod power;
 mod service;
 mod shares;
 mod snapshots;
@@ -44,7 +45,11 @@ fn until(what: &str, condition: impl FnMut() -> bool) {
 
 /// A new volume, with a name that no other test's device on this machine has.
 fn volume(cluster: &Cluster, name: &str, size: &str) -> String {
+    striped_volume(cluster, name, size, 1)
+}
+
+fn striped_volume(cluster: &Cluster, name: &str, size: &str, stripes: usize) -> String {
     let name = format!("{name}-{}", std::process::id());
-    cluster.run_at(0, &format!("volume create {name} --size {size}"));
+    cluster.run_at(0, &format!("volume create {name} --size {size} --stripes {stripes}"));
     name
 }

@@ -1,12 +1,15 @@
 //! Snapshots and clones of mounted file systems, and of a running database.
 
-use super::client::{Database, Process, Progress};
 use super::databases::{check_postgres, load};
 use super::kinds::POSTGRES;
+use super::{
+    client::{Database, Process, Progress},
+    in_scratch, started, striped_volume,
+};
 use super::{on_nodes, until, volume};
-use holdfast_tests::cluster::Cluster;
 use holdfast_tests::daemon::binary;
 use holdfast_tests::device::{Device, Thaw};
+use holdfast_tests::{cluster::Cluster, cluster::Setup};
 use holdfast_tests::{command, tools};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::{self, File};
@@ -158,9 +161,19 @@ fn a_frozen_file_system_is_thawed_however_the_command_ends() {
 
 #[test]
 fn a_clone_of_a_busy_postgres_has_exactly_the_transactions_before_its_snapshot() {
-    on_nodes(|cluster| {
+    clone_busy_postgres(1);
+}
+
+#[test]
+fn a_clone_of_a_busy_postgres_on_stripes_has_exactly_the_transactions_before_its_snapshot() {
+    clone_busy_postgres(4);
+}
+
+fn clone_busy_postgres(stripes: usize) {
+    in_scratch(|dir| {
+        let cluster = &started(Cluster::prepare(dir, Setup::three().divided(stripes)).unwrap());
         tools::succeed(&mut command!("chmod", "a+x", cluster.root())).unwrap();
-        let name = volume(cluster, "postgres", "512MiB");
+        let name = striped_volume(cluster, "postgres", "512MiB", stripes);
         let (device, dir) = mount(cluster, &name, "ext4");
         let mut database = Database::make(&POSTGRES, &dir);
         database.start();

@@ -21,6 +21,7 @@ mod secrets;
 mod standby;
 mod stepped_schedules;
 mod stores;
+mod stripes;
 
 use super::rig::{BYTES, CliCluster, MIB, nodes};
 use crate::support::assert_same;

@@ -149,6 +149,10 @@ pub struct CreateVolume {
     /// 512 (the default) or 4096.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical_block_bytes: Option<u32>,
+    /// The number of stripes, from 1 to 32. Each has its own log, replicas and thread. The default is
+    /// 1, and a clone has the stripes of its source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stripes: Option<u8>,
     /// The number of replicas, each on a different node. The default is 3, or the size of a smaller
     /// cluster. Nodes that are cordoned, down or still starting count towards that size.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -295,6 +295,9 @@ pub struct VolumeSettings {
     pub replicas: u8,
     /// The minimum size of the replica set.
     pub min_replicas: u8,
+    /// The number of stripes, if the volume has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stripes: Option<u8>,
     /// Whether the volume is encrypted. A restored volume gets a new key.
     pub encrypted: bool,
     /// Tags that each replica's disk, or its node, must have.

@@ -33,6 +33,9 @@ pub struct RestoreVolume {
     pub replicas: Option<u8>,
     /// The number of replicas that must store a write before it is acknowledged.
     pub min_replicas: Option<u8>,
+    /// The number of stripes, from 1 to 32. Any backup can be restored with any number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stripes: Option<u8>,
     /// Tags that each replica's disk, or its node, must have.
     pub tags: Option<Vec<String>>,
     /// Whether two replicas may be in one zone.

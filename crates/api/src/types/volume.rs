@@ -20,6 +20,10 @@ pub struct VolumeStatus {
     pub size_bytes: u64,
     /// 512 or 4096.
     pub logical_block_bytes: u32,
+    /// The number of stripes, if the volume has several. Each has `replicas_wanted` replicas, and the
+    /// volume's LSNs are the sums of theirs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stripes: Option<u8>,
     /// For an encrypted volume, identifies the wrapping key that protects its key.
     #[serde(default)]
     pub wrapped_by: Option<String>,
@@ -198,6 +202,9 @@ pub struct ReplicaStatus {
     pub disk: String,
     /// Whether it votes in quorums; otherwise it is a learner.
     pub voter: bool,
+    /// The stripe that the replica holds, from 0, if the volume has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stripe: Option<u8>,
     /// Whether the catalogue records the replica as created on its disk.
     pub ready: bool,
     /// The replica's state according to the engine (`streaming`, `catching-up`, `down` …) or, when none runs,
@@ -249,4 +256,26 @@ pub struct Counters {
     pub flushes: u64,
     /// Requests answered with an error.
     pub errors: u64,
+}
+
+impl VolumeStatus {
+    /// The volume as each of its stripes sees it, with only that stripe's replicas. A quorum is
+    /// counted within a stripe.
+    pub fn by_stripe(&self) -> impl Iterator<Item = Self> {
+        (0..self.stripes.unwrap_or(1)).map(|index| {
+            let mut stripe = Self { stripes: None, ..self.clone() };
+            stripe.replicas.retain_mut(|replica| replica.stripe.take().unwrap_or(0) == index);
+            stripe
+        })
+    }
+
+    /// The number of replicas that are in sync, in the stripe that has the fewest. An unreachable
+    /// replica may still vote, but is not in sync.
+    #[must_use]
+    pub fn replicas_in_sync(&self) -> usize {
+        self.by_stripe()
+            .map(|it| it.replicas.iter().filter(|it| it.holds_all()).count())
+            .min()
+            .unwrap_or(0)
+    }
 }

@@ -73,6 +73,9 @@ pub(crate) struct Overrides {
     /// Number of replicas that must store a write before it is acknowledged.
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     min_replicas: Option<u8>,
+    /// Number of stripes [default: that of the source]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX.into()))]
+    pub(crate) stripes: Option<u8>,
     /// Tags that the disk of each replica, or its node, must have; or none.
     #[arg(long, value_name = "TAG,…")]
     tags: Option<RequiredTags>,
@@ -93,6 +96,7 @@ impl Overrides {
         RestoreVolume {
             replicas: self.replicas,
             min_replicas: self.min_replicas,
+            stripes: self.stripes,
             tags: self.tags.as_ref().map(|tags| tags.0.clone()),
             zones: self.zones.map(Into::into),
             encrypted: self.encrypted,

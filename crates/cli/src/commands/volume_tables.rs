@@ -48,7 +48,7 @@ pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bo
             used_bytes(volume).map(size::show).unwrap_or_default(),
             state(volume),
             volume.attached.as_ref().map(|attached| attached.node.clone()).unwrap_or_default(),
-            match (in_sync(volume), usize::from(volume.replicas_wanted)) {
+            match (volume.replicas_in_sync(), usize::from(volume.replicas_wanted)) {
                 (count, wanted) if count > wanted => format!("{count} ({wanted} desired)"),
                 (count, wanted) => format!("{count}/{wanted}"),
             },
@@ -67,9 +67,9 @@ pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bo
     table.to_string()
 }
 
-/// The disk space of the largest replica, if any node reports one.
+/// The disk space of the largest replica of each stripe, if any node reports one.
 fn used_bytes(volume: &VolumeStatus) -> Option<u64> {
-    volume.replicas.iter().filter_map(|replica| replica.used_bytes).max()
+    volume.by_stripe().map(|it| it.replicas.iter().filter_map(|it| it.used_bytes).max()).sum()
 }
 
 fn state(volume: &VolumeStatus) -> String {
@@ -77,11 +77,6 @@ fn state(volume: &VolumeStatus) -> String {
         VolumePhase::Active => volume.state.to_string(),
         VolumePhase::Deleting => "deleting".to_owned(),
     }
-}
-
-/// The replicas that are in sync. An unreachable replica may still vote, but is not in sync.
-fn in_sync(volume: &VolumeStatus) -> usize {
-    volume.replicas.iter().filter(|replica| replica.holds_all()).count()
 }
 
 /// A rebuild's progress and remaining time.
@@ -166,6 +161,9 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     // Writing to a String cannot fail.
     let _ = writeln!(out, "volume     {} ({})", volume.name, volume.id);
     let _ = writeln!(out, "size       {size} ({} bytes) in blocks of {block}", volume.size_bytes);
+    if let Some(count) = volume.stripes {
+        let _ = writeln!(out, "stripes    {count}");
+    }
     if let Some(bytes) = used_bytes(volume) {
         let _ = writeln!(out, "used       {} per replica, including snapshots", size::show(bytes));
     }
@@ -229,7 +227,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     if !volume.relays.is_empty() {
         let _ = writeln!(out, "relayed    by {}", volume.relays.join(", "));
     }
-    let in_sync = in_sync(volume);
+    let in_sync = volume.replicas_in_sync();
     let (wanted, minimum) = (volume.replicas_wanted, volume.min_replicas);
     let count = match in_sync > wanted.into() {
         true => format!("{in_sync} in sync, being reduced to {wanted}"),
@@ -262,12 +260,23 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     for note in &volume.notes {
         let _ = writeln!(out, "note       {note}");
     }
-    let headings =
-        ["REPLICA ON", "ROLE", "STATE", "USED", "LAG", "DISK", "ID", "LAST LSN", "APPLIED LSN"];
-    let mut table = Table::new(&headings, &[3, 4, 7, 8]);
+    let headings = [
+        "STRIPE",
+        "REPLICA ON",
+        "ROLE",
+        "STATE",
+        "USED",
+        "LAG",
+        "DISK",
+        "ID",
+        "LAST LSN",
+        "APPLIED LSN",
+    ];
+    let mut table = Table::new(&headings, &[0, 4, 5, 8, 9]);
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     for replica in &volume.replicas {
         table.row([
+            number(replica.stripe.map(u64::from)),
             replica.node.clone(),
             if replica.voter { "voter" } else { "learner" }.to_owned(),
             replica.state.to_string(),
@@ -282,6 +291,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     if !wide {
         table.drop_last_columns(2);
     }
+    table.drop_if_empty("STRIPE");
     let _ = write!(out, "\n{table}");
     out
 }

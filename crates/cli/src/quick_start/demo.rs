@@ -80,6 +80,7 @@ impl NodeClients {
                 }
             }
             let create = CreateVolume {
+                stripes: None,
                 name: name.to_owned(),
                 size_bytes: args.size.unwrap_or(VolumeConfig::SIZE_BYTES_DEFAULT),
                 logical_block_bytes: Some(

@@ -129,6 +129,7 @@ impl ControllerService {
             name: Some(create.name),
             size_bytes: Some(create.size_bytes),
             replicas: create.replicas,
+            stripes: create.stripes,
             min_replicas: create.min_replicas,
             tags: Some(create.tags),
             zones: Some(create.zones.unwrap_or_default()),

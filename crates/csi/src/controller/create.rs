@@ -99,6 +99,7 @@ impl VolumeRequest {
             size_bytes: size.least,
             logical_block_bytes: parameters.block_bytes,
             replicas: parameters.replicas,
+            stripes: parameters.stripes,
             min_replicas: parameters.min_replicas,
             tags: parameters.tags.iter().flatten().cloned().collect(),
             zones: parameters.zones,

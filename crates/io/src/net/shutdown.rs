@@ -1,5 +1,6 @@
 //! Shuts down a connection that another task or thread owns.
 
+use super::{Hangup, stream::socket_hangup};
 use rustix::net::{Shutdown, shutdown};
 use std::{os::fd::OwnedFd, sync::Weak};
 
@@ -9,6 +10,12 @@ use std::{os::fd::OwnedFd, sync::Weak};
 pub struct ShutdownHandle(pub(super) Weak<OwnedFd>);
 
 impl ShutdownHandle {
+    /// Returns how far the peer has closed the socket, even if unread data remains.
+    #[must_use]
+    pub fn hangup(&self) -> Hangup {
+        self.0.upgrade().map_or(Hangup::Full, |socket| socket_hangup(&socket))
+    }
+
     /// Shuts the socket down in both directions. Its owner is woken, can no longer send, and reads
     /// the end of the stream after any data that had already arrived.
     pub fn cut(&self) {

@@ -316,23 +316,7 @@ impl Stream {
 
     /// Returns how far the peer has closed the connection, even if unread data remains.
     pub fn hangup(&self) -> Hangup {
-        self.socket_hangup().max(self.tls.as_deref().map_or(Hangup::No, TlsSession::hangup))
-    }
-
-    fn socket_hangup(&self) -> Hangup {
-        let mut fds = [PollFd::new(self, PollFlags::RDHUP)];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        if rustix::event::poll(&mut fds, Some(&now)).is_err() {
-            return Hangup::No;
-        }
-        let seen = fds[0].revents();
-        if seen.intersects(PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL) {
-            Hangup::Full
-        } else if seen.contains(PollFlags::RDHUP) {
-            Hangup::Half
-        } else {
-            Hangup::No
-        }
+        socket_hangup(self.socket()).max(self.tls.as_deref().map_or(Hangup::No, TlsSession::hangup))
     }
 }
 
@@ -421,3 +405,19 @@ impl AsyncWrite for Stream {
 #[cfg(test)]
 #[path = "stream_tests.rs"]
 mod tests;
+
+pub(super) fn socket_hangup(socket: &OwnedFd) -> Hangup {
+    let mut fds = [PollFd::new(socket, PollFlags::RDHUP)];
+    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+    if rustix::event::poll(&mut fds, Some(&now)).is_err() {
+        return Hangup::No;
+    }
+    let seen = fds[0].revents();
+    if seen.intersects(PollFlags::HUP | PollFlags::ERR | PollFlags::NVAL) {
+        Hangup::Full
+    } else if seen.contains(PollFlags::RDHUP) {
+        Hangup::Half
+    } else {
+        Hangup::No
+    }
+}

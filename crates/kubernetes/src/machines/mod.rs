@@ -76,6 +76,7 @@ pub struct Machines {
 #[derive(Default)]
 struct Storage {
     nodes: Vec<NodeStatus>,
+    /// Each stripe is an entry, because each needs its own quorum.
     volumes: Vec<VolumeStatus>,
     /// The names of the compute nodes that are online.
     online_compute: BTreeSet<String>,
@@ -88,7 +89,8 @@ impl Storage {
     fn new(status: Status, removed: Vec<RemovedNode>) -> Self {
         let removed: BTreeMap<_, _> = removed.into_iter().map(|it| (it.id, it.forgotten)).collect();
         let all = status.volumes.into_iter().chain(status.internal_volumes);
-        let volumes = all.filter(|volume| volume.phase == VolumePhase::Active).collect();
+        let active: Vec<_> = all.filter(|volume| volume.phase == VolumePhase::Active).collect();
+        let volumes = active.iter().flat_map(VolumeStatus::by_stripe).collect();
         let members = status.nodes.into_iter().filter(|node| !removed.contains_key(&node.id));
         let (compute, nodes): (Vec<_>, _) = members.partition(|node| node.compute);
         let online_compute = compute.into_iter().filter(|it| it.online).map(|it| it.name).collect();
@@ -111,7 +113,9 @@ fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<S
         Some((namespace, claim)) => format!("{} ({namespace}/{claim})", volume.name),
         None => volume.name.clone(),
     };
-    let mut names: Vec<String> = volumes.take(NAMED_MAX + 1).map(name).collect();
+    let mut names: Vec<String> = volumes.map(name).collect();
+    names.dedup();
+    names.truncate(NAMED_MAX + 1);
     if let Some(last) = names.get_mut(NAMED_MAX) {
         "and others".clone_into(last);
     }

@@ -15,6 +15,7 @@ impl Catalogue {
         // The handlers work on a clone, so they may reject a command after they have begun.
         let mut next = self.clone();
         let outcome = next.dispatch(command)?;
+        next.align_stripes(self);
         self.check_growth(command, &next)?;
         // Raise the stored level to the command's, which selects the tagged snapshot format. The
         // older formats would lose the state that a newer command has stored.
@@ -39,6 +40,7 @@ impl Catalogue {
                 let create = if *degraded { Self::create_degraded } else { Self::create_volume };
                 create(self, &volume.clone().into(), rules, wrapped_key.clone())
             }
+            Command::CreateStriped(new) => self.create_striped(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
             Command::ReplicaGone { volume, replica } => self.replica_gone(*volume, *replica),
@@ -60,7 +62,7 @@ impl Catalogue {
                 self.drop_replica(*volume, *generation, *replica)
             }
             Command::MaintenanceAttach { volume, epoch, node } => {
-                self.attach_for_maintenance(*volume, *epoch, *node)
+                self.attach_for_maintenance(volume.whole(), *epoch, *node)
             }
             Command::SetSchedulingState { node, state } => self.set_scheduling_state(*node, *state),
             Command::SetReplicas { volume, replicas, min_replicas } => {

@@ -48,6 +48,7 @@ impl Catalogue {
             command,
             Command::PutDisk(_)
                 | Command::CreateVolume { .. }
+                | Command::CreateStriped(_)
                 | Command::DeclareTags { .. }
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }

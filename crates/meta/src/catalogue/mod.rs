@@ -28,6 +28,7 @@ mod schedules;
 mod security;
 mod set;
 mod snapshots;
+mod stripes;
 mod table;
 mod unconfirmed;
 mod usage;
@@ -70,6 +71,7 @@ pub use snapshots::{
     CLONE_EPOCH, FoundSnapshot, GROUP_VOLUMES_MAX, NewClone, SNAPSHOTS_PER_VOLUME_MAX,
     SnapshotChange, SnapshotPart, SnapshotRejection,
 };
+pub use stripes::NewStripedVolume;
 pub use unconfirmed::UnconfirmedVolume;
 pub use volume_table::VolumeTotals;
 
@@ -144,7 +146,7 @@ impl Catalogue {
         self.disks.get(id)
     }
 
-    /// Every volume in id order, including those being deleted.
+    /// Every volume in id order, including those being deleted. Each stripe is a record of its own.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.by_id().values()
     }

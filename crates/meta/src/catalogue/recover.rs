@@ -124,8 +124,16 @@ impl Catalogue {
         }
         // The operator has decided which replica is current.
         held.unconfirmed = None;
-        held.maintenance_node = None;
         held.replica_moves.clear();
+        self.mark_dropped(volume, lost);
+        let outcome = self.store(held);
+        self.note_data_loss(volume.whole()).map(|()| outcome)
+    }
+
+    /// Ends what depends on the contents of a volume, after any of its stripes was recovered.
+    fn note_data_loss(&mut self, volume: VolumeId) -> Result<(), Rejected> {
+        let mut held = self.active(volume)?;
+        held.maintenance_node = None;
         // Connected clients may have seen data that is lost now, so their attachment numbers
         // expire.
         if let Some(last) = held.attachment_generation.filter(|_| held.attached.is_some()) {
@@ -134,13 +142,16 @@ impl Catalogue {
                 .values_mut()
                 .for_each(|number| *number = self.next_attachment_no());
         }
+        // Some stripes may have reverted already, so the others still have to.
+        let revert = held.revert.filter(|_| volume.is_striped());
         self.mark_snapshots_unchecked(&mut held);
+        held.revert = revert;
         held.break_protection();
         held.rewind_inflow();
         // Request a snapshot check, because the replica may predate the end of an inflow and still
         // hold its marker.
         held.snapshots_unchecked |= held.backups.copied.is_some();
-        self.mark_dropped(volume, lost);
-        Ok(self.store(held))
+        self.volumes.put(held);
+        Ok(())
     }
 }

@@ -47,6 +47,7 @@ impl Catalogue {
         // This records the known epochs, so it must precede raising them.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));
+        catalogue.align_stripes(self);
         catalogue.cluster_mut().trust_store.skip_lost_versions(incarnation.0);
         catalogue
     }
@@ -66,6 +67,18 @@ impl Catalogue {
     /// # Errors
     /// Too few of its replicas have reported their labels.
     pub fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
+        if self.volume(volume).is_some()
+            && let Some(lost) = volume.stripes().find(|id| self.volume(*id).is_none())
+        {
+            return Err(Rejected::Members(format!(
+                "no replica of stripe {} has been found; start its nodes, and run `holdfast volume adopt` again",
+                lost.stripe().index
+            )));
+        }
+        volume.stripes().try_for_each(|stripe| self.require_stripe_confirmed(stripe))
+    }
+
+    fn require_stripe_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
         let (Some(unconfirmed), Some(held)) =
             (self.unconfirmed_volume(volume), self.volume(volume))
         else {
@@ -195,7 +208,7 @@ impl Catalogue {
             is_open: report.replica_label.is_none(),
         };
         self.volumes.put(Volume { unconfirmed: Some(unconfirmed), ..volume.clone().into() });
-        if self.feature_level() >= crate::FeatureLevel::V6 {
+        if self.feature_level() >= crate::FeatureLevel::V6 && volume.id.is_whole() {
             self.update(volume.id, |it| it.mark_recovered(Incarnation(floor.get())))?;
         }
         self.resolve_replica_locations();

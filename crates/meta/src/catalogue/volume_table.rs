@@ -65,13 +65,13 @@ impl Volume {
 fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
-        keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
-        let is_idle_view = volume.is_internal() && !volume.has_transfer();
+        keys.extend(volume.id.is_whole().then(|| IndexKey::Name(Arc::new(volume.name.clone()))));
+        let is_idle_view = volume.id.is_whole() && volume.is_internal() && !volume.has_transfer();
         keys.extend(is_idle_view.then_some(IndexKey::IdleSnapshotView));
         let is_unconfirmed_view = volume.view_origin().is_some() && volume.unconfirmed.is_some();
         keys.extend(is_unconfirmed_view.then_some(IndexKey::UnconfirmedSnapshotView));
     }
-    if volume.is_retained() && !volume.snapshots_unchecked {
+    if volume.id.is_whole() && volume.is_retained() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
     for copy in volume.set.all() {
@@ -82,7 +82,9 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let engine = volume.attached.map(|attached| attached.node);
     keys.extend(volume.nodes().map(IndexKey::Node));
     keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
-    keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
+    keys.extend(
+        volume.wrapped_key.as_ref().filter(|_| volume.id.is_whole()).map(|_| IndexKey::Encrypted),
+    );
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
     let has_backups = volume.targets_in_use().next().is_some()
@@ -158,7 +160,7 @@ impl VolumeTable {
     /// Updates the indexes for a volume that is about to be replaced by `new`.
     fn reindex(&mut self, id: VolumeId, new: Option<&Volume>) {
         let describe = |volume: Option<&Volume>| {
-            volume.map(|it| (index_keys(it), u128::from(it.size_bytes))).unwrap_or_default()
+            volume.map(|it| (index_keys(it), u128::from(it.replica_bytes()))).unwrap_or_default()
         };
         let ((old_keys, old_bytes), (new_keys, new_bytes)) =
             (describe(self.by_id.get(id)), describe(new));

@@ -32,7 +32,7 @@ impl Catalogue {
         if self.volume(volume.id).is_some() {
             return Err(Rejected::Exists(volume.id));
         }
-        if self.by_name(&volume.name).is_some() {
+        if volume.id.is_whole() && self.by_name(&volume.name).is_some() {
             return Err(Rejected::NameTaken(volume.name));
         }
         check_size(volume.size_bytes)?;
@@ -117,6 +117,10 @@ impl Catalogue {
     /// Starts the deletion of a volume's replicas, with all snapshots that they hold.
     pub(super) fn purge_volume(&mut self, volume: Volume) -> CommandOutcome {
         let id = volume.id;
+        let further = self.stripes(id).filter(|it| id.is_whole() && it.id != id);
+        for stripe in further.cloned().collect::<Vec<_>>() {
+            self.purge_volume(Volume { attached: None, ..stripe });
+        }
         for snapshot in self.snapshots_of(id).map(|it| it.id).collect::<Vec<_>>() {
             self.snapshots.remove(snapshot);
         }

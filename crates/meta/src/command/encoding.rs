@@ -95,6 +95,7 @@ tags! {
     55 => SetReplicasWithDefaultMinimum { volume, replicas },
     56 => SetDefaults { two_copies },
     57 => ForgetNode { node },
+    58 => CreateStriped(new),
 }
 
 tags! {

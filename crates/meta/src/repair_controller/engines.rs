@@ -6,7 +6,7 @@
 //! running.
 
 use super::VolumePlanner;
-use crate::{Command, SchedulingState};
+use crate::{Command, ReplicaMember, SchedulingState, Volume};
 use holdfast_types::NodeId;
 
 impl VolumePlanner<'_> {
@@ -44,6 +44,17 @@ impl VolumePlanner<'_> {
         let node = self.present().map(|copy| copy.node).find(|node| self.works(*node))?;
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
+    }
+
+    /// Whether another stripe of the volume no longer needs its maintenance engine.
+    pub(super) fn is_repaired(&self, stripe: &Volume) -> bool {
+        let (set, in_sync) = (&stripe.set, self.observed.served.get(&stripe.id));
+        let stays = |copy: &ReplicaMember| {
+            !self.is_leaving(copy) && in_sync.is_some_and(|it| it.contains(&copy.replica))
+        };
+        set.learners.is_empty()
+            && set.members.len() == self.wanted()
+            && set.members.iter().all(stays)
     }
 
     /// Whether an engine on `node` could serve the volume.

@@ -31,6 +31,7 @@ pub use space::DiskUtilization;
 use crate::{
     Catalogue, Command, Disk, DroppedReplica, FillLimits, Fullness, LifecyclePhase,
     RebalanceRequest, ReplicaMember, Volume,
+    placement::Siblings,
     placement::{self, PlacementContext},
 };
 use holdfast_types::{
@@ -321,7 +322,9 @@ impl VolumePlanner<'_> {
         if self.volume.awaits_first_members() {
             return self.start_clone(new_id);
         }
-        if let Some(departure) = self.plan_engine_move() {
+        if self.volume.id.is_whole()
+            && let Some(departure) = self.plan_engine_move()
+        {
             return Some(departure);
         }
         if let Some(stays) = self.cancel_move() {
@@ -403,7 +406,13 @@ impl VolumePlanner<'_> {
             return Some((disk.node, disk.id));
         }
         let free_space = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
-        around.best(self.volume.size_bytes, free_space, |disk| self.needed_bytes(disk), able)
+        around.best(
+            self.volume.replica_bytes(),
+            &Siblings::of(self.catalogue, self.volume.id),
+            free_space,
+            |disk| self.needed_bytes(disk),
+            able,
+        )
     }
 
     /// The placement constraints from the replicas that are not being replaced.
@@ -470,8 +479,10 @@ impl VolumePlanner<'_> {
             return None;
         }
         let maintenance_node = self.catalogue.maintenance_attachment(self.volume.id);
+        // The stripes share one node for their engines, so a replica of any stripe shows that it works.
+        let mut members = self.catalogue.stripes(self.volume.id).flat_map(|it| &it.set.members);
         if maintenance_node
-            .is_some_and(|node| set.members.iter().any(|copy| copy.node == node && present(copy)))
+            .is_some_and(|node| members.any(|copy| copy.node == node && present(copy)))
         {
             return None;
         }
@@ -484,7 +495,10 @@ impl VolumePlanner<'_> {
     /// Ends the maintenance attachment once the volume is healthy.
     fn end_maintenance(&self) -> Option<Command> {
         let (volume, epoch) = (self.volume.id, self.volume.epoch);
-        let settled = self.volume.set.members.len() == self.wanted()
+        let mut further = self.catalogue.stripes(volume).skip(1);
+        let settled = volume.is_whole()
+            && further.all(|stripe| self.is_repaired(stripe))
+            && self.volume.set.members.len() == self.wanted()
             && !self.catalogue.has_snapshot_work(self.volume);
         let can_end = self.catalogue.maintenance_attachment(volume).is_some() && settled;
         can_end.then_some(Command::MaintenanceAttach { volume, epoch, node: None })

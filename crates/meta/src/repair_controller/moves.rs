@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     Catalogue, Disk, Fullness, LifecyclePhase, PlacementRules, ReplicaMember, Tags, Volume,
+    placement::Siblings,
     placement::{PlacementContext, is_tagged},
 };
 use holdfast_types::{
@@ -199,7 +200,8 @@ impl<'a> MovePlanner<'a> {
                 let free_space =
                     |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
                 let (_, to) = around.best(
-                    placed.volume.size_bytes,
+                    placed.volume.replica_bytes(),
+                    &Siblings::of(self.catalogue, placed.volume.id),
                     free_space,
                     |to| self.needed_bytes(placed, to),
                     better,
@@ -226,7 +228,8 @@ impl<'a> MovePlanner<'a> {
                 let free_space =
                     |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
                 let (_, to) = around.best(
-                    placed.volume.size_bytes,
+                    placed.volume.replica_bytes(),
+                    &Siblings::of(self.catalogue, placed.volume.id),
                     free_space,
                     |to| self.needed_bytes(placed, to),
                     takes,
@@ -294,6 +297,7 @@ impl<'a> MovePlanner<'a> {
                 if freed <= least || !must && (before <= mean || self.is_near(placed, copy)) {
                     return None;
                 }
+                let siblings = Siblings::of(self.catalogue, placed.volume.id);
                 // Find the emptiest disk that can take the replica.
                 let to = |most: u32| {
                     disks.iter().take_while(|to| taken(to) <= most).find(|to| {
@@ -304,6 +308,7 @@ impl<'a> MovePlanner<'a> {
                             && (!is_full
                                 || self.has_space(to, needed(to) + self.logged_bytes(copy, freed)))
                             && (must || needed(to) <= freed)
+                            && (must || siblings.distance(to) <= siblings.distance(from))
                             && self.with(to.id, needed(to)) <= most
                     })
                 };
@@ -366,7 +371,7 @@ impl<'a> MovePlanner<'a> {
 
     fn is_asked(&self, volume: VolumeId) -> bool {
         let asked = self.catalogue.rebalance();
-        asked.all || asked.volumes.contains(&volume)
+        asked.all || asked.volumes.contains(&volume.whole())
     }
 
     /// The balancing margin for a volume, or `None` if it is not being balanced.

@@ -56,7 +56,7 @@ fn check_engine_limit(
     volume: &Volume,
     node: NodeId,
 ) -> Result<(), ErrorBody> {
-    if catalogue.engine_count(node) < ATTACHED_VOLUMES_MAX
+    if catalogue.engine_count(node) + volume.id.stripes().len() <= ATTACHED_VOLUMES_MAX
         || catalogue.engine_node(volume) == Some(node)
     {
         return check_stream_limit(catalogue, volume, node, INBOUND_MAX);
@@ -223,7 +223,8 @@ pub(super) async fn served(
                     if engine.serving && new && engine.read_only == read_only {
                         // A quorum serves a moment before the last replica has joined, which would
                         // look like a rebuild in the answer.
-                        let is_joining = engine.members.iter().any(|it| {
+                        let engines = volume.id.stripes().filter_map(|it| report.engine(it));
+                        let is_joining = engines.flat_map(|it| &it.members).any(|it| {
                             matches!(it.state, ReplicaState::Joining | ReplicaState::CatchingUp)
                         });
                         let limit =
@@ -239,7 +240,7 @@ pub(super) async fn served(
                     last = format!("its engine is {}", engine.state);
                 }
                 let mut waiting = report.waiting.into_iter();
-                if let Some((_, reason)) = waiting.find(|(waits, _)| *waits == volume.id) {
+                if let Some((_, reason)) = waiting.find(|(waits, _)| waits.whole() == volume.id) {
                     last = reason;
                 }
             }
@@ -284,7 +285,11 @@ pub(super) async fn detach(
         let report = cluster.volume_report(node, volume.id).await;
         // An engine with a higher epoch belongs to a later attachment, so it is ignored.
         let runs = |report: &NodeReport| {
-            report.engine(volume.id).is_some_and(|engine| engine.epoch <= epoch)
+            volume
+                .id
+                .stripes()
+                .filter_map(|it| report.engine(it))
+                .any(|engine| engine.epoch <= epoch)
         };
         if report.as_ref().is_ok_and(|report| !runs(report)) {
             return Ok(None);

@@ -27,8 +27,8 @@ pub(super) async fn move_engine(
     let began = Instant::now();
     loop {
         // Both facts come from one version, because the handover changes them together.
-let catalogue = cluster.catalogue();
-let attached = catalogue.volume(volume.id).and_then(|now| now.attached);
+        let catalogue = cluster.catalogue();
+        let attached = catalogue.volume(volume.id).and_then(|now| now.attached);
         let has_arrived = attached.is_some_and(|attached| attached.node == to);
         if has_arrived
             && let Ok(report) = cluster.volume_report(to, volume.id).await

@@ -1,16 +1,16 @@
 //! Lists and adopts orphans: volumes that have replicas on disk but are missing from a recovered
 //! catalogue.
 
-use super::errors;
+use super::{errors, view::shown_name};
 use crate::{
     cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
     peer::{OrphanReplica, PeerQuery, PeerResponse},
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, StrayVolume};
-use holdfast_meta::{Command, CommandOutcome, Incarnation, ReplicaMember as Copy};
+use holdfast_meta::{Command, Incarnation, ReplicaMember as Copy};
 use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, VolumeId};
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
 
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -34,15 +34,15 @@ async fn collect(context: &NodeContext) -> OrphansByVolume {
         // Earlier releases do not support this query.
         if let Ok((node, Ok(PeerResponse::Orphans(orphans)))) = answered {
             for orphan in orphans {
-                found.entry(orphan.label.volume).or_default().push((node, orphan));
+                found.entry(orphan.label.volume.whole()).or_default().push((node, orphan));
             }
         }
     }
     for orphans in found.values_mut() {
-        // The replica with the most recent label comes first.
+        // Within each stripe, the replica with the most recent label comes first.
         orphans.sort_by_key(|(node, OrphanReplica { label: report, .. })| {
             let rank = report.replica_label.as_ref().map(|replica_label| replica_label.rank());
-            (std::cmp::Reverse((rank, report.promised)), *node)
+            (report.volume, std::cmp::Reverse((rank, report.promised)), *node)
         });
     }
     found
@@ -53,13 +53,16 @@ pub(super) async fn list(context: &NodeContext) -> Vec<StrayVolume> {
         let best = orphans.first().map(|(_, orphan)| &orphan.label);
         let replica_label = best.and_then(|report| report.replica_label.as_ref());
         let logged = best.map_or(0, |report| report.blocks * BLOCK_BYTES as u64);
+        let (mut nodes, mut seen) =
+            (Vec::from_iter(orphans.iter().map(|(node, _)| *node)), BTreeSet::new());
+        nodes.retain(|node| seen.insert(*node));
         StrayVolume {
             id: id.to_string(),
             name: replica_label.map(|replica_label| replica_label.name.to_string()),
             size_bytes: replica_label
                 .map_or(logged, |replica_label| replica_label.size_bytes.max(logged)),
             replicas: replica_label.map(|replica_label| replica_label.replicas),
-            nodes: orphans.iter().map(|(node, _)| name_of(&context.cluster, *node)).collect(),
+            nodes: nodes.into_iter().map(|node| name_of(&context.cluster, node)).collect(),
         }
     };
     collect(context).await.into_iter().map(shown).collect()
@@ -85,8 +88,8 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
             || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
     };
     let mut found = collect(context).await.into_iter().filter(is_requested);
-    let orphans = match (found.next(), found.next()) {
-        (Some((_, orphans)), None) => orphans,
+    let (id, mut orphans) = match (found.next(), found.next()) {
+        (Some(only), None) => only,
         (None, _) => return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}")),
         (Some(_), Some(_)) => {
             return no(
@@ -95,24 +98,24 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
             );
         }
     };
-    let Some((node, OrphanReplica { disk, label: report })) = orphans.into_iter().next() else {
-        return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}"));
-    };
-    let found_member = Copy { replica: report.replica, node, disk, ready: true };
-    let floor = Epoch::new(incarnation.0);
-    let command = Command::Adopt { report: Box::new(report), member: found_member, floor };
-    match context.cluster.propose(command).await {
-        Ok(CommandOutcome::Volume(volume)) => {
-            let name = volume.name.to_string();
-            context
-                .cluster
-                .events
-                .record(format!("volume {name}: adopted from the replicas found on disks"));
-            Ok(name)
-        }
-        Ok(_) => {
-            no(ErrorCode::Internal, "the metadata group sent an unexpected response".to_owned())
-        }
-        Err(error) => Err(errors::refused(&context.cluster, error)),
+    orphans.dedup_by_key(|(_, orphan)| orphan.label.volume);
+    for (node, OrphanReplica { disk, label: report }) in orphans {
+        let member = Copy { replica: report.replica, node, disk, ready: true };
+        let command =
+            Command::Adopt { report: Box::new(report), member, floor: Epoch::new(incarnation.0) };
+        context
+            .cluster
+            .propose(command)
+            .await
+            .map_err(|error| errors::refused(&context.cluster, error))?;
     }
+    errors::catch_up(&context.cluster).await?;
+    let Some(volume) = context.cluster.volume(id) else {
+        return no(ErrorCode::NotFound, format!("no disk has the first stripe of {which}"));
+    };
+    context
+        .cluster
+        .events
+        .record(format!("volume {}: adopted from the replicas found on disks", volume.name));
+    Ok(shown_name(&volume))
 }

@@ -3,18 +3,20 @@
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
     errors, preconditions, snapshots,
+    view::shown_name,
 };
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     peer::{PeerQuery, PeerResponse, ReplicaReport},
 };
+use futures_util::future::join_all;
 use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, ProposeError, Rejected, Volume};
-use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo};
+use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, VolumeId};
 use std::time::{Duration, Instant};
 use tokio::{task::JoinSet, time::timeout_at};
 
@@ -29,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Reports a volume's surviving replicas, and what a recovery from each would lose.
 pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
     let volume = errors::volume(&context.cluster, name)?;
+    let lost = lost_stripes(context, &volume).await;
+    let volume = lost.first().map_or(volume, |(stripe, _)| stripe.clone());
     let copies = survey_replicas(context, &volume).await;
     let verdict = assess_loss(&context.cluster, &volume, &copies);
     let shown = |copy: &SurvivingReplica| {
@@ -53,10 +57,67 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
     Ok(Recovery {
         volume: name.to_owned(),
         needed: matches!(verdict, LossVerdict::Lost(_)),
-        reason: verdict.reason().to_owned(),
+        reason: match lost.len() {
+            0 => verdict.reason().to_owned(),
+            count => format!(
+                "a recovery is needed on {count} of its {} stripes, and these are the replicas of stripe {}: {}",
+                volume.id.stripe().count,
+                volume.id.stripe().index,
+                verdict.reason()
+            ),
+        },
         best: data_loss::best(&copies).map(|best| best.at.replica.to_string()),
         replicas: copies.iter().map(shown).collect(),
     })
+}
+
+/// The stripes of a striped volume that may have lost data, with their replicas.
+async fn lost_stripes(
+    context: &NodeContext,
+    volume: &Volume,
+) -> Vec<(Volume, Vec<SurvivingReplica>)> {
+    let catalogue = context.cluster.catalogue();
+    let stripes: Vec<_> =
+        catalogue.stripes(volume.id).filter(|it| it.id.is_striped()).cloned().collect();
+    let surveys: Vec<_> = stripes.iter().map(|stripe| survey_replicas(context, stripe)).collect();
+    let copies = join_all(surveys).await;
+    let mut all: Vec<_> = stripes.into_iter().zip(copies).collect();
+    all.retain(|(stripe, copies)| {
+        matches!(assess_loss(&context.cluster, stripe, copies), LossVerdict::Lost(_))
+    });
+    all
+}
+
+/// Recovers each lost stripe that has a replica by the name in `recover`.
+async fn recover_stripes(
+    context: &NodeContext,
+    name: &str,
+    expect: &Expect,
+    recover: RecoverVolume,
+) -> Result<String, ErrorBody> {
+    errors::catch_up(&context.cluster).await?;
+    let volume = errors::volume(&context.cluster, name)?;
+    let lost = lost_stripes(context, &volume).await;
+    let is_named = |(_, copies): &(Volume, Vec<_>)| data_loss::named(copies, &recover.from).is_ok();
+    let (named, left): (Vec<_>, Vec<_>) = lost.into_iter().partition(is_named);
+    if named.is_empty() {
+        let id = left.first().map_or(volume.id, |(stripe, _)| stripe.id);
+        return recover_one(context, id, expect, recover).await;
+    }
+    // The first recovery changes the epoch and the attachment, so only it has the preconditions.
+    let (mut expect, mut notices) = (expect.clone(), Vec::new());
+    for (stripe, _) in named {
+        let notice =
+            recover_one(context, stripe.id, &std::mem::take(&mut expect), recover.clone()).await?;
+        notices.push(format!("stripe {}: {notice}", stripe.id.stripe().index));
+    }
+    notices.push(
+        "the stripes may have lost different writes, so check the volume's file system".to_owned(),
+    );
+    notices.extend((!left.is_empty()).then(|| {
+        format!("further stripes need a recovery, so run `holdfast volume recover {name}` again")
+    }));
+    Ok(notices.join("; "))
 }
 
 /// Recovers a volume from one replica. Returns a notice that describes the possible data loss.
@@ -69,7 +130,14 @@ pub(super) async fn recover(
     expect: &Expect,
     recover: RecoverVolume,
 ) -> Result<String, ErrorBody> {
-    let mut notice = recover_one(context, name, expect, recover).await?;
+    if !recover.accept_data_loss || recover.from.is_empty() {
+        let message = "nothing was done: recovery may lose data, and the request did not accept that or \
+             did not name a replica";
+        let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    }
+    let mut notice = Box::pin(recover_stripes(context, name, expect, recover)).await?;
+    snapshots::wait_for_check(context, errors::volume(&context.cluster, name)?.id).await;
     let catalogue = context.cluster.catalogue();
     let source = catalogue.find_volume(name).into_iter();
     let snapshots = source.flat_map(|volume| catalogue.snapshots_of(volume.id));
@@ -87,27 +155,24 @@ pub(super) async fn recover(
 }
 
 async fn recover_view(context: &NodeContext, name: &str) -> Result<(), ErrorBody> {
-    let Recovery { needed, best, reason, .. } = show(context, name).await?;
-    if !needed {
-        return Ok(());
+    for _ in errors::volume(&context.cluster, name)?.id.stripes() {
+        let Recovery { needed, best, reason, .. } = show(context, name).await?;
+        if !needed {
+            return Ok(());
+        }
+        let from = best.ok_or_else(|| ErrorBody::new(ErrorCode::Conflict, reason, ""))?;
+        let recover = RecoverVolume { accept_data_loss: true, from };
+        Box::pin(recover_stripes(context, name, &Expect::default(), recover)).await?;
     }
-    let from = best.ok_or_else(|| ErrorBody::new(ErrorCode::Conflict, reason, ""))?;
-    let recover = RecoverVolume { accept_data_loss: true, from };
-    Box::pin(recover_one(context, name, &Expect::default(), recover)).await.map(drop)
+    Ok(())
 }
 
 async fn recover_one(
     context: &NodeContext,
-    name: &str,
+    id: VolumeId,
     expect: &Expect,
     recover: RecoverVolume,
 ) -> Result<String, ErrorBody> {
-    if !recover.accept_data_loss || recover.from.is_empty() {
-        let message = "nothing was done: recovery may lose data, and the request did not accept that or \
-             did not name a replica";
-        let remedy = "review the remaining replicas (holdfast volume recover), then set accept_data_loss and from";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
-    }
     errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
     let history = HistoryId::random();
     let (mut attempts, check_until) = (0, Instant::now() + CHECK_MAX);
@@ -116,9 +181,11 @@ async fn recover_one(
         barrier.map_err(|error| errors::refused(&context.cluster, error))?;
         // The commands are rejected if the volume changes after this version of the catalogue.
         let catalogue = context.cluster.catalogue();
-        let volume = errors::volume(&context.cluster, name)?;
-        preconditions::check_id(&volume, expect)?;
-        preconditions::compare(&context.cluster, &volume, expect)?;
+        let found = catalogue.volume(id.whole()).zip(catalogue.volume(id).cloned());
+        let (whole, volume) = found.ok_or_else(|| errors::no_volume(&id.whole().to_string()))?;
+        let name = shown_name(whole);
+        preconditions::check_id(whole, expect)?;
+        preconditions::compare(&context.cluster, whole, expect)?;
         let copies = survey_replicas(context, &volume).await;
         let engine = engine(&context.cluster, &volume).await;
         let verdict = assess_loss(&context.cluster, &volume, &copies);

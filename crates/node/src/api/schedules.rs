@@ -83,7 +83,7 @@ fn parse_action(text: &str) -> Result<ScheduleAction, ErrorBody> {
 fn list(catalogue: &Catalogue, action: ScheduleAction) -> Vec<ScheduleDetail> {
     let selecting = catalogue.selecting_schedules().filter(|(key, _)| key.0 == action);
     let mut all: Vec<_> = selecting.map(|(key, it)| describe(catalogue, None, key, it)).collect();
-    for volume in catalogue.volumes() {
+    for volume in catalogue.whole_volumes() {
         let own = volume.all_schedules().filter(|(key, _)| key.0 == action);
         all.extend(own.map(|(key, it)| describe(catalogue, Some(volume), &key, &it)));
     }

@@ -165,7 +165,7 @@ pub(super) async fn latest(context: &NodeContext) -> Arc<Catalogue> {
 /// The snapshot that `text` names, as `VOLUME@NAME` or by id, and its volume.
 pub(super) fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
     let snapshot = match text.parse() {
-        Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed()),
+        Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed() && it.id.is_whole()),
         Err(_) => {
             VolumeName::parse_with_snapshot(text).and_then(|name| catalogue.snapshot_by_name(&name))
         }
@@ -220,7 +220,7 @@ pub(super) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
 }
 
 /// Requests a check of the catalogue's snapshots against the replica that the volume was recovered
-/// from, and waits for the result.
+/// from.
 pub(super) async fn check_after_recovery(
     context: &NodeContext,
     volume: VolumeId,
@@ -238,6 +238,10 @@ pub(super) async fn check_after_recovery(
             let _ = propose(context, SnapshotChange::RequestCheck(volume)).await;
         }
     }
+}
+
+/// Waits briefly for the check that a recovery has requested.
+pub(super) async fn wait_for_check(context: &NodeContext, volume: VolumeId) {
     let mut catalogues = context.cluster.meta.catalogue();
     let checked =
         catalogues.wait_for(|now| now.volume(volume).is_none_or(|it| !it.snapshots_unchecked));

@@ -116,7 +116,13 @@ impl ApiService {
                     id: it.id,
                     name: shown_name(it),
                     size_bytes: it.size_bytes,
-                    used_bytes: it.set.all().filter_map(|it| used.get(&it.replica).copied()).max(),
+                    used_bytes: view
+                        .catalogue
+                        .stripes(it.id)
+                        .map(|it| {
+                            it.set.all().filter_map(|it| used.get(&it.replica).copied()).max()
+                        })
+                        .sum(),
                 });
             self.metrics.publish(Some(Survey::new(
                 view.active_nodes(),
@@ -150,7 +156,8 @@ impl ApiService {
         loop {
             sleep(IDLE_INTERVAL).await;
             if let Ok(shard) = self.context.cluster.shard.status().await {
-                self.metrics.track_idle(&shard, &self.context.cluster.catalogue());
+                self.metrics
+                    .track_idle(&shard.with_whole_volumes(), &self.context.cluster.catalogue());
             }
         }
     }

@@ -14,9 +14,26 @@ use holdfast_types::Lsn;
 
 /// Compares the replicas of the volume of that name.
 pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, ErrorBody> {
-    let volume = errors::volume(cluster, name)?;
-    let copies = copies(cluster, &volume);
-    let walked = compare(cluster, &volume, &copies, 0..u64::MAX).await;
+    let (volume, catalogue) = (errors::volume(cluster, name)?, cluster.catalogue());
+    let mut whole = verify_stripe(cluster, &volume).await?;
+    for stripe in catalogue.stripes(volume.id).skip(1) {
+        let more = verify_stripe(cluster, stripe).await?;
+        if whole.verdict == Verdict::Identical || more.verdict == Verdict::Different {
+            whole.verdict = more.verdict;
+        }
+        whole.lsn += more.lsn;
+        whole.slots_compared += more.slots_compared;
+        whole.blocks_compared += more.blocks_compared;
+        whole.differences_found += more.differences_found;
+        whole.replicas.extend(more.replicas);
+        whole.differences.extend(more.differences);
+    }
+    Ok(whole)
+}
+
+async fn verify_stripe(cluster: &Cluster, volume: &Volume) -> Result<VerifyReport, ErrorBody> {
+    let copies = copies(cluster, volume);
+    let walked = compare(cluster, volume, &copies, 0..u64::MAX).await;
     let Some(at) = walked.at else {
         let causes: Vec<String> = walked.errors.into_iter().flatten().collect();
         return Err(ErrorBody::new(
@@ -25,7 +42,7 @@ pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport
             "see `holdfast status` for its nodes",
         ));
     };
-    Ok(report(cluster, &volume, &copies, at, walked))
+    Ok(report(cluster, volume, &copies, at, walked))
 }
 
 fn report(

@@ -4,6 +4,7 @@ mod ask;
 mod collect;
 mod drains;
 mod evidence;
+mod stripes;
 mod suspects;
 
 use super::{preconditions::shown_id, snapshots};
@@ -242,7 +243,7 @@ impl ClusterView {
 
     /// The volumes that match, by name.
     pub(super) fn volumes(&self, matches: fn(&Volume) -> bool) -> Vec<VolumeStatus> {
-        let shown = self.catalogue.volumes().filter(|volume| matches(volume));
+        let shown = self.catalogue.whole_volumes().filter(|volume| matches(volume));
         let mut all: Vec<_> = shown.map(|volume| self.status(volume)).collect();
         all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         all
@@ -256,7 +257,7 @@ impl ClusterView {
         self.report(node)?.replica(replica)
     }
 
-    fn status(&self, volume: &Volume) -> VolumeStatus {
+    fn status_of_stripe(&self, volume: &Volume) -> VolumeStatus {
         let engine = self.engine(volume);
         let engine_replica = volume.attached.and_then(|attached| {
             let mut all = volume.set.all();
@@ -279,6 +280,7 @@ impl ClusterView {
             id: shown_id(volume),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
+            stripes: volume.id.is_striped().then(|| volume.id.stripe().count),
             wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
             phase: match volume.phase {
                 LifecyclePhase::Active => VolumePhase::Active,
@@ -427,6 +429,7 @@ impl ClusterView {
             disk: copy.disk.to_string(),
             voter,
             ready: copy.ready,
+            stripe: volume.id.is_striped().then(|| volume.id.stripe().index),
             state: self.replica_state(volume, copy),
             lag: seen
                 .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
@@ -448,12 +451,12 @@ impl ClusterView {
 
 /// Whether a volume counts in the reports of health.
 pub(super) fn has_health(volume: &Volume) -> bool {
-    volume.phase == LifecyclePhase::Active && !volume.is_internal()
+    volume.phase == LifecyclePhase::Active && !volume.is_internal() && volume.id.is_whole()
 }
 
 /// A retained volume is shown by its id, because another volume may have taken its name.
 pub(super) fn shown_name(volume: &Volume) -> String {
-    if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
+    if volume.is_retained() { volume.id.whole().to_string() } else { volume.name.to_string() }
 }
 
 /// Why this node's catalogue may be out of date and changes are refused, if that is so.

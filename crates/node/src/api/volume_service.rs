@@ -211,14 +211,17 @@ impl VolumeApi for ApiService {
             let volume = errors::volume(&self.context.cluster, &name)?;
             preconditions::check_id(&volume, &expect)?;
             preconditions::compare(&self.context.cluster, &volume, &expect)?;
-            let Some(reader) = scrubbing_node(&self.context.cluster.catalogue(), &volume) else {
-                let message = format!("no replica of volume {name} has been created yet");
-                return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
-            };
-            let begun = self.context.cluster.scrub_progress(reader, volume.id, true).await;
-            begun.map_err(|cause| {
-                ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
-            })?;
+            let catalogue = self.context.cluster.catalogue();
+            for volume in catalogue.stripes(volume.id) {
+                let Some(reader) = scrubbing_node(&catalogue, volume) else {
+                    let message = format!("no replica of volume {name} has been created yet");
+                    return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
+                };
+                let begun = self.context.cluster.scrub_progress(reader, volume.id, true).await;
+                begun.map_err(|cause| {
+                    ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
+                })?;
+            }
             Ok(Changed { volume: self.volume(name).await?, notice: None })
         })
     }
@@ -247,17 +250,32 @@ impl VolumeApi for ApiService {
     }
 }
 
-fn scrub_status(scrubbed: ScrubRecord) -> ScrubStatus {
-    let ScrubRecord { at_s, blocks, repaired: mended, different, percent } = scrubbed;
-    let age_s = (blocks > 0).then(|| now_s().saturating_sub(at_s));
-    ScrubStatus { percent, age_s, blocks, mended, different }
+/// Adds up the scrubs of a volume's stripes.
+fn scrub_status(stripes: &[ScrubRecord]) -> Option<ScrubStatus> {
+    let sum = |field: fn(&ScrubRecord) -> u64| stripes.iter().map(field).sum::<u64>();
+    let (at_s, blocks) = (stripes.iter().map(|it| it.at_s).min()?, sum(|it| it.blocks));
+    let percent = sum(|it| it.percent.unwrap_or(100).into()) / stripes.len() as u64;
+    Some(ScrubStatus {
+        percent: stripes.iter().any(|it| it.percent.is_some()).then_some(percent as u8),
+        age_s: (blocks > 0).then(|| now_s().saturating_sub(at_s)),
+        blocks,
+        mended: sum(|it| it.repaired),
+        different: sum(|it| it.different),
+    })
 }
 
 /// Adds live information about a volume's clients and replicas, from the nodes that serve it.
 async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus) -> VolumeStatus {
     let catalogue = cluster.catalogue();
     let Some(known) = catalogue.find_volume(name) else { return volume };
-    rebuild_progress::add(cluster, known, &mut volume.replicas).await;
+    let mut scrubs = Vec::new();
+    for stripe in catalogue.stripes(known.id) {
+        rebuild_progress::add(cluster, stripe, &mut volume.replicas).await;
+        if let Some(reader) = scrubbing_node(&catalogue, stripe) {
+            scrubs.push(cluster.scrub_progress(reader, stripe.id, false).await.ok());
+        }
+    }
+    volume.scrub = Option::<Vec<_>>::from_iter(scrubs).and_then(|all| scrub_status(&all));
     if let Some(attached) = known.attached {
         let id = known.id;
         let throttled = qos::throttled(cluster, attached.node, id);
@@ -278,8 +296,6 @@ async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus) -> 
         }
         volume.notes = usage.notes;
     }
-    if let Some(reader) = scrubbing_node(&catalogue, known) {
-        volume.scrub = cluster.scrub_progress(reader, known.id, false).await.ok().map(scrub_status);
-    }
+
     volume
 }

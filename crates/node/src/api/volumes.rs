@@ -1,6 +1,6 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
-use super::{default_minimum, default_replicas, errors, placement_rules, preconditions};
+use super::{default_minimum, default_replicas, errors, placement_rules, preconditions, stripes};
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
@@ -10,10 +10,10 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, NewVolume, PlacementRules,
-    ProposeError, Rejected, SchedulingState, Volume, VolumeName, placement,
+    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, NewStripedVolume, NewVolume,
+    PlacementRules, ProposeError, Rejected, SchedulingState, Volume, VolumeName, placement,
 };
-use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, VolumeId, size};
+use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, Stripe, VolumeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -45,6 +45,7 @@ pub(super) async fn create_from(
     let source = inflow.as_ref().map(|(_, source)| source.clone());
     let name: VolumeName = errors::parse(&create.name)?;
     check_size(create.size_bytes)?;
+    let count = stripes::count(&context.cluster, create.stripes).await?;
     let zones = placement_rules::zones(create.zones.unwrap_or_default());
     let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
     // Placement needs the current catalogue, and this node's copy may lag.
@@ -71,7 +72,7 @@ pub(super) async fn create_from(
 
     let request = |replicas| placement::PlacementRequest {
         replicas,
-        size_bytes: create.size_bytes,
+        size_bytes: create.size_bytes.div_ceil(count.into()),
         rules: &rules,
     };
     let least = create.min_replicas.unwrap_or(1);
@@ -96,8 +97,9 @@ pub(super) async fn create_from(
     let request = request(replicas);
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
-    let members = choose_healthy(&context.cluster, &catalogue, request, near, open).await.map_err(
-        |rejected| {
+    let mut further = choose_healthy(&context.cluster, &catalogue, request, count, near, open)
+        .await
+        .map_err(|rejected| {
             let refused = errors::refused(&context.cluster, rejected.into());
             let full = catalogue.disks().filter(is_schedulable).filter(|disk| !open(disk)).count();
             match full {
@@ -109,10 +111,9 @@ pub(super) async fn create_from(
                     ..refused
                 },
             }
-        },
-    )?;
-    let overcommit = overcommit_warning(&context.cluster, &members, create.size_bytes);
-    let volume = VolumeId::random();
+        })?;
+    let members = further.remove(0);
+    let volume = VolumeId::random().on(Stripe { index: 0, count });
     let (size_bytes, history) = (create.size_bytes, HistoryId::random());
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
@@ -127,6 +128,7 @@ pub(super) async fn create_from(
     // Lower the minimum if the cluster is too small to meet it, because writes would block.
     let least = if may_degrade { min_replicas } else { least };
     let is_atomic = inflow.is_some()
+        || volume.is_striped()
         || replicas < wanted && context.cluster.meta.feature_level() >= FeatureLevel::V3;
     let wrapped_key = match create.encrypted {
         true => volume_keys::generate(&context.security, volume).await.map(Some),
@@ -146,6 +148,13 @@ pub(super) async fn create_from(
         min_replicas: counts.1,
     };
     let command = match inflow {
+        inflow if volume.is_striped() => Command::CreateStriped(Box::new(NewStripedVolume {
+            volume: new,
+            further,
+            rules: rules.clone(),
+            wrapped_key,
+            inflow,
+        })),
         Some((inflow, source)) => Command::Backup(BackupChange::CreateFrom {
             volume: Box::new(new.into()),
             rules: rules.clone(),
@@ -187,6 +196,7 @@ pub(super) async fn create_from(
         ));
     }
     let missing = wait_ready(&context.cluster, volume).await?;
+    let overcommit = stripes::overcommit_warning(&context.cluster, volume, size_bytes);
     Ok(both(degraded, both(overcommit, missing)))
 }
 
@@ -221,6 +231,8 @@ pub(super) fn check_same(
         format!("has {} bytes", held.size_bytes)
     } else if create.logical_block_bytes.is_some_and(|bytes| bytes != held.logical_block_bytes) {
         format!("has blocks of {} bytes", held.logical_block_bytes)
+    } else if create.stripes.is_some_and(|count| count != held.id.stripe().count) {
+        "has another number of stripes".to_owned()
     } else if create.replicas.is_some_and(|replicas| replicas != held.replicas)
         && unfinished_count(held, create).is_none()
     {
@@ -261,46 +273,27 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
     }
 }
 
-/// Warns if a volume is larger than its smallest disk. Volumes are thinly provisioned, so the user
-/// would otherwise find out only when the disk fills up.
-fn overcommit_warning(
-    cluster: &Cluster,
-    copies: &[holdfast_meta::ReplicaMember],
-    size_bytes: u64,
-) -> Option<String> {
-    let catalogue = cluster.catalogue();
-    let disks = copies.iter().filter_map(|copy| catalogue.disk(copy.disk));
-    let smallest = disks.min_by_key(|disk| disk.capacity_bytes)?;
-    let (size, capacity) = (size::show(size_bytes), size::show(smallest.capacity_bytes));
-    let node = name_of(cluster, smallest.node);
-    (size_bytes > smallest.capacity_bytes).then(|| {
-        format!(
-            "the volume's size of {size} exceeds the {capacity} of its disk on \
-             {node}: writes will fail when that disk is full"
-        )
-    })
-}
-
 /// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
 /// are asked, unless one of them fails.
 async fn choose_healthy(
     cluster: &Cluster,
     catalogue: &Catalogue,
     request: placement::PlacementRequest<'_>,
+    stripes: u8,
     near: Option<NodeId>,
     open: impl Fn(&Disk) -> bool,
-) -> Result<Vec<holdfast_meta::ReplicaMember>, Rejected> {
-    let first = placement::choose(catalogue, request, near, &open)?;
-    let is_chosen = |node: &NodeId| first.iter().any(|copy| copy.node == *node);
+) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
+    let first = placement::choose_stripes(catalogue, request, stripes, near, &open)?;
+    let is_chosen = |node: &NodeId| first.iter().flatten().any(|copy| copy.node == *node);
     let (chosen, others) = cluster.node_ids().into_iter().partition(is_chosen);
     let mut healthy = healthy_disks(cluster, chosen).await;
-    if first.iter().all(|copy| healthy.contains(&copy.disk)) {
+    if first.iter().flatten().all(|copy| healthy.contains(&copy.disk)) {
         return Ok(first);
     }
     healthy.extend(healthy_disks(cluster, others).await);
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
-    Ok(placement::choose(catalogue, request, near, &usable).unwrap_or(first))
+    Ok(placement::choose_stripes(catalogue, request, stripes, near, &usable).unwrap_or(first))
 }
 
 /// The disks that have not failed, of those `nodes` that answer.
@@ -322,6 +315,9 @@ pub(super) async fn wait_ready(
         let Some(volume) = catalogue.volume(id) else {
             return Err(errors::no_volume("that was just created; it was deleted meanwhile"));
         };
+        // The stripe that has the fewest replicas decides.
+        let lacks = |it: &&Volume| it.set.members.iter().filter(|copy| !copy.ready).count();
+        let volume = catalogue.stripes(id).max_by_key(lacks).unwrap_or(volume);
         let all = volume.set.members.len();
         let missing: Vec<String> = volume
             .set
@@ -447,7 +443,7 @@ pub(super) async fn resize(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
     preconditions::propose(cluster, &volume, expect, command).await?;
-    let overcommit = overcommit_warning(cluster, &volume.set.members, resize.size_bytes);
+    let overcommit = stripes::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }
 

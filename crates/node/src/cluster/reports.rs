@@ -51,13 +51,13 @@ impl Cluster {
         self.catalogue().active_nodes().map(|node| node.id).collect()
     }
 
-    /// A node's disks, and its engine and replicas of one volume.
+    /// A node's disks, and its engines and replicas of all stripes of one volume.
     pub(crate) async fn volume_report(
         &self,
         node: NodeId,
         volume: VolumeId,
     ) -> Result<NodeReport, QueryError> {
-        self.report(node, Some(vec![volume])).await
+        self.report(node, Some(volume.stripes().collect())).await
     }
 
     /// A node's version and disks.

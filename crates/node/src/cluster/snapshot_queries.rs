@@ -1,10 +1,11 @@
 //! Snapshot operations on the engines and replicas of any node, this one included.
 
-use super::Cluster;
+use super::{Cluster, Scope};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, SnapshotQuery, SnapshotResponse};
+use futures_util::future::try_join_all;
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_meta::{ReplicaMember, Volume};
-use holdfast_types::{Backoff, Epoch, NodeId, VolumeId};
+use holdfast_types::{Backoff, DiskId, Epoch, NodeId, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use std::time::Duration;
 use tokio::{
@@ -18,6 +19,9 @@ const LOOKUP_MAX: Duration = super::REPORT_MAX;
 const REQUEST_MAX: Duration = Duration::from_secs(60);
 /// How long a data file is given to grow before a snapshot is refused for lack of space.
 const GROWTH_MAX: Duration = Duration::from_secs(2);
+/// How long a snapshot waits for a node that is only busy, or for a slow disk with [`AMPLE_BYTES`].
+const BUSY_MAX: Duration = Duration::from_secs(10);
+const AMPLE_BYTES: u64 = 1 << 30;
 /// The first and the longest pause between checks for free space. A busy WAL can be full briefly.
 const SPACE_RETRY_FIRST: Duration = Duration::from_millis(1);
 const SPACE_RETRY_MAX: Duration = Duration::from_millis(50);
@@ -128,12 +132,19 @@ impl Cluster {
         result
     }
 
-    /// Returns whether a commit quorum of the volume's replicas can store a create or a revert. It
+    /// Returns whether a commit quorum of each stripe's replicas can store a create or a revert. It
     /// fails if too few replicas answer to form a quorum.
     pub(crate) async fn quorum_has_space_for_snapshot(
         &self,
         volume: &Volume,
     ) -> Result<bool, SnapshotCallError> {
+        let catalogue = self.catalogue();
+        let asked: Vec<_> =
+            catalogue.stripes(volume.id).map(|it| self.stripe_has_space(it)).collect();
+        Ok(!try_join_all(asked).await?.contains(&false))
+    }
+
+    async fn stripe_has_space(&self, volume: &Volume) -> Result<bool, SnapshotCallError> {
         let ask = |member: &ReplicaMember| self.clone().replica_has_space(volume.id, *member);
         let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
         let quorum = asked.len() / 2 + 1;
@@ -156,19 +167,29 @@ impl Cluster {
     async fn replica_has_space(
         self,
         volume: VolumeId,
-        ReplicaMember { node, replica, .. }: ReplicaMember,
+        ReplicaMember { node, replica, disk, .. }: ReplicaMember,
     ) -> Result<bool, SnapshotCallError> {
-        let deadline = Instant::now() + GROWTH_MAX;
+        let began = Instant::now();
         let mut backoff = Backoff::new(SPACE_RETRY_FIRST, SPACE_RETRY_MAX);
         loop {
             let query = SnapshotQuery::HasRoom { replica };
-            match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
-                SnapshotResponse::HasRoom(false) if Instant::now() < deadline => {
-                    sleep(backoff.next_delay()).await;
-                }
-                SnapshotResponse::HasRoom(has_space) => return Ok(has_space),
-                _ => return Err(QueryError::Unexpected.into()),
+            let answer = self.snapshot_query(node, volume, query, LOOKUP_MAX).await;
+            let is_patient = began.elapsed() < BUSY_MAX;
+            match answer {
+                Ok(SnapshotResponse::HasRoom(false))
+                    if began.elapsed() < GROWTH_MAX
+                        || is_patient && !self.is_short_of_space(node, disk).await => {}
+                Err(SnapshotCallError::Query(QueryError::TimedOut { .. }))
+                    if is_patient && self.silent_ms(node).await.is_none() => {}
+                Ok(SnapshotResponse::HasRoom(has_space)) => return Ok(has_space),
+                other => return other.and(Err(QueryError::Unexpected.into())),
             }
+            sleep(backoff.next_delay()).await;
         }
+    }
+
+    async fn is_short_of_space(&self, node: NodeId, disk: DiskId) -> bool {
+        let spaces = self.disk_space(&Scope::disks([node])).await;
+        spaces.iter().any(|it| it.disk == disk && it.free_bytes < AMPLE_BYTES)
     }
 }

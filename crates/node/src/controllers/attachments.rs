@@ -25,12 +25,13 @@ use crate::{
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::{QosConfig, StopReason},
+    runtime::Shard,
     runtime::{AttachError, DetachError, ReplicaList, ShardGone},
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, VolumeId};
-use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -64,10 +65,19 @@ struct AttachmentTask {
 struct RunningEngine {
     /// The volume's record at the time of the attach, with any later resize applied.
     volume: Volume,
+    /// The records of its further stripes at that time.
+    further: Vec<Volume>,
     access: AttachMode,
-    /// The replica list that was last sent to the engine.
-    replicas: Option<ReplicaList>,
+    /// The replica list that was last sent to the engine of each stripe.
+    replicas: BTreeMap<VolumeId, ReplicaList>,
     qos: QosConfig,
+}
+
+impl RunningEngine {
+    fn may_continue(&self, wanted: &DesiredAttachment) -> bool {
+        let granted = [&self.volume].into_iter().chain(&self.further);
+        wanted.stripes().zip(granted).all(|(now, granted)| now.keeps_engine(self.access, granted))
+    }
 }
 
 /// Why a volume is not served.
@@ -106,11 +116,11 @@ impl AttachmentTask {
             let Some(wanted) = self.desired.borrow_and_update().clone() else { break };
             let (volume, access) = (self.volume, wanted.access);
             let switch = move |_| async move { shard_exports::switch_attachment(volume, access) };
-            match self.cluster.shard.of_volume(volume).run(switch).await {
+            match self.cluster.shard.each_with_clients(volume, switch).await {
                 // The volume stays on its shard while it is exported there, because connections
                 // cannot move between shards.
-                Ok(true) => {}
-                Ok(false) => self.cluster.shard.assign(volume, self.local_disk(&wanted)).await,
+                Ok(exported) if exported.contains(&true) => {}
+                Ok(_) => self.cluster.shard.assign(volume, self.local_disk(&wanted)).await,
                 Err(ShardGone) => return,
             }
             if let AttachMode::Relay { attachment, .. } = access {
@@ -154,10 +164,11 @@ impl AttachmentTask {
         let _ = self
             .cluster
             .shard
-            .of_volume(volume)
-            .run(move |_| async move { shard_exports::close(volume) })
+            .each_with_clients(volume, move |_| async move { shard_exports::close(volume) })
             .await;
-        self.cluster.shard.unassign(volume).await;
+        for stripe in volume.stripes() {
+            self.cluster.shard.unassign(stripe).await;
+        }
     }
 
     /// The disk of the volume's replica on this node, or of its successor during a move.
@@ -255,28 +266,33 @@ impl AttachmentTask {
         // progress that the previous engine recorded.
         let is_granted =
             |it: &Arc<Catalogue>| it.volume(self.volume).is_none_or(|it| it.epoch >= epoch);
-        let held = cluster
+        let catalogue = cluster
             .meta
             .catalogue()
             .wait_for(is_granted)
             .await
-            .ok()
-            .and_then(|it| it.volume(self.volume).cloned());
-        let Some(held) = held.filter(|held| held.epoch == epoch) else { return Ok(None) };
-        let mut spec = attach_spec(&granted, &cluster.catalogue(), wanted.access, encryption);
-        let read_only = spec.read_only;
-        spec.read_only &= held.inflow().is_none();
-        let attaching = cluster.shard.attach(spec);
+            .map(|it| it.clone())
+            .unwrap_or_default();
+        let Some(held) = catalogue.volume(self.volume).filter(|it| it.epoch == epoch).cloned()
+        else {
+            return Ok(None);
+        };
+        // The grant has given all stripes the same epoch.
+        let further: Vec<_> = catalogue.stripes(self.volume).skip(1).cloned().collect();
+        let spec = |stripe| attach_spec(stripe, &catalogue, wanted.access, encryption.clone());
+        let mut specs: Vec<_> = [&granted].into_iter().chain(&further).map(spec).collect();
+        let read_only = specs[0].read_only;
+        specs.iter_mut().for_each(|spec| spec.read_only &= held.inflow().is_none());
+        for (stripe, desired) in further.iter().zip(&wanted.further) {
+            cluster.shard.assign(stripe.id, self.local_disk(desired)).await;
+        }
+        let attaching = cluster.shard.attach_stripes(specs);
         tokio::pin!(attaching);
         let attached = loop {
             tokio::select! {
                 attached = &mut attaching => break attached,
                 changed = self.desired.changed() => {
-                    let now = self.desired.borrow().clone();
-                    // A resize needs no restart, because it is applied once the engine serves.
-                    let same = now.is_some_and(|now| {
-                        (now.access, now.history) == (wanted.access, wanted.history)
-                    });
+                    let same = self.desired.borrow().as_ref().is_some_and(|now| now.continues(wanted));
                     if changed.is_ok() && same {
                         continue;
                     }
@@ -303,19 +319,21 @@ impl AttachmentTask {
         }
         let (access, qos) = (wanted.access, wanted.qos);
         self.set_qos(qos).await?;
-        let serving = RunningEngine { volume: granted, access, replicas: None, qos };
+        let serving =
+            RunningEngine { volume: granted, further, access, replicas: BTreeMap::new(), qos };
         let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
             reservations::sync_catalogue(&cluster, id, epoch).await;
-            let open = cluster.shard.of_volume(id).run(move |shard| async move {
-                if let Some(engine) = shard.volume(id) {
+            let writers = shard_exports::writers(&cluster.shard, id).await?;
+            let open = cluster.shard.each_with_clients(id, move |shard| async move {
+                if let Some(engine) = shard.device(id) {
                     reservations::refresh(&here, id);
                     let device: Rc<dyn BlockDevice> = match gate {
                         Some(link) => Rc::new(RestoreGate::new(engine, link, read_only)),
                         None => engine,
                     };
-                    shard_exports::publish(id, device, attachment);
+                    shard_exports::publish(id, device, attachment, writers);
                 }
             });
             open.await?;
@@ -332,19 +350,15 @@ impl AttachmentTask {
         if has_transfer() {
             let is_ready = |it: &Volume| it.set.members.iter().all(|member| member.ready);
             let mut catalogues = self.cluster.meta.catalogue();
-            let ready = catalogues.wait_for(|it| it.volume(self.volume).is_none_or(is_ready));
+            let ready = catalogues.wait_for(|it| it.stripes(self.volume).all(is_ready));
             let _ = timeout(RETRY_MAX, ready).await;
         }
         has_transfer()
     }
 
     async fn set_qos(&self, config: QosConfig) -> Result<(), ShardGone> {
-        let volume = self.volume;
-        self.cluster
-            .shard
-            .of_volume(volume)
-            .run(move |shard| async move { shard.set_qos(volume, config) })
-            .await
+        let set = move |shard: Shard, stripe| async move { shard.set_qos(stripe, config) };
+        self.cluster.shard.each_stripe(self.volume, set).await.map(drop)
     }
 
     fn publish_export(&self, serving: &RunningEngine) {
@@ -358,8 +372,7 @@ impl AttachmentTask {
         // Wait for a clone's first replicas before acquiring an epoch, because the repair
         // controller can restart a failed clone only before its first epoch.
         let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
-        let may_start =
-            |it: &Arc<Catalogue>| it.volume(id).is_none_or(|it| !it.awaits_first_members());
+        let may_start = |it: &Arc<Catalogue>| !it.stripes(id).any(Volume::awaits_first_members);
         tokio::select! {
             biased;
             _ = catalogues.wait_for(may_start) => {}
@@ -393,9 +406,7 @@ impl AttachmentTask {
     /// Returns when the engine stops, or when the desired state requires a different engine.
     async fn watch(&mut self, mut serving: RunningEngine) {
         let (shard, volume) = (self.cluster.shard.clone(), self.volume);
-        let stopped = shard
-            .of_volume(volume)
-            .run(move |shard| async move { shard.engine_stopped(volume).await });
+        let stopped = shard.engine_stopped(volume);
         tokio::pin!(stopped);
         let mut relays = BTreeSet::new();
         let (mut target, mut next) = (None, Instant::now());
@@ -403,12 +414,15 @@ impl AttachmentTask {
         loop {
             self.cluster.work.add(Work::Attach, 1);
             let wanted = self.desired.borrow_and_update().clone();
-            let wanted = wanted.filter(|it| it.keeps_engine(serving.access, &serving.volume));
+            let wanted = wanted.filter(|it| serving.may_continue(it));
             let Some(wanted) = wanted else { return };
             let size_bytes = wanted.size_bytes;
-            if serving.replicas.as_ref() != Some(&wanted.replicas) {
-                serving.replicas = Some(wanted.replicas.clone());
-                if self.cluster.shard.set_replicas(self.volume, wanted.replicas).await.is_err() {
+            for (stripe, DesiredAttachment { replicas, .. }) in
+                volume.stripes().zip(wanted.stripes())
+            {
+                let is_new =
+                    serving.replicas.insert(stripe, replicas.clone()).as_ref() != Some(replicas);
+                if is_new && shard.set_replicas(stripe, replicas.clone()).await.is_err() {
                     return;
                 }
             }

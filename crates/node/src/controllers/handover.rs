@@ -68,8 +68,7 @@ pub(crate) async fn hand_over(
     if handed.is_err() {
         let go_on = cluster
             .shard
-            .of_volume(volume)
-            .run(move |_| async move { shard_exports::resume(volume) });
+            .each_with_clients(volume, move |_| async move { shard_exports::resume(volume) });
         go_on.await?;
     }
     handed
@@ -77,12 +76,12 @@ pub(crate) async fn hand_over(
 
 /// Holds back new client requests, and waits for those in flight to complete.
 pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), HandoverError> {
-    let pause = cluster.shard.of_volume(volume).run(move |shard| async move {
-        shard.lift_throttle(volume, PAUSE_MAX);
+    let pause = cluster.shard.each_with_clients(volume, move |shard| async move {
+        volume.stripes().for_each(|stripe| shard.lift_throttle(stripe, PAUSE_MAX));
         let paused = timeout(PAUSE_MAX, shard_exports::pause(volume)).await;
         paused.map_err(|_| HandoverError::PauseTimedOut)
     });
-    pause.await?
+    pause.await?.into_iter().collect()
 }
 
 /// Waits briefly for the old engine of a handover to stop and release its leases. If the new engine
@@ -168,7 +167,10 @@ async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
 }
 
 async fn has_engine(cluster: &Cluster, node: NodeId, volume: VolumeId) -> bool {
-    cluster.volume_report(node, volume).await.is_ok_and(|report| report.engine(volume).is_some())
+    cluster
+        .volume_report(node, volume)
+        .await
+        .is_ok_and(|report| volume.stripes().any(|it| report.engine(it).is_some()))
 }
 
 async fn propose(

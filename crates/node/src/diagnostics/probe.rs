@@ -106,7 +106,7 @@ async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observat
     loop {
         let blocked = |shard: &Shard, volumes: &[VolumeId]| {
             let blocked = volumes.iter().flat_map(|volume| {
-                shard.disks_blocking_writes(*volume).into_iter().map(|disk| (*volume, disk))
+                shard.disks_blocking_writes(*volume).into_iter().map(|disk| (volume.whole(), disk))
             });
             blocked.collect()
         };
@@ -155,7 +155,8 @@ fn trace(observed: &[Observation], last: &VolumeStatus) -> VolumeTrace {
     let seen: Vec<(&Observation, &VolumeStatus)> = of_engine.collect();
     let ((start, first), (end, _)) = (seen[0], seen[seen.len() - 1]);
     let window_us = micros(end.reading.at - start.reading.at);
-    let records = last.last_lsn.get().saturating_sub(first.last_lsn.get());
+    let records = last.last_lsn.get().saturating_sub(first.last_lsn.get())
+        / u64::from(last.volume.stripe().count);
     let percent = |count: usize| (count * 100 / seen.len()) as u8;
     let member = |member: &MemberStatus| {
         let states = seen.iter().flat_map(|(_, volume)| &volume.members);

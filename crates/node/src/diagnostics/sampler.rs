@@ -40,6 +40,7 @@ impl Reading {
         volumes: Vec<VolumeId>,
         also: fn(&Shard, &[VolumeId]) -> Vec<T>,
     ) -> Result<(Self, Vec<T>), ShardGone> {
+        let volumes: Vec<_> = volumes.into_iter().flat_map(VolumeId::stripes).collect();
         let read = move |shard: Shard| async move {
             ((shard.usage(), Instant::now()), (shard.status_of(&volumes), also(&shard, &volumes)))
         };
@@ -50,7 +51,8 @@ impl Reading {
         // A shard's delay excludes the wait for slower shards.
         let back = at.elapsed();
         let shards = shards.into_iter().map(|(usage, at)| (usage, at - asked + back)).collect();
-        let reading = Self { at, shards, status: statuses.into_iter().collect() };
+        let reading =
+            Self { at, shards, status: ShardStatus::from_iter(statuses).with_whole_volumes() };
         Ok((reading, lists.into_iter().flatten().collect()))
     }
 

@@ -16,7 +16,6 @@ use crate::{
     security::clients::{self, ClientCertificate},
 };
 use futures_util::FutureExt as _;
-use holdfast_block::BlockDevice;
 use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Exports as _,
@@ -28,7 +27,8 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use std::{rc::Rc, sync::Arc, time::Duration};
+use holdfast_types::VolumeId;
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
@@ -172,13 +172,25 @@ impl Acceptor {
         clients::watch(&self.control.security, &stream);
         let socket = stream.detach();
         let mismatches = self.sector_mismatches.clone();
-        let serving =
-            self.control.cluster.shard.of_volume(permit.volume).spawn(move |shard| async move {
+        let serving = self.control.cluster.shard.of_volume(self.choose_stripe(&permit)).spawn(
+            move |shard| async move {
                 serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
                 drop(permit);
-            });
+            },
+        );
         if serving.await.is_err() {
             tracing::debug!("the shard stopped before a connection reached it");
+        }
+    }
+
+    /// The stripe whose shard serves an NBD connection. A relay is on the first stripe's shard.
+    fn choose_stripe(&self, permit: &AdmissionPermit) -> VolumeId {
+        let (cluster, volume) = (&self.control.cluster, permit.volume);
+        let engine = cluster.catalogue().volume(volume).and_then(|it| it.attached);
+        if engine.is_some_and(|it| it.node == cluster.me.id) {
+            permit.presence.stripe
+        } else {
+            volume
         }
     }
 
@@ -241,9 +253,8 @@ async fn serve_here(
     }
     if matches!(end, ConnectionEnd::Disconnected | ConnectionEnd::Closed)
         && connections.is_empty()
-        && let Some(engine) = shard.volume(volume)
+        && let Some(engine) = shard.device(volume)
     {
-        let engine: Rc<dyn BlockDevice> = engine;
         mismatches.check(volume, &name, &engine).await;
     }
 }

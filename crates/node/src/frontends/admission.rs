@@ -69,7 +69,7 @@ pub(crate) struct AdmissionPermit {
     /// The attachment that the client named or takes part in, or zero if it named none.
     pub(crate) attachment: AttachmentNo,
     _slot: OwnedSemaphorePermit,
-    _presence: ConnectionGuard,
+    pub(crate) presence: ConnectionGuard,
 }
 
 /// Where a client connects from.
@@ -191,7 +191,7 @@ impl Admission {
                 .audit
                 .opened(self.audit_event(format!("open volume {}{how}", export.name)));
         }
-        Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, _presence: presence }))
+        Ok((export, AdmissionPermit { volume, attachment: by, _slot: slot, presence }))
     }
 
     /// Waits until the volume is serving, and returns its export.
@@ -292,7 +292,7 @@ impl Exports for Admission {
         let catalogue = self.control.cluster.catalogue();
         let here = catalogue
             .volumes_on(self.control.cluster.me.id)
-            .filter(|volume| !self.needs_number(volume))
+            .filter(|volume| volume.id.is_whole() && !self.needs_number(volume))
             .filter_map(|volume| {
                 Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
             });

@@ -54,20 +54,28 @@ pub(crate) struct HostConnections {
 
 /// The clients of all volumes served here. Cloned handles share the same state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClientRegistry(Arc<Mutex<BTreeMap<VolumeId, Vec<HostConnections>>>>);
+pub(crate) struct ClientRegistry(Arc<Mutex<BTreeMap<VolumeId, VolumeClients>>>);
+
+#[derive(Debug, Default)]
+struct VolumeClients {
+    hosts: Vec<HostConnections>,
+    /// The number of connections that each stripe has been given.
+    by_stripe: BTreeMap<VolumeId, usize>,
+}
 
 /// Keeps a connection registered until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
     clients: ClientRegistry,
-    volume: VolumeId,
+    /// The stripe that had the fewest connections when this one arrived.
+    pub(crate) stripe: VolumeId,
     machine: ClientHost,
 }
 
 impl ClientRegistry {
     /// The hosts that are connected to the volume.
     pub(crate) fn of(&self, volume: VolumeId) -> Vec<HostConnections> {
-        self.0.lock().get(&volume).cloned().unwrap_or_default()
+        self.0.lock().get(&volume).map(|it| it.hosts.clone()).unwrap_or_default()
     }
 
     /// Registers a connection. If it is the first from its host and other hosts are connected, this
@@ -78,8 +86,11 @@ impl ClientRegistry {
         machine: ClientHost,
     ) -> (ConnectionGuard, Option<Vec<ClientHost>>) {
         let mut volumes = self.0.lock();
-        let present = volumes.entry(volume).or_default();
-        let presence = ConnectionGuard { clients: self.clone(), volume, machine };
+        let VolumeClients { hosts: present, by_stripe } = volumes.entry(volume).or_default();
+        let stripe =
+            volume.stripes().min_by_key(|it| by_stripe.get(it).unwrap_or(&0)).unwrap_or(volume);
+        *by_stripe.entry(stripe).or_default() += 1;
+        let presence = ConnectionGuard { clients: self.clone(), stripe, machine };
         if let Some(client) = present.iter_mut().find(|client| client.machine == machine) {
             client.connections += 1;
             return (presence, None);
@@ -93,13 +104,16 @@ impl ClientRegistry {
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let mut volumes = self.clients.0.lock();
-        if let Some(present) = volumes.get_mut(&self.volume) {
+        if let Some(VolumeClients { hosts: present, by_stripe }) =
+            volumes.get_mut(&self.stripe.whole())
+        {
+            by_stripe.entry(self.stripe).and_modify(|count| *count -= 1);
             present.retain_mut(|client| {
                 client.connections -= usize::from(client.machine == self.machine);
                 client.connections > 0
             });
             if present.is_empty() {
-                volumes.remove(&self.volume);
+                volumes.remove(&self.stripe.whole());
             }
         }
     }

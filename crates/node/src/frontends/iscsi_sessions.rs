@@ -176,7 +176,7 @@ impl Acceptor {
         portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
             .await;
         let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
-        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
+        let attached = catalogue.whole_volumes().filter(|volume| volume.attached.is_some());
         let mut targets: Vec<Target> = attached
             .map(|volume| portals::target(&self.portals, cluster.me.id, &catalogue, volume))
             .collect();

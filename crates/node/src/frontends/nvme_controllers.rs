@@ -222,7 +222,7 @@ impl Acceptor {
         portals::refresh(cluster, &self.portals, cluster.node_ids()).await;
         let catalogue = cluster.catalogue();
         let paths = |volume| nvme_paths::announced(&self.portals, me, &catalogue, volume);
-        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
+        let attached = catalogue.whole_volumes().filter(|volume| volume.attached.is_some());
         let mut records: Vec<_> = attached.flat_map(paths).collect();
         if let Some(ip) = local_ip.filter(|_| self.portals.own_nvme.wildcard_port.is_some()) {
             let own = portals::portal_group_tag(&catalogue, me);

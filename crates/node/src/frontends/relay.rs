@@ -7,7 +7,7 @@ use crate::{
     },
     peer::RelayOrigin,
 };
-use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry};
+use holdfast_block::{ArrivalOrder, ClientIdentity, Geometry, channel};
 use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Export, Relay,
@@ -81,6 +81,17 @@ pub(crate) async fn relay_to(
     attachment: AttachmentNo,
 ) -> Result<(), ShardGone> {
     let (me, geometry) = (cluster.me.id, export.geometry);
+    let (home, writers) =
+        (cluster.shard.of_volume(id), shard_exports::writers(&cluster.shard, id).await?);
+    // The clients of a striped volume stay on their shards, and reach the one relay from there.
+    let others: Vec<_> = cluster
+        .shard
+        .all()
+        .iter()
+        .filter(|it| id.is_striped() && !std::ptr::eq(*it, home))
+        .collect();
+    let (clients, servers): (Vec<_>, Vec<_>) = others.iter().map(|_| channel()).unzip();
+    let for_others = (geometry.clone(), writers.clone());
     let begin = move |shard: Shard| async move {
         let known = ACTIVE_RELAYS.with_borrow(|all| {
             let active = all.get(&id).filter(|active| active.attachment == attachment)?;
@@ -91,7 +102,7 @@ pub(crate) async fn relay_to(
             if before != engine {
                 relay.engine_moved();
             }
-            return;
+            return false;
         }
         let relay = Relay::new(shard.pool(), geometry, ClientIdentity::random());
         let engine = Rc::new(Cell::new(engine));
@@ -99,7 +110,8 @@ pub(crate) async fn relay_to(
         let (at, _offered) = (engine.clone(), offered);
         let active = ActiveRelay { relay: relay.clone(), attachment, engine: at, _offered };
         ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
-        shard_exports::publish(id, relay.clone(), attachment);
+        shard_exports::publish(id, relay.clone(), attachment, writers);
+        servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()));
         spawn_local(async move {
             let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
             tokio::select! {
@@ -107,8 +119,20 @@ pub(crate) async fn relay_to(
                 () = unused(&relay, withdrawn) => {}
             }
         });
+        true
     };
-    cluster.shard.of_volume(id).run(begin).await
+    if !home.run(begin).await? {
+        return Ok(());
+    }
+    for (thread, end) in others.into_iter().zip(clients) {
+        let (geometry, writers) = for_others.clone();
+        thread
+            .run(move |shard| async move {
+                shard_exports::publish(id, shard.remote_device(end, geometry), attachment, writers)
+            })
+            .await?;
+    }
+    Ok(())
 }
 
 /// Redirects a relay's in-flight requests to the local engine. Its clients switch to the next
@@ -161,7 +185,7 @@ async fn connect(
     if !shard_exports::matches_attachment(volume, attachment) {
         return Err(RelayError::AttachmentEnded);
     }
-    let device = shard.volume(volume).ok_or(RelayError::NoEngine)?;
+    let device = shard.device(volume).ok_or(RelayError::NoEngine)?;
     let pair = UnixStream::pair().and_then(|(a, b)| Ok((Stream::unix(a)?, Stream::unix(b)?)));
     let (ours, theirs) = pair?;
     let negotiated = negotiated(volume.to_string(), device.geometry());

@@ -9,7 +9,7 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX},
     frontends::{portals, shard_exports},
 };
-use holdfast_block::{BlockDevice, Context, Op, Request};
+use holdfast_block::{BlockDevice, ClientIdentity, Context, Op, Request};
 use holdfast_frontend::{
     nvme::{ConditionalChange, ConditionalRegistry, SharedReservations},
     scsi::{DecisionCallback, DecisionError, ReservationRegistry, Unit},
@@ -265,12 +265,15 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
 }
 
 /// Waits until every request that the device has started is committed. The device drops the
-/// unstarted requests of closed sessions before it handles this flush.
+/// unstarted requests of closed sessions before it handles an identification, which reaches every stripe.
 async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let session = device.open();
     let arrived = std::time::Instant::now();
     let context = Context { arrived, io_timeout: None };
-    device.submit(&session, Request { tag: 0, context, op: Op::Flush });
+    device
+        .submit(&session, Request { tag: 0, context, op: Op::Identify(ClientIdentity::random()) });
     poll_fn(|cx| session.poll_ready(cx)).await;
-    session.try_next().is_some_and(|flushed| flushed.result.is_ok())
+    let is_drained = session.try_next().is_some_and(|answer| answer.result.is_ok());
+    session.close();
+    is_drained
 }

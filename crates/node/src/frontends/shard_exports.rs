@@ -5,7 +5,8 @@
 //! is local, and otherwise a [`Relay`](holdfast_frontend::Relay) to the engine's node.
 
 use crate::frontends::io_timeout::IoTimeoutDevice;
-use holdfast_block::BlockDevice;
+use holdfast_block::{BlockDevice, SharedWriters};
+use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_frontend::{
     iscsi::{Sessions, TargetContext},
     nbd::{Connections, MemoryPool},
@@ -38,6 +39,8 @@ struct ShardExport {
     attachment: AttachmentNo,
     device: Option<Rc<dyn BlockDevice>>,
     clients: Connections,
+    /// The clients' connections on all shards.
+    writers: SharedWriters,
     /// The logical unit and its sessions, created when the first initiator logs in.
     target: Option<(Rc<Unit>, Sessions)>,
     /// The nodes that relay the volume, each with one connection.
@@ -104,17 +107,40 @@ pub(crate) fn matches_attachment(volume: VolumeId, attachment: AttachmentNo) -> 
         })
 }
 
+/// The registry that every shard must [`publish`] the volume with, so that a connection on one shard
+/// fences the abandoned ones on the others.
+pub(crate) async fn writers(
+    shards: &ShardHandle,
+    volume: VolumeId,
+) -> Result<SharedWriters, ShardGone> {
+    let find = move |_| async move {
+        SHARD_EXPORTS.with_borrow(|all| Some(all.volumes.get(&volume)?.writers.clone()))
+    };
+    Ok(shards.of_volume(volume).run(find).await?.unwrap_or_default())
+}
+
 /// Makes `device` serve the volume, for both new and existing connections.
-pub(crate) fn publish(volume: VolumeId, device: Rc<dyn BlockDevice>, attachment: AttachmentNo) {
+pub(crate) fn publish(
+    volume: VolumeId,
+    device: Rc<dyn BlockDevice>,
+    attachment: AttachmentNo,
+    writers: SharedWriters,
+) {
     let device: Rc<dyn BlockDevice> = match SHARD_EXPORTS.with_borrow(|all| all.io_timeout) {
         None => device,
         Some(most) => Rc::new(IoTimeoutDevice::new(device, most)),
     };
     let clients = SHARD_EXPORTS.with_borrow_mut(|all| {
         let (memory, nodes) = (&all.memory, BTreeMap::new());
-        let clients = || Connections::sharing(memory);
-        let new =
-            || ShardExport { attachment, device: None, clients: clients(), target: None, nodes };
+
+        let new = || ShardExport {
+            attachment,
+            device: None,
+            clients: Connections::among(memory, writers.clone()),
+            writers,
+            target: None,
+            nodes,
+        };
         let served = all.volumes.entry(volume).or_insert_with(new);
         (served.attachment, served.device) = (attachment, Some(device.clone()));
         served.clients.clone()

@@ -19,13 +19,10 @@ pub(crate) async fn reason(
         Some(false) => return Some("is waiting for the node that runs its engine".to_owned()),
         None => {}
     }
-    let status = cluster
-        .shard
-        .of_volume(volume)
-        .run(move |shard| async move { shard.volume_status(volume) })
-        .await;
-    match status {
-        Ok(Some(status)) => engine_reason(cluster, failures, &status),
+    let status =
+        cluster.shard.each_stripe(volume, |shard, id| async move { shard.volume_status(id) }).await;
+    match status.map(Option::<Vec<_>>::from_iter) {
+        Ok(Some(all)) => all.iter().find_map(|it| engine_reason(cluster, failures, it)),
         Ok(None) => Some(match cluster.shard.status_of(Vec::new()).await {
             Ok(shard) => no_engine_reason(cluster, failures, &shard, volume),
             Err(gone) => gone.to_string(),

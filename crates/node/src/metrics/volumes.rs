@@ -5,6 +5,7 @@ use super::{
     text::{MetricKind, MetricsPage},
 };
 use holdfast_engine::runtime::{Latencies, MemberState, MemberStatus, StateName, VolumeStatus};
+use std::cmp::Reverse;
 
 /// Whether the engine can complete both reads and writes.
 pub(super) fn is_serving(volume: &VolumeStatus) -> bool {
@@ -154,9 +155,14 @@ impl MetricSources {
         for (metric, help, value) in each {
             let mut family = page.family(metric, MetricKind::Gauge, help);
             for (volume, engine) in self.detailed_engines() {
-                // One series per node: while a replica moves between disks, that of the voter.
+                // One series per node: while a replica moves between disks, that of the voter. Among
+                // stripes, it is that of the one that is furthest behind.
                 let mut members: Vec<_> = engine.members.iter().collect();
-                members.sort_by_key(|copy| (copy.node, !copy.voter));
+                members.sort_by_key(|copy| {
+                    let is_good =
+                        engine.volume.is_striped() && copy.state == MemberState::Streaming;
+                    (copy.node, is_good, !copy.voter, Reverse(copy.lag))
+                });
                 members.dedup_by_key(|copy| copy.node);
                 for copy in members {
                     let labels = [("volume", &*volume), ("replica_node", &*self.node(copy.node))];

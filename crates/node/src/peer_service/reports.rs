@@ -302,7 +302,7 @@ fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
 
 fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let counters = volume.counters;
-    let geometry = context.exports.geometry(volume.volume);
+    let geometry = context.exports.geometry(volume.volume.whole());
     EngineReport {
         volume: volume.volume,
         state: match (volume.state, &volume.stopped) {

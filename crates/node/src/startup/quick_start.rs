@@ -52,6 +52,7 @@ pub(crate) async fn start(
             name: name.clone(),
             size_bytes: wanted.size_bytes.unwrap_or(VolumeConfig::SIZE_BYTES_DEFAULT),
             logical_block_bytes: wanted.logical_block_bytes,
+            stripes: None,
             replicas: None,
             min_replicas: None,
             tags: Vec::new(),

@@ -1,6 +1,6 @@
 //! The design's invariants as checks: one file each. A check takes what the model
 //! knows and what the code under test answered. I16 to I18 are checked where the bucket is
-//! read, in the `audit` module of [`crate::scenario::backup`].
+//! read, in the `audit` module of [`crate::scenario::backup`]. I19 is checked in [`crate::scenario::stripes`].
 
 pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
@@ -43,6 +43,7 @@ pub enum Invariant {
     I16RestorableTimesAreExact,
     I17BackupsAreComplete,
     I18CopiesAreExact,
+    I19StripesAreOneVolume,
     Liveness,
 }
 
@@ -67,6 +68,7 @@ impl fmt::Display for Invariant {
             Self::I16RestorableTimesAreExact => "I16 Restorable times are exact",
             Self::I17BackupsAreComplete => "I17 Backups are complete",
             Self::I18CopiesAreExact => "I18 Copies are exact",
+            Self::I19StripesAreOneVolume => "I19 Stripes are one volume",
             Self::Liveness => "Liveness",
         })
     }

@@ -23,7 +23,7 @@ const fn seeds_max(scenario: Scenario) -> u64 {
         Scenario::Epochs => 1000,
         Scenario::Cluster | Scenario::FullDisks => 400,
         Scenario::Replica | Scenario::Forgery | Scenario::Backups => 200,
-        Scenario::Scrubs | Scenario::Nvme => 40,
+        Scenario::Scrubs | Scenario::Nvme | Scenario::Stripes => 40,
         Scenario::EveryCut => 20,
     }
 }

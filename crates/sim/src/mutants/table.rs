@@ -99,4 +99,8 @@ pub const CASES: &[MutantCase] = &[
     (GapNotReported, Backups, I16RestorableTimesAreExact, 0),
     (TailWaitsForSpace, Epochs, Liveness, 0),
     (AckBelowMinimum, Epochs, I4AckedMeansCommitted, 0),
+    (StripesCutApart, Stripes, I19StripesAreOneVolume, 0),
+    (StripeResumesEarly, Stripes, I16RestorableTimesAreExact, 0),
+    (StripeShipsForeignDiscard, Stripes, I16RestorableTimesAreExact, 0),
+    (OneStripeFenced, Stripes, I19StripesAreOneVolume, 0),
 ];

@@ -9,3 +9,4 @@ pub mod forgery;
 pub mod nvme;
 mod observe;
 pub mod replica;
+pub mod stripes;

@@ -4,6 +4,7 @@ use super::rig::TestEngine;
 use crate::{
     Encryption,
     cipher::VolumeKey,
+    core::CommitTap,
     core::{Commits, EngineEvent, SnapshotAction},
 };
 use holdfast_block::Op;
@@ -25,6 +26,12 @@ fn show(commits: &Commits) -> String {
     format!("{} to {}{}", commits.after, commits.last, changes.collect::<String>())
 }
 
+fn start(rig: &mut TestEngine, unchanged: bool) -> CommitTap {
+    let tap = CommitTap::default();
+    rig.core.start_tap(&tap, unchanged);
+    tap
+}
+
 fn commit_all(rig: &mut TestEngine) {
     rig.turn();
     rig.ack(0, rig.core.last_lsn().get());
@@ -34,7 +41,7 @@ fn commit_all(rig: &mut TestEngine) {
 #[test]
 fn changes_appear_at_their_commit_in_order_and_with_the_time_of_their_sequencing() {
     let mut rig = TestEngine::serving(3);
-    let (tap, first_ms) = (rig.core.start_tap(false), rig.boot_ms);
+    let (tap, first_ms) = (start(&mut rig, false), rig.boot_ms);
     rig.send_write(1, 8192, 8192, 1);
     rig.tick(Duration::from_millis(30));
     rig.request(1, 2, Op::Discard { offset: 65536, len: 4096 });
@@ -42,42 +49,42 @@ fn changes_appear_at_their_commit_in_order_and_with_the_time_of_their_sequencing
     rig.tick(Duration::from_millis(30));
     rig.ack(0, 14);
     rig.turn();
-    assert_eq!(show(&tap.borrow_mut().take()), "11 to 11", "one replica is not a quorum");
+    assert_eq!(show(&tap.take()), "11 to 11", "one replica is not a quorum");
     rig.ack(1, 13);
     rig.turn();
-    let commits = tap.borrow_mut().take();
+    let commits = tap.take();
     assert_eq!(show(&commits), "11 to 13, 12 2+2 Some(1), 13 16+1 None");
     let times: Vec<_> = commits.changes.iter().map(|change| change.boot_ms).collect();
     assert_eq!(times, [first_ms, first_ms + 30]);
     rig.ack(1, 14);
     rig.turn();
-    assert_eq!(show(&tap.borrow_mut().take()), "13 to 14, 14 0+1 Some(2)");
+    assert_eq!(show(&tap.take()), "13 to 14, 14 0+1 Some(2)");
 }
 
 #[test]
 fn the_tap_of_an_unused_engine_continues_where_its_predecessor_has_stopped() {
     let mut rig = TestEngine::serving(1);
-    assert_eq!(show(&rig.core.start_tap(true).borrow_mut().take()), "10 to 11");
+    assert_eq!(show(&start(&mut rig, true).take()), "10 to 11");
 }
 
 #[test]
 fn an_encrypted_volume_yields_plaintext() {
     let key = Encryption::Key(VolumeKey::new(&[3; 32]));
     let mut rig = TestEngine::with(1, |config| config.encryption = key).serve();
-    let tap = rig.core.start_tap(false);
+    let tap = start(&mut rig, false);
     rig.write(1, 4096, 8192, 7);
     commit_all(&mut rig);
     let RecordOp::Write { data, .. } = &rig.records[0].op else {
         panic!("the change must be a write")
     };
     assert_ne!(data[..], [7; 8192], "the replicas get ciphertext");
-    assert_eq!(show(&tap.borrow_mut().take()), "11 to 12, 12 1+2 Some(7)");
+    assert_eq!(show(&tap.take()), "11 to 12, 12 1+2 Some(7)");
 }
 
 #[test]
 fn a_revert_is_a_gap() {
     let mut rig = TestEngine::serving(1);
-    let tap = rig.core.start_tap(false);
+    let tap = start(&mut rig, false);
     rig.write(1, 0, 4096, 1);
     commit_all(&mut rig);
     let action = SnapshotAction::Revert { id: SnapshotId::from_u128(7), serial: 1 };
@@ -85,14 +92,14 @@ fn a_revert_is_a_gap() {
     commit_all(&mut rig);
     rig.write(2, 0, 4096, 2);
     commit_all(&mut rig);
-    assert_eq!(show(&tap.borrow_mut().take()), "13 to 14, 14 0+1 Some(2)");
+    assert_eq!(show(&tap.take()), "13 to 14, 14 0+1 Some(2)");
 }
 
 #[test]
 fn an_overflow_is_a_gap_and_no_client_waits() {
     const WRITES: u64 = 520;
     let mut rig = TestEngine::serving(1);
-    let tap = rig.core.start_tap(false);
+    let tap = start(&mut rig, false);
     for tag in 0..WRITES {
         rig.write(tag, 0, 256 << 10, 1);
         // `TestEngine::turn` would describe every byte of the record.
@@ -101,7 +108,7 @@ fn an_overflow_is_a_gap_and_no_client_waits() {
         rig.core.flush();
         rig.core.take_commands(&mut Vec::new());
     }
-    let commits = tap.borrow_mut().take();
+    let commits = tap.take();
     assert_eq!(commits.last.get(), 11 + WRITES);
     assert_eq!(commits.after.get(), 11 + 512, "128 MiB fill the buffer");
     assert_eq!(commits.changes.len() as u64, WRITES - 512);
@@ -111,17 +118,17 @@ fn an_overflow_is_a_gap_and_no_client_waits() {
 fn only_a_detach_with_everything_committed_and_a_lease_counts_as_drained() {
     for has_lease in [true, false] {
         let mut rig = TestEngine::serving(3);
-        let tap = rig.core.start_tap(false);
+        let tap = start(&mut rig, false);
         rig.send_write(1, 0, 4096, 1);
         rig.core.handle(EngineEvent::Detach { deadline: rig.now + Duration::from_secs(10) });
         rig.turn();
-        assert_eq!(tap.borrow().drained_ms(), None);
+        assert_eq!(tap.drained_ms(), None);
         if !has_lease {
             (1..3).for_each(|member| rig.lease(member, 0));
         }
         rig.ack(1, 12);
         commit_all(&mut rig);
-        assert_eq!(tap.borrow().drained_ms(), has_lease.then_some(rig.boot_ms));
-        assert_eq!(show(&tap.borrow_mut().take()), "11 to 12, 12 0+1 Some(1)");
+        assert_eq!(tap.drained_ms(), has_lease.then_some(rig.boot_ms));
+        assert_eq!(show(&tap.take()), "11 to 12, 12 0+1 Some(1)");
     }
 }

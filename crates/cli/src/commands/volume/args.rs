@@ -266,6 +266,10 @@ pub(crate) struct VolumeOptions {
     /// `holdfast cluster defaults` for three or more replicas]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) min_replicas: Option<u8>,
+    /// Number of stripes, each with its own replicas and thread, so that the volume can use several
+    /// disks and cores [default: 1]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX.into()))]
+    pub(crate) stripes: Option<u8>,
     /// Tags that the disk of each replica, or its node, must have [default: none]
     #[arg(long, value_name = "TAG,…")]
     pub(crate) tags: Option<RequiredTags>,
@@ -287,6 +291,7 @@ impl VolumeOptions {
             logical_block_bytes: Some(self.block_size),
             replicas: self.replicas,
             min_replicas: self.min_replicas,
+            stripes: self.stripes,
             tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
             zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
             encrypted: self.encrypted,

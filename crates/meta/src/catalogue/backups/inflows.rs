@@ -24,6 +24,10 @@ impl Volume {
 
     /// Forgets the progress of the inflow, because the replicas may have lost their last writes.
     pub(in crate::catalogue) fn rewind_inflow(&mut self) {
+        // The stripes may have no marker in common any more, which must not end the inflow.
+        if self.id.is_striped() && self.inflow_guard() != InflowGuard::Doubtful {
+            self.set_inflow_guard(InflowGuard::Unmarked);
+        }
         match self.inflow_stage_mut() {
             Some(InflowStage::Restore { cursor, done_bytes, .. }) => {
                 *cursor = 0;
@@ -60,6 +64,17 @@ impl Catalogue {
     #[must_use]
     pub fn marks_inflows(&self) -> bool {
         self.feature_level() >= FeatureLevel::V6
+    }
+
+    /// Starts the inflow of a new volume, and records the description of its `source`.
+    pub(in crate::catalogue) fn begin_copy(
+        &mut self,
+        id: VolumeId,
+        inflow: &Inflow,
+        source: &str,
+    ) -> Result<(), Rejected> {
+        self.update(id, |it| it.backups.restored_from = Some(source.to_owned()))?;
+        self.begin_inflow(id, inflow)
     }
 
     /// Starts the restore or the standby that a user has requested.

@@ -134,8 +134,7 @@ impl Catalogue {
             }
             BackupChange::CreateFrom { volume, rules, wrapped, inflow, source } => {
                 self.create_degraded(volume, rules, wrapped.clone())?;
-                self.update(volume.id, |it| it.backups.restored_from = Some(source.clone()))?;
-                self.begin_inflow(volume.id, inflow)
+                self.begin_copy(volume.id, inflow, source)
             }
             BackupChange::Demote { volume, target, repository } => {
                 self.demote(*volume, target, *repository)

@@ -96,7 +96,7 @@ impl Volume {
     /// Whether lists of the user's volumes include this one.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        !self.is_retained() && !self.is_internal()
+        self.id.is_whole() && !self.is_retained() && !self.is_internal()
     }
 
     /// The source and the progress of a restore or a standby.

@@ -53,7 +53,8 @@ impl Catalogue {
     /// up by id.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
-        let retained = || self.volume(text.parse().ok()?).filter(|volume| volume.is_retained());
+        let retained =
+            || self.volume(text.parse().ok()?).filter(|it| it.is_retained() && it.id.is_whole());
         VolumeName::parse_with_snapshot(text).and_then(|name| self.by_name(&name)).or_else(retained)
     }
 
@@ -65,7 +66,8 @@ impl Catalogue {
     /// The volume that is the view of a snapshot.
     #[must_use]
     pub fn snapshot_view_of(&self, snapshot: SnapshotId) -> Option<&Volume> {
-        let view = self.by_name(&self.snapshot(snapshot)?.full_name()?);
+        let view = self
+            .volume(self.by_name(&self.snapshot(snapshot)?.full_name()?)?.id.on(snapshot.stripe()));
         view.filter(|it| it.view_origin().is_some_and(|origin| origin.snapshot == snapshot))
     }
 
@@ -82,7 +84,7 @@ impl Catalogue {
     /// Whether the replicas must keep a snapshot because a clone has yet to be made from it.
     #[must_use]
     pub fn is_pinned(&self, snapshot: SnapshotId) -> bool {
-        self.volumes.find(IndexKey::Pins(snapshot)).next().is_some()
+        snapshot.stripes().any(|id| self.volumes.find(IndexKey::Pins(id)).next().is_some())
     }
 
     pub(super) fn restart_clone(
@@ -122,16 +124,18 @@ impl Catalogue {
             return Err(SnapshotRejection::SourceMoved(source.name).into());
         }
         self.create_degraded(&wanted, &new.rules, source.wrapped_key.clone())?;
+        let origin = CloneOrigin {
+            snapshot: snapshot.id,
+            name: snapshot.label.name,
+            volume: source.id,
+            volume_name: snapshot.volume_name,
+            size_bytes: wanted.size_bytes,
+        };
+        self.clone_stripes(&wanted, &origin)?;
         self.update(wanted.id, |clone| {
             clone.epoch = CLONE_EPOCH;
             clone.key_owner = source.wrapped_key.as_ref().map(|_| source.key_id());
-            clone.origin = Some(CloneOrigin {
-                snapshot: snapshot.id,
-                name: snapshot.label.name,
-                volume: source.id,
-                volume_name: snapshot.volume_name,
-                size_bytes: wanted.size_bytes,
-            });
+            clone.origin = Some(origin);
         })?;
         self.delete_snapshots(&[new.snapshot], crate::Snapshot::is_provisional)
     }

@@ -137,8 +137,10 @@ impl Catalogue {
                 let size_bytes = self.active(snapshot.volume)?.size_bytes;
                 let stage = SnapshotStage::Ready(lsn);
                 self.snapshots.put(Snapshot { size_bytes, stage, ..snapshot.clone() });
-                self.advance_schedule(&snapshot)?;
-                self.settle_retained(snapshot.volume);
+                if id.is_whole() {
+                    self.advance_schedule(&snapshot)?;
+                    self.settle_retained(snapshot.volume);
+                }
             }
         }
         Ok(())

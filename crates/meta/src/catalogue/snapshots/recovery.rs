@@ -40,7 +40,7 @@ impl Catalogue {
             let relative = encrypted.find(|other| other.key_id() == owner);
             volume.wrapped_key = relative.and_then(|other| other.wrapped_key.clone());
         }
-        if !lineage.retained {
+        if !lineage.retained || !id.is_whole() {
             self.volumes.put(volume);
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl Catalogue {
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         volume.check_epoch(epoch)?;
-        if !volume.snapshots_unchecked {
+        if !self.active(id.whole())?.snapshots_unchecked {
             return Ok(());
         }
         for &lost in lost {
@@ -86,6 +86,10 @@ impl Catalogue {
             if self.snapshot(found.id).is_none() {
                 self.snapshots.put(self.restored_snapshot(&volume, found));
             }
+        }
+        // The report about the first stripe comes last, and ends the check.
+        if !id.is_whole() {
+            return Ok(());
         }
         self.volumes.put(Volume { snapshots_unchecked: !complete, ..volume });
         self.end_jobs_without_snapshot(id)?;

@@ -25,6 +25,10 @@ pub(super) enum Key {
 
 fn keys(snapshot: &Snapshot) -> BTreeSet<Key> {
     let mut keys = BTreeSet::from([Key::Volume(snapshot.volume)]);
+    // The record on the first stripe has the name and the intents of all.
+    if !snapshot.id.is_whole() {
+        return keys;
+    }
     keys.extend(match snapshot.stage {
         SnapshotStage::Creating(_) => Some(Key::Creating(snapshot.volume)),
         SnapshotStage::Ready(_) => None,

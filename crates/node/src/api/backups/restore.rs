@@ -73,6 +73,16 @@ pub(super) async fn restore(
     let follows =
         |it: &Volume| it.is_standby() && it.inflow().is_some_and(|it| it.repository == repository);
     let notice = match existing {
+        Some(held) if request.stripes.is_some_and(|count| count != held.id.stripe().count) => {
+            let message =
+                format!("a volume named {name} exists, and has another number of stripes");
+            return Err(ErrorBody::new(
+                ErrorCode::Conflict,
+                message,
+                "choose another name with --as",
+            )
+            .because(Reason::Exists));
+        }
         Some(held) if *standby && follows(&held) => None,
         Some(held) if is_repeated(&held, &request, &source, &point) => {
             let notice =
@@ -297,6 +307,7 @@ fn build_create_request(
         size_bytes,
         logical_block_bytes: Some(stored.logical_block_bytes),
         replicas: Some(replicas),
+        stripes: request.stripes.or(stored.stripes),
         min_replicas: request.min_replicas.or(inherited),
         tags: request.tags.clone().unwrap_or_else(|| stored.tags.clone()),
         zones: Some(request.zones.unwrap_or(stored.zones)),

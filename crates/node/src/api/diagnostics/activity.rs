@@ -92,7 +92,7 @@ impl ClusterLoad {
         let mut active = BTreeMap::<VolumeId, RateSum>::new();
         for sample in nodes.values().flatten() {
             for volume in &sample.volumes {
-                active.entry(volume.volume).or_default().add(volume, sample.interval_us);
+                active.entry(volume.volume.whole()).or_default().add(volume, sample.interval_us);
             }
         }
         Self { at_ms: clock::now().as_millis() as u64, nodes, active }
@@ -161,9 +161,10 @@ impl ClusterLoad {
         id: VolumeId,
     ) -> Option<VolumeActivity> {
         let volume = catalogue.volume(id)?;
-        let nodes: BTreeSet<NodeId> = volume.set.all().map(|replica| replica.node).collect();
+        let nodes: BTreeSet<NodeId> =
+            catalogue.stripes(id).flat_map(|it| it.set.all()).map(|replica| replica.node).collect();
         let rebuilds = nodes.into_iter().filter_map(|node| {
-            let rebuild = self.sample(node)?.rebuilds.iter().find(|it| it.volume == id)?;
+            let rebuild = self.sample(node)?.rebuilds.iter().find(|it| it.volume.whole() == id)?;
             Some(RebuildActivity {
                 node: name_of(&context.cluster, node),
                 source: rebuild.source.map(|source| name_of(&context.cluster, source)),

@@ -35,9 +35,12 @@ const PINGED_NODES: usize = 8;
 pub(super) async fn of_volume(context: &NodeContext, volume: &Volume) -> Evidence {
     let mut evidence = ClusterView::around(context, volume).await.evidence;
     // A volume that is being deleted has nothing to measure.
-    let Some(subject) = evidence.volumes.first_mut() else { return evidence };
-    subject.is_shown = true;
-    let involved = subject.nodes().chain([context.cluster.me.id]);
+    if evidence.volumes.is_empty() {
+        return evidence;
+    }
+    evidence.volumes.iter_mut().for_each(|stripe| stripe.is_shown = true);
+    let involved =
+        evidence.volumes.iter().flat_map(|stripe| stripe.nodes()).chain([context.cluster.me.id]);
     let mut nodes: BTreeSet<NodeId> = involved.collect();
     for node in evidence.nodes.keys().filter(|node| evidence.is_up(**node)) {
         if nodes.len() < COMPARED_NODES {

@@ -110,6 +110,11 @@ fn build_spec(
             source.logical_block_bytes
         ));
     }
+    if create.stripes.is_some_and(|count| count != source.id.stripe().count) {
+        let message = "a clone has the same number of stripes as its source";
+        let remedy = "back the source up, and restore it with --stripes";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    }
     if create.encrypted && source.wrapped_key.is_none() {
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }

@@ -4,7 +4,6 @@ use super::{find, latest};
 use crate::context::NodeContext;
 use holdfast_api::types::{ByteRange, DiffQuery, ErrorBody, ErrorCode, Reason, SnapshotDiff};
 use holdfast_types::{SLOT_BYTES, SlotNo};
-use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 
 pub(super) async fn page(
     context: &NodeContext,
@@ -32,15 +31,15 @@ pub(super) async fn page(
         return Ok(ranges(target.size_bytes, &[], None, None));
     }
     let from = SlotNo::new(query.offset / SLOT_BYTES as u64);
-    let request =
-        SnapshotRequest::Changes { base: base.map(|base| base.id), target: target.id, from };
-    let cause = match context.cluster.snapshot_request_any(&volume, &request).await {
-        Ok(SnapshotReply::Changes { runs, next }) => {
-            return Ok(ranges(target.size_bytes, &runs, next, query.limit));
-        }
-        Ok(_) => "it sent an unexpected response".to_owned(),
-        Err(error) => error.to_string(),
-    };
+    let cause =
+        match context.cluster.changed_slots(volume.id, base.map(|it| it.id), target.id, from).await
+        {
+            Ok((runs, next)) => {
+                return Ok(ranges(target.size_bytes, &runs, next, query.limit));
+            }
+
+            Err(error) => error.to_string(),
+        };
     let message = format!("no replica can compare the snapshots: {cause}");
     Err(ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast volume show`"))
 }

@@ -36,7 +36,9 @@ pub(super) async fn preview(
         found.snapshots.push(status::full_name(snapshot));
         found.clones.extend(catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()));
         found.blocked.extend(catalogue.check_deletable(snapshot).err().map(|it| it.to_string()));
-        families.entry(root_ancestor(&catalogue, snapshot.volume)).or_default().push(snapshot);
+        for part in snapshot.id.stripes().filter_map(|id| catalogue.snapshot(id)) {
+            families.entry(root_ancestor(&catalogue, part.volume)).or_default().push(part);
+        }
     }
     let mut disks = BTreeMap::new();
     for snapshots in families.values() {
@@ -64,6 +66,24 @@ pub(super) async fn preview(
 
 /// Returns the exclusive and the written bytes of a snapshot, from the first replica that answers.
 pub(super) async fn usage(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    snapshot: &Snapshot,
+    volume: &Volume,
+) -> (Option<u64>, Option<u64>) {
+    let (mut exclusive, mut written) = (Some(0), Some(0));
+    for stripe in catalogue.stripes(volume.id) {
+        let Some(part) = catalogue.snapshot(snapshot.id.on(stripe.id.stripe())) else {
+            return (None, None);
+        };
+        let found = usage_of_stripe(cluster, catalogue, part, stripe).await;
+        (exclusive, written) =
+            ([exclusive, found.0].into_iter().sum(), [written, found.1].into_iter().sum());
+    }
+    (exclusive, written)
+}
+
+async fn usage_of_stripe(
     cluster: &Cluster,
     catalogue: &Catalogue,
     snapshot: &Snapshot,

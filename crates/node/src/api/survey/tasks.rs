@@ -109,7 +109,9 @@ impl Finder<'_> {
             self.tasks.insert((subject.clone(), TaskKind::Drain), task);
         }
         evidence.volumes.iter().filter(|it| it.is_shown).for_each(|it| self.rebuild(it));
-        for volume in catalogue.volumes().filter(|it| has_health(it)) {
+        for volume in
+            catalogue.volumes().filter(|it| has_health(it)).flat_map(|it| catalogue.stripes(it.id))
+        {
             let has_rules = volume.rules != PlacementRules::default();
             let obstacle = has_rules.then(|| placement::obstacle(catalogue, volume)).flatten();
             let moves = !volume.replica_moves.is_empty()

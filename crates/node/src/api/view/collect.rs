@@ -10,7 +10,7 @@
 //! | `volume`, `some_volumes` | The volumes' nodes | Those volumes |
 //! | `without_volumes` | Every node, about its disks | Nothing |
 
-use super::{ClusterView, drains, has_health, suspects};
+use super::{ClusterView, drains, has_health, stripes::with_stripes, suspects};
 use crate::{
     api::{backups::transfers, errors, snapshots},
     cluster::{Cluster, SCOPE_VOLUMES_MAX, Scope},
@@ -96,13 +96,15 @@ impl ClusterView {
         volumes: &[&Volume],
         portal_nodes: Vec<NodeId>,
     ) -> Self {
+        let (focus, volumes) =
+            (Focus::Cluster(volumes.len() as u64), &with_stripes(catalogue, volumes)[..]);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let (view, transfers) = tokio::join!(
             Self::ask(context, catalogue, &scope, portal_nodes),
             transfers::of_volumes(&context.cluster, catalogue, volumes)
         );
         let evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
-        view.with_conditions(Evidence { focus: Focus::Cluster(volumes.len() as u64), ..evidence })
+        view.with_conditions(Evidence { focus, ..evidence })
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -113,7 +115,7 @@ impl ClusterView {
         volumes: &[&Volume],
         focus: Focus,
     ) -> Self {
-        let cluster = &context.cluster;
+        let (cluster, volumes) = (&context.cluster, &with_stripes(catalogue, volumes)[..]);
         let scope = scope_of_cluster(cluster, catalogue, Some(volumes));
         let (only, with_backups) = match focus {
             Focus::Volume => (Some(volumes), volumes.to_vec()),

@@ -4,7 +4,7 @@ use super::Engine;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_backup::{Blocks, Error, Result};
-use holdfast_block::{BlockDevice as _, BlockError, Context, Op, Payload, Reply, Request};
+use holdfast_block::{BlockError, Context, Op, Payload, Reply, Request};
 use holdfast_io::BufPool;
 use std::{future::poll_fn, ops::Range, time::Instant};
 
@@ -21,12 +21,14 @@ impl Engine {
     ) -> Result<T> {
         let Self { volume, epoch, in_background, .. } = *self;
         let run = self.backups.cluster.shard.of_volume(volume).run(move |shard| async move {
-            let device = shard.volume_at(volume, epoch).ok_or(BlockError::Stopped)?;
+            let device = shard.device_at(volume, epoch).ok_or(BlockError::Stopped)?;
             let context = Context { arrived: Instant::now(), io_timeout: None };
             let session = if in_background { device.open_background() } else { device.open() };
             device.submit(&session, Request { tag: 0, context, op: op(&shard.pool()) });
             poll_fn(|cx| session.poll_ready(cx)).await;
-            session.try_next().ok_or(BlockError::Stopped)?.result.map(finish)
+            let answer = session.try_next();
+            session.close();
+            answer.ok_or(BlockError::Stopped)?.result.map(finish)
         });
         run.await.unwrap_or(Err(BlockError::Stopped)).map_err(failed)
     }
@@ -43,7 +45,7 @@ impl Blocks for Engine {
     fn size_bytes(&self) -> BoxFuture<'_, Result<u64>> {
         let (volume, epoch) = (self.volume, self.epoch);
         let size = self.backups.cluster.shard.of_volume(volume).run(move |shard| async move {
-            shard.volume_at(volume, epoch).map(|device| device.geometry().size_bytes)
+            shard.device_at(volume, epoch).map(|device| device.geometry().size_bytes)
         });
         Box::pin(async { size.await.ok().flatten().ok_or_else(|| failed(BlockError::Stopped)) })
     }
@@ -68,10 +70,9 @@ impl Blocks for Engine {
     }
 
     fn write(&self, offset: u64, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
-        let write = move |pool: &BufPool| {
-            let (mut data, mut rest) = (Payload::alloc(pool, offset, bytes.len()), bytes);
-            data.parts_mut().for_each(|part| part.copy_from_slice(&rest.split_to(part.len())));
-            Op::Write { offset, data }
+        let write = move |pool: &BufPool| Op::Write {
+            offset,
+            data: Payload::copy_of(pool, offset, &bytes),
         };
         Box::pin(self.request(write, drop))
     }

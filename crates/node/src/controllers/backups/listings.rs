@@ -7,7 +7,7 @@
 use super::{Backups, witness::writer_of};
 use holdfast_backup::{Backup, Owner, Result, Root};
 use holdfast_meta::{BackupChange, BackupListing, ProposeError, TargetName, Volume};
-use holdfast_types::VolumeId;
+use holdfast_types::{HistoryId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +21,7 @@ const DISCOVER_MAX: Duration = Duration::from_secs(5);
 
 /// The listing of a root for `volume`, which is `owner` in the target.
 pub(super) fn derive(
-    volume: &Volume,
+    history: HistoryId,
     owner: Owner,
     repository: VolumeId,
     number: u64,
@@ -29,7 +29,7 @@ pub(super) fn derive(
 ) -> BackupListing {
     // After another cluster has taken the stored volume over, its backups hold that cluster's data.
     let is_owner = root.check_owner(owner).is_ok();
-    let counts = |it: &&Backup| !root.is_damaged(it) && (is_owner || it.history == volume.history);
+    let counts = |it: &&Backup| !root.is_damaged(it) && (is_owner || it.history == history);
     let newest = root.listed().into_iter().filter(counts).max_by_key(|it| root.is_current(it));
     let newest_ms = newest.map(|it| it.taken_ms);
     BackupListing { repository, root: number, newest_ms, is_empty: root.is_empty() }

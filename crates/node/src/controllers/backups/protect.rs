@@ -51,12 +51,12 @@ pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receive
     let catalogues = cluster.meta.catalogue();
     let first = cluster.volume(volume).as_ref().and_then(destination);
     let is_wanted = move || catalogues.borrow().volume(volume).and_then(destination) == first;
-    let started = cluster.shard.of_volume(volume).run(move |shard| async move {
-        let Some(feed) = shard.commit_feed(volume, epoch, unchanged) else { return };
-        tokio::task::spawn_local(async move {
+    // Without an engine, the feed is simply empty.
+    if let Some(mut feed) = cluster.shard.commit_feed(volume, epoch, unchanged).await {
+        tokio::spawn(async move {
             // While the channel is full, the engine's bounded buffer fills instead.
             while let Ok(permit) = batches.reserve().await {
-                let taken = feed.take();
+                let taken = feed.take().await;
                 let is_last = taken.is_last || !is_wanted();
                 permit.send(batch(taken));
                 if is_last {
@@ -65,9 +65,7 @@ pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receive
                 feed.wait(FEED_INTERVAL).await;
             }
         });
-    });
-    // Without a shard, the feed is simply empty.
-    let _ = started.await;
+    }
     receiver
 }
 
@@ -92,7 +90,7 @@ fn offset_ms(wall: Duration, boot: Duration) -> i64 {
 }
 
 fn batch(taken: CommitBatch) -> Batch {
-    let CommitBatch { commits, blocks, until_ms, is_last } = taken;
+    let CommitBatch { commits, until_ms, is_last } = taken;
     let clock_offset_ms = clock_offset_ms();
     let wall_ms = |boot_ms: u64| boot_ms.saturating_add_signed(clock_offset_ms);
     let changes = commits.changes.iter().map(|change| Change {
@@ -109,7 +107,7 @@ fn batch(taken: CommitBatch) -> Batch {
         // A date can be one millisecond too late.
         until_ms: until_ms.map_or(0, |boot_ms| wall_ms(boot_ms).saturating_sub(1)),
         clock_offset_ms,
-        size_bytes: blocks * BLOCK_BYTES as u64,
+        size_bytes: commits.blocks * BLOCK_BYTES as u64,
         stopped: is_last && until_ms.is_some(),
     }
 }
@@ -126,7 +124,7 @@ pub(super) async fn follow(
         if backups.cluster.volume(engine.volume).is_none_or(|it| wanted(&it).is_none()) {
             feed = None;
         }
-        let found = |it: &Volume| Some((destination(it)?, it.history));
+        let found = |it: &Volume| Some((destination(it)?, backups.cluster.catalogue().history(it)));
         let ((target, id), history) = engine.wait_for(&mut touched, found).await;
         let feed = match feed.take() {
             Some(feed) => feed,
@@ -223,8 +221,7 @@ impl Shipper {
     fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
         let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
         let is_enough = |view: &Volume| {
-            let snapshot = view.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot));
-            snapshot.and_then(|it| it.lsn()).is_some_and(|at| at.get() >= lsn)
+            view.origin.as_ref().and_then(|it| catalogue.position(it.snapshot)) >= Some(lsn)
         };
         jobs.filter(|(view, job)| job.kind == BackupKind::Base && is_enough(view))
             .map(|(_, job)| job.id)

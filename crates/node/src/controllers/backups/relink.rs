@@ -8,7 +8,7 @@ use super::{Backups, stored_settings};
 use crate::clock::now_ms;
 use holdfast_backup::{Error, Result, Root, is_future};
 use holdfast_meta::{BackupChange, FeatureLevel, Incarnation, TargetName, Volume, VolumeRole};
-use holdfast_types::VolumeId;
+use holdfast_types::{HistoryId, VolumeId};
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
@@ -54,11 +54,11 @@ pub(crate) async fn run(backups: Backups) {
     }
 }
 
-/// Orders two stored volumes by when `volume` last wrote to them, because it remains the owner of
+/// Orders two stored volumes by when the volume with `history` last wrote to them, because it remains the owner of
 /// those that it has left. The `current` one is the most recent until its first backup is complete.
-fn compare(volume: &Volume, current: VolumeId, a: &Owned, b: &Owned) -> Ordering {
+fn compare(history: HistoryId, current: VolumeId, a: &Owned, b: &Owned) -> Ordering {
     let lsn = |(_, root): &Owned| {
-        root.newest_backup().filter(|it| it.history == volume.history).map(|it| it.lsn)
+        root.newest_backup().filter(|it| it.history == history).map(|it| it.lsn)
     };
     // A promoted standby may have no backup of its own yet, in which case only dates are left.
     let date = |(id, root): &Owned| {
@@ -85,7 +85,8 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
         let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
         let candidates = candidates.into_iter().flatten();
-        let chosen = candidates.max_by(|a, b| compare(&volume, current, a, b));
+        let chosen = candidates
+            .max_by(|a, b| compare(backups.cluster.catalogue().history(&volume), current, a, b));
         let Some((repository, root)) = chosen else { continue };
         let keep_s = stored_settings(&root).protection_keep_s;
         let is_known =

@@ -1,7 +1,7 @@
 //! Uploads the backups of the snapshot views whose engines run on this node.
 
 use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
-use crate::peer::TransferRole;
+use crate::{cluster::SnapshotCallError, peer::TransferRole};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{
     Backup, Blocks, ChangedSlots, Collection, Contents, Error, NewBackup, Purpose, Result, Source,
@@ -9,7 +9,6 @@ use holdfast_backup::{
 };
 use holdfast_meta::{BackupChange, BackupJob, BackupKind, CloneOrigin, FeatureLevel, Volume};
 use holdfast_types::{Backoff, BlockMask, SlotNo, SnapshotId, size};
-use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
@@ -123,11 +122,13 @@ impl Upload<'_> {
         let (volume, snapshot) = {
             let catalogue = backups.cluster.catalogue();
             (
-                catalogue.volume(self.origin.volume).cloned(),
-                catalogue.snapshot(self.origin.snapshot).cloned(),
+                catalogue.volume(self.origin.volume).map(|it| (it.clone(), catalogue.history(it))),
+                catalogue
+                    .snapshot(self.origin.snapshot)
+                    .map(|it| (it.clone(), catalogue.position(it.id))),
             )
         };
-        let (Some(volume), Some(snapshot)) = (volume, snapshot) else {
+        let (Some((volume, history)), Some((snapshot, position))) = (volume, snapshot) else {
             return Err(Error::Volume("the snapshot was lost; delete this backup".to_owned()));
         };
         let (purpose, taken_ms) = match &job.kind {
@@ -143,8 +144,8 @@ impl Upload<'_> {
             purpose,
             group: job.group.iter().map(ToString::to_string).collect(),
             snapshot: snapshot.id,
-            history: volume.history,
-            lsn: snapshot.lsn().map_or(0, |lsn| lsn.get()),
+            history,
+            lsn: position.unwrap_or(0),
             taken_ms,
             completed_ms: 0,
             deleted_ms: None,
@@ -182,22 +183,10 @@ impl Upload<'_> {
         backups.record_listing(&job.target, repository.id()).await;
         expired.map(|()| backup)
     }
+}
 
-    /// Asks any replica how the snapshot differs from another.
-    async fn compare<T>(
-        &self,
-        request: SnapshotRequest,
-        parse: impl FnOnce(SnapshotReply) -> Option<T>,
-    ) -> Result<T> {
-        let cluster = &self.engine.backups.cluster;
-        let volume = cluster.volume(self.origin.volume).ok_or(Error::Superseded)?;
-        let cause = match cluster.snapshot_request_any(&volume, &request).await.map(parse) {
-            Ok(Some(changes)) => return Ok(changes),
-            Ok(None) => "it sent an unexpected response".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        Err(Error::Volume(format!("no replica can list the snapshot's changes: {cause}")))
-    }
+fn not_compared(cause: SnapshotCallError) -> Error {
+    Error::Volume(format!("no replica can list the snapshot's changes: {cause}"))
 }
 
 impl Source for Upload<'_> {
@@ -220,13 +209,15 @@ impl Source for Upload<'_> {
 
     fn changes(&self, since: Option<SnapshotId>, from: u64) -> BoxFuture<'_, Result<ChangedSlots>> {
         let (target, from) = (self.origin.snapshot, SlotNo::new(from));
-        Box::pin(self.compare(SnapshotRequest::Changes { base: since, target, from }, |reply| {
-            let SnapshotReply::Changes { runs, next } = reply else { return None };
+        Box::pin(async move {
+            let changes =
+                self.engine.backups.cluster.changed_slots(self.origin.volume, since, target, from);
+            let (runs, next) = changes.await.map_err(not_compared)?;
             let runs = runs
                 .into_iter()
                 .map(|(first, count)| first.get()..first.get().saturating_add(count));
-            Some((runs.collect(), next.map(SlotNo::get)))
-        }))
+            Ok((runs.collect(), next.map(SlotNo::get)))
+        })
     }
 
     fn changed_blocks(
@@ -240,12 +231,8 @@ impl Source for Upload<'_> {
             return Box::pin(std::future::ready(Ok(vec![BlockMask::MAX; count])));
         }
         let slots = slots.into_iter().map(SlotNo::new).collect();
-        Box::pin(self.compare(
-            SnapshotRequest::ChangedBlocks { base, target, slots },
-            move |reply| {
-                let SnapshotReply::ChangedBlocks(masks) = reply else { return None };
-                (masks.len() == count).then_some(masks)
-            },
-        ))
+        let masks =
+            self.engine.backups.cluster.changed_blocks(self.origin.volume, base, target, slots);
+        Box::pin(async { masks.await.map_err(not_compared) })
     }
 }

@@ -112,8 +112,13 @@ impl Witness for TargetWitness {
         let catalogue = self.cluster.catalogue();
         let Some(volume) = writer_of(&catalogue, &self.target, id) else { return };
         let cluster = self.cluster.meta.cluster().unwrap_or_default();
-        let listing =
-            listings::derive(volume, Owner { cluster, volume: volume.id }, id, number, root);
+        let listing = listings::derive(
+            catalogue.history(volume),
+            Owner { cluster, volume: volume.id },
+            id,
+            number,
+            root,
+        );
         if !catalogue.derives_backup_reports() || !volume.is_new_listing(&self.target, listing) {
             return;
         }

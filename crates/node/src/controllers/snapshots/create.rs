@@ -145,7 +145,11 @@ async fn begin(
     let mut parts = Vec::new();
     for volume in volumes {
         let engine = engine_node(cluster, volume).await;
-        parts.push(SnapshotPart { id: SnapshotId::random(), volume: volume.id, engine });
+        parts.push(SnapshotPart {
+            id: SnapshotId::random().on(volume.id.stripe()),
+            volume: volume.id,
+            engine,
+        });
     }
     let ids = parts.iter().map(|part| part.id).collect();
     let (created_ms, group) = (now().as_millis() as u64, label.group.map(|_| SnapshotId::random()));
@@ -181,7 +185,10 @@ async fn complete(cluster: &Cluster, ids: &[SnapshotId]) -> Result<(), CreateErr
         let (id, label) = (part.snapshot.id, part.snapshot.label.to_bytes());
         part.call(SnapshotAction::Create { id, label, paused }, COMMIT_MAX)
     };
-    let logged = each(parts.iter().map(log)).await?;
+    let mut logged = each(parts.iter().map(log)).await?;
+    logged.extend(
+        each(parts.iter().flat_map(Part::further_lsns).collect::<Vec<_>>().into_iter()).await?,
+    );
     Ok(propose(cluster, SnapshotChange::Finish(logged)).await?)
 }
 
@@ -223,6 +230,19 @@ struct Part {
 }
 
 impl Part {
+    /// Asks the further stripes where they have logged the snapshot. An engine answers a repeated
+    /// create with its first result, and refuses one that has no pause.
+    fn further_lsns(
+        &self,
+    ) -> Vec<impl Future<Output = Result<(SnapshotId, Lsn), CreateError>> + use<>> {
+        let ask = |id: SnapshotId| {
+            let mut part = self.clone();
+            (part.snapshot.id, part.snapshot.volume) = (id, self.snapshot.volume.on(id.stripe()));
+            part.call(SnapshotAction::Create { id, label: Vec::new(), paused: true }, COMMIT_MAX)
+        };
+        self.snapshot.id.stripes().skip(1).map(ask).collect()
+    }
+
     /// Calls the engine that the intent is bound to, and waits for it if it is still starting.
     fn call(
         &self,

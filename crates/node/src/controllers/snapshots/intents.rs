@@ -5,7 +5,7 @@ use super::{
     propose,
 };
 use crate::cluster::Cluster;
-use holdfast_meta::{Catalogue, Command, SnapshotChange, Volume};
+use holdfast_meta::{Catalogue, Command, Inflow, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
 use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
 use std::time::Duration;
@@ -107,7 +107,8 @@ impl Worker<'_> {
     ) -> Result<bool, StepError> {
         let cluster = self.engine.cluster;
         let succeeded = match self.engine.revert(snapshot).await {
-            Err(StepError::NoSpace) => false,
+            // An earlier engine may have reverted some of the stripes, so the others must follow.
+            Err(StepError::NoSpace) if !volume.id.is_striped() || volume.is_retained() => false,
             reverted => reverted.map(|()| true)?,
         };
         if !volume.is_retained() {
@@ -126,7 +127,18 @@ impl Worker<'_> {
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
         let held = self.engine.snapshots().await?;
         self.engine.reconcile_markers(volume, &held).await?;
-        for command in check_commands(catalogue, volume.id, self.engine.epoch, &held) {
+        for partial in &held.partial {
+            // A running inflow may be creating this marker, and deletes its own.
+            if volume.inflow().is_none() || Inflow::from_marker(&partial.label).is_none() {
+                self.engine.delete(partial.id).await?;
+            }
+        }
+        for (stripe, held) in volume.id.stripes().zip(&held.stripes).skip(1) {
+            for command in check_commands(catalogue, stripe, self.engine.epoch, held) {
+                self.engine.cluster.propose(command).await?;
+            }
+        }
+        for command in check_commands(catalogue, volume.id, self.engine.epoch, held.whole()) {
             self.engine.cluster.propose(command.clone()).await?;
             let Command::Snapshot(SnapshotChange::Checked { found, lost, .. }) = command else {
                 continue;

@@ -79,7 +79,7 @@ fn is_hidden_in_deleted_volume(catalogue: &Catalogue, snapshot: &Snapshot) -> bo
 fn unconfirmed_views(catalogue: &Catalogue) -> impl Iterator<Item = VolumeId> {
     let is_checked = |source: &Volume| source.unconfirmed.is_none() && !source.snapshots_unchecked;
     catalogue.unconfirmed_snapshot_views().filter_map(move |view| {
-        is_checked(catalogue.volume(view.view_origin()?.volume)?).then_some(view.id)
+        is_checked(catalogue.volume(view.view_origin()?.volume)?).then_some(view.id.whole())
     })
 }
 

@@ -6,6 +6,7 @@ use holdfast_meta::{BackupChange, Command, Inflow, ProposeError, ReplicaMember, 
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -38,6 +39,31 @@ pub(crate) struct LocalEngine<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) volume: VolumeId,
     pub(crate) epoch: Epoch,
+}
+
+/// The snapshots on a volume's replicas.
+pub(crate) struct HeldSnapshots {
+    /// The snapshots that every stripe has, as each stripe lists them, oldest first.
+    pub(crate) stripes: Vec<Vec<SnapshotReport>>,
+    /// The snapshots that a crash or a recovery has left on only some stripes. They are unusable.
+    pub(crate) partial: Vec<SnapshotReport>,
+}
+
+impl HeldSnapshots {
+    fn of(mut stripes: Vec<Vec<SnapshotReport>>) -> Self {
+        let held: BTreeSet<_> = stripes.iter().flatten().map(|it| it.id).collect();
+        let mut partial = BTreeMap::new();
+        for list in &mut stripes {
+            for part in list.extract_if(.., |it| !it.id.stripes().all(|id| held.contains(&id))) {
+                partial.insert(part.id.whole(), SnapshotReport { id: part.id.whole(), ..part });
+            }
+        }
+        Self { stripes, partial: partial.into_values().collect() }
+    }
+
+    pub(crate) fn whole(&self) -> &[SnapshotReport] {
+        &self.stripes[0]
+    }
 }
 
 /// The inflow markers among `snapshots`, in the same order (ADR 0065).
@@ -77,9 +103,18 @@ impl LocalEngine<'_> {
         self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
     }
 
+    /// Lists the snapshots on the volume's replicas.
+    pub(crate) async fn snapshots(&self) -> Result<HeldSnapshots, StepError> {
+        let mut stripes = Vec::new();
+        for volume in self.volume.stripes() {
+            stripes.push(Self { volume, ..*self }.snapshots_of_stripe().await?);
+        }
+        Ok(HeldSnapshots::of(stripes))
+    }
+
     /// Lists the snapshots of a voter that knows every record that the engine has committed so far,
     /// oldest first.
-    pub(crate) async fn snapshots(&self) -> Result<Vec<SnapshotReport>, StepError> {
+    async fn snapshots_of_stripe(&self) -> Result<Vec<SnapshotReport>, StepError> {
         let status = self.cluster.shard.status_of(vec![self.volume]).await?;
         let engine =
             status.volumes.iter().find(|it| (it.volume, it.epoch) == (self.volume, self.epoch));
@@ -114,9 +149,9 @@ impl LocalEngine<'_> {
     pub(crate) async fn reconcile_markers(
         &self,
         volume: &Volume,
-        snapshots: &[SnapshotReport],
+        snapshots: &HeldSnapshots,
     ) -> Result<bool, StepError> {
-        let mut markers = markers(snapshots);
+        let mut markers = markers(snapshots.whole());
         if volume.is_retained() {
             for (id, _) in markers.drain(..) {
                 self.delete(id).await?;

@@ -5,6 +5,7 @@ use super::{
     engine_node,
 };
 use crate::cluster::Cluster;
+use futures_util::future::try_join_all;
 use holdfast_meta::{
     Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
     SnapshotRejection, Volume, VolumeName, VolumeSummary,
@@ -49,7 +50,12 @@ pub(crate) async fn snapshot_view_of(
 
 /// A new volume with the settings of `source`.
 pub(crate) fn fresh(name: VolumeName, source: &Volume) -> VolumeSummary {
-    VolumeSummary { id: VolumeId::random(), name, history: HistoryId::random(), ..source.summary() }
+    VolumeSummary {
+        id: VolumeId::random().on(source.id.stripe()),
+        name,
+        history: HistoryId::random(),
+        ..source.summary()
+    }
 }
 
 pub(crate) fn with_members(volume: VolumeSummary, members: Vec<ReplicaMember>) -> VolumeSummary {
@@ -68,7 +74,15 @@ pub(crate) async fn choose_members(
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     check_space(cluster.clone(), source.clone()).await?;
-    let mut holders = holders(cluster, snapshot, source).await?;
+    let (catalogue, mut asked) = (cluster.catalogue(), Vec::new());
+    for id in snapshot.id.stripes() {
+        let found = catalogue.snapshot(id).and_then(|it| Some((it, catalogue.volume(it.volume)?)));
+        let (part, stripe) =
+            found.ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;
+        asked.push(holders(cluster, part, stripe));
+    }
+    // The catalogue chooses the members of the further stripes.
+    let mut holders = try_join_all(asked).await?.swap_remove(0);
     let catalogue = cluster.catalogue();
     holders.retain(|it| catalogue.disk_totals(it.disk).volumes < REPLICAS_PER_DISK_MAX);
     if holders.is_empty() {
@@ -128,6 +142,9 @@ async fn holders(
         }
         sleep(POLL_INTERVAL).await;
     }
+    // The engine may have demoted a slow replica meanwhile, and the catalogue accepts only voters.
+    let voters = cluster.volume(source.id).map(|it| it.set.members).unwrap_or_default();
+    holders.retain(|holder| voters.iter().any(|voter| voter.replica == holder.replica));
     if holders.is_empty() {
         return Err(CreateError::NoHolder(source.name.clone()));
     }

@@ -54,6 +54,15 @@ impl Conditions {
                 it.subject.name.clone(),
             )
         });
+        // A volume reports each condition once, for the stripe on which it is most severe.
+        let mut reported = BTreeSet::new();
+        all.entries.retain_mut(|entry| match &mut entry.subject {
+            Subject::Volume(id) if id.is_striped() => {
+                *id = id.whole();
+                reported.insert((*id, entry.key.clone()))
+            }
+            _ => true,
+        });
         for (at, entry) in all.entries.iter().enumerate() {
             if let Subject::Volume(id) = entry.subject {
                 all.by_volume.entry(id).or_default().push(at);

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 /// The subject of a diagnosis.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) enum Focus {
-    /// The first of [`Evidence::volumes`].
+    /// The first of [`Evidence::volumes`]. Any others are its further stripes.
     #[default]
     Volume,
     /// The cluster, which has this many volumes.
@@ -178,7 +178,7 @@ impl Evidence {
 
     /// Whether a problem at `component` would affect the subject.
     pub(super) fn concerns(&self, component: Component) -> bool {
-        self.subject_volume().is_none_or(|volume| volume.uses(component))
+        self.subject_volume().is_none() || self.volumes.iter().any(|stripe| stripe.uses(component))
     }
 
     pub(super) fn name(&self, node: NodeId) -> String {

@@ -67,7 +67,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
             .fact("requests in flight", trace.in_flight_min)
             .remedy("Run `holdfast explain` again. If this persists, read `holdfast events`.");
         report.add_for(volume, draft);
-    } else if trace.in_flight_min >= OPS_MAX as u64 && !is_stuck {
+    } else if trace.in_flight_min >= (OPS_MAX * volume.id.stripes().len()) as u64 && !is_stuck {
         let summary =
             format!("Volume {name} has reached its limit of {OPS_MAX} requests in flight.");
         let draft = Draft::new(Cause::Limit, Severity::Warning, component, summary)
@@ -130,7 +130,7 @@ pub(super) fn map_caches(report: &mut Report<'_>) {
 pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume).filter(|it| it.io.requests() > 0) else { return };
-    let mut others = evidence.rebuilds.iter().filter(|it| it.volume != volume.id);
+    let mut others = evidence.rebuilds.iter().filter(|it| it.volume.whole() != volume.id);
     if let Some(rebuild) = others.find(|it| volume.uses(Component::Node(it.node))) {
         let node = evidence.name(rebuild.node);
         let summary = format!("A replica of another volume is being rebuilt on {node}.");
@@ -157,7 +157,7 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
         });
         // The volumes of other shards use neither the volume's thread nor its disk.
         let here = || {
-            let others = evidence.neighbours.iter().filter(|it| it.volume != volume.id);
+            let others = evidence.neighbours.iter().filter(|it| it.volume.whole() != volume.id);
             others.filter(|it| it.engine == node && probe.shard.is_none_or(|own| own == it.shard))
         };
         let iops = here().map(|it| it.iops).fold(0, u64::saturating_add);

@@ -123,8 +123,9 @@ impl<'a> Report<'a> {
     pub(super) fn add(&mut self, mut draft: Draft) {
         let affected =
             self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(draft.component));
-        let names = affected.take(VOLUMES_NAMED_MAX).map(|it| it.name.clone());
-        draft.condition.volumes = names.collect();
+        let mut names: Vec<_> = affected.map(|it| &it.name).collect();
+        names.dedup();
+        draft.condition.volumes = names.into_iter().take(VOLUMES_NAMED_MAX).cloned().collect();
         let (subject, name) = match draft.component {
             Component::Cluster => (Subject::Cluster, String::new()),
             Component::Node(id) => (Subject::Node(id), self.evidence.name(id)),

@@ -45,8 +45,9 @@ impl Task<'_> {
         if replicas.reconcile_markers(&volume, &snapshots).await? {
             return Ok(Start::Replaced);
         }
-        let (mut found, from) = (markers(&snapshots), volume.inflow_guard());
-        *self.markers.lock() = found.iter().map(|(id, _)| *id).collect();
+        let (mut found, from) = (markers(snapshots.whole()), volume.inflow_guard());
+        *self.markers.lock() =
+            markers(&snapshots.partial).iter().chain(&found).map(|(id, _)| *id).collect();
         match from {
             _ if !found.is_empty() => {}
             InflowGuard::Unmarked => self.mark(self.first_stage()).await?,
@@ -80,7 +81,8 @@ impl Task<'_> {
 
     /// Replaces the markers by one that holds the volume's present contents, and records `stage`.
     pub(super) async fn mark(&self, stage: InflowStage) -> Result<()> {
-        let (id, replicas) = (SnapshotId::random(), self.replicas());
+        let (id, replicas) =
+            (SnapshotId::random().on(self.engine.volume.stripe()), self.replicas());
         replicas.check_space().await?;
         // The marker is noted first, so that it is deleted even if this call is cancelled.
         self.markers.lock().push_back(id);

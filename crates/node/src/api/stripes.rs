@@ -1,0 +1,48 @@
+//! Checks a requested number of stripes, and whether the stripes fit their disks.
+
+use super::errors;
+use crate::cluster::{Cluster, name_of};
+use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_meta::FeatureLevel;
+use holdfast_types::{DiskId, STRIPES_MAX, VolumeId, size};
+use std::collections::BTreeMap;
+
+/// The number of stripes for a new volume, if the cluster can create that many.
+pub(super) async fn count(cluster: &Cluster, requested: Option<u8>) -> Result<u8, ErrorBody> {
+    match requested.unwrap_or(1) {
+        1 => Ok(1),
+        count @ 2..=STRIPES_MAX => {
+            errors::require_level(cluster, FeatureLevel::V7).await.map(|()| count)
+        }
+        _ => Err(ErrorBody::new(
+            ErrorCode::Invalid,
+            format!("a volume must have 1 to {STRIPES_MAX} stripes"),
+            "",
+        )),
+    }
+}
+
+/// Warns if a disk cannot hold its part of the full volume. Volumes are thinly provisioned, so the
+/// user would otherwise find out only when the disk fills up.
+pub(super) fn overcommit_warning(
+    cluster: &Cluster,
+    volume: VolumeId,
+    size_bytes: u64,
+) -> Option<String> {
+    let (catalogue, mut parts) = (cluster.catalogue(), BTreeMap::<DiskId, u64>::new());
+    for copy in catalogue.stripes(volume).flat_map(|it| &it.set.members) {
+        *parts.entry(copy.disk).or_default() += size_bytes / u64::from(volume.stripe().count);
+    }
+    let disks = parts.into_iter().filter_map(|(disk, bytes)| Some((catalogue.disk(disk)?, bytes)));
+    let (disk, bytes) = disks
+        .filter(|(disk, bytes)| *bytes > disk.capacity_bytes)
+        .max_by_key(|(disk, bytes)| bytes - disk.capacity_bytes)?;
+    let (size, capacity, node) =
+        (size::show(bytes), size::show(disk.capacity_bytes), name_of(cluster, disk.node));
+    let what = if bytes == size_bytes { "size" } else { "share" };
+    Some(format!(
+        "the volume's {what} of {size} exceeds the {capacity} of its disk on {node}: writes will \
+         fail when that disk is full; a volume that is created or restored with more --stripes can \
+         use more disks"
+    ))
+}
