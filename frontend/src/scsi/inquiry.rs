@@ -13,8 +13,7 @@ const VERSIONS: [u16; 4] = [0x00a0, 0x0460, 0x04c0, 0x0960];
 const PAGES: [u8; 7] = [0x00, 0x80, 0x83, 0x86, 0xb0, 0xb1, 0xb2];
 /// The length of a fixed-size page, without its four-byte header.
 const LONG_PAGE_BYTES: usize = 60;
-/// The maximum block count of a COMPARE AND WRITE, which is the largest value of its CDB field.
-pub(super) const COMPARE_BLOCKS_MAX: u8 = u8::MAX;
+
 /// The maximum number of descriptors in an UNMAP, which fill 4 KiB.
 pub(super) const UNMAP_RANGES_MAX: u32 = 256;
 
@@ -81,8 +80,7 @@ fn limits(identity: &UnitIdentity, geometry: &Geometry) -> Vec<u8> {
     let blocks = |bytes: u32| (bytes / geometry.logical_block_bytes).to_be_bytes();
     let preferred = blocks(geometry.preferred_block_bytes);
     let mut body = vec![0; LONG_PAGE_BYTES];
-    // A longer COMPARE AND WRITE could span two stripes.
-    body[1] = if identity.volume.is_striped() { 1 } else { COMPARE_BLOCKS_MAX };
+    body[1] = compare_blocks_max(identity);
     body[2..4].copy_from_slice(&preferred[2..]);
     body[4..8].copy_from_slice(&blocks(TRANSFER_BYTES_MAX));
     // The number of blocks in an UNMAP is unlimited.
@@ -142,4 +140,9 @@ fn naa(identity: &UnitIdentity) -> u64 {
     const LOCALLY_ASSIGNED: u64 = 3 << 60;
     let id = u128::from_be_bytes(identity.volume.to_bytes());
     LOCALLY_ASSIGNED | (((id >> 64) as u64 ^ id as u64) & (u64::MAX >> 4))
+}
+
+/// The maximum block count of a COMPARE AND WRITE. Two blocks could lie in different stripes.
+pub(super) fn compare_blocks_max(identity: &UnitIdentity) -> u8 {
+    if identity.volume.is_striped() { 1 } else { u8::MAX }
 }

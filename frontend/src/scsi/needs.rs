@@ -1,9 +1,9 @@
 //! The preconditions of a command: access rights, a loaded medium, a valid range and write data.
 
 use super::{
-    ExpectedTransfer,
+    ExpectedTransfer, UnitIdentity,
     cdb::{Blocks, ByteCheck, Cdb},
-    inquiry::COMPARE_BLOCKS_MAX,
+    inquiry::compare_blocks_max,
     multi_step::{CHUNK_BYTES, SAME_BYTES_MAX},
     nexus::TRANSFER_BYTES_MAX,
     sense::Sense,
@@ -142,6 +142,7 @@ impl From<Sense> for RejectedCommand {
 
 /// Validates a command against the volume's geometry and the initiator's expected transfer.
 pub(super) fn demand(
+    identity: &UnitIdentity,
     cdb: Cdb,
     expected: ExpectedTransfer,
     geometry: &Geometry,
@@ -160,7 +161,7 @@ pub(super) fn demand(
         }
         demand.offset = lba * block;
         let most = match cdb {
-            Cdb::CompareAndWrite(_) => u64::from(COMPARE_BLOCKS_MAX) * block,
+            Cdb::CompareAndWrite(_) => u64::from(compare_blocks_max(identity)) * block,
             // A count of zero extends to the end of the volume (SBC-3, 6.6.3: `WSNZ`).
             Cdb::WriteSame(_, same) => {
                 let count = if count == 0 { all - lba } else { count };

@@ -223,7 +223,7 @@ impl Nexus {
         if cdb.writes() && self.unit.is_protected() {
             return Err(refuse(Sense::SOFTWARE_WRITE_PROTECTED));
         }
-        demand(cdb, command.expected, &geometry)
+        demand(&self.unit.identity, cdb, command.expected, &geometry)
             .map_err(|RejectedCommand { sense, full }| (CommandRefusal::Sense(sense), full))
     }
 

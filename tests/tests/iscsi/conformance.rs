@@ -21,10 +21,20 @@ const UNSUPPORTED: [&str; 5] =
 
 #[test]
 fn every_valid_test_of_libiscsi_passes() {
+    run_all("1");
+}
+
+#[test]
+fn every_valid_test_passes_with_stripes() {
+    run_all("3");
+}
+
+fn run_all(stripes: &str) {
     // Some tests eject the medium, and lock it.
-    let fixture = serve(&["--iscsi-medium", "removable"]);
+    let fixture =
+        serve(&["--iscsi-medium", "removable", "--disk-parts", stripes, "--shards", stripes]);
     let add = |name: &str, create: &str, attach: &str| {
-        fixture.run(&format!("volume create {name} --size 256MiB{create}"));
+        fixture.run(&format!("volume create {name} --size 256MiB --stripes {stripes}{create}"));
         fixture.run(&format!("volume attach {name}{attach}"));
     };
     let names: Vec<String> = (0..DISKS).map(|disk| format!("disk{disk}")).collect();
