@@ -86,6 +86,13 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_value = "1,10,100")]
     #[arg(value_parser = value_parser!(u64).range(..=102))]
     pub(crate) mapped_gib: Vec<u64>,
+    /// The number of stripes, and of connections
+    #[arg(long, default_value_t = 4, value_parser = value_parser!(u8).range(2..=32))]
+    pub(crate) stripes: u8,
+    /// Measure your own cluster through the node on this machine with this data directory. Two
+    /// volumes are created and deleted again
+    #[arg(long, value_name = "DIR")]
+    pub(crate) node: Option<PathBuf>,
     /// Use tiny sizes and one short round, which only shows that the measurement works
     #[arg(long)]
     pub(crate) smoke: bool,

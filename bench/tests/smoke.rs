@@ -105,6 +105,20 @@ fn a_delay_between_the_nodes_reaches_their_writes() {
 }
 
 #[test]
+fn stripes_are_compared_with_one() {
+    let table = measure("stripes");
+    for row in [
+        "4k-randwrite-qd32, busiest shard µs",
+        "4k-randread-qd32, all threads µs",
+        "4k-randwrite-qd1, p50 µs",
+        "Longest write during snapshots, ms",
+        "4k-randread-qd32 on slow disks, IOPS",
+    ] {
+        assert!(table.get(row, "Ratio") > Some(0.0), "{table:?}");
+    }
+}
+
+#[test]
 fn every_part_of_scale_has_figures() {
     let table = measure("scale");
     for row in [

@@ -11,6 +11,7 @@ mod ratios;
 mod scale;
 mod shards;
 mod snapshots;
+mod stripes;
 mod sustain;
 
 use crate::options::Options;
@@ -39,6 +40,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     backups::SCENARIO,
     scale::SCENARIO,
     shards::SCENARIO,
+    stripes::SCENARIO,
 ];
 
 /// Returns the results of the baseline and of the measured side, which goes first in odd rounds.

@@ -22,7 +22,7 @@ pub use config::{
 };
 
 use self::{
-    delayed::DelayedCompletions,
+    delayed::{Backlog, DelayedCompletions},
     withheld::{Seq, WithheldWrites},
 };
 use crate::{
@@ -66,6 +66,7 @@ pub struct FaultDisk {
     held: DelayedCompletions,
     /// The operations in flight whose completion will be delayed.
     slow: HashMap<Token, Duration>,
+    backlog: Backlog,
     outstanding: usize,
     /// An epoll descriptor over all wake sources, or `None` if `inner` has no descriptor.
     wake: Option<OwnedFd>,
@@ -123,6 +124,7 @@ impl FaultDisk {
             rng: Rng(config.seed),
             config,
             seen: [0; OpKind::ALL.len()],
+            backlog: Backlog::default(),
             names: Vec::new(),
             pool: BufPool::new(0),
             file_states: BTreeMap::new(),
@@ -201,6 +203,9 @@ impl FaultDisk {
                 }
                 InjectedFault::Io | InjectedFault::NoSpace => hit = hit.or(Some(DiskErrorKind::Io)),
             }
+        }
+        if matches!(kind, OpKind::Read | OpKind::Write) {
+            hold += self.backlog.add(len, self.config.blocks_per_s);
         }
         let error = hit.map(|error| DiskError {
             op: kind.name(),

@@ -18,6 +18,7 @@ pub const FAULTS_ENV: &str = "HOLDFAST_DISK_FAULTS";
 ///   (default 100);
 /// - `delay=N`: completions are handed on late and out of order, each held back
 ///   for fewer than N polls;
+/// - `rate=N`: the disk reads and writes at most N blocks of 4 KiB a second;
 /// - `seed=N`: the random seed (default 0).
 ///
 /// For example `withhold,delay=8,eio-write=1/1000,seed=7`.
@@ -31,6 +32,8 @@ pub struct FaultConfig {
     pub hold_ms: u64,
     /// The exclusive upper bound on the polls by which a completion is delayed. Zero disables it.
     pub delay_polls: u64,
+    /// The most blocks that are read and written in a second. Zero is no limit.
+    pub blocks_per_s: u64,
     /// The seed of all random choices.
     pub seed: u64,
 }
@@ -38,7 +41,7 @@ pub struct FaultConfig {
 impl Default for FaultConfig {
     fn default() -> Self {
         let (withhold, rules) = (false, Vec::new());
-        Self { withhold, rules, hold_ms: HOLD_MS_DEFAULT, delay_polls: 0, seed: 0 }
+        Self { withhold, rules, hold_ms: HOLD_MS_DEFAULT, delay_polls: 0, blocks_per_s: 0, seed: 0 }
     }
 }
 
@@ -126,7 +129,7 @@ impl OpKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid disk fault {0:?}; valid faults are withhold, eio-OP=WHEN, enospc-OP=WHEN, \
-     slow-OP=WHEN, hold=MS, delay=N and seed=N (OP: read, write, sync, allocate, discard; WHEN: \
+     slow-OP=WHEN, hold=MS, rate=N, delay=N and seed=N (OP: read, write, sync, allocate, discard; WHEN: \
      N, N..M or 1/N, from 1), separated by commas"
 )]
 pub struct FaultError(String);
@@ -153,6 +156,7 @@ impl FaultConfig {
         match name {
             "seed" => self.seed = value.parse().ok()?,
             "delay" => self.delay_polls = value.parse().ok()?,
+            "rate" => self.blocks_per_s = value.parse().ok()?,
             "hold" => self.hold_ms = value.parse().ok()?,
             _ => {
                 let (fault, op) = name.split_once('-')?;
@@ -208,6 +212,9 @@ impl fmt::Display for FaultConfig {
         }
         if self.delay_polls > 0 {
             write!(f, ",delay={}", self.delay_polls)?;
+        }
+        if self.blocks_per_s > 0 {
+            write!(f, ",rate={}", self.blocks_per_s)?;
         }
         if self.hold_ms != HOLD_MS_DEFAULT {
             write!(f, ",hold={}", self.hold_ms)?;

@@ -105,3 +105,23 @@ impl DelayedCompletions {
         std::thread::sleep(first.min(WAIT_STEP));
     }
 }
+
+/// Limits a disk's throughput by queueing its transfers one after another.
+#[derive(Default)]
+pub(super) struct Backlog {
+    until: Option<Instant>,
+}
+
+impl Backlog {
+    /// Queues a transfer, and returns the time until it completes.
+    pub(super) fn add(&mut self, bytes: u64, blocks_per_s: u64) -> Duration {
+        let Some(ns) = (bytes.div_ceil(holdfast_types::BLOCK_BYTES as u64) * 1_000_000_000)
+            .checked_div(blocks_per_s)
+        else {
+            return Duration::ZERO;
+        };
+        let now = Instant::now();
+        let until = self.until.map_or(now, |until| until.max(now)) + Duration::from_nanos(ns);
+        *self.until.insert(until) - now
+    }
+}
