@@ -59,6 +59,8 @@ pub struct Setup {
     pub nvme: bool,
     /// The nodes run under libfaketime, so that their wall clocks can jump.
     pub jumping_clocks: bool,
+    /// The stripes of the volume that [`Cluster::create_volume`] creates.
+    pub stripes: Option<usize>,
 }
 
 impl Setup {
@@ -80,6 +82,7 @@ impl Setup {
             secure: false,
             nvme: false,
             jumping_clocks: false,
+            stripes: None,
         }
     }
 
@@ -108,6 +111,12 @@ impl Setup {
     #[must_use]
     pub fn divided(self, count: usize) -> Setup {
         self.with(["--disk-parts", &count.to_string(), "--shards", &count.to_string()])
+    }
+
+    /// Divides the nodes' disks, and gives the volume a stripe on each part.
+    #[must_use]
+    pub fn striped(self, count: usize) -> Setup {
+        Setup { stripes: Some(count), ..self.divided(count) }
     }
 
     fn disk_parts(&self) -> usize {

@@ -9,11 +9,11 @@
 //!   zeroes. A cursor that a recovery has set back therefore only costs time.
 
 use crate::{
-    Blocks, Image, Progress, Result, SLOT,
+    Blocks, Host, Image, Progress, Result, SLOT, VolumeImage,
     blocks::{PIECE_SLOTS, allocated_slots, run_all, runs},
-    image::{Fetched, PIECES_MAX},
+    image::{Decoded, Fetched, PIECES_MAX},
 };
-use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream::BoxStream};
 use std::{
     ops::Range,
     sync::{
@@ -39,9 +39,24 @@ pub trait RestoreCursor: Send + Sync {
     fn store(&self, slot: u64, done_bytes: u64) -> BoxFuture<'_, Result<()>>;
 }
 
+/// The contents that a [`Hydrator`] copies.
+pub(crate) trait Original: Send + Sync {
+    fn host(&self) -> &dyn Host;
+    fn size_bytes(&self) -> u64;
+    /// An estimate for progress reports.
+    fn data_bytes(&self) -> u64;
+    /// Selects the `slots` of one leaf that hold data. All others read as zeroes.
+    fn data_slots(&self, slots: Range<u64>) -> BoxFuture<'_, Result<Vec<u64>>>;
+    /// Divides ascending slots of one leaf into pieces, each within an aligned 4 MiB.
+    fn pieces<'a>(&'a self, slots: &'a [u64]) -> BoxFuture<'a, Result<Vec<Fetched>>>;
+    /// The pieces with all data from slot `first` on, in order.
+    fn pieces_from(&self, first: u64) -> BoxStream<'_, Result<Fetched>>;
+    fn read(&self, piece: Fetched) -> BoxFuture<'_, Result<Decoded>>;
+}
+
 /// Copies an image to a volume, in the background and on demand.
 pub struct Hydrator {
-    image: Image,
+    image: Box<dyn Original>,
     blocks: Arc<dyn Blocks>,
     /// The stored cursor.
     cursor: Arc<AtomicU64>,
@@ -57,6 +72,26 @@ impl Hydrator {
     #[must_use]
     pub fn new(
         image: Image,
+        blocks: Arc<dyn Blocks>,
+        cursor: Arc<AtomicU64>,
+        done_bytes: u64,
+    ) -> Self {
+        Self::of(Box::new(image), blocks, cursor, done_bytes)
+    }
+
+    /// Like [`Self::new`], with the data of another volume.
+    #[must_use]
+    pub fn of_volume(
+        image: VolumeImage,
+        blocks: Arc<dyn Blocks>,
+        cursor: Arc<AtomicU64>,
+        done_bytes: u64,
+    ) -> Self {
+        Self::of(Box::new(image), blocks, cursor, done_bytes)
+    }
+
+    fn of(
+        image: Box<dyn Original>,
         blocks: Arc<dyn Blocks>,
         cursor: Arc<AtomicU64>,
         done_bytes: u64,
@@ -81,7 +116,7 @@ impl Hydrator {
     pub async fn ensure(&self, slots: Range<u64>) -> Result<Vec<Range<u64>>> {
         let _demand = self.demands.clone();
         let data = self.image.data_slots(slots).await?;
-        let pieces = self.image.fetch(&self.absent(&data).await?, false).await?;
+        let pieces = self.image.pieces(&self.absent(&data).await?).await?;
         run_all(pieces.into_iter().map(|piece| self.install(piece))).await?;
         Ok(runs(&data))
     }
@@ -102,7 +137,7 @@ impl Hydrator {
     /// # Errors
     /// The same as for [`Self::ensure`], or the cursor cannot be stored.
     pub async fn run(&self, cursor: &dyn RestoreCursor, progress: &Progress) -> Result<()> {
-        let host = &*self.image.repository.target.host;
+        let host = self.image.host();
         let (mut done_bytes, mut stored_ms) = (self.done_bytes.load(SeqCst), host.monotonic_ms());
         progress.start(done_bytes, self.image.data_bytes());
         let copy = |piece: Result<Fetched>| async move {
@@ -116,7 +151,7 @@ impl Hydrator {
             self.install(piece).await.map(|()| (end, bytes))
         };
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-        let pieces = self.image.download_from(self.cursor.load(SeqCst)).take_until(stopped);
+        let pieces = self.image.pieces_from(self.cursor.load(SeqCst)).take_until(stopped);
         let mut copied = pieces.map(copy).buffered(PIECES_MAX).boxed();
         let (reached, mut newest) = tokio::sync::watch::channel((0, 0));
         // Pieces hold locks that clients wait for, so they are polled while the cursor is stored.
@@ -159,7 +194,7 @@ impl Hydrator {
         let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else {
             return Ok(Vec::new());
         };
-        let size_bytes = self.image.point.size_bytes;
+        let size_bytes = self.image.size_bytes();
         let allocated = allocated_slots(&*self.blocks, first..last + 1, size_bytes).await?;
         let cursor = self.cursor.load(SeqCst);
         let is_absent = |slot: &u64| *slot >= cursor && allocated.binary_search(slot).is_err();
@@ -169,7 +204,7 @@ impl Hydrator {
     /// Writes those slots of a piece that are not present.
     async fn install(&self, piece: Fetched) -> Result<()> {
         let lock = &self.locks[(piece.span().start / PIECE_SLOTS) as usize % LOCKS];
-        let decoded = self.image.decode(piece).await?;
+        let decoded = self.image.read(piece).await?;
         let slots: Vec<_> = decoded.iter().flat_map(|(slots, _)| slots.clone()).collect();
         let _guard = lock.lock().await;
         let absent = runs(&self.absent(&slots).await?);

@@ -1,11 +1,12 @@
 //! Reads a volume at a [`Point`]: the chunks of a backup with the log's changes on top.
 
 use crate::{
-    BLOCK, LEAF_SLOTS, Point, Progress, Repository, Result, SLOT,
+    BLOCK, Host, LEAF_SLOTS, Point, Progress, Repository, Result, SLOT,
     blocks::{PIECE_SLOTS, byte_range, runs},
     damage::PROBLEMS_MAX,
     delta::bytes_of,
     error::Invalid,
+    hydrator::Original,
     overlay::{Overlay, Patch},
     pack::ChunkRef,
     tree::{Stored, Tree},
@@ -13,6 +14,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
+    future::BoxFuture,
     future::try_join,
     stream::{self, BoxStream},
 };
@@ -49,6 +51,16 @@ pub(crate) struct Fetched {
 pub(crate) type Decoded = Vec<(Range<u64>, Bytes)>;
 
 impl Fetched {
+    /// A piece whose data is not in a backup target.
+    pub(crate) fn unread(slots: &[u64]) -> Self {
+        let slots = slots.iter().map(|slot| (*slot, None)).collect();
+        Self { slots, frames: BTreeMap::new(), patches: Vec::new() }
+    }
+
+    pub(crate) fn slots(&self) -> Vec<u64> {
+        self.slots.iter().map(|(slot, _)| *slot).collect()
+    }
+
     /// The range from the piece's first slot to its last.
     pub(crate) fn span(&self) -> Range<u64> {
         self.slots[0].0..self.slots[self.slots.len() - 1].0 + 1
@@ -286,5 +298,35 @@ impl Image {
             }
         }
         Ok(verified)
+    }
+}
+
+impl Original for Image {
+    fn host(&self) -> &dyn Host {
+        &*self.repository.target.host
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.point.size_bytes
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.data_bytes()
+    }
+
+    fn data_slots(&self, slots: Range<u64>) -> BoxFuture<'_, Result<Vec<u64>>> {
+        Box::pin(self.data_slots(slots))
+    }
+
+    fn pieces<'a>(&'a self, slots: &'a [u64]) -> BoxFuture<'a, Result<Vec<Fetched>>> {
+        Box::pin(self.fetch(slots, false))
+    }
+
+    fn pieces_from(&self, first: u64) -> BoxStream<'_, Result<Fetched>> {
+        self.download_from(first)
+    }
+
+    fn read(&self, piece: Fetched) -> BoxFuture<'_, Result<Decoded>> {
+        Box::pin(self.decode(piece))
     }
 }

@@ -43,6 +43,7 @@ mod target;
 mod tests;
 mod timeline;
 mod tree;
+mod volume_image;
 mod witness;
 mod writer;
 
@@ -66,6 +67,7 @@ pub use store::{Credentials, Location, ObjectLock, PutMode, Store, StoreError, S
 pub use target::Target;
 pub use timeline::{Point, Timeline};
 pub use tree::LEAF_SLOTS;
+pub use volume_image::VolumeImage;
 pub use witness::{LogEnd, Seen, Witness};
 pub use writer::{ChangedSlots, NewBackup, Source, back_up};
 

@@ -30,9 +30,9 @@ mod tag;
 pub use catalogue::default_minimum;
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
-    BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, Catalogue, CloneOrigin,
-    Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX, Inflow,
-    InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, NewStripedVolume, Node,
+    BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, COPY_LABEL, Catalogue,
+    CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX,
+    Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, NewStripedVolume, Node,
     PlacementRules, Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove,
     ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
     SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,

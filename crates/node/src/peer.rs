@@ -17,7 +17,7 @@ mod space_query;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole};
+pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
 pub(crate) use diagnostics_query::{
     CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
     LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,

@@ -15,6 +15,8 @@ impl Cluster {
     pub fn create_volume(&self, args: &[&str]) -> Result<()> {
         let replicas = self.len().min(3).to_string();
         let mut create = [&["volume", "create", VOLUME, "--replicas", &replicas], args].concat();
+        let stripes = self.setup.stripes.map(|count| format!("--stripes={count}"));
+        create.extend(stripes.as_deref());
         create.extend(self.setup.secure.then_some("--encrypted"));
         self.cli(0, &create)?;
         self.attach(0)
@@ -116,7 +118,10 @@ impl Cluster {
         self.wait_healthy(index)?;
         let (code, report) = self.verify(index)?;
         let replicas = report["replicas"].as_array().map_or(0, Vec::len);
-        if code != 0 || report["verdict"] != "identical" || replicas != self.nodes.len().min(3) {
+        if code != 0
+            || report["verdict"] != "identical"
+            || replicas != self.nodes.len().min(3) * self.setup.stripes.unwrap_or(1)
+        {
             return Err(Error::Server(format!("exit code {code}\n{report:#}\n{}", self.logs())));
         }
         Ok(report["blocks_compared"].as_u64().unwrap_or(0))

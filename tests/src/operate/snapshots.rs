@@ -1,11 +1,14 @@
 //! A tenant's steps with snapshots and clones.
 
-use super::failure::{Checked, eventually, require};
 use super::layout::Layout;
 use super::model::{History, Image, now_ms};
 use super::site::{NONE, Site, items, number, text};
 use super::tenant::Tenant;
 use super::volume::{Volume, connect, read_all};
+use super::{
+    failure::{Checked, eventually, require},
+    volume::with_stripes,
+};
 use crate::nbd::Connection;
 use serde_json::{Value, json};
 
@@ -135,8 +138,20 @@ impl Tenant<'_> {
         let (site, size_bytes) =
             (&self.primary.site, self.primary.layout.size_bytes(self.primary.image().len()));
         let create = json!({"name": self.copy_name(), "size_bytes": size_bytes, "source": source});
+        let create =
+            with_stripes(create, self.stripes(1).filter(|_| self.random.within(0..2) == 0));
         let copy = Volume::new(site, &site.must("create_volume", &[], create).await?);
         copy.changed(copy.read(&format!("the clone of {source}"), &expected).await?, 0);
+        // A clone with other stripes holds its snapshot until it has copied the data.
+        eventually(async || {
+            require!(
+                copy.show().await?["backups"]["restoring"] != true,
+                Progress,
+                "the clone of {source} is still copying"
+            );
+            Ok(())
+        })
+        .await?;
         self.copy = Some(copy);
         Ok(())
     }

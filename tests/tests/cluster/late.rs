@@ -14,7 +14,16 @@ const ROUNDS: u8 = 40;
 
 #[test]
 fn a_write_of_a_closed_connection_never_overwrites_a_newer_one() {
-    let cluster = &demo_cluster(Setup::three());
+    overtake_closed_connections(Setup::three());
+}
+
+#[test]
+fn a_closed_connection_is_fenced_from_the_shards_of_other_stripes() {
+    overtake_closed_connections(Setup::three().striped(2));
+}
+
+fn overtake_closed_connections(setup: Setup) {
+    let cluster = &demo_cluster(setup);
     block_on(async {
         for round in 1..=ROUNDS {
             let old = open_export(cluster, 0, VOLUME).await.unwrap();
@@ -43,7 +52,17 @@ fn a_write_of_a_closed_connection_never_overwrites_a_newer_one() {
 
 #[test]
 fn a_client_that_moves_to_another_node_fences_the_writes_left_in_its_relay() {
-    let cluster = &demo_cluster(Setup::three());
+    overtake_relay(Setup::three(), 0);
+}
+
+#[test]
+fn a_client_that_moves_fences_all_stripes() {
+    const IN_SECOND_STRIPE: u64 = 1500;
+    overtake_relay(Setup::three().striped(2), IN_SECOND_STRIPE);
+}
+
+fn overtake_relay(setup: Setup, block: u64) {
+    let cluster = &demo_cluster(setup);
     cluster.run_at(0, "volume relay demo node2");
     let open = async |node: usize| open_export(cluster, node, VOLUME).await.unwrap();
     block_on(async {
@@ -53,16 +72,16 @@ fn a_client_that_moves_to_another_node_fences_the_writes_left_in_its_relay() {
         let moved = async {
             let new = open(0).await;
             new.identify(7, 3).await.unwrap();
-            write_block(&new, 0, b'B').await.unwrap();
+            write_block(&new, block, b'B').await.unwrap();
             cluster.signal(1, Signal::CONT).unwrap();
             new
         };
-        let (late, new) = tokio::join!(write_block(&old, 0, b'A'), moved);
+        let (late, new) = tokio::join!(write_block(&old, block, b'A'), moved);
         assert!(late.is_err(), "the write of the older generation was carried out");
         for node in [0, 1] {
             let refused = open(node).await.identify(7, 2).await;
             assert!(matches!(refused, Err(Error::Refused { errno: ESTALE, .. })), "{refused:?}");
         }
-        assert_eq!(read_block(&new, 0).await.unwrap(), b'B');
+        assert_eq!(read_block(&new, block).await.unwrap(), b'B');
     });
 }

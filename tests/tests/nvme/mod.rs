@@ -98,7 +98,11 @@ fn the_printed_address_serves_the_volume_until_it_is_detached_or_the_cluster_is_
 }
 
 fn cluster(dir: &tempfile::TempDir) -> Cluster {
-    let setup = Setup { nvme: true, ..Setup::three().sharded().with(["--iscsi", "127.0.0.1:0"]) };
+    cluster_of(dir, Setup::three().sharded())
+}
+
+fn cluster_of(dir: &tempfile::TempDir, setup: Setup) -> Cluster {
+    let setup = Setup { nvme: true, ..setup.with(["--iscsi", "127.0.0.1:0"]) };
     Cluster::with_volume(dir.path(), setup, 64 << 20).unwrap()
 }
 
@@ -175,12 +179,21 @@ async fn every_node_is_a_path_but_not_for_a_former_attachment_or_reader() {
 
 #[tokio::test]
 async fn a_reservation_restricts_other_hosts_and_iscsi_on_every_node() {
+    reserve_and_preempt(Setup::three().sharded()).await;
+}
+
+#[tokio::test]
+async fn a_reservation_covers_all_stripes() {
+    reserve_and_preempt(Setup::three().striped(2)).await;
+}
+
+async fn reserve_and_preempt(setup: Setup) {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = cluster(&dir);
+    let cluster = cluster_of(&dir, setup);
     let (nqn, url) = (nqn(&cluster, 0), show(&cluster, 0)["attached"]["iscsi"].take());
     let iscsi_writes = || {
         let url = url.as_str().unwrap();
-        let mut qemu = holdfast_tests::command!("qemu-io", "-f", "raw", "-c", "write 8k 4k", url);
+        let mut qemu = holdfast_tests::command!("qemu-io", "-f", "raw", "-c", "write 8M 4k", url);
         tools::run(&mut qemu).unwrap().code == 0
     };
     std::fs::write(cluster.dir(2).with_extension("hosts"), "nqn.other *").unwrap();

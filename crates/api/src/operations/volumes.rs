@@ -150,7 +150,7 @@ pub struct CreateVolume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub logical_block_bytes: Option<u32>,
     /// The number of stripes, from 1 to 32. Each has its own log, replicas and thread. The default is
-    /// 1, and a clone has the stripes of its source.
+    /// 1, or that of the source. A clone with another number copies the data in the background.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stripes: Option<u8>,
     /// The number of replicas, each on a different node. The default is 3, or the size of a smaller

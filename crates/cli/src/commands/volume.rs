@@ -49,6 +49,7 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let create = CreateVolume {
                 name: args.name.to_string(),
                 size_bytes: args.size.as_ref().map_or(0, |size| size.bytes),
+                stripes: args.stripes,
                 replicas: args.replicas,
                 qos: args.qos.into(),
                 source: Some(match &args.source {

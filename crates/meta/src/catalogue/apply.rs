@@ -15,6 +15,7 @@ impl Catalogue {
         // The handlers work on a clone, so they may reject a command after they have begun.
         let mut next = self.clone();
         let outcome = next.dispatch(command)?;
+        next.release_copied(self);
         next.align_stripes(self);
         self.check_growth(command, &next)?;
         // Raise the stored level to the command's, which selects the tagged snapshot format. The

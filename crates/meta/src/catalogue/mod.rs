@@ -39,7 +39,7 @@ mod volumes;
 pub(crate) mod tests;
 
 pub use attachment_generations::AttachmentGeneration;
-pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection};
+pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection, COPY_LABEL};
 pub use compute::ComputeChange;
 pub(crate) use compute::STAYS_STORAGE;
 pub(crate) use limits::COPIES_MAX;

@@ -37,6 +37,8 @@ pub(super) enum IndexKey {
     Origin(SnapshotId),
     /// Some of the volume's first replicas have yet to be cloned from this snapshot.
     Pins(SnapshotId),
+    /// The volume has yet to copy some of its data from this snapshot.
+    Copies(SnapshotId),
     /// The volume is the view of a snapshot, and is not attached.
     IdleSnapshotView,
     /// The volume is the view of a snapshot, and is unconfirmed.
@@ -87,7 +89,9 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     );
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
+    keys.extend(volume.inflow().and_then(crate::Inflow::snapshot).map(IndexKey::Copies));
     let has_backups = volume.targets_in_use().next().is_some()
+        || volume.inflow().is_some()
         || !volume.backups.targets.is_empty()
         || !volume.backups.repositories.is_empty();
     keys.extend(has_backups.then_some(IndexKey::Backups));

@@ -246,7 +246,9 @@ pub(super) fn classify(rejection: &BackupRejection) -> (ErrorCode, Reason, &'sta
             Reason::InProgress,
             "wait for it, or cancel it with `holdfast backup delete`",
         ),
-        Why::Restoring(_) => (Conflict, Reason::InProgress, "wait until its data has arrived"),
+        Why::Restoring(_) | Why::Copying(_) => {
+            (Conflict, Reason::InProgress, "wait until its data has arrived")
+        }
         Why::Standby(_) => (Conflict, Reason::Other, "promote it first (holdfast standby promote)"),
         Why::NoStandby(_) => (Conflict, Reason::Other, "see `holdfast standby list`"),
         Why::Limit(_) => (Conflict, Reason::LimitReached, ""),

@@ -331,7 +331,7 @@ impl ClusterView {
             scrub: None,
             placement: self.placement(volume),
             backups: super::backups::transfers::summary(&self.catalogue, volume),
-            origin: volume.origin.as_ref().map(snapshots::status::origin),
+            origin: volume.cloned_from().map(snapshots::status::origin),
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,
             labels: volume.labels.clone(),

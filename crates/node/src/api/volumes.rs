@@ -225,7 +225,7 @@ pub(super) fn check_same(
     rules: &PlacementRules,
     catalogue: &Catalogue,
 ) -> Result<(), ErrorBody> {
-    let other = if held.origin.is_some() != create.source.is_some() {
+    let other = if held.cloned_from().is_some() != create.source.is_some() {
         "has a different source".to_owned()
     } else if held.size_bytes != create.size_bytes {
         format!("has {} bytes", held.size_bytes)

@@ -2,6 +2,7 @@
 //! epoch, starts an engine and monitors it. If the engine stops while the catalogue still names
 //! this node, the task restarts it with a new epoch.
 
+mod failure;
 mod peers;
 mod supervisor;
 
@@ -22,11 +23,12 @@ use crate::{
     },
     security::{Security, volume_keys::CachedVolumeKey},
 };
+use failure::AttachFailure;
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
-    core::{QosConfig, StopReason},
+    core::QosConfig,
     runtime::Shard,
-    runtime::{AttachError, DetachError, ReplicaList, ShardGone},
+    runtime::{DetachError, ReplicaList, ShardGone},
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
@@ -42,9 +44,6 @@ const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum backoff. It is short, so that a volume is served soon after the cause is fixed.
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
-/// The maximum backoff when too many logs are damaged. Each attempt uses up an epoch, and only a
-/// returning replica or an operator can help.
-const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
 /// The maximum backoff between handover attempts, each of which may stall client I/O.
 const RETRY_HAND_OVER_MAX: Duration = Duration::from_secs(30);
 
@@ -77,35 +76,6 @@ impl RunningEngine {
     fn may_continue(&self, wanted: &DesiredAttachment) -> bool {
         let granted = [&self.volume].into_iter().chain(&self.further);
         wanted.stripes().zip(granted).all(|(now, granted)| now.keeps_engine(self.access, granted))
-    }
-}
-
-/// Why a volume is not served.
-#[derive(Debug, thiserror::Error)]
-enum AttachFailure {
-    #[error("is waiting for its key: {0}")]
-    Key(#[from] holdfast_keys::KeyError),
-    #[error(transparent)]
-    Epoch(#[from] ProposeError),
-    #[error("unexpected response to an epoch grant: {0:?}")]
-    UnexpectedGrant(Box<CommandOutcome>),
-    #[error(transparent)]
-    Engine(#[from] AttachError),
-    #[error(transparent)]
-    Shard(#[from] ShardGone),
-    #[error("cannot check its recovered replicas: {0}")]
-    Check(#[from] snapshots::local::StepError),
-}
-
-impl AttachFailure {
-    /// The longest pause before the next attempt.
-    fn backoff_max(&self) -> Duration {
-        match self {
-            Self::Engine(AttachError::Stopped { reason: StopReason::Suspect, .. }) => {
-                RETRY_SUSPECT_MAX
-            }
-            _ => RETRY_MAX,
-        }
     }
 }
 
@@ -493,19 +463,5 @@ impl AttachmentTask {
                 tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_damaged_logs_get_the_long_backoff() {
-        let stopped = |reason| AttachError::Stopped { volume: VolumeId::from_u128(1), reason };
-        let longest = |error: AttachError| AttachFailure::from(error).backoff_max();
-        assert_eq!(longest(stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
-        assert_eq!(longest(stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);
-        assert!(RETRY_MAX < RETRY_SUSPECT_MAX);
     }
 }

@@ -3,6 +3,7 @@
 mod blocks;
 pub(crate) mod checks;
 pub(crate) mod collector;
+mod copies;
 pub(crate) mod detached;
 pub(crate) mod drills;
 mod host;

@@ -16,6 +16,15 @@ pub(crate) enum BackupQuery {
     Probe(Box<BackupTarget>),
 }
 
+/// A read of a snapshot's view, in bytes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ViewRead {
+    /// Lists the parts of a range that hold data.
+    Allocated(std::ops::Range<u64>),
+    /// Reads a range.
+    Data { offset: u64, len: u32 },
+}
+
 /// Which of an engine's transfers a report describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum TransferRole {

@@ -355,6 +355,8 @@ fn the_bytes_of_queries_and_responses_are_pinned() {
         PeerQuery::Portals,
         changed_blocks,
         PeerQuery::Diagnostics(DiagnosticsQuery::VitalsAndFiles),
+        PeerQuery::ReadView { view: VOLUME, read: super::ViewRead::Allocated(1..2) },
+        PeerQuery::ReadView { view: VOLUME, read: super::ViewRead::Data { offset: 1, len: 2 } },
     ]) {
         let mut request = encode_query(&query);
         let bytes = request.copy_to_bytes(request.remaining());
@@ -373,6 +375,8 @@ fn the_bytes_of_queries_and_responses_are_pinned() {
         portals,
         masks,
         PeerResponse::Diagnostics(files),
+        PeerResponse::Ranges(vec![1..2, 3..4]),
+        PeerResponse::Data(vec![1, 2]),
     ]) {
         let bytes = encode_response(&response);
         if !matches!(response, PeerResponse::Failed(_)) {

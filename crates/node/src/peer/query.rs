@@ -96,6 +96,8 @@ pub(crate) enum PeerQuery {
     SharedSpace(super::SpaceQuery),
     /// Reports the node's iSCSI and NVMe listen addresses.
     Portals,
+    /// Reads from a view whose engine is on the node.
+    ReadView { view: VolumeId, read: super::ViewRead },
 }
 
 impl PeerQuery {
@@ -127,6 +129,7 @@ impl PeerQuery {
                 query: SnapshotQuery::Request { request: SnapshotRequest::ChangedBlocks { .. }, .. },
                 ..
             }
+            | Self::ReadView { .. }
             | Self::Diagnostics(DiagnosticsQuery::VitalsAndFiles) => FeatureLevel::V7,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
@@ -193,6 +196,10 @@ pub(crate) enum PeerResponse {
     SharedSpace(super::SpaceResponse),
     /// To [`PeerQuery::Portals`]. Each address is `HOST:PORT`, or empty.
     Portals { iscsi: String, nvme: String },
+    /// To [`PeerQuery::ReadView`].
+    Ranges(Vec<std::ops::Range<u64>>),
+    /// To [`PeerQuery::ReadView`].
+    Data(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 /// A replica of a volume that the catalogue does not know.

@@ -72,6 +72,7 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
                 .await
                 .map(PeerResponse::Snapshot)
         }
+        PeerQuery::ReadView { view, read } => Ok(context.backups.read_view(view, read).await?),
         PeerQuery::Backup(query) => {
             Ok(PeerResponse::Transfers(context.backups.answer(query).await?))
         }

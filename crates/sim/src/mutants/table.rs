@@ -101,6 +101,6 @@ pub const CASES: &[MutantCase] = &[
     (AckBelowMinimum, Epochs, I4AckedMeansCommitted, 0),
     (StripesCutApart, Stripes, I19StripesAreOneVolume, 0),
     (StripeResumesEarly, Stripes, I16RestorableTimesAreExact, 0),
-    (StripeShipsForeignDiscard, Stripes, I16RestorableTimesAreExact, 0),
-    (OneStripeFenced, Stripes, I19StripesAreOneVolume, 0),
+    (StripeShipsForeignDiscard, Stripes, I16RestorableTimesAreExact, 1),
+    (OneStripeFenced, Stripes, I19StripesAreOneVolume, 3),
 ];

@@ -1,6 +1,7 @@
 //! Striped volumes, with every feature that has to join their stripes (ADR 0098).
 
 mod clients;
+mod conversion;
 mod copies;
 mod failures;
 
@@ -21,13 +22,13 @@ const BYTES: usize = 26 * MIB;
 const NO_HOLE: u16 = 2;
 
 fn divided(nodes: usize) -> Setup {
-    Setup { nodes, ..Setup::three().divided(STRIPES) }
+    Setup { nodes, ..Setup::three().striped(STRIPES) }
 }
 
 /// Starts a cluster whose first node serves the striped volume `demo`.
 fn striped_cluster(setup: Setup) -> CliCluster {
     let rig = empty_cluster(setup);
-    rig.create_volume(&["--size", &BYTES.to_string(), "--stripes", &STRIPES.to_string()]).unwrap();
+    rig.create_volume(&["--size", &BYTES.to_string()]).unwrap();
     rig
 }
 

@@ -314,6 +314,10 @@ pub(crate) struct CloneArgs {
     /// Number of replicas, each on a different node [default: as for the source]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
     pub(crate) replicas: Option<u8>,
+    /// Number of stripes. With another number than its source, the clone copies the data in the
+    /// background instead of sharing it [default: as for the source]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX.into()))]
+    pub(crate) stripes: Option<u8>,
     #[command(flatten)]
     pub(crate) qos: QosArgs,
     #[command(flatten)]

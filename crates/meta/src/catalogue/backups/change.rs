@@ -180,6 +180,9 @@ pub enum BackupChange {
         /// What the root lists.
         listing: crate::BackupListing,
     },
+    /// Keeps an engine on the view of a snapshot for as long as clones copy it. The view is created
+    /// unless it exists.
+    OpenForCopies(Box<crate::NewClone>),
 }
 
 impl BackupChange {
@@ -187,7 +190,7 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
-            Self::NoteListing { .. } => FeatureLevel::V7,
+            Self::NoteListing { .. } | Self::OpenForCopies(_) => FeatureLevel::V7,
             Self::NoteCheck { .. } => FeatureLevel::V6,
             Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,
             Self::PutTarget(..)
@@ -244,4 +247,7 @@ pub enum BackupRejection {
     /// A limit is reached.
     #[error("{0}")]
     Limit(String),
+    /// This clone still needs the snapshot.
+    #[error("volume {0} is still copying the snapshot")]
+    Copying(VolumeName),
 }

@@ -79,10 +79,15 @@ impl Catalogue {
 
     /// Starts the restore or the standby that a user has requested.
     pub(super) fn begin_inflow(&mut self, id: VolumeId, inflow: &Inflow) -> Result<(), Rejected> {
-        self.backup_target(&inflow.target)?;
+        let origin = match inflow.snapshot() {
+            Some(snapshot) => Some(self.copy_origin(snapshot)?),
+            None => self.backup_target(&inflow.target).map(|_| None)?,
+        };
         let mut volume = self.active(id)?;
         volume.change_role(RoleChange::BeginInflow(inflow.clone()))?;
-        if let InflowStage::Restore { point, .. } = &inflow.stage {
+        if origin.is_some() {
+            volume.backups.copy_origin = origin;
+        } else if let InflowStage::Restore { point, .. } = &inflow.stage {
             volume.backups.copied = self.marks_inflows().then(|| point.clone().into());
         }
         volume.ensure_engine();

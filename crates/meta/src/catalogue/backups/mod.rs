@@ -5,6 +5,7 @@
 
 mod change;
 mod checks;
+mod copies;
 mod inflows;
 mod jobs;
 mod results;
@@ -14,6 +15,7 @@ mod standbys;
 
 pub use change::{BackupChange, BackupRejection};
 pub use checks::BackupCheck;
+pub use copies::COPY_LABEL;
 pub(super) use schedules::KEEP_MAX;
 pub use snapshots::BACKUP_LABEL;
 
@@ -31,7 +33,10 @@ impl Volume {
     /// Whether the volume's engine must be able to read and write its data even without clients.
     #[must_use]
     pub fn has_transfer(&self) -> bool {
-        !self.jobs.backups.is_empty() || self.jobs.drill.is_some() || self.inflow().is_some()
+        !self.jobs.backups.is_empty()
+            || self.jobs.drill.is_some()
+            || self.jobs.is_copied
+            || self.inflow().is_some()
     }
 
     /// Whether the volume needs an engine for a transfer or for its protection.
@@ -56,7 +61,7 @@ impl Volume {
             .map(|it| &it.target);
         let jobs = self.jobs.backups.iter().map(|it| &it.target);
         let protection = self.backups.protection.iter().map(|it| &it.target);
-        schedules.chain(jobs).chain(protection).chain(self.inflow().map(|it| &it.target))
+        schedules.chain(jobs).chain(protection).chain(self.stored_inflow().map(|it| &it.target))
     }
 
     /// Requests a new base backup, because the contents have changed in a way that the shipped log
@@ -142,6 +147,7 @@ impl Catalogue {
             BackupChange::Advance { volume, epoch, stage } => {
                 self.advance_inflow(*volume, *epoch, stage)
             }
+            BackupChange::OpenForCopies(view) => self.open_for_copies(view),
             BackupChange::Promote(volume) => self.request_promotion(*volume),
             BackupChange::EndInflow { volume, epoch, keep_s } => {
                 self.end_inflow(*volume, *epoch, Promoted::WithTakeover { keep_s: *keep_s })

@@ -21,6 +21,8 @@ pub struct BackupState {
     pub is_protection_confirmed: bool,
     /// The source from which the volume was restored. It identifies a retried restore request.
     pub restored_from: Option<String>,
+    /// The snapshot that the volume was cloned from by copying.
+    pub copy_origin: Option<crate::CloneOrigin>,
     /// The state that a restore has copied, or in which a standby was promoted.
     pub copied: Option<CopiedState>,
 }
@@ -64,6 +66,8 @@ pub struct ViewJobs {
     pub backups: Vec<BackupJob>,
     /// The restore drill that compares a backup with the view.
     pub drill: Option<DrillJob>,
+    /// Whether clones copy their data from the view.
+    pub is_copied: bool,
 }
 
 /// The state of its source that a volume has received from a backup target.

@@ -66,6 +66,8 @@ impl Fields for Volume {
         write_optional(out, 64, &self.has_default_minimum);
         write_optional(out, 65, &self.backups.is_protection_confirmed);
         write_optional(out, 66, &self.nvme_ids_from);
+        write_optional(out, 67, &self.backups.copy_origin);
+        write_optional(out, 68, &self.jobs.is_copied);
         write_optional(out, 26, &self.is_retained());
         write_optional(out, 36, &self.inflow());
     }
@@ -123,8 +125,13 @@ impl Fields for Volume {
                 repositories: records.optional(37)?,
                 restored_from: records.optional(38)?,
                 copied: records.optional(41)?,
+                copy_origin: records.optional(67)?,
             },
-            jobs: ViewJobs { backups: records.optional(32)?, drill: records.optional(51)? },
+            jobs: ViewJobs {
+                backups: records.optional(32)?,
+                drill: records.optional(51)?,
+                is_copied: records.optional(68)?,
+            },
         };
         records.finish("Volume").map(|()| volume)
     }

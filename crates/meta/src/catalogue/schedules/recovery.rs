@@ -65,6 +65,8 @@ impl Catalogue {
                 jobs.into_iter().for_each(|job| source.note_interrupted(job));
                 self.volumes.put(source);
             }
+            // A clone that still copies the snapshot creates another view.
+            view.jobs.is_copied = false;
             self.drop_drill_job(view);
         }
         if self.feature_level() >= FeatureLevel::V5 {

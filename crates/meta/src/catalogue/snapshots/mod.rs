@@ -123,7 +123,7 @@ impl Catalogue {
     }
 
     /// A copy of a snapshot that is ready, and of its volume, if the replicas certainly have it.
-    fn usable_snapshot(&self, id: SnapshotId) -> Result<(Snapshot, Volume), Rejected> {
+    pub(super) fn usable_snapshot(&self, id: SnapshotId) -> Result<(Snapshot, Volume), Rejected> {
         let snapshot = self.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
         let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?;
         self.require_confirmed(snapshot.volume)?;

@@ -8,6 +8,7 @@ mod maintenance;
 mod recovery;
 mod released_backups;
 mod schedules;
+mod stripes;
 
 use super::*;
 use crate::SnapshotRejection as Why;

@@ -37,7 +37,7 @@ pub(super) async fn purge(
         let writes = volume.backups.protection.as_ref().is_some_and(|it| it.target == *name)
             || !catalogue.backup_jobs(volume.id, name).is_empty();
         writes && volume.repository(name) == id
-            || volume.inflow().is_some_and(|it| it.repository == id)
+            || volume.stored_inflow().is_some_and(|it| it.repository == id)
     };
     if let Some(user) = catalogue.volumes_with_backups().find(uses_it) {
         let remedy = "end its backup, protection, restore or standby first";

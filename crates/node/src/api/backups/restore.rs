@@ -171,7 +171,8 @@ async fn check_cluster(
 ) -> Result<(), ErrorBody> {
     let (catalogue, id) = (opened.context.cluster.catalogue(), stored.repository.id());
     let is_own = |it: &Volume| {
-        it.repository(&opened.name) == id || it.inflow().is_some_and(|it| it.repository == id)
+        it.repository(&opened.name) == id
+            || it.stored_inflow().is_some_and(|it| it.repository == id)
     };
     if catalogue.find_volume(&request.source).is_some_and(is_own) {
         return Ok(());

@@ -62,11 +62,12 @@ impl Opened<'_> {
         volume: &str,
         has: impl Fn(&Timeline) -> bool,
     ) -> Result<Stored, ErrorBody> {
-        let local =
-            self.context.cluster.catalogue().find_volume(volume).map(|it| match it.inflow() {
+        let local = self.context.cluster.catalogue().find_volume(volume).map(|it| {
+            match it.stored_inflow() {
                 Some(inflow) if it.is_standby() => inflow.repository,
                 _ => it.repository(&self.name),
-            });
+            }
+        });
         if let Some(id) = local {
             let stored = self.read(id).await.map_err(failed)?;
             if !stored.timeline.root.is_empty() && has(&stored.timeline) {

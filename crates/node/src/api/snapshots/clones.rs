@@ -3,7 +3,7 @@
 
 use super::{failed, find, propose, rejected};
 use crate::{
-    api::{default_minimum, errors, placement_rules, volumes},
+    api::{default_minimum, errors, placement_rules, stripes, volumes},
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
@@ -11,12 +11,13 @@ use crate::{
         members::{choose_members, fresh, snapshot_view_of, with_members},
     },
 };
-use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource};
+use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource, ZoneRule};
 use holdfast_meta::{
-    Catalogue, FeatureLevel, NewClone, PlacementRules, Snapshot, SnapshotChange, SnapshotLabel,
-    SnapshotRejection, Volume, VolumeName, VolumeSummary, placement,
+    COPY_LABEL, Catalogue, FeatureLevel, Inflow, NewClone, PlacementRules, Snapshot,
+    SnapshotChange, SnapshotLabel, SnapshotRejection, Volume, VolumeName, VolumeSummary,
+    ZonePolicy, placement,
 };
-use holdfast_types::NodeId;
+use holdfast_types::{NodeId, SnapshotId};
 
 /// Creates a clone, and returns a notice for the caller.
 pub(in crate::api) async fn create(
@@ -54,9 +55,24 @@ async fn create_new(
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
     let (mut wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
+    if create.stripes.is_some_and(|count| count != volume.id.stripe().count) {
+        let create = CreateVolume {
+            size_bytes: wanted.size_bytes,
+            logical_block_bytes: Some(wanted.logical_block_bytes),
+            replicas: Some(wanted.replicas),
+            min_replicas: create
+                .min_replicas
+                .or((!volume.has_default_minimum).then_some(wanted.min_replicas)),
+            encrypted: volume.wrapped_key.is_some(),
+            tags: rules.tags.iter().map(ToString::to_string).collect(),
+            zones: (rules.zones == ZonePolicy::Hard).then_some(ZoneRule::Hard),
+            ..create.clone()
+        };
+        return Box::pin(create_copy(context, create, &volume, snapshot)).await;
+    }
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
-        None => hidden_snapshot(&context.cluster, &volume).await?,
+        None => take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?,
     };
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
@@ -90,6 +106,40 @@ async fn create_new(
     }))
 }
 
+/// Creates a clone with other stripes than its source. It cannot share the data, and so copies it.
+async fn create_copy(
+    context: &NodeContext,
+    create: CreateVolume,
+    source: &Volume,
+    snapshot: Option<Snapshot>,
+) -> Result<Option<String>, ErrorBody> {
+    let (cluster, name, is_own) = (&context.cluster, create.name.clone(), snapshot.is_none());
+    stripes::count(cluster, create.stripes).await?;
+    let from =
+        snapshot.as_ref().and_then(Snapshot::full_name).unwrap_or_else(|| source.name.clone());
+    let label = SnapshotLabel {
+        name: format!("clone-{:.8}", SnapshotId::random().to_string()).parse().ok(),
+        labels: [(COPY_LABEL.to_owned(), name.clone())].into(),
+        ..SnapshotLabel::default()
+    };
+    let snapshot = match snapshot {
+        Some(snapshot) => snapshot,
+        None => take_snapshot(cluster, source, &label).await?,
+    };
+    let inflow = (Inflow::of_snapshot(&snapshot), from.to_string());
+    let created = volumes::create_from(context, create, Some(inflow)).await;
+    if is_own {
+        // The catalogue refuses this if the clone has been created and still needs the snapshot.
+        let _ = propose(context, SnapshotChange::Delete(vec![snapshot.id])).await;
+    }
+    let notice = created?;
+    cluster.events.record(format!("volume {name}: cloned from {from}"));
+    Ok(volumes::both(
+        Some("the clone is usable, and copies its data in the background".to_owned()),
+        notice,
+    ))
+}
+
 /// Completes the request with the source's settings, and validates the result.
 fn build_spec(
     cluster: &Cluster,
@@ -110,11 +160,7 @@ fn build_spec(
             source.logical_block_bytes
         ));
     }
-    if create.stripes.is_some_and(|count| count != source.id.stripe().count) {
-        let message = "a clone has the same number of stripes as its source";
-        let remedy = "back the source up, and restore it with --stripes";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
-    }
+
     if create.encrypted && source.wrapped_key.is_none() {
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }
@@ -156,7 +202,7 @@ fn check_same(
     mut create: CreateVolume,
     source: &VolumeSource,
 ) -> Result<(), ErrorBody> {
-    let is_same = held.origin.as_ref().is_some_and(|origin| match (source, &origin.name) {
+    let is_same = held.cloned_from().is_some_and(|origin| match (source, &origin.name) {
         (VolumeSource::Volume(name), None) => origin.volume_name.as_str() == name,
         (VolumeSource::Snapshot(text), Some(name)) => {
             *text == origin.snapshot.to_string()
@@ -200,8 +246,12 @@ pub(super) async fn create_view(
     }
 }
 
-async fn hidden_snapshot(cluster: &Cluster, volume: &Volume) -> Result<Snapshot, ErrorBody> {
-    let created = create::create(cluster, &[volume.id], &SnapshotLabel::default()).await;
+async fn take_snapshot(
+    cluster: &Cluster,
+    volume: &Volume,
+    label: &SnapshotLabel,
+) -> Result<Snapshot, ErrorBody> {
+    let created = create::create(cluster, &[volume.id], label).await;
     let (ids, catalogue) = (created.map_err(|error| failed(cluster, error))?, cluster.catalogue());
     let snapshot = ids.first().and_then(|id| catalogue.snapshot(*id)).cloned();
     snapshot.ok_or_else(|| rejected(cluster, SnapshotRejection::Busy(volume.name.clone())))

@@ -114,7 +114,8 @@ async fn collection(
     };
     let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
     let reads = |volume: &&holdfast_meta::Volume| {
-        !volume.is_standby() && volume.inflow().is_some_and(|it| it.repository == repository.id())
+        !volume.is_standby()
+            && volume.stored_inflow().is_some_and(|it| it.repository == repository.id())
     };
     if let Some(volume) = catalogue.volumes_with_backups().find(reads) {
         return Err(Error::Volume(format!(

@@ -47,7 +47,12 @@ fn snapshots_clones_and_reverts_cover_every_stripe_of_an_encrypted_volume() {
         items(disks).map(|it| number(&it["replicas"])).sum::<usize>() == 3 * (STRIPES + 1)
     });
     rig.check(0, "copy", &copy);
-    rig.inspect();
+    for node in 0..rig.len() {
+        rig.stop(node).unwrap();
+        for part in 0..STRIPES {
+            rig.run(&format!("replica inspect --deep --disk {}/disk/part-{part}", rig.name(node)));
+        }
+    }
 }
 
 #[test]

@@ -36,26 +36,36 @@ impl Demands {
 }
 
 impl Task<'_> {
+    async fn hydrator(
+        &self,
+        point: &str,
+        cursor: Arc<AtomicU64>,
+        done_bytes: u64,
+    ) -> Result<Hydrator> {
+        let blocks = Arc::new(self.engine.clone());
+        if let Some(snapshot) = self.inflow.snapshot() {
+            let image = self.engine.backups.snapshot_image(snapshot).await?;
+            return Ok(Hydrator::of_volume(image, blocks, cursor, done_bytes));
+        }
+        let unreadable =
+            |_| Error::Volume("the catalogue's record of the restore is unreadable".into());
+        let point = serde_json::from_str(point).map_err(unreadable)?;
+        let image = Image::open(&self.repository().await?, point).await?;
+        Ok(Hydrator::new(image, blocks, cursor, done_bytes))
+    }
+
     /// Returns whether the restore has ended. Otherwise the replicas belong to another inflow.
     pub(super) async fn restore(&self, point: &str, done_bytes: u64, mut demands: Demands) -> bool {
         let cursor = &demands.link.cursor;
         // Clients wait for the first attempt at opening. After a failure they are told to try again.
         let (hydrator, (failure, failed)) = (OnceLock::new(), watch::channel(None));
         let open = || async {
-            let unreadable =
-                |_| Error::Volume("the catalogue's record of the restore is unreadable".into());
-            let opened = async {
-                Image::open(
-                    &self.repository().await?,
-                    serde_json::from_str(point).map_err(unreadable)?,
-                )
+            self.hydrator(point, cursor.clone(), done_bytes)
                 .await
-            };
-            opened.await.inspect_err(|error| _ = failure.send_replace(Some(refusal(error))))
+                .inspect_err(|error| _ = failure.send_replace(Some(refusal(error))))
         };
         let copy_all = async {
-            let blocks = Arc::new(self.engine.clone());
-            let opened = Hydrator::new(self.retry(open).await, blocks, cursor.clone(), done_bytes);
+            let opened = self.retry(open).await;
             let hydrator = hydrator.get_or_init(|| opened);
             failure.send_replace(Some(BlockError::TimedOut));
             let copy = || async {

@@ -1,0 +1,86 @@
+//! Clones that copy their data, because they have other stripes than their source (ADR 0098).
+//!
+//! Such a *copy* is a restore that reads the view of a snapshot instead of a backup target. The
+//! snapshot cannot be deleted while a copy needs it.
+
+use crate::{
+    Catalogue, CloneOrigin, Inflow, InflowStage, NewClone, Rejected, Snapshot, SnapshotRejection,
+    Volume, catalogue::IndexKey,
+};
+use holdfast_types::SnapshotId;
+use std::collections::BTreeSet;
+
+/// The label of a snapshot that a copy has taken for itself. Its value is the copy's name.
+pub const COPY_LABEL: &str = "holdfast.io/copied-to";
+/// What lists of transfers show as the target of a copy. No target is opened under this name.
+const SHOWN_TARGET: &str = "snapshot";
+
+fn is_taken_by_copy(snapshot: &Snapshot) -> bool {
+    snapshot.label.labels.contains_key(COPY_LABEL)
+}
+
+impl Inflow {
+    /// The inflow of a new copy.
+    #[must_use]
+    pub fn of_snapshot(snapshot: &Snapshot) -> Self {
+        let stage =
+            InflowStage::Restore { point: snapshot.id.to_string(), cursor: 0, done_bytes: 0 };
+        let Ok(target) = SHOWN_TARGET.parse() else { unreachable!("the name is valid") };
+        Self { target, repository: snapshot.volume, stage }
+    }
+
+    /// The snapshot that the data comes from, unless it comes from a backup target.
+    #[must_use]
+    pub fn snapshot(&self) -> Option<SnapshotId> {
+        let InflowStage::Restore { point, .. } = &self.stage else { return None };
+        point.parse().ok()
+    }
+}
+
+impl Volume {
+    /// The origin of a clone, whether it shares or copies the data.
+    #[must_use]
+    pub fn cloned_from(&self) -> Option<&CloneOrigin> {
+        self.origin.as_ref().or(self.backups.copy_origin.as_ref())
+    }
+
+    /// The inflow, if it comes from a backup target.
+    #[must_use]
+    pub fn stored_inflow(&self) -> Option<&Inflow> {
+        self.inflow().filter(|it| it.snapshot().is_none())
+    }
+}
+
+impl Catalogue {
+    /// A volume that has not finished copying `snapshot`.
+    pub(in crate::catalogue) fn running_copy(&self, snapshot: SnapshotId) -> Option<&Volume> {
+        self.volumes.find(IndexKey::Copies(snapshot)).next()
+    }
+
+    pub(super) fn copy_origin(&self, id: SnapshotId) -> Result<CloneOrigin, Rejected> {
+        let (snapshot, _) = self.usable_snapshot(id)?;
+        let name = snapshot.label.name.clone().filter(|_| !is_taken_by_copy(&snapshot));
+        let Snapshot { volume, volume_name, size_bytes, .. } = snapshot;
+        Ok(CloneOrigin { snapshot: id, name, volume, volume_name, size_bytes })
+    }
+
+    pub(super) fn open_for_copies(&mut self, view: &NewClone) -> Result<(), Rejected> {
+        self.running_copy(view.snapshot).ok_or(SnapshotRejection::NoSnapshot(view.snapshot))?;
+        self.add_to_view(view, |jobs| jobs.is_copied = true)
+    }
+
+    /// Releases the views and snapshots of the copies that have ended or were deleted since `earlier`.
+    pub(in crate::catalogue) fn release_copied(&mut self, earlier: &Self) {
+        let changed = self.volumes.by_id().differences(earlier.volumes.by_id());
+        let copied = changed.iter().filter_map(|it| earlier.volume(it.id)?.inflow()?.snapshot());
+        let unneeded: BTreeSet<_> = copied.filter(|id| self.running_copy(*id).is_none()).collect();
+        for id in unneeded {
+            if let Some(mut view) = self.snapshot_view_of(id).cloned() {
+                view.jobs.is_copied = false;
+                self.store_or_purge_view(view);
+            }
+            // The deletion fails if a user has attached the snapshot, who then keeps it.
+            let _ = self.delete_snapshots(&[id], is_taken_by_copy);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Why an attach has failed, and how soon it is tried again.
+
+use super::RETRY_MAX;
+use crate::controllers::snapshots;
+use holdfast_engine::{
+    core::StopReason,
+    runtime::{AttachError, ShardGone},
+};
+use holdfast_meta::{CommandOutcome, ProposeError};
+use std::time::Duration;
+
+/// The maximum backoff when too many logs are damaged. Each attempt uses up an epoch, and only a
+/// returning replica or an operator can help.
+const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
+
+/// Why a volume is not served.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AttachFailure {
+    #[error("is waiting for its key: {0}")]
+    Key(#[from] holdfast_keys::KeyError),
+    #[error(transparent)]
+    Epoch(#[from] ProposeError),
+    #[error("unexpected response to an epoch grant: {0:?}")]
+    UnexpectedGrant(Box<CommandOutcome>),
+    #[error(transparent)]
+    Engine(#[from] AttachError),
+    #[error(transparent)]
+    Shard(#[from] ShardGone),
+    #[error("cannot check its recovered replicas: {0}")]
+    Check(#[from] snapshots::local::StepError),
+}
+
+impl AttachFailure {
+    /// The longest pause before the next attempt.
+    pub(super) fn backoff_max(&self) -> Duration {
+        match self {
+            Self::Engine(AttachError::Stopped { reason: StopReason::Suspect, .. }) => {
+                RETRY_SUSPECT_MAX
+            }
+            _ => RETRY_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::{Epoch, VolumeId};
+
+    #[test]
+    fn only_damaged_logs_get_the_long_backoff() {
+        let stopped = |reason| AttachError::Stopped { volume: VolumeId::from_u128(1), reason };
+        let longest = |error: AttachError| AttachFailure::from(error).backoff_max();
+        assert_eq!(longest(stopped(StopReason::Suspect)), RETRY_SUSPECT_MAX);
+        assert_eq!(longest(stopped(StopReason::Fenced { promised: Epoch::new(2) })), RETRY_MAX);
+        assert!(RETRY_MAX < RETRY_SUSPECT_MAX);
+    }
+}
