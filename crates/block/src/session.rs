@@ -32,11 +32,24 @@ pub struct Completion {
 /// All of them see the close at the same instant, so no thread sequences one of their requests after
 /// a request that was submitted later.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SessionLink(Arc<(AtomicBool, Mutex<Option<Waker>>)>);
+pub(crate) struct SessionLink(Arc<LinkState>);
+
+#[derive(Debug, Default)]
+struct LinkState {
+    closed: AtomicBool,
+    waker: Mutex<Option<Waker>>,
+    /// See [`Session::end_with`].
+    parent: Option<SessionLink>,
+}
 
 impl SessionLink {
+    fn is_closed(&self) -> bool {
+        self.0.closed.load(SeqCst)
+            || self.0.parent.as_ref().is_some_and(|it| it.0.closed.load(SeqCst))
+    }
+
     pub(crate) fn close(&self) {
-        let (closed, waker) = &*self.0;
+        let LinkState { closed, waker, .. } = &*self.0;
         closed.store(true, SeqCst);
         waker.lock().take().into_iter().for_each(Waker::wake);
     }
@@ -80,6 +93,19 @@ impl Session {
         self.link.get_or_init(SessionLink::default)
     }
 
+    /// Makes this new session count as closed on every thread as soon as `client` is, but not the
+    /// reverse. That wakes no task which waits for this session.
+    ///
+    /// # Panics
+    /// If this session has been used from another thread.
+    pub fn end_with(&self, client: &Self) {
+        let state = LinkState { parent: Some(client.link().clone()), ..LinkState::default() };
+        assert!(
+            self.link.set(SessionLink(Arc::new(state))).is_ok(),
+            "the session is already in use"
+        );
+    }
+
     /// Makes this new session a part of the one that has `link`: closing either closes both, and
     /// completions go to `sink`.
     pub(crate) fn act_for(&self, link: &SessionLink, sink: impl Fn(Completion) + 'static) {
@@ -121,7 +147,7 @@ impl Session {
         if let Some(link) = self.link.get()
             && !self.link_waker.borrow().as_ref().is_some_and(|it| it.will_wake(cx.waker()))
         {
-            *link.0.1.lock() = Some(cx.waker().clone());
+            *link.0.waker.lock() = Some(cx.waker().clone());
             self.link_waker.replace(Some(cx.waker().clone()));
         }
         if self.is_closed() || !self.completions.borrow().is_empty() {
@@ -139,7 +165,7 @@ impl Session {
     /// session.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.closed.get() || self.link.get().is_some_and(|link| link.0.0.load(SeqCst))
+        self.closed.get() || self.link.get().is_some_and(SessionLink::is_closed)
     }
 
     /// Whether the session is closed, or its frontend has dropped it. The caller is the device, which

@@ -242,8 +242,9 @@ impl Gate {
         let borders = data.iter().flat_map(|run| [(run.start, false), (run.end, true)]);
         let borders =
             borders.map(|(slot, is_data)| ((slot * SLOT).clamp(bytes.start, bytes.end), is_data));
-        open(session)?;
         let (proxy, mut offset, mut running) = (self.engine.open(), bytes.start, 0);
+        // The connection that fences the client may be on another shard, and never pass this gate.
+        proxy.end_with(&*open(session)?);
         self.proxies.borrow_mut().push((session.clone(), Rc::downgrade(&proxy)));
         for (end, keep_allocated) in borders.chain([(bytes.end, false)]) {
             if end > offset {
@@ -269,4 +270,57 @@ fn open(session: &Weak<Session>) -> Result<Rc<Session>, BlockError> {
     // The engine holds one reference, and this function another.
     let is_open = |it: &Rc<Session>| !it.is_closed() && Rc::strong_count(it) > 2;
     session.upgrade().filter(is_open).ok_or(BlockError::Stopped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_block::{Context, SessionId};
+
+    /// A device that answers nothing, and reports the session of each request.
+    struct Silent(RefCell<Vec<Rc<Session>>>, mpsc::UnboundedSender<Rc<Session>>);
+
+    impl BlockDevice for Silent {
+        fn geometry(&self) -> Geometry {
+            Geometry {
+                size_bytes: SLOT,
+                logical_block_bytes: 512,
+                preferred_block_bytes: 4096,
+                max_request_bytes: 4096,
+                read_only: false,
+            }
+        }
+
+        fn open(&self) -> Rc<Session> {
+            let session = Rc::new(Session::new(SessionId(0)));
+            self.0.borrow_mut().push(session.clone());
+            session
+        }
+
+        fn submit(&self, session: &Rc<Session>, _: Request) {
+            self.1.send(session.clone()).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_discard_is_fenced_with_its_client_although_no_further_request_passes_the_gate() {
+        let ((demands, mut demanded), (requests, mut submitted)) =
+            (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let link = GateLink { cursor: Arc::default(), demands };
+        let gate = RestoreGate::new(Rc::new(Silent(RefCell::default(), requests)), link, false);
+        let (client, context) =
+            (gate.open(), Context { arrived: std::time::Instant::now(), io_timeout: None });
+        let discard = async {
+            gate.submit(
+                &client,
+                Request { tag: 0, context, op: Op::Discard { offset: 0, len: SLOT } },
+            );
+            demanded.recv().await.unwrap().done.send(Ok(Vec::new())).unwrap();
+            let proxy = submitted.recv().await.unwrap();
+            assert!(!proxy.is_closed());
+            client.close();
+            assert!(proxy.is_closed());
+        };
+        tokio::task::LocalSet::new().run_until(discard).await;
+    }
 }
