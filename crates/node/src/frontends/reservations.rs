@@ -6,9 +6,12 @@
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
+    cluster::REPORT_MAX,
     cluster::{Cluster, PROPOSE_MAX},
     frontends::{portals, shard_exports},
+    peer::PeerQuery,
 };
+use futures_util::future::join_all;
 use holdfast_block::{BlockDevice, ClientIdentity, Context, Op, Request};
 use holdfast_frontend::{
     nvme::{ConditionalChange, ConditionalRegistry, SharedReservations},
@@ -146,10 +149,25 @@ async fn decide(
     volume: VolumeId,
     command: Option<Command>,
 ) -> Result<(), DecisionError> {
-    let fence = match command {
-        Some(command) => reserve(&cluster, volume, command).await?,
-        None => 0,
-    };
+    let Some(command) = command else { return catch_up(&cluster, volume, 0).await };
+    let fence = reserve(&cluster, volume, command).await?;
+    // The other paths should raise their unit attentions before the initiator has its answer. Fencing
+    // does not depend on that, so a path that does not answer is left to catch up later.
+    let paths = cluster.volume(volume).map(|it| portals::serving(&it, cluster.me.id));
+    let others = paths.into_iter().flatten().filter(|node| *node != cluster.me.id);
+    let told =
+        join_all(others.map(|node| {
+            cluster.query(node, PeerQuery::RefreshReservations { volume }, REPORT_MAX)
+        }));
+    tokio::join!(catch_up(&cluster, volume, fence), told).0
+}
+
+/// Applies the latest reservations on this node, once the engine enforces those up to `fence`.
+pub(crate) async fn catch_up(
+    cluster: &Cluster,
+    volume: VolumeId,
+    fence: u64,
+) -> Result<(), DecisionError> {
     // The local catalogue may not have applied the latest change yet.
     cluster.meta.read_barrier(PROPOSE_MAX).await.map_err(|_| DecisionError::Unavailable)?;
     let mut catalogues = cluster.meta.catalogue();

@@ -357,6 +357,7 @@ fn the_bytes_of_queries_and_responses_are_pinned() {
         PeerQuery::Diagnostics(DiagnosticsQuery::VitalsAndFiles),
         PeerQuery::ReadView { view: VOLUME, read: super::ViewRead::Allocated(1..2) },
         PeerQuery::ReadView { view: VOLUME, read: super::ViewRead::Data { offset: 1, len: 2 } },
+        PeerQuery::RefreshReservations { volume: VOLUME },
     ]) {
         let mut request = encode_query(&query);
         let bytes = request.copy_to_bytes(request.remaining());

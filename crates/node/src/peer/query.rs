@@ -98,6 +98,8 @@ pub(crate) enum PeerQuery {
     Portals,
     /// Reads from a view whose engine is on the node.
     ReadView { view: VolumeId, read: super::ViewRead },
+    /// Makes the node apply the volume's latest reservations to its initiators.
+    RefreshReservations { volume: VolumeId },
 }
 
 impl PeerQuery {
@@ -130,6 +132,7 @@ impl PeerQuery {
                 ..
             }
             | Self::ReadView { .. }
+            | Self::RefreshReservations { .. }
             | Self::Diagnostics(DiagnosticsQuery::VitalsAndFiles) => FeatureLevel::V7,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
@@ -150,7 +153,7 @@ pub(crate) enum PeerResponse {
     Report(Box<NodeReport>),
     /// To [`PeerQuery::Hold`]: the replica's log positions.
     Held(ReplicaReport),
-    /// To [`PeerQuery::Release`], [`PeerQuery::CatchUp`], [`PeerQuery::CanUnwrapKey`] and [`PeerQuery::RemoveDisk`].
+    /// To a query that returns nothing.
     Done,
     /// To [`PeerQuery::Digest`]: the slots that contain data, in address order.
     Digest(Vec<SlotChecksums>),

@@ -73,6 +73,14 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
                 .map(PeerResponse::Snapshot)
         }
         PeerQuery::ReadView { view, read } => Ok(context.backups.read_view(view, read).await?),
+        PeerQuery::RefreshReservations { volume } => {
+            let refreshed =
+                crate::frontends::reservations::catch_up(&context.cluster, volume, 0).await;
+            Ok(refreshed.map_or_else(
+                |_| PeerResponse::Failed("its catalogue cannot catch up".to_owned()),
+                |()| PeerResponse::Done,
+            ))
+        }
         PeerQuery::Backup(query) => {
             Ok(PeerResponse::Transfers(context.backups.answer(query).await?))
         }
