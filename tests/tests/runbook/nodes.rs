@@ -129,7 +129,12 @@ fn all_metadata_is_lost() {
     ] {
         it.run(0, line);
     }
-    (0..3).for_each(|node| it.cluster.kill(node).unwrap());
+    // A volume's name reaches its replicas within seconds. The clean stop completes that checkpoint.
+    let mut grep =
+        holdfast_tests::command!("grep", "-qaF", "\u{5}later", it.cluster.dir(2).join("disk/data"));
+    soon("the label of the new volume", || grep.status().unwrap().success());
+    (0..2).for_each(|node| it.cluster.kill(node).unwrap());
+    it.cluster.stop(2).unwrap();
     (0..3).for_each(|node| it.cluster.lose_metadata(node));
     it.shows(0, "cluster recover --data-dir /var/lib/holdfast", "");
     let recover = "cluster recover --data-dir /var/lib/holdfast --from FILE --majority-is-lost";
