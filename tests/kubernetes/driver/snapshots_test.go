@@ -172,6 +172,26 @@ func TestACloneIsWritableOnASingleNode(t *testing.T) {
 	holds(t, device, "text")
 }
 
+func TestACloneHasTheStripesOfItsClassOrElseOfItsSource(t *testing.T) {
+	t.Parallel()
+	c := rig.Start(t, 1)
+	m, v := c.Machines[0], c.Create("db", 64*mib, rig.Block(), map[string]string{"stripes": "2"})
+	rig.Must(t, put(m.Mount(v), "text"))
+	for stripes, class := range map[int]map[string]string{2: nil, 3: {"stripes": "3"}} {
+		name := "copy" + class["stripes"]
+		request := &csi.CreateVolumeRequest{Name: name, VolumeContentSource: fromVolume(v.ID), Parameters: class,
+			VolumeCapabilities: []*csi.VolumeCapability{v.Capability}}
+		made, err := m.Controller.CreateVolume(t.Context(), request)
+		rig.Must(t, rig.Unless(made.GetVolume().GetContentSource().GetVolume().GetVolumeId() == v.ID, made, err))
+		again, err := m.Controller.CreateVolume(t.Context(), request)
+		rig.Must(t, rig.Unless(again.GetVolume().GetVolumeId() == made.Volume.VolumeId, again, err))
+		holds(t, m.Mount(&rig.Volume{Name: name, ID: made.Volume.VolumeId, Capability: v.Capability}), "text")
+		var shown struct{ Stripes int }
+		rig.Must(t, m.Ask(&shown, "volume", "show", name))
+		rig.Must(t, rig.Unless(shown.Stripes == stripes, shown, nil))
+	}
+}
+
 func TestAnAttachedSnapshotIsNotAVolumeAndCannotBeDeleted(t *testing.T) {
 	t.Parallel()
 	c := rig.Start(t, 1)
