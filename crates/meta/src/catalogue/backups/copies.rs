@@ -57,8 +57,21 @@ impl Catalogue {
         self.volumes.find(IndexKey::Copies(snapshot)).next()
     }
 
-    pub(super) fn copy_origin(&self, id: SnapshotId) -> Result<CloneOrigin, Rejected> {
+    /// The view that copies read. It keeps the data even if a recovery of the source loses the snapshot.
+    #[must_use]
+    pub fn copied_view(&self, snapshot: SnapshotId) -> Option<&Volume> {
+        self.volumes.find(IndexKey::Origin(snapshot)).find(|it| it.jobs.is_copied)
+    }
+
+    pub(super) fn copy_origin(
+        &self,
+        id: SnapshotId,
+        copy: &Volume,
+    ) -> Result<CloneOrigin, Rejected> {
         let (snapshot, _) = self.usable_snapshot(id)?;
+        if copy.size_bytes < snapshot.size_bytes {
+            return Err(SnapshotRejection::TooSmall(snapshot.size_bytes).into());
+        }
         let name = snapshot.label.name.clone().filter(|_| !is_taken_by_copy(&snapshot));
         let Snapshot { volume, volume_name, size_bytes, .. } = snapshot;
         Ok(CloneOrigin { snapshot: id, name, volume, volume_name, size_bytes })
@@ -75,7 +88,7 @@ impl Catalogue {
         let copied = changed.iter().filter_map(|it| earlier.volume(it.id)?.inflow()?.snapshot());
         let unneeded: BTreeSet<_> = copied.filter(|id| self.running_copy(*id).is_none()).collect();
         for id in unneeded {
-            if let Some(mut view) = self.snapshot_view_of(id).cloned() {
+            if let Some(mut view) = self.copied_view(id).cloned() {
                 view.jobs.is_copied = false;
                 self.store_or_purge_view(view);
             }

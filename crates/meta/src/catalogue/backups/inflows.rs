@@ -80,7 +80,7 @@ impl Catalogue {
     /// Starts the restore or the standby that a user has requested.
     pub(super) fn begin_inflow(&mut self, id: VolumeId, inflow: &Inflow) -> Result<(), Rejected> {
         let origin = match inflow.snapshot() {
-            Some(snapshot) => Some(self.copy_origin(snapshot)?),
+            Some(snapshot) => Some(self.copy_origin(snapshot, &self.active(id)?)?),
             None => self.backup_target(&inflow.target).map(|_| None)?,
         };
         let mut volume = self.active(id)?;

@@ -160,7 +160,6 @@ fn build_spec(
             source.logical_block_bytes
         ));
     }
-
     if create.encrypted && source.wrapped_key.is_none() {
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }

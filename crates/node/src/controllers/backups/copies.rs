@@ -28,12 +28,15 @@ fn unreadable(cause: impl Display) -> Error {
 }
 
 impl Backups {
-    pub(super) async fn snapshot_image(&self, id: SnapshotId) -> Result<VolumeImage> {
+    pub(super) async fn snapshot_image(
+        &self,
+        source: VolumeId,
+        id: SnapshotId,
+    ) -> Result<VolumeImage> {
         let reader = ViewReader { backups: self.clone(), snapshot: id, opening: Mutex::default() };
-        let (snapshot, _) = reader.source()?;
+
         let host = Arc::new(NodeHost(self.cluster.clone()));
-        let (size_bytes, data_bytes) =
-            (snapshot.size_bytes, self.data_bytes(snapshot.volume).await);
+        let (size_bytes, data_bytes) = (reader.size_bytes().await?, self.data_bytes(source).await);
         Ok(VolumeImage {
             blocks: Arc::new(reader),
             size_bytes,
@@ -102,7 +105,7 @@ impl ViewReader {
         let (cluster, _opening) = (&self.backups.cluster, self.opening.lock().await);
         let find = || {
             let catalogue = cluster.catalogue();
-            let view = catalogue.snapshot_view_of(self.snapshot).filter(|it| it.jobs.is_copied)?;
+            let view = catalogue.copied_view(self.snapshot)?;
             Some((view.id, catalogue.engine_node(view)))
         };
         if find().is_none() {
@@ -131,7 +134,9 @@ impl ViewReader {
 
 impl Blocks for ViewReader {
     fn size_bytes(&self) -> BoxFuture<'_, Result<u64>> {
-        Box::pin(ready(self.source().map(|(snapshot, _)| snapshot.size_bytes)))
+        let of_view =
+            self.backups.cluster.catalogue().copied_view(self.snapshot).map(|it| it.size_bytes);
+        Box::pin(ready(of_view.map_or_else(|| Ok(self.source()?.0.size_bytes), Ok)))
     }
 
     fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Vec<u8>>> {

@@ -81,3 +81,27 @@ fn a_snapshot_and_its_view_stay_until_the_last_copy_has_ended() {
         );
     }
 }
+
+#[test]
+fn a_copy_keeps_and_releases_its_view_after_the_source_has_lost_the_snapshot() {
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    let volume = add_striped(&mut catalogue, 1);
+    catalogue
+        .apply(&Command::Backup(BackupChange::OpenForCopies(Box::new(new_clone(1, "demo@a", 1)))))
+        .unwrap();
+    apply(&mut catalogue, SnapshotChange::RequestCheck(VOLUME));
+    apply(
+        &mut catalogue,
+        SnapshotChange::Checked {
+            volume: VOLUME,
+            epoch: Epoch::ZERO,
+            found: Vec::new(),
+            lost: vec![id(1)],
+            complete: true,
+        },
+    );
+    assert!(listed(&catalogue).is_empty() && catalogue.copied_view(id(1)).is_some());
+    catalogue.apply(&Command::DeleteVolume { volume }).unwrap();
+    assert_eq!(catalogue.find_volume("demo@a"), None);
+}

@@ -44,7 +44,8 @@ impl Task<'_> {
     ) -> Result<Hydrator> {
         let blocks = Arc::new(self.engine.clone());
         if let Some(snapshot) = self.inflow.snapshot() {
-            let image = self.engine.backups.snapshot_image(snapshot).await?;
+            let image =
+                self.engine.backups.snapshot_image(self.inflow.repository, snapshot).await?;
             return Ok(Hydrator::of_volume(image, blocks, cursor, done_bytes));
         }
         let unreadable =
