@@ -104,7 +104,7 @@ impl Scenario {
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
             Self::Backups => scenario::backup::run_seed(seed, trim, trace),
             Self::Nvme => scenario::nvme::run_seed(seed, trim, trace),
-            Self::Stripes => scenario::stripes::run_seed(seed, trim),
+            Self::Stripes => scenario::stripes::run_seed(seed, trim, &trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)

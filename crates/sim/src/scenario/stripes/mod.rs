@@ -12,6 +12,7 @@ use crate::{
     invariants::{Violation, liveness},
     plan::{Plan, Trim},
     rng::SimRng,
+    trace::Trace,
 };
 use audit::{Cut, Observed, Write};
 use engine::SimStripe;
@@ -63,7 +64,7 @@ struct World {
 }
 
 /// Runs one seed with its plan trimmed by `trim`.
-pub fn run_seed(seed: u64, trim: &Trim) -> (Counts, Result<(), Violation>) {
+pub fn run_seed(seed: u64, trim: &Trim, trace: &Trace) -> (Counts, Result<(), Violation>) {
     let (world, mut tasks) = World::new(seed);
     let (world, tap) = (Rc::new(world), CommitTap::default());
     world.stripes.iter().for_each(|it| it.engine.borrow_mut().start_tap(&tap, true));
@@ -75,7 +76,15 @@ pub fn run_seed(seed: u64, trim: &Trim) -> (Counts, Result<(), Violation>) {
         let stripe = world.pick(&world.stripes);
         match world.within(0..8) {
             0 => stripe.acknowledge(),
-            1 => stripe.turn(),
+            1 => {
+                stripe.turn();
+                let (index, commit) =
+                    (stripe.id.stripe().index, stripe.engine.borrow().commit_lsn());
+                trace.at(world.step.get());
+                trace.note(&[160, index.into(), commit.get()], || {
+                    format!("stripe {index} has committed {commit}")
+                });
+            }
             2 if world.within(0..1500) == 0 && stripe.acks.borrow().is_empty() => {
                 stripe.turn();
                 boot_ms += PAUSE_MS_MAX;
