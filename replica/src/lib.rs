@@ -7,6 +7,7 @@
 
 mod catchup;
 mod disk_store;
+mod drive;
 pub mod inspect;
 pub mod inventory;
 mod lease;
@@ -21,6 +22,7 @@ pub use disk_store::{
     ReadSegments, RecoveryReport, ReplicaLayers, SlotDigest, SpareSpace, Tag, VolumeReport,
     WantedLog,
 };
+pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{

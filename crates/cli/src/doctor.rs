@@ -89,7 +89,7 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::new()?;
     let mut findings = kernel::check();
     let (locations, unreadable) = disks::locations(&config);
-    let count = disks::count(&locations);
+    let count = disks::count(&locations, &config);
     let shards = holdfast_node::shard_count(&config, count);
     findings.extend(backend::check(config.store.backend, count, shards));
     findings.extend(unreadable);

@@ -241,6 +241,7 @@ fn store(args: StoreArgs, overwrite: Vec<Fingerprint>, fault: FaultArg) -> Store
     StoreConfig {
         shards: args.shards,
         disk_parts: args.disk_parts,
+        disk_shards: args.disk_shards,
         backend: args.backend.into(),
         log,
         log_disk: args.log_disk(),

@@ -16,12 +16,14 @@ use std::{
 
 pub(crate) fn run(which: &OfflineDisk, deep: bool, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
-    let found = inspect(&mut *stopped.disk, deep).map_err(|error| error.to_string())?;
+    let parts: Result<Vec<_>, _> =
+        stopped.parts.iter_mut().map(|part| inspect(&mut **part, deep)).collect();
+    let parts = parts.map_err(|error| error.to_string())?;
     print(|out| match output {
-        Output::Table => table(out, &found),
-        Output::Json => writeln!(out, "{:#}", as_json(&found)),
+        Output::Table => parts.iter().try_for_each(|part| table(out, part)),
+        Output::Json => writeln!(out, "{:#}", as_json(&parts)),
     })?;
-    Ok(if found.is_sound() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if parts.iter().all(Inspection::is_sound) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn table(out: &mut dyn Write, found: &Inspection) -> io::Result<()> {
@@ -37,11 +39,14 @@ fn table(out: &mut dyn Write, found: &Inspection) -> io::Result<()> {
     Ok(())
 }
 
-fn as_json(found: &Inspection) -> Value {
-    let store = &found.store;
-    let volumes: Vec<Value> = store
-        .volumes
+/// Describes the parts of a divided drive as one disk.
+fn as_json(parts: &[Inspection]) -> Value {
+    let (store, sum) =
+        (&parts[0].store, |of: fn(&Inspection) -> u64| parts.iter().map(of).sum::<u64>());
+    let worst = parts.iter().find(|it| it.suspect).unwrap_or(&parts[0]);
+    let volumes: Vec<Value> = parts
         .iter()
+        .flat_map(|it| &it.store.volumes)
         .map(|volume| {
             json!({
                 "volume": volume.volume,
@@ -62,20 +67,20 @@ fn as_json(found: &Inspection) -> Value {
     json!({
         "disk": store.disk,
         "checkpoint": store.generation,
-        "slots": store.slots,
-        "free_slots": store.free_slots,
-        "data_slots": store.data_slots,
-        "redirected_blocks": store.pool_blocks,
-        "metadata_slots": store.meta_slots,
-        "frozen_maps": store.frozen_maps,
-        "blocks_checked": store.blocks_checked,
+        "slots": sum(|it| it.store.slots),
+        "free_slots": sum(|it| it.store.free_slots),
+        "data_slots": sum(|it| it.store.data_slots),
+        "redirected_blocks": sum(|it| it.store.pool_blocks),
+        "metadata_slots": sum(|it| it.store.meta_slots),
+        "frozen_maps": sum(|it| it.store.frozen_maps),
+        "blocks_checked": sum(|it| it.store.blocks_checked),
         "volumes": volumes,
-        "faults": store.faults.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "faults": parts.iter().flat_map(|it| &it.store.faults).map(ToString::to_string).collect::<Vec<_>>(),
         "log": {
-            "frames": found.log_frames,
-            "entries": found.log_entries,
-            "end": found.log_end,
-            "suspect": found.suspect,
+            "frames": sum(|it| it.log_frames),
+            "entries": sum(|it| it.log_entries),
+            "end": worst.log_end,
+            "suspect": worst.suspect,
         },
     })
 }

@@ -1,13 +1,15 @@
 //! The directory and the disk of a stopped node.
 
 use crate::{args::OfflineDisk, failure::Failure, layout::Layout};
-use holdfast_io::{BackendChoice, Disk};
+use holdfast_io::Disk;
 use holdfast_node::DataDir;
+use holdfast_replica::Drive;
 use std::path::Path;
 
 /// A stopped node's disk, which stays locked until this value is dropped.
 pub(crate) struct StoppedDisk {
-    pub(crate) disk: Box<dyn Disk>,
+    /// An undivided disk has one part.
+    pub(crate) parts: Vec<Box<dyn Disk>>,
     _dir: DataDir,
 }
 
@@ -31,7 +33,8 @@ pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, Failure> {
         );
     }
     let log_disk = which.wal_disk.as_deref();
-    let disk = holdfast_io::open_disk_with_log(&path, log_disk, BackendChoice::Threads, &[])
+    let parts = Drive::at(&path, None)
+        .and_then(|drive| drive.open_each(log_disk).collect())
         .map_err(|error| format!("cannot read the disk {}: {error}", path.display()))?;
-    Ok(StoppedDisk { disk, _dir: dir })
+    Ok(StoppedDisk { parts, _dir: dir })
 }

@@ -16,11 +16,13 @@ use std::{
 
 pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
-    let log = read_log(&mut *stopped.disk).map_err(|error| error.to_string())?;
-    print(|out| match output {
-        Output::Table => print_table(out, &log),
-        Output::Json => print_json(out, &log),
-    })?;
+    for part in &mut stopped.parts {
+        let log = read_log(&mut **part).map_err(|error| error.to_string())?;
+        print(|out| match output {
+            Output::Table => print_table(out, &log),
+            Output::Json => print_json(out, &log),
+        })?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

@@ -23,6 +23,7 @@ mod active;
 mod backing;
 mod choose;
 mod directory;
+mod extents;
 mod filesystem;
 mod holes;
 mod parts;
@@ -37,7 +38,9 @@ mod wake;
 
 pub use backing::{BackingFault, BackingFile, FileIdentity, read_start};
 pub use choose::{BackendChoice, UnknownBackend, open_disk, open_disk_with_log};
-pub use root::LOG_DISK_PREFIX;
+pub use extents::{DevicePart, EXTENT_BYTES, ExtentPool};
+pub use queue::is_solid_state;
+pub use root::{DeviceClaim, LOG_DISK_PREFIX};
 pub use wake::DiskWake;
 
 use crate::buf::{Buf, BufMut};
@@ -240,7 +243,12 @@ pub trait Disk {
     /// space and cannot grow.
     fn is_device(&self) -> bool;
 
-    /// Returns the bytes that can still be allocated, excluding a reserve. It is 0 for a device.
+    /// Whether this is a [`DevicePart`], whose space must be allocated like that of a file.
+    fn is_thin(&self) -> bool {
+        false
+    }
+
+    /// Returns the bytes that can still be allocated, excluding a reserve. It is 0 for a whole device.
     fn available(&mut self) -> io::Result<u64>;
 
     /// Returns the free space if overwrites consume space (copy-on-write), in which case even a

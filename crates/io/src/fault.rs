@@ -429,6 +429,10 @@ impl Disk for FaultDisk {
         self.inner.is_device()
     }
 
+    fn is_thin(&self) -> bool {
+        self.inner.is_thin()
+    }
+
     fn available(&mut self) -> io::Result<u64> {
         self.inner.available()
     }

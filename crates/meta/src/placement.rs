@@ -22,24 +22,12 @@ pub struct PlacementRequest<'a> {
     pub rules: &'a PlacementRules,
 }
 
-/// Returns the members of a new volume, with fresh replica ids and not yet ready. It considers only
+/// Returns the members of each stripe of a new volume, with fresh replica ids and not yet ready. It considers only
 /// `usable` disks, such as those of reachable nodes, and places one member on `near` if possible.
+/// The size in `request` is that of one stripe.
 ///
 /// # Errors
-/// Too few nodes or zones have a suitable disk.
-pub fn choose(
-    catalogue: &Catalogue,
-    request: PlacementRequest<'_>,
-    near: Option<NodeId>,
-    usable: &dyn Fn(&Disk) -> bool,
-) -> Result<Vec<ReplicaMember>, Rejected> {
-    Ok(choose_stripes(catalogue, request, 1, near, usable)?.concat())
-}
-
-/// Like [`choose`], for each of `count` stripes. The size in `request` is that of one stripe.
-///
-/// # Errors
-/// As for [`choose`].
+/// As for [`choose_stripes`].
 pub fn choose_stripes(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
@@ -78,14 +66,22 @@ impl Siblings {
         self.replicas.iter().filter(|(_, it)| *it == disk.id).count()
     }
 
+    fn on_drive(&self, disk: &Disk) -> usize {
+        self.replicas.iter().filter(|(_, it)| it.drive() == disk.id.drive()).count()
+    }
+
     /// Ranks a disk for a stripe, the best lowest. Stripes keep to the same nodes, because each further
     /// node is another way to lose the volume. Within those they take different disks, and so threads.
-    pub(crate) fn distance(&self, disk: &Disk) -> (bool, usize) {
-        (self.replicas.iter().all(|(node, _)| *node != disk.node), self.on_disk(disk))
+    pub(crate) fn distance(&self, disk: &Disk) -> (bool, usize, usize) {
+        (
+            self.replicas.iter().all(|(node, _)| *node != disk.node),
+            self.on_disk(disk),
+            self.on_drive(disk),
+        )
     }
 }
 
-/// The disks on which [`choose`] would place a volume, best first. The result is deterministic.
+/// The disks on which [`choose_stripes`] would place a volume, best first. The result is deterministic.
 ///
 /// # Errors
 /// Too few nodes or zones have a suitable disk.
@@ -222,7 +218,7 @@ pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
     let request =
         PlacementRequest { replicas: volume.replicas, size_bytes: volume.size_bytes, rules };
     let refused = check(catalogue, request, &open).err()?;
-    let full = catalogue.disks().filter(|disk| catalogue.fullness(disk.id) != Fullness::Normal);
+    let full = catalogue.drives().filter(|disk| catalogue.fullness(disk.id) != Fullness::Normal);
     let full = full.filter(|disk| !open(disk)).count();
     Some(match full {
         0 => refused.to_string(),
@@ -291,15 +287,25 @@ impl PlacementContext<'_> {
         let fits = |disk: &&Disk| usable(disk) && self.allows(disk);
         let best = self.catalogue.disks().filter(fits).min_by_key(|disk| {
             // The space that is left when every volume on the disk fills up; it may be negative.
-            let provisioned = self.catalogue.disk_totals(disk.id).size_bytes.cast_signed();
+            let provisioned = disk
+                .id
+                .parts()
+                .map(|it| self.catalogue.disk_totals(it).size_bytes.cast_signed())
+                .sum::<i128>();
             let promised = i128::from(disk.capacity_bytes)
                 - provisioned
-                - i128::from(siblings.unlisted_bytes) * siblings.on_disk(disk) as i128;
-            let free = free_space(disk.id)
+                - i128::from(siblings.unlisted_bytes) * siblings.on_drive(disk) as i128;
+            let free = disk
+                .id
+                .parts()
+                .filter_map(&free_space)
+                .max()
                 .map_or(promised, |free_space| promised.min(i128::from(free_space)));
             // Volumes are thin, so a disk that is too small is ranked lower but not excluded. Ties
             // are broken by node and path, so that the choice does not depend on random disk ids.
-            let location = (disk.node, disk.path.as_str());
+            // Within a drive, the part with the fewest replicas has the least busy shard.
+            let location =
+                (disk.node, disk.path.as_str(), self.catalogue.disk_totals(disk.id).volumes);
             (
                 self.replicas_in_zone(disk.node),
                 needed_bytes(disk.id),

@@ -132,6 +132,8 @@ pub struct StoreConfig {
     pub shards: Option<u16>,
     /// The number of disks into which each new directory of [`Config::disks`] is divided.
     pub disk_parts: u16,
+    /// The number of shards for each new disk. `None` follows the CPUs and the kind of drive.
+    pub disk_shards: Option<u8>,
     /// The disk I/O backend.
     pub backend: BackendChoice,
     /// The layout of the write-ahead logs. `None` derives it from each disk's size. An existing log

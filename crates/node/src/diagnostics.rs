@@ -123,7 +123,6 @@ impl Diagnostics {
     }
 
     fn failure(&self, disk: &DiskStatus) -> Option<String> {
-        let known = || self.disks.fault(disk.disk).or_else(|| self.disks.unregistered(disk.disk));
-        disk.failure.clone().or_else(known)
+        disk.failure.clone().or_else(|| self.disks.failure(disk.disk))
     }
 }

@@ -85,7 +85,7 @@ impl Metrics {
         detail: Detail,
     ) -> Result<String, ShardGone> {
         let (shard, catalogue) = (
-            context.cluster.shard.status().await?.with_whole_volumes(),
+            context.cluster.shard.status().await?.with_whole_volumes().with_whole_drives(),
             context.cluster.catalogue(),
         );
         let idle = self.track_idle(&shard, &catalogue);
@@ -93,7 +93,7 @@ impl Metrics {
             me: context.cluster.me.id,
             shard,
             idle: if detail == Detail::Full { BTreeSet::new() } else { idle },
-            spaces: space::of_disks(&context.cluster.shard, Some(Vec::new())).await?,
+            spaces: space::of_drives(&context.cluster.shard).await?,
             disks: context.disks.clone(),
             fill_limits: context.rules.fill_limits,
             meta: context.cluster.meta.status(),

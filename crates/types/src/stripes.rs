@@ -4,7 +4,7 @@
 //! Volumes are thin, so the other units take no space, and no address is ever translated.
 
 use crate::{
-    DISCARD_SLOTS_MAX, HistoryId, Lsn, RECORD_BYTES_MAX, ReplicaId, SLOT_BYTES, SnapshotId,
+    DISCARD_SLOTS_MAX, DiskId, HistoryId, Lsn, RECORD_BYTES_MAX, ReplicaId, SLOT_BYTES, SnapshotId,
     VolumeId,
 };
 use std::ops::Range;
@@ -130,6 +130,48 @@ macro_rules! striped {
     )+};
 }
 striped!(VolumeId, SnapshotId);
+
+/// The parts of a drive are numbered like the stripes of a volume (ADR 0099). An undivided disk is part 0 of 1.
+impl DiskId {
+    /// The id of a new drive with `count` parts.
+    ///
+    /// # Panics
+    /// Unless the count is from 1 to [`STRIPES_MAX`].
+    #[must_use]
+    pub fn divided_into(self, count: u8) -> Self {
+        Self::from_bytes(Stripe { index: 0, count }.mark(self.to_bytes()))
+    }
+
+    /// The id of the first part, which also names the drive. Users see no other.
+    #[must_use]
+    pub fn drive(self) -> Self {
+        self.divided_into(Stripe::of_id(self.to_bytes()).count)
+    }
+
+    /// Whether this is the id of the [drive](Self::drive).
+    #[must_use]
+    pub fn is_drive(self) -> bool {
+        self.part_index() == 0
+    }
+
+    /// Whether the drive has several parts.
+    #[must_use]
+    pub fn is_divided(self) -> bool {
+        self.parts().len() > 1
+    }
+
+    /// The number of this part, from 0.
+    #[must_use]
+    pub fn part_index(self) -> usize {
+        Stripe::of_id(self.to_bytes()).index.into()
+    }
+
+    /// The ids of all parts of the drive, in order.
+    pub fn parts(self) -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator + Clone {
+        let count = Stripe::of_id(self.to_bytes()).count;
+        (0..count).map(move |index| Self::from_bytes(Stripe { index, count }.mark(self.to_bytes())))
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,26 @@
-//! Adds the statuses of a volume's stripes up, for metrics and diagnostics.
+//! Adds up the statuses of a volume's stripes and of a drive's parts, which users see as one.
 
-use super::{ShardStatus, StateName, VolumeStatus};
+use super::{DiskStatus, ShardStatus, StateName, VolumeStatus};
 use holdfast_types::Lsn;
 
 impl ShardStatus {
+    /// Returns this status with one disk for each drive.
+    #[must_use]
+    pub fn with_whole_drives(mut self) -> Self {
+        for mut part in std::mem::take(&mut self.disks) {
+            part.disk = part.disk.drive();
+            match self.disks.iter_mut().find(|it| it.disk == part.disk) {
+                Some(drive) => drive.absorb(part),
+                None => self.disks.push(part),
+            }
+        }
+        self.volumes
+            .iter_mut()
+            .flat_map(|it| &mut it.members)
+            .for_each(|it| it.disk = it.disk.drive());
+        self
+    }
+
     /// Returns this status with one engine and at most one catch-up for each volume.
     #[must_use]
     pub fn with_whole_volumes(mut self) -> Self {
@@ -51,6 +68,7 @@ impl VolumeStatus {
         sum.writes += more.writes;
         sum.write_bytes += more.write_bytes;
         sum.discards += more.discards;
+        sum.flushes += more.flushes;
         sum.errors += more.errors;
         sum.failed_reads += more.failed_reads;
         sum.forged_blocks += more.forged_blocks;
@@ -62,5 +80,34 @@ impl VolumeStatus {
             sum.counts.iter_mut().zip(more.counts).for_each(|(sum, more)| *sum += more);
             sum.sum_us += more.sum_us;
         }
+    }
+}
+
+impl DiskStatus {
+    fn absorb(&mut self, part: Self) {
+        self.failure = self.failure.take().or(part.failure);
+        self.replicas.extend(part.replicas);
+        self.in_flight += part.in_flight;
+        self.space.used_bytes += part.space.used_bytes;
+        // Writers wait for the fullest log, so that one stands for the drive.
+        if part.log.free_bytes.saturating_mul(self.log.size_bytes >> 20)
+            < self.log.free_bytes.saturating_mul(part.log.size_bytes >> 20)
+        {
+            self.log = part.log;
+        }
+        self.background_rate = self
+            .background_rate
+            .into_iter()
+            .chain(part.background_rate)
+            .reduce(u64::saturating_add);
+        self.work.operations += part.work.operations;
+        self.work.errors += part.work.errors;
+        self.work.took += part.work.took;
+        let (sum, more) = (&mut self.map_cache, part.map_cache);
+        sum.limit_bytes += more.limit_bytes;
+        sum.used_bytes += more.used_bytes;
+        sum.map_bytes += more.map_bytes;
+        sum.hits += more.hits;
+        sum.misses += more.misses;
     }
 }

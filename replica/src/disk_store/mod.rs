@@ -155,6 +155,20 @@ impl DiskStore {
         self.storage.store.backing(disk)
     }
 
+    pub(crate) fn join_drive(&mut self, shares: std::sync::Arc<crate::store::DriveShares>) {
+        self.storage.store.join_drive(shares);
+    }
+
+    /// Takes all parts of a drive out of service once one of them has failed.
+    fn share_failure(&mut self) {
+        let Some(shared) = self.storage.store.shares().map(|it| &it.failure) else { return };
+        match (self.failure(), shared.get()) {
+            (Some(own), None) => drop(shared.set(own.clone())),
+            (None, Some(other)) => self.fail(other.clone()),
+            _ => {}
+        }
+    }
+
     /// Takes the disk out of service for a fault that no operation reported.
     pub fn mark_failed(&mut self, message: String) {
         let (file, kind) = (String::new(), holdfast_io::DiskErrorKind::Io);

@@ -145,6 +145,7 @@ impl DiskStore {
             self.storage.space.short_wal_quota_grew();
         }
         self.storage.tick(now_ms);
+        self.share_failure();
     }
 
     fn own_completion(&mut self, Completion { token, result, .. }: Completion) {

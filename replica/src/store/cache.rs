@@ -47,6 +47,8 @@ pub(super) struct LeafCache {
     unused: Vec<u32>,
     hand: usize,
     limit: usize,
+    /// The pages beyond the limit that the other parts of the drive leave unused.
+    borrowed: usize,
     /// The number of the current interval between checkpoints, starting at 1.
     interval: u64,
     annexes: usize,
@@ -161,7 +163,7 @@ impl LeafCache {
     /// is set, the leaf cannot be evicted before its first access.
     pub(super) fn insert(&mut self, key: LeafKey, from: Option<(&[u8], u64)>, fresh: bool) {
         assert!(!self.contains(key), "leaf {key:?} is already in memory");
-        while self.pages() >= self.limit && self.evict() {}
+        while self.pages() >= self.limit + self.borrowed && self.evict() {}
         let at = self.unused.pop().unwrap_or(self.frames.len() as u32);
         let (bytes, allocated) = from.unwrap_or((&[0; PAGE_BYTES], 0));
         let spare = self.frames.get_mut(at as usize).map(|frame| std::mem::take(&mut frame.page));
@@ -212,7 +214,12 @@ impl LeafCache {
     /// evictable too.
     pub(super) fn all_clean(&mut self) {
         (self.interval, self.dirty_annexes) = (self.interval + 1, 0);
-        while self.pages() > self.limit && self.evict() {}
+        while self.pages() > self.limit + self.borrowed && self.evict() {}
+    }
+
+    pub(super) fn set_borrowed(&mut self, pages: usize) {
+        let shrinks = pages < std::mem::replace(&mut self.borrowed, pages);
+        while shrinks && self.pages() > self.limit + pages && self.evict() {}
     }
 
     /// Evicts one leaf if possible. Two sweeps of the clock find a victim if there is one.

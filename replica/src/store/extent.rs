@@ -16,6 +16,7 @@ use super::{
     image::SUPERBLOCK_FILE,
     page::PAGE_BYTES,
     superblock::{SUPERBLOCK_BYTES, claimed_id},
+    superblock::{Superblock, choose},
 };
 use holdfast_io::{BackingFile, Disk, read_start};
 use holdfast_types::{DiskId, SLOT_BYTES};
@@ -27,12 +28,27 @@ use std::{io, path::Path};
 /// # Errors
 /// The superblocks exist but cannot be read.
 pub fn disk_ids_at(path: &Path) -> io::Result<Vec<DiskId>> {
-    let file = if path.is_dir() { &path.join(SUPERBLOCK_FILE) } else { path };
-    match read_start(file, SUPERBLOCK_BYTES as usize) {
+    match read_superblocks(path) {
         Ok(copies) => Ok(copies.chunks_exact(PAGE_BYTES).filter_map(claimed_id).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) => Err(error),
     }
+}
+
+fn read_superblocks(path: &Path) -> io::Result<holdfast_io::BufMut> {
+    let file = if path.is_dir() { &path.join(SUPERBLOCK_FILE) } else { path };
+    read_start(file, SUPERBLOCK_BYTES as usize)
+}
+
+/// Returns the id and the limit on slots of the disk at `path`, if it has an intact superblock. This call blocks.
+pub(crate) fn stored_capacity(path: &Path) -> Option<(DiskId, u64)> {
+    let copies = read_superblocks(path).ok()?;
+    let found = choose(
+        Superblock::decode(&copies[..PAGE_BYTES]),
+        Superblock::decode(&copies[PAGE_BYTES..]),
+    )
+    .ok()?;
+    Some((found.disk, found.slot_capacity))
 }
 
 impl SlotStore {
@@ -52,7 +68,7 @@ impl SlotStore {
     /// Returns whether there are new slots, which need a checkpoint. A directory is not affected.
     pub(crate) fn enlarge(&mut self, device_bytes: u64, capacity_bytes: Option<u64>) -> bool {
         let slots = device_slots(device_bytes, self.superblock.data_base, capacity_bytes);
-        let grows = self.superblock.device && slots > self.slots_to_record();
+        let grows = self.superblock.has_fixed_size() && slots > self.slots_to_record();
         if grows {
             self.enlarged_slots = slots;
         }

@@ -17,14 +17,16 @@
 
 use super::{
     StoreError, StoreOptions, blank_check,
+    growth::EXTENT_SLOTS,
     growth::first_slots,
     image::{DATA_FILE, SUPERBLOCK_FILE, read_copies},
     log_location::{LogLocation, WAL_FILES},
     page::PAGE_BYTES,
     superblock::{FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot},
 };
+use crate::FormatOptions;
 use holdfast_io::{
-    Buf, BufPool, Disk, DiskErrorKind, FileId, Op, OpenMode,
+    Buf, BufPool, Disk, DiskErrorKind, EXTENT_BYTES, FileId, Op, OpenMode,
     signature::{HeadAndTail, TAIL_BYTES, WipeConsent},
 };
 use holdfast_types::{DiskId, SLOT_BYTES};
@@ -54,11 +56,12 @@ pub(super) fn format(
     let config = config.validate().map_err(|error| StoreError::Options(error.to_string()))?;
     let pool = BufPool::new(0);
     let superblock_file = open_superblock(disk, &pool)?;
-    let held = match disk.is_device() {
+    let is_whole_device = disk.is_device() && !disk.is_thin();
+    let held = match is_whole_device {
         true => blank_check::inspect_device(disk, superblock_file, consent)?,
         false => None,
     };
-    let plan = plan(disk, superblock_file, config, options.capacity_bytes)?;
+    let plan = plan(disk, superblock_file, config, options)?;
 
     // Step 1: clear the superblock area.
     if disk.is_device() {
@@ -73,10 +76,14 @@ pub(super) fn format(
     let start = Wal::create(disk, ring)?;
     // Step 3: allocate the data file. The plan is recomputed, because a ring left by an interrupted
     // format may have had holes, which the first plan counted as allocated.
-    let plan = self::plan(disk, superblock_file, config, options.capacity_bytes)?;
+    let plan = self::plan(disk, superblock_file, config, options)?;
     let data = create(disk, DATA_FILE)?;
-    if !disk.is_device() {
-        disk.run(Op::Allocate { file: data, offset: 0, len: plan.slots * SLOT_BYTES as u64 })?;
+    if !is_whole_device {
+        disk.run(Op::Allocate {
+            file: data,
+            offset: 0,
+            len: plan.data_base + plan.slots * SLOT_BYTES as u64,
+        })?;
         disk.run(Op::Sync { file: data })?;
     }
     // Steps 4 and 5: write both superblock copies.
@@ -151,10 +158,13 @@ fn plan(
     disk: &mut dyn Disk,
     superblock: FileId,
     config: RingConfig,
-    capacity_bytes: Option<u64>,
+    &StoreOptions { id, capacity_bytes, .. }: &StoreOptions,
 ) -> Result<FormatPlan, StoreError> {
+    if disk.is_thin() {
+        return Ok(thin_plan(config));
+    }
     let slot = SLOT_BYTES as u64;
-    let log_bytes = config.ring_bytes() + config.index_bytes() * u64::from(config.segments);
+    let log_bytes = log_bytes(config);
     let asked = capacity_bytes.map_or(u64::MAX, |bytes| bytes / slot);
     if disk.is_device() {
         let wal_base = AREA_ALIGN;
@@ -176,7 +186,7 @@ fn plan(
         }
     }
     let room = available.saturating_sub(SUPERBLOCK_BYTES + log_bytes) / slot;
-    let slots = first_slots().min(asked).min(room);
+    let slots = if id.is_divided() { EXTENT_SLOTS } else { first_slots() }.min(asked).min(room);
     if slots < SLOTS_MIN {
         let needed = SUPERBLOCK_BYTES + log_bytes + SLOTS_MIN * slot;
         return Err(StoreError::TooSmall {
@@ -185,6 +195,39 @@ fn plan(
         });
     }
     Ok(FormatPlan { wal_base: 0, data_base: 0, slots, slot_capacity: asked })
+}
+
+fn log_bytes(config: RingConfig) -> u64 {
+    config.ring_bytes() + config.index_bytes() * u64::from(config.segments)
+}
+
+fn thin_plan(config: RingConfig) -> FormatPlan {
+    let data_base = (AREA_ALIGN + log_bytes(config)).next_multiple_of(EXTENT_BYTES);
+    FormatPlan { wal_base: AREA_ALIGN, data_base, slots: EXTENT_SLOTS, slot_capacity: u64::MAX }
+}
+
+/// Checks that a whole disk may be formatted as the divided drive `id`, and erases a device.
+pub(crate) fn prepare_for_parts(
+    disk: &mut dyn Disk,
+    id: DiskId,
+    options: &FormatOptions,
+    consent: &WipeConsent,
+) -> Result<(), StoreError> {
+    let file = open_superblock(disk, &BufPool::new(0))?;
+    if !disk.is_device() {
+        return Ok(());
+    }
+    let held = blank_check::inspect_device(disk, file, consent)?;
+    let part =
+        thin_plan(RingConfig { segment_bytes: options.segment_bytes, segments: options.segments });
+    let of_parts = (part.data_base + EXTENT_BYTES) * id.parts().len() as u64;
+    // The extent tables take a thousandth of the device, and at least one extent.
+    let needed = of_parts + of_parts / 999 + EXTENT_BYTES + TAIL_BYTES;
+    let available = disk.len(file).map_err(StoreError::io("cannot size the device"))?;
+    if available < needed {
+        return Err(StoreError::TooSmall { available, needed });
+    }
+    blank_check::clear(disk, file, held)
 }
 
 /// Returns how many slots fit on a device whose data area starts at `data_base`.

@@ -17,12 +17,17 @@ const GROWTH_SLOTS_LAST: u64 = 64;
 /// the file's direct I/O, so reallocating short runs one at a time would pay that wait for each.
 const GROWTH_RUNS_MAX: usize = 32;
 
+/// The slots of a device's extent, which is also the smallest full step of any drive's part.
+pub(super) const EXTENT_SLOTS: u64 = holdfast_io::EXTENT_BYTES / holdfast_types::SLOT_BYTES as u64;
+
 /// How the data area grows.
 pub(super) struct Growth {
     /// Maximum number of slots.
     capacity: u64,
     /// Minimum growth step in slots.
     step_min: u64,
+    /// Maximum growth step in slots, unless the minimum is higher.
+    step_max: u64,
     /// The ranges of the running step. Those that have completed are `None`.
     running: Vec<Option<GrowthStep>>,
     /// A range of the running step did not fit.
@@ -46,14 +51,17 @@ enum GrowthStep {
     End(u64),
     /// Reallocates a punched run.
     Punched(PhysRun),
+    /// Allocates nothing, because the parts of the drive have reached its capacity.
+    Refused,
 }
 
 impl Growth {
     pub(super) fn new(superblock: &Superblock, slots: u64) -> Self {
-        let capacity = if superblock.device { slots } else { superblock.slot_capacity };
+        let capacity = if superblock.has_fixed_size() { slots } else { superblock.slot_capacity };
         let step_min = *GROWTH_SLOTS.start();
         Self {
             capacity,
+            step_max: *GROWTH_SLOTS.end(),
             step_min,
             running: Vec::new(),
             is_partial: false,
@@ -90,7 +98,13 @@ impl Growth {
     }
 
     fn step(&self, slots: u64) -> u64 {
-        (slots / GROWTH_DIVISOR).clamp(self.step_min, *GROWTH_SLOTS.end())
+        (slots / GROWTH_DIVISOR).min(self.step_max).max(self.step_min)
+    }
+
+    /// Shrinks the steps of a drive's `parts` along with its free space. A part keeps only a few steps in reserve,
+    /// so it returns the rest before another part runs out.
+    pub(super) fn share(&mut self, free_slots: u64, parts: u64) {
+        self.step_max = (free_slots / GROWTH_DIVISOR).min(*GROWTH_SLOTS.end()) / parts;
     }
 }
 
@@ -103,6 +117,11 @@ impl SlotStore {
     /// Returns how many slots growth could add, at the end of the file or in punched runs.
     pub(crate) fn growth_slots(&self) -> u64 {
         self.growth.capacity.saturating_sub(self.slots.count()) + self.punched.count()
+    }
+
+    /// Like [`Self::growth_slots`], without what the other parts of the drive have taken.
+    pub(crate) fn available_growth_slots(&self) -> u64 {
+        self.growth_slots().min(self.shares().map_or(u64::MAX, |it| it.free_slots()))
     }
 
     /// Whether the data area can grow: it is below its capacity or has punched slots, and the last
@@ -153,8 +172,25 @@ impl SlotStore {
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;
         }
+        self.start_growth(if self.growth.tight { GROWTH_SLOTS_LAST } else { step }, queue);
+    }
+
+    #[cold]
+    fn start_growth(&mut self, step: u64, queue: &mut IoQueue) {
         self.growth.wanted = false;
-        let step = if self.growth.tight { GROWTH_SLOTS_LAST } else { step };
+        let step =
+            if self.superblock.is_thin() { step.next_multiple_of(EXTENT_SLOTS) } else { step };
+        if self
+            .shares()
+            .is_some_and(|it| !it.claim(self.disk_id().part_index(), self.slots(), step))
+        {
+            // The completion of this empty step wakes the writers that wait for space.
+            return self.allocate(
+                GrowthStep::Refused,
+                PhysRun { start: PhysSlot(0), count: 0 },
+                queue,
+            );
+        }
         let mut left = step as u32;
         while left > 0
             && self.growth.running.len() < GROWTH_RUNS_MAX
@@ -179,13 +215,16 @@ impl SlotStore {
     }
 
     pub(super) fn grown(&mut self, nth: usize, result: Result<OpResult, DiskError>) {
-        let step = self.growth.complete(nth, result.is_ok());
+        let is_refused = matches!(self.growth.running[nth], Some(GrowthStep::Refused));
+        let step = self.growth.complete(nth, result.is_ok() && !is_refused);
+
         match (result, step) {
             (Ok(_), GrowthStep::End(to)) => {
                 self.slots.grow(to);
                 tracing::debug!(slots = to, "data file grew");
             }
             (Ok(_), GrowthStep::Punched(run)) => self.slots.set_run(run, SlotState::Free),
+            (Ok(_), GrowthStep::Refused) => {}
             (Err(error), step) => {
                 if let GrowthStep::Punched(run) = step {
                     self.punched.add(run);
@@ -194,6 +233,10 @@ impl SlotStore {
                     self.fail(error);
                 }
             }
+        }
+        if self.shares.is_some() {
+            // The new slots become surplus if the steps shrink.
+            self.reclaim_state.rescan(&self.slots);
         }
     }
 }

@@ -159,7 +159,7 @@ impl CheckpointImage {
         };
         let (a, b) = read_copies(disk, pool, file)?;
         let superblock = choose(a, b)?;
-        if superblock.device != disk.is_device() {
+        if superblock.device != disk.is_device() || superblock.is_thin() != disk.is_thin() {
             return Err(StoreError::Damaged(
                 "it was formatted as a raw device and is opened as a directory, or the reverse"
                     .to_owned(),
@@ -418,13 +418,16 @@ impl CheckpointImage {
     /// Adds the slots by which the data file grew after the last checkpoint, because WAL records
     /// may refer to them.
     pub(super) fn adopt_growth(&mut self, disk: &mut dyn Disk) -> Result<(), StoreError> {
-        if self.superblock.device {
+        if self.superblock.has_fixed_size() {
             return Ok(());
         }
         let bytes =
             disk.len(self.files.data).map_err(StoreError::io("cannot size the data file"))?;
-        let (old, slots) =
-            (self.slots.count(), (bytes / SLOT_BYTES as u64).min(self.superblock.slot_capacity));
+        let (old, slots) = (
+            self.slots.count(),
+            (bytes.saturating_sub(self.superblock.data_base) / SLOT_BYTES as u64)
+                .min(self.superblock.slot_capacity),
+        );
         if slots <= old {
             return Ok(());
         }

@@ -40,6 +40,7 @@ mod reclaim;
 mod record;
 mod redirect;
 mod removal;
+mod shares;
 mod slots;
 mod snapshot;
 mod sorted;
@@ -54,7 +55,9 @@ mod tests;
 
 pub use error::StoreError;
 pub use extent::disk_ids_at;
+pub(crate) use extent::stored_capacity;
 pub(crate) use forest::{MapId, Unreadable};
+pub(crate) use format::prepare_for_parts;
 pub(crate) use frozen_load::NotReady;
 pub use fsck::{FsckOptions, FsckReport, Inconsistency, VolumeSummary, fsck};
 pub(crate) use leaf::{LeafFormat, LeafNo, MAP_SLOTS_MAX};
@@ -64,6 +67,7 @@ pub(crate) use preview::Measurement;
 pub(crate) use record::MapRecord;
 pub use record::PhysSlot;
 pub(crate) use redirect::{PhysBlock, REDIRECTS_MAX, Redirect, Redirects};
+pub(crate) use shares::DriveShares;
 pub(crate) use space::PhysRun;
 pub use volume::REPLICA_LABEL_BYTES_MAX;
 pub use volume::VOLUMES_MAX as REPLICAS_PER_DISK_MAX;
@@ -251,6 +255,8 @@ pub(crate) struct SlotStore {
     /// Pages that become free when the next checkpoint to start has completed.
     freed_pages: Vec<u64>,
     growth: Growth,
+    /// Set for a part of a divided drive.
+    shares: Option<std::sync::Arc<DriveShares>>,
     /// The slot count of an enlarged device; zero until it is enlarged.
     enlarged_slots: u64,
     /// Unused slots whose backing space was punched out. They are marked as held.
@@ -344,6 +350,7 @@ impl SlotStore {
             deferred: Vec::new(),
             freed_pages: Vec::new(),
             growth,
+            shares: None,
             enlarged_slots: 0,
             punched: PunchedSlots::default(),
             reclaim_state: ReclaimState::default(),
@@ -409,6 +416,7 @@ impl SlotStore {
     pub(crate) fn tick(&mut self, now_ms: u64) {
         let is_new_second = now_ms / 1000 != self.now_ms / 1000;
         self.now_ms = now_ms;
+        self.review_shares();
         if is_new_second {
             self.unload_unused();
             self.collector.rescan();

@@ -12,15 +12,15 @@
 //! None of this state is persisted. Opening a disk asks the file system where the holes are.
 
 use super::{
-    PhysRun, PhysSlot, SLOT_BYTES, SlotStore, StoreIoPurpose, slots::SlotAllocator,
-    slots::SlotState, token,
+    PhysRun, PhysSlot, SLOT_BYTES, SlotStore, StoreIoPurpose, growth::EXTENT_SLOTS,
+    slots::SlotAllocator, slots::SlotState, token,
 };
 use holdfast_io::{Disk, DiskError, IoQueue, Op, OpResult};
 use holdfast_types::mutant::{self, Mutant};
 
 /// Maximum number of slots per operation (16 MiB), because the file system locks the file for its
 /// duration.
-const RUN_SLOTS_MAX: u32 = 256;
+const RUN_SLOTS_MAX: u32 = EXTENT_SLOTS as u32;
 /// Minimum run length to return (256 KiB). Shorter runs would fragment the file for little gain,
 /// and small writes use single slots first.
 const RUN_SLOTS_MIN: u32 = 4;
@@ -99,7 +99,8 @@ impl SlotStore {
     /// Starts returning one run of surplus slots, unless one is already in flight.
     pub(crate) fn reclaim(&mut self, queue: &mut IoQueue, reserved_slots: u64) {
         let max = self.surplus(reserved_slots).min(u64::from(RUN_SLOTS_MAX)) as u32;
-        if self.reclaim_state.is_running() || self.failure.is_some() || max < RUN_SLOTS_MIN {
+        let min = if self.superblock.is_thin() { EXTENT_SLOTS as u32 } else { RUN_SLOTS_MIN };
+        if self.reclaim_state.is_running() || self.failure.is_some() || max < min {
             return;
         }
         let Some(run) = self.take_surplus(max) else { return };
@@ -120,8 +121,12 @@ impl SlotStore {
         }
         for _ in 0..PAGES_IN_TURN {
             let page = self.reclaim_state.below.checked_sub(1)?;
-            if let Some(run) = self.slots.highest_run(page, RUN_SLOTS_MIN, max) {
-                return Some(run);
+            let run = match self.superblock.is_thin() {
+                true => self.slots.highest_aligned_run(page, EXTENT_SLOTS),
+                false => self.slots.highest_run(page, RUN_SLOTS_MIN, max),
+            };
+            if run.is_some() {
+                return run;
             }
             self.reclaim_state.below = page;
         }

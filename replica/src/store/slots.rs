@@ -185,6 +185,15 @@ impl SlotAllocator {
         None
     }
 
+    /// Returns the highest run of `count` free slots that starts at a multiple of `count` within one slot-state page.
+    pub(super) fn highest_aligned_run(&self, page: u64, count: u64) -> Option<PhysRun> {
+        let numbers =
+            (page * SLOTS_PER_PAGE).div_ceil(count)..((page + 1) * SLOTS_PER_PAGE).div_ceil(count);
+        let mut runs =
+            numbers.map(|it| PhysRun { start: PhysSlot(it * count), count: count as u32 });
+        runs.rfind(|run| run.slots().all(|slot| self.get(slot) == Some(SlotState::Free)))
+    }
+
     /// Finds a run of `max` free slots nearby, or else the longest of a few candidate runs.
     ///
     /// Low slots are preferred. That fills gaps, keeps the file small, and reuses space that was

@@ -49,8 +49,10 @@ use holdfast_wal::{RecoveryStart, RingConfig, StreamId};
 /// Version 1 lacks the fetched LSN in the volume page. That field is correctly zero there, so such
 /// a disk is readable and becomes version 2 at its first checkpoint. Version 3 adds flags, and is
 /// written only for a disk that uses one of them. Version 4 is written once a disk has had a snapshot,
-/// and version 5 once it has had a redirected block.
-pub(super) const FORMAT_VERSION: u32 = 5;
+/// and version 5 once it has had a redirected block. Version 6 is written for the parts of
+/// a divided drive.
+pub(super) const FORMAT_VERSION: u32 = 6;
+const FORMAT_VERSION_REDIRECTS: u32 = 5;
 const FORMAT_VERSION_SNAPSHOTS: u32 = 4;
 const FORMAT_VERSION_FLAGS: u32 = 3;
 const FORMAT_VERSION_MIN: u32 = 1;
@@ -132,6 +134,16 @@ pub(super) enum SuperblockCopy {
 }
 
 impl Superblock {
+    /// Whether this is a part of a raw device, which takes and returns its space in whole extents.
+    pub(super) fn is_thin(&self) -> bool {
+        self.device && self.disk.is_divided()
+    }
+
+    /// Whether the data area has all its space from the start.
+    pub(super) fn has_fixed_size(&self) -> bool {
+        self.device && !self.is_thin()
+    }
+
     /// Byte offset of a slot in the data area's file.
     pub(super) fn slot_offset(&self, slot: PhysSlot) -> u64 {
         self.data_base + slot.0 * SLOT_BYTES as u64
@@ -162,9 +174,10 @@ impl Superblock {
         ];
         let flags = flags.into_iter().filter(|(set, _)| *set).fold(0, |all, (_, flag)| all | flag);
         let version = match flags {
+            _ if self.disk.is_divided() => FORMAT_VERSION,
             ..=FLAG_DEVICE => FORMAT_VERSION_PLAIN,
             FLAG_SNAPSHOTS..FLAG_REDIRECTS => FORMAT_VERSION_SNAPSHOTS,
-            FLAG_REDIRECTS.. => FORMAT_VERSION,
+            FLAG_REDIRECTS.. => FORMAT_VERSION_REDIRECTS,
             _ => FORMAT_VERSION_FLAGS,
         };
         put(p, 8, &version.to_le_bytes());

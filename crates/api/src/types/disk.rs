@@ -60,6 +60,9 @@ pub struct DiskStatus {
     /// Why the disk is full or nearly full, and the remedy, if snapshots are the cause.
     #[serde(default)]
     pub space_warning: Option<String>,
+    /// The number of shards that can serve the disk, if there are several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<u8>,
 }
 
 /// What recovery found.

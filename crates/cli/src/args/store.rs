@@ -18,12 +18,16 @@ pub(crate) const TIMING: &str = "Timing (the same on all nodes of a cluster)";
 #[command(next_help_heading = DISKS)]
 pub(crate) struct StoreArgs {
     /// Number of data plane threads, each of which serves some of the disks and volumes [default:
-    /// one for each disk, within the limits on CPUs and memory]
+    /// as many as the disks have, within the limits on CPUs and memory]
     #[arg(long, value_name = "N", value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_SHARDS")]
     pub(crate) shards: Option<u16>,
 
-    /// Divide each new directory of --disk into this many disks, so that several shards can use one
-    /// drive. Existing disks and raw devices stay whole.
+    /// Number of shards that serve each new disk. They share its free space, and the disk keeps the
+    /// number [default: for an SSD, its share of the CPUs, up to 8 and one per 8 GiB; otherwise 1]
+    #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX), env = "HOLDFAST_DISK_SHARDS")]
+    pub(crate) disk_shards: Option<u8>,
+    /// Divide each new directory of --disk into this many separate disks of equal capacity. Prefer
+    /// --disk-shards. Existing disks and raw devices stay whole.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_DISK_PARTS")]
     pub(crate) disk_parts: u16,
 

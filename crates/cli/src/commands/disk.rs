@@ -237,11 +237,12 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
         "USE",
         "SNAPSHOTS",
         "REPLICAS",
+        "SHARDS",
         "TAGS",
         "DISK I/O",
         "ID",
     ];
-    let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9]);
+    let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9, 10]);
     for disk in disks {
         let state = match (&disk.failure, &disk.backend, disk.fullness) {
             (Some(_), _, _) => "FAILED",
@@ -262,12 +263,14 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
             disk.used_percent.map(|percent| format!("{percent} %")).unwrap_or_default(),
             disk.snapshot_bytes.map(size::show).unwrap_or_default(),
             disk.replicas.to_string(),
+            disk.shards.map(|count| count.to_string()).unwrap_or_default(),
             disk.tags.join(","),
             disk.backend.clone().unwrap_or_default(),
             disk.id.clone(),
         ]);
     }
     table.drop_if_empty("SNAPSHOTS");
+    table.drop_if_empty("SHARDS");
     let mut text = table.to_string();
     for disk in disks {
         for note in

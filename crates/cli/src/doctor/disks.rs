@@ -66,9 +66,11 @@ pub(super) fn locations(config: &Config) -> (Vec<Location>, Option<Finding>) {
     (locations, unreadable)
 }
 
-/// The number of disks, each of which has its own ring.
-pub(super) fn count(locations: &[Location]) -> usize {
-    locations.iter().filter(|location| location.role == Role::Disk).count()
+/// The number of parts of all disks, each of which has its own ring.
+pub(super) fn count(locations: &[Location], config: &Config) -> usize {
+    // The node's list has the ids, and reading it cannot hang on a disk.
+    let parts = |it: &Location| holdfast_node::known_parts(&config.data_dir, &it.path);
+    locations.iter().filter(|location| location.role == Role::Disk).map(parts).sum()
 }
 
 /// Checks one path on a thread of its own, so that a file system that hangs becomes a finding.

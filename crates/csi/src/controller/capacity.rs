@@ -94,6 +94,7 @@ mod tests {
             used_bytes: None,
             other_bytes: None,
             space_warning: None,
+            shards: None,
             backend: None,
             free_bytes: Some(1),
             available_bytes: Some(free),

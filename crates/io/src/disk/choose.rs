@@ -1,7 +1,7 @@
 //! The selection of a disk's I/O backend when the disk is opened.
 
 use super::{
-    Disk,
+    DeviceClaim, Disk,
     root::DiskRoot,
     sectors,
     threads::ThreadsDisk,
@@ -87,9 +87,32 @@ pub fn open_disk_with_log(
     choice: BackendChoice,
     pools: &[BufPool],
 ) -> io::Result<Box<dyn Disk>> {
-    pools.iter().for_each(BufPool::prefer_large_pages);
     [Some(root), log_disk].into_iter().flatten().try_for_each(sectors::check)?;
-    let root = DiskRoot::open(root, log_disk)?;
+    start_backend(DiskRoot::open(root, log_disk)?, choice, pools)
+}
+
+impl DeviceClaim {
+    /// Opens the device for the calling thread, like [`open_disk_with_log`].
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn open(
+        &self,
+        log_disk: Option<&Path>,
+        choice: BackendChoice,
+        pools: &[BufPool],
+    ) -> io::Result<Box<dyn Disk>> {
+        [Some(&*self.path), log_disk].into_iter().flatten().try_for_each(sectors::check)?;
+        start_backend(self.root(log_disk)?, choice, pools)
+    }
+}
+
+fn start_backend(
+    root: DiskRoot,
+    choice: BackendChoice,
+    pools: &[BufPool],
+) -> io::Result<Box<dyn Disk>> {
+    pools.iter().for_each(BufPool::prefer_large_pages);
     let pools = (choice != BackendChoice::UringUnregistered).then_some(pools);
     if choice == BackendChoice::Threads {
         return Ok(Box::new(ThreadsDisk::open(root, "asked for".to_owned())?));

@@ -21,3 +21,10 @@ pub(super) fn needs_flushes(stat: &Stat) -> bool {
     let is = |name, value| attribute(stat, name).is_some_and(|found| found == value);
     is("write_cache", "write back") && is("fua", "0")
 }
+
+/// Returns whether the kernel knows that the device at or below `path` has no moving parts.
+#[must_use]
+pub fn is_solid_state(path: &std::path::Path) -> bool {
+    rustix::fs::stat(path)
+        .is_ok_and(|stat| attribute(&stat, "rotational").is_some_and(|it| it == "0"))
+}

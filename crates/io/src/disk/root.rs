@@ -84,38 +84,68 @@ impl OpenFile {
     }
 }
 
+/// This process's exclusive hold on a raw device, through which several threads can open it.
+pub struct DeviceClaim {
+    pub(super) path: PathBuf,
+    fd: OwnedFd,
+    read_only: bool,
+}
+
+impl DeviceClaim {
+    /// Opens the device, read-only if it cannot be written.
+    ///
+    /// # Errors
+    /// The device is inaccessible or in use.
+    pub fn new(path: &Path) -> io::Result<Self> {
+        let cannot = |error| cannot_open(path, error);
+        let flags = OFlags::EXCL | OFlags::DIRECT | OFlags::CLOEXEC;
+        let writable = retry_while_busy(Errno::BUSY, DEVICE_BUSY_WAIT, || {
+            fs::open(path, flags | OFlags::RDWR, Mode::empty())
+        });
+        Ok(match writable {
+            Ok(fd) => Self { path: path.to_owned(), fd, read_only: false },
+            Err(Errno::ACCESS | Errno::ROFS | Errno::PERM) => {
+                let fd = fs::open(path, flags | OFlags::RDONLY, Mode::empty());
+                Self { path: path.to_owned(), fd: fd.map_err(cannot)?, read_only: true }
+            }
+            Err(Errno::BUSY) => {
+                return Err(io::Error::new(
+                    io::ErrorKind::ResourceBusy,
+                    format!(
+                        "device {} is in use (mounted, or held by another process); \
+                                 free it or give another",
+                        path.display()
+                    ),
+                ));
+            }
+            Err(error) => return Err(cannot(error)),
+        })
+    }
+
+    pub(super) fn root(&self, log_disk: Option<&Path>) -> io::Result<DiskRoot> {
+        DiskRoot::new(
+            &self.path,
+            RootKind::Device { fd: self.fd.try_clone()?, read_only: self.read_only },
+            log_disk,
+        )
+    }
+}
+
+fn cannot_open(path: &Path, error: Errno) -> io::Error {
+    explain(error, format_args!("cannot open disk {}", path.display()))
+}
+
 impl DiskRoot {
     pub(super) fn open(path: &Path, log_disk: Option<&Path>) -> io::Result<Self> {
-        let cannot =
-            |error: Errno| explain(error, format_args!("cannot open disk {}", path.display()));
+        let cannot = |error| cannot_open(path, error);
         let stat = fs::stat(path).map_err(cannot)?;
         let kind = match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 RootKind::Directory(Box::new(Directory::open(path).map_err(cannot)?))
             }
             FileType::BlockDevice => {
-                let flags = OFlags::EXCL | OFlags::DIRECT | OFlags::CLOEXEC;
-                let writable = retry_while_busy(Errno::BUSY, DEVICE_BUSY_WAIT, || {
-                    fs::open(path, flags | OFlags::RDWR, Mode::empty())
-                });
-                match writable {
-                    Ok(fd) => RootKind::Device { fd, read_only: false },
-                    Err(Errno::ACCESS | Errno::ROFS | Errno::PERM) => {
-                        let fd = fs::open(path, flags | OFlags::RDONLY, Mode::empty());
-                        RootKind::Device { fd: fd.map_err(cannot)?, read_only: true }
-                    }
-                    Err(Errno::BUSY) => {
-                        return Err(io::Error::new(
-                            io::ErrorKind::ResourceBusy,
-                            format!(
-                                "device {} is in use (mounted, or held by another process); \
-                                 free it or give another",
-                                path.display()
-                            ),
-                        ));
-                    }
-                    Err(error) => return Err(cannot(error)),
-                }
+                let DeviceClaim { fd, read_only, .. } = DeviceClaim::new(path)?;
+                RootKind::Device { fd, read_only }
             }
             _ => {
                 return Err(io::Error::new(
@@ -124,6 +154,11 @@ impl DiskRoot {
                 ));
             }
         };
+        Self::new(path, kind, log_disk)
+    }
+
+    fn new(path: &Path, kind: RootKind, log_disk: Option<&Path>) -> io::Result<Self> {
+        let cannot = |error| cannot_open(path, error);
         let device_bytes = match &kind {
             RootKind::Directory(_) => None,
             RootKind::Device { fd, .. } => Some(fs::seek(fd, SeekFrom::End(0)).map_err(cannot)?),

@@ -15,6 +15,13 @@ impl Catalogue {
         disk: &DiskSpec,
         from: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
+        for id in self.registered_parts(disk.id).into_iter().filter(|part| *part != disk.id) {
+            self.move_part(&DiskSpec { id, ..disk.clone() }, from)?;
+        }
+        self.move_part(disk, from)
+    }
+
+    fn move_part(&mut self, disk: &DiskSpec, from: NodeId) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
         self.known_node(disk.node)?;
         let held = self.known_disk(disk.id)?.clone();

@@ -23,8 +23,8 @@ impl Catalogue {
         draining: bool,
     ) -> Result<CommandOutcome, Rejected> {
         let was_draining =
-            self.update_disk(disk, |it| std::mem::replace(&mut it.draining, draining))?;
-        if was_draining && !draining {
+            self.update_drive(disk, |it| std::mem::replace(&mut it.draining, draining))?;
+        for disk in self.parts_of(disk).filter(|_| was_draining && !draining) {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
             for mut volume in self.volumes_on_disk(disk).cloned().collect::<Vec<_>>() {
                 for copy in volume.set.members.iter().filter(|copy| copy.disk == disk) {

@@ -9,6 +9,7 @@ mod backups;
 mod compute;
 mod disk_relocation;
 mod drains;
+mod drives;
 mod epochs;
 mod feature_level;
 mod labels;

@@ -120,25 +120,30 @@ impl Catalogue {
         if self.known_node(disk.node)?.is_compute {
             return Err(Rejected::Text("a compute node cannot have disks".to_owned()));
         }
-        match self.disk(disk.id).cloned() {
-            Some(held) if held.node != disk.node => {
-                return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
-            }
-            Some(held) => self.disks.put(disk.id, held.with_spec(disk.clone())),
-            None => {
-                check_capacity(self.disks.len(), DISKS_MAX, "disks")?;
-                self.disks.put(disk.id, disk.clone().into());
-                self.resolve_replica_locations();
+        let known = self.parts_of(disk.id).find_map(|part| self.disk(part)).cloned();
+        if let Some(held) = known.as_ref().filter(|held| held.node != disk.node) {
+            return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
+        }
+        for id in self.parts_of(disk.id) {
+            let spec = DiskSpec { id, ..disk.clone() };
+            match self.disk(id).cloned() {
+                Some(held) => self.disks.put(id, held.with_spec(spec)),
+                None => {
+                    check_capacity(self.disks.len(), DISKS_MAX, "disks")?;
+                    self.disks.put(id, known.clone().unwrap_or_default().with_spec(spec));
+                    self.resolve_replica_locations();
+                }
             }
         }
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 
     pub(super) fn remove_disk(&mut self, disk: DiskId) -> Result<CommandOutcome, Rejected> {
-        let on_disk = |member: &ReplicaMember| member.disk == disk;
+        let parts: Vec<DiskId> = self.parts_of(disk).collect();
+        let on_disk = |member: &ReplicaMember| parts.contains(&member.disk);
         self.check_unused(on_disk, true)?;
         self.abandon_replicas(on_disk);
-        self.forget_disk(disk);
+        parts.into_iter().for_each(|part| self.forget_disk(part));
         Ok(CommandOutcome::Gone)
     }
 

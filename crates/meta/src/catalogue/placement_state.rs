@@ -164,14 +164,14 @@ impl Catalogue {
     fn update_tags(
         &mut self,
         owner: TagOwner,
-        change: impl FnOnce(&mut Tags, &mut Tags) -> Result<(), Rejected>,
+        change: impl Fn(&mut Tags, &mut Tags) -> Result<(), Rejected>,
     ) -> Result<CommandOutcome, Rejected> {
         match owner {
             TagOwner::Node(id) => {
                 self.update_node(id, |it| change(&mut it.configured_tags, &mut it.added_tags))??;
             }
             TagOwner::Disk(id) => {
-                self.update_disk(id, |it| change(&mut it.configured_tags, &mut it.added_tags))??;
+                self.update_drive(id, |it| change(&mut it.configured_tags, &mut it.added_tags))??;
             }
         }
         Ok(CommandOutcome::Done)
@@ -244,7 +244,7 @@ impl Catalogue {
         disk: DiskId,
         limits: Option<FillLimits>,
     ) -> Result<CommandOutcome, Rejected> {
-        self.update_disk(disk, |held| held.fill_limits = limits)?;
+        self.update_drive(disk, |held| held.fill_limits = limits)?;
         limits.map(check_limits).transpose()?;
         Ok(CommandOutcome::Done)
     }

@@ -524,7 +524,8 @@ fn placement_picks_distinct_nodes_with_most_free_space() {
     let dead = |disk: &Disk| disk.node != node_id(2);
     let selected = placement::select_disks(&catalogue, request(1), &dead).unwrap();
     assert_eq!(selected, [(node_id(4), disk_id(4))]);
-    let members = placement::choose(&catalogue, request(3), None, &|_| true).unwrap();
+    let members =
+        placement::choose_stripes(&catalogue, request(3), 1, None, &|_| true).unwrap().concat();
     catalogue.apply(&create("placed", 7, members)).unwrap();
 }
 

@@ -65,7 +65,7 @@ pub struct ObservedState {
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// The in-sync replicas of each volume that is being served.
     pub served: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
-    /// The utilisation of each disk, where known.
+    /// The utilisation of each disk, where known. A part has the used bytes of its whole drive.
     pub spaces: BTreeMap<DiskId, DiskUtilization>,
     /// The approximate space that each replica occupies, where known.
     pub held_bytes: BTreeMap<ReplicaId, u64>,
@@ -194,7 +194,7 @@ fn improvements(
         let ProposedMove { volume, replica, from, to, .. } = step;
         let ends = [from, to].map(|disk| catalogue.disk(disk).map(|disk| disk.node));
         ends.into_iter().flatten().for_each(|node| *building.entry(node).or_default() += 1);
-        mover.busy.extend([from, to]);
+        mover.busy.extend(from.parts().chain(to.parts()));
         mover.take(&step);
         mover.set_aside(volume);
         if let Some(held) = catalogue.volume(volume) {
@@ -221,6 +221,17 @@ impl ObservedState {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
             && free >= SPARE_BYTES
+    }
+
+    /// Changes the utilisation of all parts of a drive.
+    fn change_space(&mut self, disk: DiskId, change: impl Fn(DiskUtilization) -> DiskUtilization) {
+        for part in disk.parts() {
+            self.spaces.entry(part).and_modify(|space| *space = change(*space));
+        }
+    }
+
+    fn unattributed_on_drive(&self, disk: DiskId) -> u64 {
+        disk.parts().filter_map(|part| self.unattributed_bytes.get(&part)).sum()
     }
 
     fn is_missing(&self, copy: &ReplicaMember) -> bool {

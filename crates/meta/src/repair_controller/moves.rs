@@ -117,7 +117,7 @@ impl<'a> MovePlanner<'a> {
                 .map(|copy| copy.disk)
                 .chain([wanted.to])
         });
-        let busy = changing.map(|copy| copy.disk).chain(marked);
+        let busy = changing.map(|copy| copy.disk).chain(marked).flat_map(DiskId::parts);
         // Unreachable disks do not count as busy, because they report nothing and may never return.
         let busy = busy.filter(|disk| observed.disks.contains_key(disk)).collect();
         let zones: BTreeMap<&str, NodeId> =
@@ -145,12 +145,8 @@ impl<'a> MovePlanner<'a> {
 
     /// Updates the planner's state as if `step` had completed.
     pub(super) fn take(&mut self, step: &ProposedMove) {
-        for (disk, change) in [(step.from, false), (step.to, true)] {
-            if let Some(space) = self.observed.spaces.get_mut(&disk) {
-                *space =
-                    if change { space.with(step.bytes) } else { space.without(step.freed_bytes) };
-            }
-        }
+        self.observed.change_space(step.from, |space| space.without(step.freed_bytes));
+        self.observed.change_space(step.to, |space| space.with(step.bytes));
         self.observed.sharing.relocate(step.replica, step.from, step.to);
         let node = self.catalogue.disk(step.to).map(|disk| disk.node);
         let placed = self.volumes.get_mut(&step.volume);
@@ -278,7 +274,7 @@ impl<'a> MovePlanner<'a> {
         sources.into_iter().find_map(|from| {
             // Ignore unattributed space: logged writes would move with their replica, and deleted
             // data is freed without a move.
-            let unattributed = self.observed.unattributed_bytes.get(&from.id).copied().unwrap_or(0);
+            let unattributed = self.observed.unattributed_on_drive(from.id);
             let before = self.observed.spaces.get(&from.id)?.without(unattributed).millionths();
             let is_full = full(from);
             let must = is_full || mutant::active(Mutant::MovesForNothing);
@@ -307,7 +303,7 @@ impl<'a> MovePlanner<'a> {
                             && self.accepts_replica(placed, Some(copy), to)
                             && (!is_full
                                 || self.has_space(to, needed(to) + self.logged_bytes(copy, freed)))
-                            && (must || needed(to) <= freed)
+                            && (must || needed(to) <= freed && to.id.drive() != from.id.drive())
                             && (must || siblings.distance(to) <= siblings.distance(from))
                             && self.with(to.id, needed(to)) <= most
                     })
@@ -351,7 +347,8 @@ impl<'a> MovePlanner<'a> {
     /// The combined utilisation, in millionths, of the disks that have the tags of `rules`.
     fn mean_utilization(&self, rules: &PlacementRules) -> u32 {
         let tagged = |disk: &DiskId| is_tagged(self.catalogue, rules, *disk);
-        let spaces = self.observed.spaces.iter().filter(|(disk, _)| tagged(disk));
+        let spaces =
+            self.observed.spaces.iter().filter(|(disk, _)| disk.is_drive() && tagged(disk));
         let add = |sum: DiskUtilization, (_, space): (&DiskId, &DiskUtilization)| DiskUtilization {
             used_bytes: sum.used_bytes.saturating_add(space.used_bytes),
             free_bytes: sum.free_bytes.saturating_add(space.free_bytes),
@@ -423,7 +420,7 @@ impl<'a> MovePlanner<'a> {
 
     /// Estimates the logged writes of a replica of `bytes` from its share of its disk's data.
     fn logged_bytes(&self, copy: &ReplicaMember, bytes: u64) -> u64 {
-        let logged = self.observed.unattributed_bytes.get(&copy.disk).copied().unwrap_or(0);
+        let logged = self.observed.unattributed_on_drive(copy.disk);
         let used = self.observed.spaces.get(&copy.disk).map_or(0, |space| space.used_bytes);
         let data = used.saturating_sub(logged).max(bytes).max(1);
         (u128::from(logged) * u128::from(bytes) / u128::from(data)) as u64

@@ -71,7 +71,7 @@ pub fn drain(
     let _ = drained.apply(&command);
     let (mut found, mut observed) = (DrainPreview::default(), observed.clone());
     let is_here = |copy: &&ReplicaMember| {
-        [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk)].contains(&target)
+        [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk.drive())].contains(&target)
     };
     let mut volumes: Vec<_> =
         catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active).collect();
@@ -118,7 +118,7 @@ pub fn drain(
                 ready: false,
             });
             let _ = drained.apply(&add);
-            observed.spaces.entry(to).and_modify(|space| *space = space.with(bytes));
+            observed.change_space(to, |space| space.with(bytes));
         }
         observed.sharing.relocate(replica, from, to);
     }

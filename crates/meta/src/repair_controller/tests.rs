@@ -96,7 +96,9 @@ impl RepairFixture {
         let volume = VolumeId::from_u128(number);
         let request =
             PlacementRequest { replicas, size_bytes: 1 << 30, rules: &PlacementRules::default() };
-        let mut members = placement::choose(&self.catalogue, request, None, &|_| true).unwrap();
+        let mut members = placement::choose_stripes(&self.catalogue, request, 1, None, &|_| true)
+            .unwrap()
+            .concat();
         // Ids break ties between moves, so random ones would make a seed's run differ each time.
         for (nth, member) in (0..).zip(&mut members) {
             member.replica = ReplicaId::from_u128(number << 64 | nth);

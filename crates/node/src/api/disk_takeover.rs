@@ -15,7 +15,7 @@ use std::path::Path;
 pub(super) async fn open_at(cluster: &Cluster, path: &Path) -> Option<DiskId> {
     let status = cluster.shard.status().await.ok()?;
     let held = status.disks.iter().find(|disk| Path::new(&disk.label) == path);
-    held.map(|disk| disk.disk)
+    held.map(|disk| disk.disk.drive())
 }
 
 /// Reassigns an open disk and its replicas to this node, if the catalogue lists another owner. This
@@ -43,7 +43,8 @@ pub(super) async fn take_over(
              all its data (--take-over)",
         );
     }
-    let has_it = |disks: &[crate::peer::DiskReport]| disks.iter().any(|held| held.disk == disk);
+    let has_it =
+        |disks: &[crate::peer::DiskReport]| disks.iter().any(|held| held.disk.drive() == disk);
     if context.cluster.summary(from).await.is_ok_and(|report| has_it(&report.disks)) {
         return conflict(
             format!("the disk at {path} is a copy of one that node {owner} is using"),

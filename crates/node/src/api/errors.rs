@@ -188,7 +188,8 @@ pub(super) fn node(cluster: &Cluster, text: Option<&str>) -> Result<NodeId, Erro
 /// Looks up a disk by id in the local catalogue.
 pub(super) fn disk(cluster: &Cluster, text: &str) -> Result<Disk, ErrorBody> {
     let catalogue = cluster.catalogue();
-    let disk = text.parse().ok().and_then(|id| catalogue.disk(id)).cloned();
+    let disk =
+        text.parse().ok().and_then(|id| catalogue.disk(holdfast_types::DiskId::drive(id))).cloned();
     disk.ok_or_else(|| no_disk(text))
 }
 

@@ -222,18 +222,24 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
         overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error.to_string(), ""))?;
     let format_config = StoreConfig { overwrite, ..store.clone() };
     let added = context.added_disks.clone();
+    // Below level 7, the node may still be downgraded to a release that cannot open a divided drive.
+    let may_divide = context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V7;
+    // A disk often replaces another, so it gets the share that each of the present ones has.
+    let cpus = context.cpus_for_drives.div_ceil(context.disks.open_disks().len().max(1));
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
-        disks::format_if_needed(&prepared, &format_config)?;
+        let parts = if may_divide { disks::parts_of_new(&config, &format_config, cpus) } else { 1 };
+        disks::format_if_needed(&prepared, &format_config, parts)?;
+        let prepared = prepared.find_parts()?;
         // Once the disk is recorded, the next start opens it even if this request fails.
         let remembered = added.add(&config);
         let cannot = |source| NodeError::DiskOpen { path: config.path, source };
         Ok((prepared, remembered.map_err(cannot)?))
     });
     let (prepared, is_new) = prepared.await.map_err(failed)?;
-    let inventory = context.disks.clone();
-    let build = move |pool: &holdfast_io::BufPool| disks::open(prepared, &store, pool, &inventory);
-    let disk = match context.cluster.shard.add_disk(build).await {
+    let disk = match disks::add_to_shards(&context.cluster.shard, prepared, &store, &context.disks)
+        .await
+    {
         Ok(disk) => disk,
         Err(error) => {
             if is_new {
@@ -319,7 +325,8 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
     let disk = errors::disk(&context.cluster, text)?;
     // A lost disk never confirms that it has deleted a replica, so deleted volumes do not count.
     let mut volumes = catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active);
-    if let Some(volume) = volumes.find(|v| v.set.members.iter().any(|m| m.disk == disk.id)) {
+    if let Some(volume) = volumes.find(|v| v.set.members.iter().any(|m| m.disk.drive() == disk.id))
+    {
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("the disk holds a replica of volume {}", volume.name),
@@ -333,7 +340,7 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
             .cluster
             .summary(disk.node)
             .await
-            .is_ok_and(|r| r.disks.iter().any(|d| d.disk == disk.id))
+            .is_ok_and(|r| r.disks.iter().any(|d| d.disk.drive() == disk.id))
     {
         let asked = context
             .cluster
@@ -377,15 +384,16 @@ async fn unregister_disk(context: &NodeContext, disk: &Disk) -> Result<(), Error
         let status = status.map_err(|error| {
             ErrorBody::new(ErrorCode::Internal, error.to_string(), "restart the node")
         })?;
-        let on_shard = status.disks.iter().find(|held| held.disk == disk.id);
-        if let Some(held) = on_shard.filter(|_| here) {
-            refuse_in_use(held, &catalogue)?;
-        }
+        let open: Vec<_> =
+            status.disks.iter().filter(|held| here && held.disk.drive() == disk.id).collect();
+        open.iter().try_for_each(|held| refuse_in_use(held, &catalogue))?;
         let removed = context.cluster.propose(Command::RemoveDisk { disk: disk.id }).await;
         removed.map_err(|error| errors::refused(&context.cluster, error))?;
-        if here && on_shard.is_some() {
-            let closed = context.cluster.shard.remove_disk(disk.id).await;
+        for part in open {
+            let closed = context.cluster.shard.remove_disk(part.disk).await;
             closed.map_err(|error| ErrorBody::new(ErrorCode::Conflict, error.to_string(), ""))?;
+        }
+        if here {
             context.disks.remove(disk.id);
         }
         Ok(())

@@ -197,9 +197,9 @@ fn to_api(cluster: &Cluster, catalogue: &Catalogue, moves: &[ProposedMove]) -> M
     let shown = |step: &ProposedMove| PlannedMove {
         volume: catalogue.volume(step.volume).map_or_else(String::new, |v| v.name.to_string()),
         from: node(step.from),
-        from_disk: step.from.to_string(),
+        from_disk: step.from.drive().to_string(),
         to: node(step.to),
-        to_disk: step.to.to_string(),
+        to_disk: step.to.drive().to_string(),
         bytes: step.bytes,
         freed_bytes: Some(step.freed_bytes),
         why: why(step.why).to_owned(),

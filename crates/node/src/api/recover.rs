@@ -40,7 +40,7 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
         RemainingReplica {
             id: copy.at.replica.to_string(),
             node: copy.node.clone(),
-            disk: copy.at.disk.to_string(),
+            disk: copy.at.disk.drive().to_string(),
             voter: copy.voter,
             unlisted: !copy.listed,
             error: copy.found.as_ref().err().map(ToString::to_string),

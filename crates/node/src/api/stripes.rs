@@ -31,7 +31,8 @@ pub(super) fn overcommit_warning(
 ) -> Option<String> {
     let (catalogue, mut parts) = (cluster.catalogue(), BTreeMap::<DiskId, u64>::new());
     for copy in catalogue.stripes(volume).flat_map(|it| &it.set.members) {
-        *parts.entry(copy.disk).or_default() += size_bytes / u64::from(volume.stripe().count);
+        *parts.entry(copy.disk.drive()).or_default() +=
+            size_bytes / u64::from(volume.stripe().count);
     }
     let disks = parts.into_iter().filter_map(|(disk, bytes)| Some((catalogue.disk(disk)?, bytes)));
     let (disk, bytes) = disks

@@ -3,6 +3,7 @@
 mod ask;
 mod collect;
 mod drains;
+mod drives;
 mod evidence;
 mod stripes;
 mod suspects;
@@ -155,11 +156,13 @@ impl ClusterView {
 
     /// All disks, by node.
     pub(super) fn disks(&self) -> Vec<DiskStatus> {
-        let mut all: Vec<DiskStatus> = self.catalogue.disks().map(|disk| self.disk(disk)).collect();
+        let mut all: Vec<DiskStatus> =
+            self.catalogue.drives().map(|disk| self.disk(disk)).collect();
         // A disk whose registration was rejected is listed only by its own node.
         if let Some(report) = self.report(self.me.id) {
-            let unknown =
-                |disk: &&crate::peer::DiskReport| self.catalogue.disk(disk.disk).is_none();
+            let unknown = |disk: &&crate::peer::DiskReport| {
+                disk.disk.is_drive() && self.catalogue.disk(disk.disk).is_none()
+            };
             all.extend(report.disks.iter().filter(unknown).map(|disk| {
                 self.disk(&Disk {
                     id: disk.disk,
@@ -176,19 +179,21 @@ impl ClusterView {
 
     fn disk(&self, disk: &Disk) -> DiskStatus {
         let report = self.report(disk.node);
-        let live = report.and_then(|report| report.disks.iter().find(|live| live.disk == disk.id));
+        let live = report.and_then(|report| report.drive(disk.id));
+        let live = live.as_ref();
 
         let missing = report.is_some() && live.is_none();
         // Count replicas that await deletion only on a working disk, because a failed or absent
         // disk never confirms a deletion.
         let works = live.is_some_and(|live| live.failure.is_none());
-        let undeleted = self.catalogue.dropped().filter(|gone| works && gone.copy.disk == disk.id);
+        let undeleted =
+            self.catalogue.dropped().filter(|gone| works && gone.copy.disk.drive() == disk.id);
         DiskStatus {
             id: disk.id.to_string(),
             node: self.name(disk.node),
             path: disk.path.clone(),
             capacity_bytes: disk.capacity_bytes,
-            replicas: (self.catalogue.disk_totals(disk.id).volumes + undeleted.count()) as u64,
+            replicas: (self.catalogue.drive_replicas(disk.id) + undeleted.count()) as u64,
             backend: live.map(|live| live.backend.clone()),
             free_bytes: live.map(|live| live.free_bytes),
             available_bytes: self.spaces.get(&disk.id).map(|space| space.free_bytes),
@@ -203,7 +208,7 @@ impl ClusterView {
             recovery: live.map(|live| live.recovery.clone().into()),
             tags: self.tags(TagOwner::Disk(disk.id)),
             used_percent: self.spaces.get(&disk.id).map(|space| space.space().percent()),
-            fullness: match self.catalogue.fullness(disk.id) {
+            fullness: match self.catalogue.drive_fullness(disk.id) {
                 Fullness::Normal => DiskFullness::Room,
                 Fullness::Nearly => DiskFullness::NearlyFull,
                 Fullness::Full => DiskFullness::Full,
@@ -212,6 +217,7 @@ impl ClusterView {
             draining: self.catalogue.is_draining(disk.id),
             snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
             space_warning: self.space_warning(disk),
+            shards: disk.id.is_divided().then(|| disk.id.parts().len() as u8),
         }
     }
 
@@ -426,7 +432,7 @@ impl ClusterView {
         ReplicaStatus {
             id: copy.replica.to_string(),
             node: self.name(copy.node),
-            disk: copy.disk.to_string(),
+            disk: copy.disk.drive().to_string(),
             voter,
             ready: copy.ready,
             stripe: volume.id.is_striped().then(|| volume.id.stripe().index),
@@ -436,7 +442,7 @@ impl ClusterView {
             last_lsn: held.map(|held| held.last.get()),
             applied_lsn: held.map(|held| held.applied.get()),
             fill: None,
-            used_bytes: self.spaces.get(&copy.disk).and_then(|space| {
+            used_bytes: self.spaces.get(&copy.disk.drive()).and_then(|space| {
                 let at =
                     space.replicas.binary_search_by_key(&copy.replica, |(replica, _)| *replica);
                 Some(space.replicas[at.ok()?].1)

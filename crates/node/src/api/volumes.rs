@@ -101,7 +101,7 @@ pub(super) async fn create_from(
         .await
         .map_err(|rejected| {
             let refused = errors::refused(&context.cluster, rejected.into());
-            let full = catalogue.disks().filter(is_schedulable).filter(|disk| !open(disk)).count();
+            let full = catalogue.drives().filter(is_schedulable).filter(|disk| !open(disk)).count();
             match full {
                 0 => refused,
                 full => ErrorBody {

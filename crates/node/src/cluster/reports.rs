@@ -105,7 +105,7 @@ impl Cluster {
         asked.join_all().await.concat()
     }
 
-    /// The bytes that only snapshots hold on the disks of those `nodes` that answer. No node is
+    /// The bytes that only snapshots hold on the drives of those `nodes` that answer. No node is
     /// queried while the cluster has no snapshots.
     pub(crate) async fn snapshot_space(&self, nodes: Vec<NodeId>) -> BTreeMap<DiskId, u64> {
         let ask = |node| {
@@ -119,7 +119,11 @@ impl Cluster {
         };
         let has_snapshots = self.catalogue().snapshot_count() > 0;
         let asked: JoinSet<_> = nodes.into_iter().filter(|_| has_snapshots).map(ask).collect();
-        asked.join_all().await.into_iter().flatten().collect()
+        let mut drives = BTreeMap::new();
+        for (part, bytes) in asked.join_all().await.into_iter().flatten() {
+            *drives.entry(part.drive()).or_default() += bytes;
+        }
+        drives
     }
 
     async fn report(

@@ -7,15 +7,16 @@ use crate::{
     DiskConfig, NodeError, StoreConfig,
     cluster::{Cluster, Scope},
     peer::NodeReport,
+    storage::disks::add_to_shards,
     storage::{
-        disks::{DiskInventory, DiskSize, UnopenedDisk, log_disk, open, prepare_known},
+        disks::{DiskInventory, DiskSize, UnopenedDisk, log_disk, prepare_known},
         known_disks::KnownDisks,
     },
 };
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::DiskChangeError;
-use holdfast_io::{BackendChoice, BackingFault, BackingFile, BufPool};
-use holdfast_replica::{disk_ids_at, inspect::InspectError, inventory::left_on};
+use holdfast_io::{BackingFault, BackingFile};
+use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
 use holdfast_types::DiskId;
 use rustix::io::Errno;
 use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
@@ -129,12 +130,14 @@ impl DiskMonitor {
             report(if has_lost_data { LOST_DATA } else { DISPENSABLE });
             self.disks.set_fault(disk, Some(cause.clone()));
             // The reconciler reports a shard that has stopped.
-            let _ = self
-                .cluster
-                .shard
-                .of_disk(disk)
-                .run(move |shard| async move { shard.fail_disk(disk, cause) })
-                .await;
+            for (part, cause) in disk.parts().zip(std::iter::repeat(cause)) {
+                let _ = self
+                    .cluster
+                    .shard
+                    .of_disk(part)
+                    .run(move |shard| async move { shard.fail_disk(part, cause) })
+                    .await;
+            }
         } else if was_reported {
             let fault = format!("{cause}; {STILL_SERVING}");
             if self.disks.fault(disk).as_ref() != Some(&fault) {
@@ -150,13 +153,17 @@ impl DiskMonitor {
         disk: DiskId,
         config: &DiskConfig,
     ) -> Option<Result<DiskSize, BackingFault>> {
-        let files = self
-            .cluster
-            .shard
-            .of_disk(disk)
-            .run(move |shard| async move { shard.backing(disk) })
-            .await
-            .ok()??;
+        let mut files = Vec::new();
+        for part in disk.parts() {
+            files.extend(
+                self.cluster
+                    .shard
+                    .of_disk(part)
+                    .run(move |shard| async move { shard.backing(part) })
+                    .await
+                    .ok()??,
+            );
+        }
         let config = config.clone();
         match spawn_blocking(move || inspect(&files, disk, &config)).await.ok()? {
             Err(BackingFault::Inaccessible(_, error)) if is_exhaustion(&error) => None,
@@ -174,10 +181,14 @@ impl DiskMonitor {
                 report.disks.iter().any(|held| held.disk == copy.disk && held.failure.is_none())
                     && report.replica(copy.replica).is_some_and(|held| !held.suspect)
             };
-            copy.disk != disk && reports.get(&copy.node).is_some_and(holds)
+            copy.disk.drive() != disk && reports.get(&copy.node).is_some_and(holds)
         };
-        let sets = catalogue.volumes_on_disk(disk).map(|volume| &volume.set.members);
-        let mut sets = sets.filter(|voters| voters.iter().any(|copy| copy.disk == disk)).peekable();
+        let sets = disk
+            .parts()
+            .flat_map(|part| catalogue.volumes_on_disk(part))
+            .map(|volume| &volume.set.members);
+        let mut sets =
+            sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == disk)).peekable();
         sets.peek().is_some()
             && sets.all(|voters| 2 * voters.iter().filter(is_healthy).count() > voters.len())
     }
@@ -185,6 +196,7 @@ impl DiskMonitor {
     /// Follows the size of the device or file system. The reconciler registers the new capacity.
     async fn resize(&self, disk: DiskId, config: &DiskConfig, extent: &DiskSize) {
         let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
+        self.disks.set_underlying_bytes(disk, extent.free_bytes);
         let tolerance = if extent.device_bytes.is_some() { 0 } else { before / RESIZE_DIVISOR };
         if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
             let enlarged = self.cluster.shard.of_disk(disk).run(move |shard| async move {
@@ -242,15 +254,15 @@ impl DiskMonitor {
         let trial = spawn_blocking(move || {
             let prepared = prepare_known(&config, &store).map_err(Box::new)?;
             let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
-            let disk =
-                holdfast_io::open_disk_with_log(&config.path, log, BackendChoice::Threads, &[]);
-            left_on(&mut *disk?)?;
-            Ok::<_, ReopenError>((prepared, store))
+            for part in Drive::at(&config.path, None)?.open_each(log) {
+                left_on(&mut *part?)?;
+            }
+            Ok::<_, ReopenError>((prepared.find_parts().map_err(Box::new)?, store))
         });
         let (prepared, store) = trial.await.map_err(io::Error::from)??;
-        let inventory = self.disks.clone();
-        let build = move |pool: &BufPool| open(prepared, &store, pool, &inventory);
-        Ok(self.cluster.shard.add_disk::<NodeError, _>(build).await.map_err(Box::new)?)
+        Ok(add_to_shards(&self.cluster.shard, prepared, &store, &self.disks)
+            .await
+            .map_err(Box::new)?)
     }
 }
 

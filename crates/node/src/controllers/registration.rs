@@ -88,11 +88,19 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         cluster.shard.status_of(Vec::new()).await.map_err(|_| NodeError::shard_gone())?;
     // The full status is needed only to check the replicas of a disk that is new to the cluster.
     let catalogue = cluster.catalogue();
-    if status.disks.iter().any(|disk| catalogue.disk(disk.disk).is_none()) {
+    if status.disks.iter().any(|disk| catalogue.disk(disk.disk.drive()).is_none()) {
         status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
     }
     let mut all = true;
-    for disk in &status.disks {
+    // A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
+    let is_open = |part| status.disks.iter().any(|it| it.disk == part);
+    let partial: Vec<_> = status
+        .disks
+        .iter()
+        .map(|it| it.disk.drive())
+        .filter(|it| catalogue.disk(*it).is_none() && !it.parts().all(is_open))
+        .collect();
+    for disk in status.with_whole_drives().disks.iter().filter(|it| !partial.contains(&it.disk)) {
         all &= register_disk(cluster, &catalogue, disks, disk).await;
     }
     Ok(all)
@@ -110,7 +118,8 @@ async fn register_disk(
         path: disk.label.clone(),
         capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
     };
-    if catalogue.disk(disk.disk).is_some_and(|held| held.spec() == entry) {
+    let has_all_parts = catalogue.parts_of(disk.disk).all(|part| catalogue.disk(part).is_some());
+    if has_all_parts && catalogue.disk(disk.disk).is_some_and(|held| held.spec() == entry) {
         // This node may have taken the disk over since its registration was rejected.
         disks.set_unregistered(disk.disk, None);
         return true;
@@ -139,7 +148,7 @@ async fn register_disk(
 /// Publishes the configured tags of this node and its disks. The next call retries after a failure.
 pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
     let catalogue = cluster.catalogue();
-    let mine = catalogue.disks().filter(|disk| disk.node == cluster.me.id);
+    let mine = catalogue.drives().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {
         let (path, tags) = (Path::new(&disk.path), &placement.disk_tags);
         let tags = tags.get(path).or_else(|| tags.get(disk_parts::whole_of(path))).cloned();

@@ -172,8 +172,15 @@ impl RepairController {
             {
                 what = format!("{what}; {cause}");
             }
+            // A drive's event comes from the first part to reach a level, or the last to leave it.
+            let is_known = matches!(command, Command::NoteFullness { disk, fullness } if {
+                let now = self.cluster.catalogue();
+                let others = disk.parts().filter(|part| *part != disk).map(|part| now.fullness(part)).max();
+                others >= Some(fullness.max(now.fullness(disk)))
+            });
             let restarts_clone = matches!(command, Command::Snapshot(_));
             match self.cluster.propose(command).await {
+                Ok(_) if is_known => changed = true,
                 Ok(_) => {
                     (changed, self.warned_level) = (true, false);
                     tracing::info!("{what}");
@@ -214,7 +221,7 @@ impl RepairController {
             return None;
         };
         let held = self.cluster.snapshot_space(vec![catalogue.disk(disk)?.node]).await;
-        blame_snapshots(observed.spaces.get(&disk)?.used_bytes, *held.get(&disk)?)
+        blame_snapshots(observed.spaces.get(&disk)?.used_bytes, *held.get(&disk.drive())?)
     }
 
     /// Returns the commands for the changed and unsettled volumes, if a full pass can be skipped: the

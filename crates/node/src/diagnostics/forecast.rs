@@ -35,7 +35,7 @@ impl UsageHistory {
     /// Takes readings until the shard stops.
     pub(crate) async fn record(self: Arc<Self>, shard: ShardHandle) {
         let start = Instant::now();
-        while let Ok(spaces) = space::of_disks(&shard, Some(Vec::new())).await {
+        while let Ok(spaces) = space::of_drives(&shard).await {
             {
                 let mut disks = self.0.lock();
                 disks.retain(|disk, _| spaces.iter().any(|space| space.disk == *disk));

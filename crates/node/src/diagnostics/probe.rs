@@ -73,9 +73,9 @@ pub(super) async fn run(
 
 /// Counts the hits and misses of each disk's map cache during one window.
 pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>, ShardGone> {
-    let first = cluster.shard.status_of(Vec::new()).await?.disks;
+    let first = cluster.shard.status_of(Vec::new()).await?.with_whole_drives().disks;
     sleep(WINDOW).await;
-    let last = cluster.shard.status_of(Vec::new()).await?.disks;
+    let last = cluster.shard.status_of(Vec::new()).await?.with_whole_drives().disks;
     let samples = last.iter().filter_map(|status| {
         let (disk, now) = (status.disk, status.map_cache);
         let before = first.iter().find(|it| it.disk == disk)?.map_cache;
@@ -93,10 +93,8 @@ pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>,
 
 /// See [`ProbeReport::shard`].
 fn busiest_shard(first: &Reading, last: &Reading) -> usize {
-    let holders = last.status.disks.iter().filter(|disk| !disk.replicas.is_empty());
-    let engines = last.status.volumes.iter().map(|volume| volume.shard);
     let demand = |shard: &usize| last.cpu_since(first, *shard).map(CpuTime::demand_us);
-    let involved = holders.map(|disk| disk.shard).chain(engines).max_by_key(demand);
+    let involved = last.involved.iter().copied().max_by_key(demand);
     involved.or_else(|| (0..last.shards.len()).max_by_key(demand)).unwrap_or(0)
 }
 
@@ -106,7 +104,10 @@ async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observat
     loop {
         let blocked = |shard: &Shard, volumes: &[VolumeId]| {
             let blocked = volumes.iter().flat_map(|volume| {
-                shard.disks_blocking_writes(*volume).into_iter().map(|disk| (volume.whole(), disk))
+                shard
+                    .disks_blocking_writes(*volume)
+                    .into_iter()
+                    .map(|disk| (volume.whole(), disk.drive()))
             });
             blocked.collect()
         };

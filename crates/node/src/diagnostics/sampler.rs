@@ -31,6 +31,8 @@ pub(super) struct Reading {
     /// For each shard, its usage and the time that it took to answer.
     pub(super) shards: Vec<(ShardUsage, Duration)>,
     pub(super) status: ShardStatus,
+    /// The shards with an engine or a replica of the volumes.
+    pub(super) involved: Vec<usize>,
 }
 
 impl Reading {
@@ -51,8 +53,12 @@ impl Reading {
         // A shard's delay excludes the wait for slower shards.
         let back = at.elapsed();
         let shards = shards.into_iter().map(|(usage, at)| (usage, at - asked + back)).collect();
+        let status = ShardStatus::from_iter(statuses);
+        let holders =
+            status.disks.iter().filter(|disk| !disk.replicas.is_empty()).map(|disk| disk.shard);
+        let involved = holders.chain(status.volumes.iter().map(|volume| volume.shard)).collect();
         let reading =
-            Self { at, shards, status: ShardStatus::from_iter(statuses).with_whole_volumes() };
+            Self { at, shards, status: status.with_whole_volumes().with_whole_drives(), involved };
         Ok((reading, lists.into_iter().flatten().collect()))
     }
 
@@ -101,7 +107,7 @@ impl Diagnostics {
         };
         let (end, volumes) = read(cluster).await?;
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
-        let spaces = space::of_disks(&cluster.shard, Some(Vec::new())).await?;
+        let spaces = space::of_drives(&cluster.shard).await?;
         let disk = |disk: &DiskStatus| {
             let space = spaces.iter().find(|space| space.disk == disk.disk);
             let log_used = disk.log.size_bytes.saturating_sub(disk.log.free_bytes);

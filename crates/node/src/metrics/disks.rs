@@ -111,11 +111,13 @@ impl MetricSources {
         let help = "1 if a disk is out of service, is missing or cannot be reopened after a restart, else 0.";
         let mut family = page.family("holdfast_disk_failed", MetricKind::Gauge, help);
         for disk in &self.shard.disks {
-            let failed = disk.failure.is_some() || self.disks.fault(disk.disk).is_some();
+            let failed = disk.failure.is_some()
+                || self.disks.fault(disk.disk).is_some()
+                || !self.disks.has_all_parts(disk.disk);
             family
                 .add(&[("disk", &disk.disk.to_string()), ("path", &disk.label)], u8::from(failed));
         }
-        for disk in self.catalogue.disks().filter(|disk| disk.node == self.me) {
+        for disk in self.catalogue.drives().filter(|disk| disk.node == self.me) {
             if !self.shard.disks.iter().any(|open| open.disk == disk.id) {
                 family.add(&[("disk", &disk.id.to_string()), ("path", &disk.path)], 1);
             }
@@ -128,7 +130,7 @@ impl MetricSources {
             let limits = self.catalogue.fill_limits(disk.disk).unwrap_or(self.fill_limits);
             // The catalogue's level has hysteresis, but it is updated only while there is a quorum.
             let percent = space.space().percent();
-            let level = match self.catalogue.fullness(disk.disk) {
+            let level = match self.catalogue.drive_fullness(disk.disk) {
                 _ if percent >= limits.full => 2,
                 Fullness::Full => 2,
                 Fullness::Nearly => 1,

@@ -280,11 +280,7 @@ fn local_disk(context: &NodeContext, disk: &DiskStatus) -> DiskReport {
         backend: disk.backend.clone(),
         free_bytes: disk.credits.slots.saturating_mul(SLOT_BYTES as u64),
         wal_free_bytes: disk.credits.wal_bytes,
-        failure: disk
-            .failure
-            .clone()
-            .or_else(|| context.disks.fault(disk.disk))
-            .or_else(|| context.disks.unregistered(disk.disk)),
+        failure: disk.failure.clone().or_else(|| context.disks.failure(disk.disk)),
         recovery: RecoveryReport {
             records: disk.recovery.records,
             wal_bytes: disk.recovery.wal_bytes,

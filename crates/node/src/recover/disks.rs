@@ -5,12 +5,14 @@ use crate::{
     DataDir,
     storage::known_disks::{self, KnownDisks},
 };
-use holdfast_io::BackendChoice;
 use holdfast_meta::{
     Catalogue, CatalogueExport, LabelReport, ReplicaLabel, Volume,
     recover::{self, FoundDisk},
 };
-use holdfast_replica::inventory::{InventoriedReplica, left_on};
+use holdfast_replica::{
+    Drive,
+    inventory::{InventoriedReplica, left_on},
+};
 use holdfast_types::NodeId;
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -46,14 +48,18 @@ pub(super) fn read(
             paths.insert(path.clone());
         }
     }
-    for path in paths {
-        let read = || {
-            let backend = BackendChoice::Threads;
-            let disk = holdfast_io::open_disk_with_log(&path, search_paths.log_disk, backend, &[]);
-            let mut disk = disk.map_err(|error| error.to_string())?;
-            left_on(&mut *disk).map_err(|error| error.to_string())
+    let read_parts = |path: PathBuf| {
+        let read = |part: std::io::Result<Box<dyn holdfast_io::Disk>>| {
+            left_on(&mut *part?).map_err(std::io::Error::other)
         };
-        match read() {
+        let parts = match Drive::at(&path, None) {
+            Ok(drive) => drive.open_each(search_paths.log_disk).map(read).collect(),
+            Err(error) => vec![Err(error)],
+        };
+        std::iter::repeat(path).zip(parts)
+    };
+    for (path, part) in paths.into_iter().flat_map(read_parts) {
+        match part {
             Ok(left) => {
                 let (disk, replicas) =
                     (left.disk, left.replicas.iter().map(label_report).collect());

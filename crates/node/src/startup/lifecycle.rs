@@ -216,7 +216,7 @@ impl RunningNode {
         let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
         // Leases are suspended before any peer can connect, because the promises of replicas on a
         // missing disk are unknown.
-        let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk));
+        let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk.drive()));
         opened.record(found).map_err(cannot)?;
         let replicas = status.disks.iter().flat_map(|disk| &disk.replicas);
         let held = replicas.map(|held| held.replica).collect();
@@ -249,6 +249,7 @@ impl RunningNode {
             disks: inventory,
             data_dir_fault: Arc::default(),
             store: config.store.clone(),
+            cpus_for_drives: shards::cpus_for_drives(config),
             added_disks: added,
             known_disks: opened,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,

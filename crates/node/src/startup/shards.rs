@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
-use holdfast_meta::{FeatureLevel, MetaGroup};
+use holdfast_meta::{FeatureLevel, LevelPolicy, MetaGroup};
 use holdfast_types::{DiskId, NodeId};
 use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
 
@@ -21,13 +21,23 @@ pub(super) struct ShardSettings {
     pub(super) proposals: tokio::sync::mpsc::Sender<SetProposal>,
 }
 
-/// Returns the number of shards of a node with these settings and `disks` disks.
+/// A compute node leaves most CPUs to its applications. It has a shard for this many, and at most this many shards.
+const COMPUTE_CPUS: usize = 4;
+
+/// Returns the number of shards of a node with these settings, whose disks have `disks` parts in all.
 #[must_use]
 pub fn shard_count(config: &Config, disks: usize) -> usize {
     // This follows the affinity mask and the CPU quota of the control group, version 1 or 2.
     let cpus = available_parallelism().map_or(1, NonZeroUsize::get);
     let client_bytes = config.client_bytes.unwrap_or_else(client_limits::client_bytes_default);
+    let disks = if config.is_compute { COMPUTE_CPUS.min(cpus / COMPUTE_CPUS) } else { disks };
     config.store.shards.map_or_else(|| default_count(disks, cpus, client_bytes), usize::from)
+}
+
+/// The CPUs among which new drives are divided. A node that keeps a downgrade possible divides none, because
+/// earlier releases cannot open them.
+pub(super) fn cpus_for_drives(config: &Config) -> usize {
+    if config.level_policy == LevelPolicy::Manual { 1 } else { shard_count(config, usize::MAX) }
 }
 
 /// Returns one shard per disk, limited by the number of CPUs and by the minimum memory budget of a
@@ -45,23 +55,36 @@ pub(super) async fn start(
     settings: ShardSettings,
     inventory: &DiskInventory,
 ) -> Result<ShardHandle, NodeError> {
-    let count = shard_count(config, candidates.len());
-    tracing::info!(shards = count, disks = candidates.len(), "starting the data plane");
-    let ids: Vec<_> = candidates.iter().map(CandidateDisk::id).collect();
-    let mut by_shard: Vec<Vec<CandidateDisk>> = (0..count).map(|_| Vec::new()).collect();
-    for (candidate, shard) in candidates.into_iter().zip(assign_shards(&ids, count)) {
-        by_shard[shard].push(candidate);
+    let ((report, failures), disks) = (mpsc::channel(), candidates.len());
+    let (mut parts, mut ids) = (Vec::new(), Vec::new());
+    for candidate in candidates {
+        let (disk, id, is_required) =
+            (candidate.config.clone(), candidate.id(), candidate.is_required);
+        match disks::divide(candidate, &config.store, cpus_for_drives(config).div_ceil(disks)) {
+            Ok(drive) => {
+                for index in 0..drive.parts.parts() {
+                    parts.push((drive.clone(), index, disk.clone(), is_required));
+                    ids.push(id.and_then(|id| id.parts().nth(index)));
+                }
+            }
+            Err(error) if is_required => return Err(error),
+            Err(error) => drop(report.send((disk, error))),
+        }
     }
-    let (report, failures) = mpsc::channel();
-    let builds = by_shard.into_iter().map(|candidates| {
+    let count = shard_count(config, parts.len().max(disks));
+    tracing::info!(shards = count, disks, "starting the data plane");
+    let mut by_shard = vec![Vec::new(); count];
+    for (part, shard) in parts.into_iter().zip(assign_shards(&ids, count)) {
+        by_shard[shard].push(part);
+    }
+    let builds = by_shard.into_iter().map(|parts| {
         let (store, inventory, report) = (config.store.clone(), inventory.clone(), report.clone());
         let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } =
             settings.clone();
         move || {
             let (pool, mut disks) = (BufPool::new(disks::arena_bytes(count)), Vec::new());
-            for candidate in candidates {
-                let (config, is_required) = (candidate.config.clone(), candidate.is_required);
-                match disks::open_candidate(candidate, &store, &pool, &inventory) {
+            for (drive, index, config, is_required) in parts {
+                match disks::open(&drive, index, &store, &pool, &inventory) {
                     Ok(disk) => disks.push(disk),
                     Err(error) if is_required => return Err(error),
                     // The node may have stopped waiting.

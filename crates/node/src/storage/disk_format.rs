@@ -5,7 +5,7 @@ use holdfast_io::{
     Disk,
     signature::{DeviceInstance, Fingerprint, WipeConsent, forget_partitions},
 };
-use holdfast_replica::{DiskStore, DiskStoreError, FormatOptions};
+use holdfast_replica::{DiskStore, DiskStoreError, Drive, FormatOptions};
 use holdfast_types::DiskId;
 use std::path::Path;
 
@@ -16,17 +16,41 @@ pub(crate) fn format(
     log: WalLayout,
     overwrite: &[Fingerprint],
 ) -> Result<(), DiskStoreError> {
+    let (options, consent) = options(config, log, overwrite);
+    let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
+    announce(config, id);
+    Ok(())
+}
+
+/// Like [`format()`], for a drive with several parts, each of which gets the layout `log`.
+pub(crate) fn format_divided(
+    parts: u8,
+    config: &DiskConfig,
+    log: WalLayout,
+    overwrite: &[Fingerprint],
+) -> Result<(), DiskStoreError> {
+    let (id, (options, consent)) =
+        (DiskId::random().divided_into(parts), options(config, log, overwrite));
+    Drive::format(&config.path, id, &options, &consent).map(|()| announce(config, id))
+}
+
+fn options(
+    config: &DiskConfig,
+    log: WalLayout,
+    overwrite: &[Fingerprint],
+) -> (FormatOptions, WipeConsent) {
     // A device gets its final layout at once, because its log cannot move and needs no zeroing.
     let WalLayout { segment_bytes, segments } =
-        if disk.is_device() { log } else { log.initial_layout() };
-    let capacity_bytes = config.capacity_bytes;
-    let options = FormatOptions { segment_bytes, segments, capacity_bytes };
-    let consent = WipeConsent { device: device_instance(&config.path), given: overwrite.to_vec() };
-    let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
+        if config.path.is_dir() { log.initial_layout() } else { log };
+    let options = FormatOptions { segment_bytes, segments, capacity_bytes: config.capacity_bytes };
+    (options, WipeConsent { device: device_instance(&config.path), given: overwrite.to_vec() })
+}
+
+fn announce(config: &DiskConfig, id: DiskId) {
     let path = config.path.display();
     tracing::info!(disk = %id, %path, "disk formatted");
     // The kernel may still list the device's old partitions.
-    if disk.is_device()
+    if !config.path.is_dir()
         && let Err(error) = forget_partitions(&config.path)
     {
         tracing::warn!(
@@ -35,7 +59,6 @@ pub(crate) fn format(
              partx --delete or reboot"
         );
     }
-    Ok(())
 }
 
 /// Returns an error message suffix that suggests `--overwrite` for another cluster's disk. It is

@@ -1,9 +1,13 @@
-//! Tracks a node's disks and their locks, and opens them on their shards.
+//! Formats a node's disks, and opens them on their shards.
 
+mod division;
+mod inventory;
 mod prepare;
 
+pub(crate) use division::parts_of_new;
+pub(crate) use inventory::{DiskInventory, UnopenedDisk};
 pub(crate) use prepare::{
-    CandidateDisk, is_device_name, log_disk, prepare, prepare_all, prepare_known,
+    CandidateDisk, PreparedDrive, is_device_name, log_disk, prepare, prepare_all, prepare_known,
 };
 pub use prepare::{check_new_disk, check_path};
 
@@ -11,18 +15,20 @@ use self::prepare::PreparedDisk;
 use crate::{
     DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format, storage::wal_size,
 };
-use holdfast_engine::runtime::DiskParts;
-use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, DirLock, Disk, fault, limits};
+use holdfast_engine::{
+    runtime::DiskParts,
+    runtime::{DiskChangeError, ShardHandle},
+};
+use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault, limits};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
-use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io::{self, Seek as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 /// Registered buffer memory of a shard: the write-ahead log's frames in flight, the
@@ -51,136 +57,12 @@ fn default_map_cache_bytes(memory_bytes: u64, disks: usize, arena_bytes: usize) 
     (memory_bytes / MAP_CACHE_DIVISOR / disks as u64).max(arena_bytes as u64 / 2)
 }
 
-/// The control plane's state for each disk, which complements the shards' status. Cloned handles
-/// share the same state.
-#[derive(Clone, Default)]
-pub(crate) struct DiskInventory {
-    disks: Arc<Mutex<BTreeMap<DiskId, InventoryEntry>>>,
-    unopened: Arc<Mutex<Vec<UnopenedDisk>>>,
-    /// The number of disks that the node started with.
-    expected: usize,
-}
-
-/// A disk that could not be opened at the start.
-#[derive(Clone)]
-pub(crate) struct UnopenedDisk {
-    pub(crate) config: DiskConfig,
-    pub(crate) cause: String,
-}
-
-/// An open disk.
-struct InventoryEntry {
-    config: DiskConfig,
-    /// Why the next start could not open the disk, although it may still serve.
-    fault: Option<String>,
-    capacity_bytes: u64,
-    open_took: Duration,
-    /// Why the cluster rejected the disk, if it did.
-    unregistered: Option<String>,
-    /// Whether the disk is being removed, in which case it must not be registered again.
-    leaving: bool,
-    _lock: Option<DirLock>,
-}
-
-impl DiskInventory {
-    /// Creates the inventory of a node that starts with `expected` disks.
-    pub(crate) fn expecting(expected: usize) -> Self {
-        Self { expected, ..Self::default() }
-    }
-
-    /// Returns a disk's data capacity in bytes, and the time that it took to open.
-    pub(crate) fn capacity_and_open_time(&self, disk: DiskId) -> Option<(u64, Duration)> {
-        self.disks.lock().get(&disk).map(|held| (held.capacity_bytes, held.open_took))
-    }
-
-    /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
-    pub(crate) fn set_unregistered(&self, disk: DiskId, why: Option<String>) -> bool {
-        match self.disks.lock().get_mut(&disk) {
-            Some(held) if held.unregistered != why => {
-                held.unregistered = why;
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// Why the cluster rejected a disk, if it did.
-    pub(crate) fn unregistered(&self, disk: DiskId) -> Option<String> {
-        self.disks.lock().get(&disk).and_then(|held| held.unregistered.clone())
-    }
-
-    /// Marks or unmarks a disk as being removed.
-    pub(crate) fn set_leaving(&self, disk: DiskId, leaving: bool) {
-        if let Some(held) = self.disks.lock().get_mut(&disk) {
-            held.leaving = leaving;
-        }
-    }
-
-    /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
-    /// may ask about a closed disk.
-    pub(crate) fn is_leaving(&self, disk: DiskId) -> bool {
-        self.disks.lock().get(&disk).is_none_or(|held| held.leaving)
-    }
-
-    /// Forgets a closed disk, and releases its directory lock.
-    pub(crate) fn remove(&self, disk: DiskId) {
-        self.disks.lock().remove(&disk);
-    }
-
-    /// Why the next start could not open a disk that is open now.
-    pub(crate) fn fault(&self, disk: DiskId) -> Option<String> {
-        self.disks.lock().get(&disk).and_then(|held| held.fault.clone())
-    }
-
-    pub(crate) fn set_fault(&self, disk: DiskId, fault: Option<String>) {
-        self.disks.lock().entry(disk).and_modify(|held| held.fault = fault);
-    }
-
-    pub(crate) fn set_capacity(&self, disk: DiskId, bytes: u64) {
-        self.disks.lock().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
-    }
-
-    pub(crate) fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
-        self.disks.lock().iter().map(|(disk, held)| (*disk, held.config.clone())).collect()
-    }
-
-    /// The disks that could not be opened at the start and have not come back.
-    pub(crate) fn unopened(&self) -> Vec<UnopenedDisk> {
-        self.unopened.lock().clone()
-    }
-
-    /// Records a disk that could not be opened at the start.
-    pub(crate) fn add_unopened(&self, config: DiskConfig, cause: String) {
-        self.unopened.lock().push(UnopenedDisk { config, cause });
-    }
-
-    /// Stops waiting for the disk at `path`.
-    pub(crate) fn forget_unopened(&self, path: &Path) {
-        self.unopened.lock().retain(|disk| disk.config.path != path);
-    }
-
-    fn add(&self, disk: DiskId, prepared: PreparedDisk, capacity_bytes: u64, open_took: Duration) {
-        let PreparedDisk { config, lock: _lock, .. } = prepared;
-        self.forget_unopened(&config.path);
-        let (fault, unregistered, leaving) = (None, None, false);
-        let held = InventoryEntry {
-            config,
-            fault,
-            capacity_bytes,
-            open_took,
-            unregistered,
-            leaving,
-            _lock,
-        };
-        self.disks.lock().insert(disk, held);
-    }
-}
-
 /// Formats a disk that is blank or may be overwritten, and leaves a formatted disk unchanged. This
 /// can block for seconds, during which a shard would serve no I/O.
 pub(crate) fn format_if_needed(
     prepared: &PreparedDisk,
     store: &StoreConfig,
+    parts: u8,
 ) -> Result<(), NodeError> {
     let path = &prepared.config.path;
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
@@ -189,9 +71,15 @@ pub(crate) fn format_if_needed(
         BackendChoice::Uring => BackendChoice::UringUnregistered,
         other => other,
     };
-    let mut disk = holdfast_io::open_disk(path, backend, &[]).map_err(open_failed)?;
-    let log = DiskSize::of(&prepared.config).map_err(open_failed)?.log(store);
-    match disk_format::format(&mut *disk, &prepared.config, log, &store.overwrite) {
+    let log = DiskSize::of(&prepared.config).map_err(open_failed)?.log(store, parts.into());
+    let formatted = match parts {
+        1 => {
+            let mut disk = holdfast_io::open_disk(path, backend, &[]).map_err(open_failed)?;
+            disk_format::format(&mut *disk, &prepared.config, log, &store.overwrite)
+        }
+        _ => disk_format::format_divided(parts, &prepared.config, log, &store.overwrite),
+    };
+    match formatted {
         Ok(()) | Err(DiskStoreError::AlreadyFormatted) => Ok(()),
         Err(source) => Err(NodeError::Disk { path: path.clone(), source }),
     }
@@ -200,7 +88,7 @@ pub(crate) fn format_if_needed(
 /// The capacity and free space that are available to a disk.
 pub(crate) struct DiskSize {
     pub(crate) capacity_bytes: u64,
-    free_bytes: u64,
+    pub(crate) free_bytes: u64,
     /// The size of a device; `None` for a directory.
     pub(crate) device_bytes: Option<u64>,
 }
@@ -221,9 +109,12 @@ impl DiskSize {
         Ok(Self { capacity_bytes: size_bytes.min(most), free_bytes, device_bytes })
     }
 
-    /// The configured WAL layout, or else the default for this size.
-    fn log(&self, store: &StoreConfig) -> WalLayout {
-        store.log.unwrap_or_else(|| WalLayout::for_disk(self.capacity_bytes, self.free_bytes))
+    /// The WAL layout for each of `parts`: its share of the configured one, or else the default.
+    fn log(&self, store: &StoreConfig, parts: u64) -> WalLayout {
+        store.log.map_or_else(
+            || WalLayout::for_disk(self.capacity_bytes / parts, self.free_bytes / parts),
+            |log| log.divided(parts),
+        )
     }
 }
 
@@ -249,7 +140,8 @@ fn reconfigure_wal(
         Some(log_disk) => size_and_free(&log_disk.path).map_or(0, |(_, free)| free),
         None => extent.free_bytes,
     };
-    let wanted = DiskSize { free_bytes, ..*extent }.log(store);
+    let wanted =
+        DiskSize { free_bytes, ..*extent }.log(store, disk_store.disk_id().parts().len() as u64);
     let moves = disk_store.wal_on_dedicated_disk() != log_disk.is_some();
     let is_wanted = moves || store.log.is_some() || wanted.is_worth_resizing(held.bytes());
     let WalLayout { segment_bytes, segments } = if is_wanted { wanted } else { held };
@@ -257,13 +149,15 @@ fn reconfigure_wal(
     disk_store.shape_log(disk, &WantedLog { segment_bytes, segments, apart, once_used })
 }
 
-/// Opens a disk on the shard's thread; formats it if it is blank.
+/// Opens one part of a drive on its shard's thread. A blank disk is formatted as a whole.
 pub(crate) fn open(
-    prepared: PreparedDisk,
+    drive: &Arc<PreparedDrive>,
+    index: usize,
     store: &StoreConfig,
     pool: &BufPool,
     inventory: &DiskInventory,
 ) -> Result<DiskParts, NodeError> {
+    let (prepared, parts) = (&drive.disk, drive.parts.parts() as u64);
     let config = &prepared.config;
     let path: PathBuf = config.path.clone();
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
@@ -277,7 +171,7 @@ pub(crate) fn open(
         None
     });
     let log_path = log_disk.map(|log_disk| &*log_disk.path);
-    let disk = holdfast_io::open_disk_with_log(&path, log_path, store.backend, &pools);
+    let disk = drive.parts.open(index, log_path, store.backend, &pools);
     let mut disk = disk.map_err(open_failed)?;
     // The disk is locked by now: a directory since it was prepared, and a device since it was
     // opened.
@@ -289,13 +183,15 @@ pub(crate) fn open(
         disk = Box::new(fault::FaultDisk::new(disk, faults).map_err(open_failed)?);
     }
     let arena_bytes = pool.stats().arena_bytes;
-    let map_cache_bytes = store.map_cache_bytes.unwrap_or_else(|| {
+    let map_cache_bytes = store.map_cache_bytes.map(|bytes| bytes / parts).unwrap_or_else(|| {
         let memory_bytes = limits::memory().map_or(0, |limit| limit.bytes);
-        let disks = inventory.expected.max(inventory.disks.lock().len() + 1);
+        let disks = inventory.count_with(drive) * parts as usize;
         default_map_cache_bytes(memory_bytes, disks, arena_bytes)
     });
     let options = || DiskStoreOptions {
-        unapplied_bytes_max: store.unapplied_bytes_max.unwrap_or(wal_size::UNAPPLIED_BYTES_MAX),
+        unapplied_bytes_max: store
+            .unapplied_bytes_max
+            .map_or(wal_size::UNAPPLIED_BYTES_MAX, |bytes| (bytes / parts).max(bytes.min(1 << 20))),
         payload_cache_bytes: (arena_bytes / PAYLOAD_DIVISOR) as u64,
         map_cache_bytes,
         spare: SpareSpace::default(),
@@ -303,17 +199,19 @@ pub(crate) fn open(
     };
     let unusable = |source| NodeError::Disk { path: path.clone(), source };
     let opened = match DiskStore::open(&mut *disk, pool.clone(), options()) {
-        Err(DiskStoreError::NotFormatted) if prepared.may_format => {
-            let log = extent.log(store);
+        Err(DiskStoreError::NotFormatted) if prepared.may_format && parts == 1 => {
+            let log = extent.log(store, 1);
             disk_format::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;
             DiskStore::open(&mut *disk, pool.clone(), options())
         }
         other => other,
     };
     let (mut disk_store, recovery) = opened.map_err(unusable)?;
-    if inventory.capacity_and_open_time(disk_store.disk_id()).is_some() {
-        return Err(NodeError::DuplicateDisk { path, disk: disk_store.disk_id() });
+    if inventory.has_original(disk_store.disk_id(), drive) {
+        return Err(NodeError::DuplicateDisk { path, disk: disk_store.disk_id().drive() });
     }
+    drive.parts.set_underlying_bytes(extent.free_bytes);
+    drive.parts.join(&mut disk_store);
     if let Some(device_bytes) = extent.device_bytes {
         disk_store.enlarge(device_bytes, config.capacity_bytes);
     }
@@ -338,7 +236,7 @@ pub(crate) fn open(
     if let Some(warning) = disk.warning() {
         tracing::warn!(disk = %disk_store.disk_id(), path = %path.display(), "{warning}");
     }
-    inventory.add(disk_store.disk_id(), prepared, extent.capacity_bytes, took);
+    inventory.add(disk_store.disk_id(), drive, extent.capacity_bytes, took);
     Ok(DiskParts { label: path.display().to_string(), disk, disk_store, recovery, locked_ms })
 }
 
@@ -353,20 +251,40 @@ pub(crate) fn volumes_with_missing_replicas(
     away.map(|volume| volume.id).collect()
 }
 
-/// Opens a disk at startup, on its shard's thread.
-pub(crate) fn open_candidate(
+/// Finds the parts of a disk at startup. A new drive that gets several of the `cpus` is formatted first. This call blocks.
+pub(crate) fn divide(
     candidate: CandidateDisk,
     store: &StoreConfig,
-    pool: &BufPool,
-    inventory: &DiskInventory,
-) -> Result<DiskParts, NodeError> {
+    cpus: usize,
+) -> Result<Arc<PreparedDrive>, NodeError> {
+    let is_blank = candidate.id().is_none();
     let prepared = candidate.prepared?;
-    // Formatting comes first, because another cluster's disk would otherwise open without being
-    // overwritten.
-    if prepared.may_format && !store.overwrite.is_empty() {
-        format_if_needed(&prepared, store)?;
+    let parts = parts_of_new(&prepared.config, store, cpus);
+    // Overwriting cannot wait for the open, which would accept another cluster's disk.
+    if prepared.may_format && (is_blank && parts > 1 || !store.overwrite.is_empty()) {
+        format_if_needed(&prepared, store, parts)?;
     }
-    open(prepared, store, pool, inventory)
+    prepared.find_parts()
+}
+
+/// Opens all parts of a drive on running shards, and returns the drive's id.
+pub(crate) async fn add_to_shards(
+    shards: &ShardHandle,
+    drive: Arc<PreparedDrive>,
+    store: &StoreConfig,
+    inventory: &DiskInventory,
+) -> Result<DiskId, DiskChangeError<NodeError>> {
+    let add = |index| {
+        let (drive, store, inventory) = (drive.clone(), store.clone(), inventory.clone());
+        shards.add_disk(move |pool: &BufPool| open(&drive, index, &store, pool, &inventory))
+    };
+    let id = add(0).await?;
+    for index in 1..drive.parts.parts() {
+        add(index).await.inspect_err(|error| {
+            inventory.add_unopened(drive.disk.config.clone(), error.to_string())
+        })?;
+    }
+    Ok(id)
 }
 
 #[cfg(test)]
@@ -379,21 +297,5 @@ mod tests {
         assert_eq!(default_map_cache_bytes(64 << 30, 8, ARENA_BYTES), 512 << 20);
         assert_eq!(default_map_cache_bytes(2 << 30, 8, ARENA_BYTES), 64 << 20);
         assert_eq!(default_map_cache_bytes(256 << 20, 2, 32 << 20), 16 << 20);
-    }
-
-    #[test]
-    fn a_closed_disk_is_not_registered_from_a_stale_status() {
-        let (inventory, disk) = (DiskInventory::default(), DiskId::from_u128(1));
-        let config = DiskConfig { path: PathBuf::new(), capacity_bytes: None };
-        inventory.add(
-            disk,
-            PreparedDisk { config, lock: None, may_format: false },
-            0,
-            Duration::ZERO,
-        );
-        assert!(!inventory.is_leaving(disk));
-        inventory.remove(disk);
-        inventory.set_leaving(disk, false);
-        assert!(inventory.is_leaving(disk));
     }
 }

@@ -111,6 +111,15 @@ impl KnownDisks {
     }
 }
 
+/// The number of parts of the disk that the node in `data_dir` last opened at `path`, or else 1.
+#[must_use]
+pub fn known_parts(data_dir: &Path, path: &Path) -> usize {
+    KnownDisks::load(data_dir.join(FILE))
+        .ok()
+        .and_then(|it| it.at(path))
+        .map_or(1, |id| id.parts().len())
+}
+
 /// Whether a directory has no superblock, or a device starts with zeroes. An unreadable device does
 /// not count as blank, so that opening it reports the error.
 fn is_blank(path: &Path) -> bool {

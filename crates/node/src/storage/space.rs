@@ -52,6 +52,26 @@ pub(crate) async fn of_disks(
     Ok(found)
 }
 
+/// Reports each working drive, without its replicas.
+pub(crate) async fn of_drives(shard: &ShardHandle) -> Result<Vec<SpaceReport>, ShardGone> {
+    Ok(by_drive(of_disks(shard, Some(Vec::new())).await?))
+}
+
+/// Combines the reports of each drive's parts. Each of them counts the drive's pool as free.
+pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport> {
+    parts.iter_mut().for_each(|part| part.disk = part.disk.drive());
+    parts.sort_by_key(|part| part.disk);
+    parts.dedup_by(|part, drive| {
+        if part.disk == drive.disk {
+            drive.used_bytes += part.used_bytes;
+            drive.free_bytes = drive.free_bytes.max(part.free_bytes);
+            drive.replicas.append(&mut part.replicas);
+        }
+        part.disk == drive.disk
+    });
+    parts
+}
+
 /// The free bytes of a disk's file system. A block device has no such limit, and returns
 /// `u64::MAX`.
 async fn file_system_free_bytes(path: PathBuf) -> u64 {

@@ -38,6 +38,17 @@ impl WalLayout {
         Self { segment_bytes: segment_bytes as u32, segments: (bytes / segment_bytes) as u32 }
     }
 
+    /// The layout of each of `parts` logs that together have about this size.
+    pub(crate) fn divided(self, parts: u64) -> Self {
+        let bytes = self.bytes() / parts;
+        let segment_bytes =
+            (bytes / SEGMENTS_MIN / MIB * MIB).max(MIB).min(self.segment_bytes.into());
+        Self {
+            segment_bytes: segment_bytes as u32,
+            segments: (bytes / segment_bytes).max(SEGMENTS_MIN) as u32,
+        }
+    }
+
     /// The layout with which a new directory disk starts, if `self` is its target layout.
     pub(crate) fn initial_layout(self) -> Self {
         if self.bytes() <= INITIAL_BYTES_MAX { self } else { INITIAL_LAYOUT }

@@ -52,6 +52,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         store: StoreConfig {
             shards: None,
             disk_parts: 1,
+            disk_shards: Some(1),
             log_disk: None,
             backend: BackendChoice::Threads,
             log: Some(WalLayout { segment_bytes: 2 << 20, segments: 16 }),

@@ -81,7 +81,7 @@ impl DiskStore {
         DiskSpace {
             used_bytes: slot_bytes(store.taken_slots() + self.storage.space.reserved()),
             free_bytes: slot_bytes(self.creditor().credits_now().slots),
-            growth_bytes: slot_bytes(SlotStore::promised(store.growth_slots())),
+            growth_bytes: slot_bytes(SlotStore::promised(store.available_growth_slots())),
             replicas: used.map(|(replica, blocks)| (replica, bytes(blocks))).collect(),
         }
     }

@@ -79,13 +79,13 @@ fn a_newer_format_is_reported_and_one_damaged_superblock_is_tolerated() {
     let page = rig.store.superblock.encode();
 
     let mut newer = *page;
-    newer[8] = 6;
+    newer[8] = 7;
     let crc = crc_without(&newer, 12);
     newer[12..16].copy_from_slice(&crc.to_le_bytes());
     let mut disk = rig.disk.fork(0);
     disk.overwrite(file, 4096, &newer);
     let found = open(&mut disk).map(|_| ());
-    assert!(matches!(found, Err(StoreError::NewerFormat { found: 6, supported: 5 })));
+    assert!(matches!(found, Err(StoreError::NewerFormat { found: 7, supported: 6 })));
     assert!(matches!(
         SlotStore::format(&mut disk, &options(), &WipeConsent::default()),
         Err(StoreError::NewerFormat { .. })

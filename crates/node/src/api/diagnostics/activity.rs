@@ -134,7 +134,7 @@ impl ClusterLoad {
         let mut nodes: Vec<_> =
             catalogue.active_nodes().map(|node| self.node(&catalogue, node)).collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut disks: Vec<_> = catalogue.disks().map(|disk| self.disk(context, disk)).collect();
+        let mut disks: Vec<_> = catalogue.drives().map(|disk| self.disk(context, disk)).collect();
         disks.sort_by(|a, b| (&a.node, &a.path).cmp(&(&b.node, &b.path)));
         let counts = health.summary.volumes;
         Activity {

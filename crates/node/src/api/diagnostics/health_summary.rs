@@ -44,7 +44,7 @@ impl ClusterHealth {
             unhealthy: unhealthy.collect(),
             node_count: catalogue.nodes().count() as u64,
             offline_nodes: offline.map(|node| node.name).collect(),
-            disk_count: catalogue.disks().count() as u64,
+            disk_count: catalogue.drives().count() as u64,
             failed_disks: failed.map(|it| it.subject.name.clone()).collect(),
             stale: evidence.stale,
             conditions: conditions.listed(),

@@ -49,7 +49,7 @@ pub(super) async fn preview(
             ErrorBody::new(ErrorCode::Unavailable, message, remedy)
         })?;
         for (disk, bytes) in answers {
-            let sum = disks.entry(disk).or_insert(Some(0));
+            let sum = disks.entry(disk.drive()).or_insert(Some(0));
             *sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
         }
     }

@@ -21,11 +21,12 @@ impl ClusterView {
         portal_nodes: Vec<NodeId>,
     ) -> Self {
         let cluster = &context.cluster;
-        let (reports, mut spaces, ()) = tokio::join!(
+        let (reports, spaces, ()) = tokio::join!(
             cluster.try_reports(scope),
             cluster.disk_space(scope),
             portals::refresh(cluster, &context.portals, portal_nodes)
         );
+        let mut spaces = crate::storage::space::by_drive(spaces);
         // The view finds a replica's space by binary search.
         spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());
         let mut silent_ms = BTreeMap::new();

@@ -41,8 +41,8 @@ fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEvidence> {
         left.entry(TagOwner::Node(node.id)).or_default().engines =
             catalogue.engine_count(node.id) as u64;
     }
-    for disk in catalogue.disks() {
-        let replicas = catalogue.disk_totals(disk.id).volumes as u64;
+    for disk in catalogue.drives() {
+        let replicas = catalogue.drive_replicas(disk.id) as u64;
         left.entry(TagOwner::Node(disk.node)).and_modify(|drain| drain.replicas += replicas);
         if catalogue.is_draining(disk.id) {
             left.entry(TagOwner::Disk(disk.id)).or_default().replicas = replicas;

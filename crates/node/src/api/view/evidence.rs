@@ -121,7 +121,7 @@ impl ClusterView {
     fn volume_evidence(&self, volume: &Volume) -> VolumeEvidence {
         let replicas = volume.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
             node: replica.node,
-            disk: replica.disk,
+            disk: replica.disk.drive(),
             voter: at < volume.set.members.len(),
             state: self.replica_state(volume, replica),
             last: self.replica(replica.node, replica.replica).map(|held| held.last),

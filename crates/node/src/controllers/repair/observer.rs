@@ -9,6 +9,7 @@ use crate::storage::space::SpaceReport;
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
     Catalogue, ReplicaMember, Volume,
+    repair_controller::DiskUtilization,
     repair_controller::{ObservedState, RepairPolicy},
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
@@ -62,8 +63,11 @@ impl Observer {
     ) -> ObservedState {
         let (mut observed, reports) = (ObservedState::default(), &answers.reports);
         let elapsed_ms = |since: Instant| (now - since).as_millis() as u64;
+        let mut used = BTreeMap::<_, u64>::new();
+        spaces.iter().for_each(|it| *used.entry(it.disk.drive()).or_default() += it.used_bytes);
         for space in spaces {
-            observed.spaces.insert(space.disk, space.space());
+            let used_bytes = used[&space.disk.drive()];
+            observed.spaces.insert(space.disk, DiskUtilization { used_bytes, ..space.space() });
             observed.held_bytes.extend(space.replicas.iter().copied());
         }
         let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
@@ -130,7 +134,7 @@ fn request_repair(
         Finding::Rebuilding(_) | Finding::Unreachable => false,
         Finding::Slow => {
             // No new replica should be placed on the slow disk.
-            observed.disks.insert(copy.disk, 0);
+            observed.disks.extend(copy.disk.parts().map(|part| (part, 0)));
             false
         }
         // A disk that a running node has lacked for this long is assumed to have been replaced.

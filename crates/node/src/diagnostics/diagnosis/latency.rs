@@ -86,7 +86,7 @@ pub(super) fn cpu(report: &mut Report<'_>) {
                 Severity::Info,
                 format!("The CPU of {name} limits the throughput: its {thread} is always busy."),
                 "A shard serves its disks and volumes on one core. For more throughput, spread the \
-                 volumes over more disks and shards (`--shards`, `--disk-parts`), attach them to \
+                 volumes over more disks and shards (`--shards`, `--disk-shards`), attach them to \
                  different nodes (`holdfast volume move`), or send larger requests. One volume uses \
                  several shards if it is created or restored with `--stripes`."
                     .to_owned(),

@@ -12,11 +12,12 @@ use crate::{
     storage::mounts,
 };
 use holdfast_io::{DirLock, LOG_DISK_PREFIX, crashsafe, dirlock::LOCK_FILE};
-use holdfast_replica::disk_ids_at;
+use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at};
 use holdfast_types::DiskId;
 use std::{
     io,
     path::{Path, absolute},
+    sync::Arc,
 };
 
 /// The names that an interrupted format or the file system itself leaves in a directory.
@@ -25,8 +26,23 @@ const LEFTOVERS: [&str; 5] = [LOCK_FILE, "superblock", "wal", "data", "lost+foun
 /// A disk that this process has locked and not yet opened.
 pub(crate) struct PreparedDisk {
     pub(super) config: DiskConfig,
-    pub(super) lock: Option<DirLock>,
+    _lock: Option<DirLock>,
     pub(super) may_format: bool,
+}
+
+/// A locked disk and its parts.
+pub(crate) struct PreparedDrive {
+    pub(super) disk: PreparedDisk,
+    pub(crate) parts: Drive,
+}
+
+impl PreparedDisk {
+    /// Reads into which parts the disk is divided. This call blocks.
+    pub(crate) fn find_parts(self) -> Result<Arc<PreparedDrive>, NodeError> {
+        let DiskConfig { path, capacity_bytes } = &self.config;
+        let parts = Drive::at(path, *capacity_bytes).map_err(|source| cannot_open(path, source))?;
+        Ok(Arc::new(PreparedDrive { disk: self, parts }))
+    }
 }
 
 /// A disk that the node tries to open at its start.
@@ -125,7 +141,11 @@ pub fn check_new_disk(path: &Path) -> Result<(), NodeError> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path).map_err(cannot)? {
             let name = entry.map_err(cannot)?.file_name();
-            if !LEFTOVERS.iter().any(|leftover| name == *leftover) {
+            let is_part = name
+                .to_str()
+                .and_then(|it| it.strip_prefix(PART_PREFIX)?.parse::<DiskId>().ok())
+                .is_some();
+            if !is_part && !LEFTOVERS.iter().any(|leftover| name == *leftover) {
                 return Err(NodeError::ForeignDisk { path: path.to_owned() });
             }
         }
@@ -138,7 +158,7 @@ fn lock(config: DiskConfig, may_format: bool) -> Result<PreparedDisk, NodeError>
     let path = &config.path;
     let lock = path.is_dir().then(|| DirLock::acquire(path)).transpose();
     let lock = lock.map_err(|source| cannot_open(path, source))?;
-    Ok(PreparedDisk { config, lock, may_format })
+    Ok(PreparedDisk { config, _lock: lock, may_format })
 }
 
 /// Returns the directory for the write-ahead logs, if one is configured. This call blocks.

@@ -1,0 +1,82 @@
+//! Shares the space of a raw device among the parts of a drive (ADR 0099).
+//!
+//! Each part sees a thinly provisioned device of its own ([`DevicePart`]), whose *extents* come from
+//! one [`ExtentPool`]. An extent has at most one owner, even after a crash: a part uses it only after
+//! its table lists it durably, and returns it only after its table has durably dropped it.
+
+mod part;
+mod table;
+
+pub use part::DevicePart;
+
+use self::table::{ExtentTable, GROUP_EXTENTS, table_extent};
+use crate::{Disk, OpenMode, signature::HeadAndTail};
+use holdfast_types::DiskId;
+use parking_lot::Mutex;
+use std::{collections::BTreeSet, io};
+
+/// The unit in which parts take and return space. Their tables then need 256 KiB for each TiB.
+pub const EXTENT_BYTES: u64 = 16 << 20;
+
+/// The free extents of a device. Only allocations and discards take its lock.
+pub struct ExtentPool {
+    drive: DiskId,
+    state: Mutex<PoolState>,
+}
+
+#[derive(Default)]
+struct PoolState {
+    /// The number of extents on the device, including those of the tables.
+    count: u32,
+    free: BTreeSet<u32>,
+    /// The tables of the parts that have not been opened.
+    tables: Vec<Option<ExtentTable>>,
+}
+
+impl ExtentPool {
+    /// Reads the tables of all parts of `drive`. A new drive has none yet. This call blocks.
+    ///
+    /// # Errors
+    /// A table is unreadable or damaged, or the device has shrunk.
+    pub fn load(device: &mut dyn Disk, drive: DiskId) -> io::Result<Self> {
+        let file = device.open("extents", OpenMode::ReadOnly)?;
+        let pool = Self { drive, state: Mutex::default() };
+        pool.enlarge(device.len(file)?);
+        let mut state = pool.state.lock();
+        for table in table::load(device, file, drive, state.count)? {
+            if let Some(extent) = table.extents().find(|extent| !state.free.remove(extent)) {
+                let message =
+                    format!("extent {extent} is beyond the end of the device, or has two owners");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+            state.tables.push(Some(table));
+        }
+        drop(state);
+        Ok(pool)
+    }
+
+    /// Adds the new extents of a device that now has `device_bytes`.
+    pub fn enlarge(&self, device_bytes: u64) {
+        // Other tools look for signatures at the end of a device, so no extent lies there.
+        let count = (HeadAndTail::tail_at(device_bytes) / EXTENT_BYTES) as u32;
+        let mut state = self.state.lock();
+        let added = state.count..count;
+        state.free.extend(added.filter(|it| *it != table_extent(self.drive, it / GROUP_EXTENTS)));
+        state.count = state.count.max(count);
+    }
+
+    /// The space that no part owns.
+    pub fn free_bytes(&self) -> u64 {
+        self.state.lock().free.len() as u64 * EXTENT_BYTES
+    }
+
+    fn bytes(&self) -> u64 {
+        u64::from(self.state.lock().count) * EXTENT_BYTES
+    }
+
+    /// Takes the lowest `count` free extents, or none.
+    fn take(&self, count: usize) -> Option<Vec<u32>> {
+        let free = &mut self.state.lock().free;
+        (free.len() >= count).then(|| (0..count).filter_map(|_| free.pop_first()).collect())
+    }
+}

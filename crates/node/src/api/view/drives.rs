@@ -1,0 +1,27 @@
+//! Combines the reports of a drive's parts (ADR 0099).
+
+use crate::peer::{DiskReport, NodeReport};
+use holdfast_types::DiskId;
+
+impl NodeReport {
+    /// The report of a drive, if all its parts are open.
+    pub(super) fn drive(&self, id: DiskId) -> Option<DiskReport> {
+        let mut parts = id.parts().map(|part| self.disks.iter().find(|it| it.disk == part));
+        let mut drive = parts.next()??.clone();
+        for part in parts {
+            let DiskReport { free_bytes, wal_free_bytes, failure, recovery, backend, .. } =
+                part?.clone();
+            drive.free_bytes += free_bytes;
+            drive.wal_free_bytes += wal_free_bytes;
+            drive.failure = drive.failure.or(failure);
+            // The parts have the same backend, after which each lists its own conditions.
+            drive.backend = drive.backend.max(backend);
+            drive.recovery.records += recovery.records;
+            drive.recovery.wal_bytes += recovery.wal_bytes;
+            if recovery.suspect {
+                (drive.recovery.suspect, drive.recovery.end) = (true, recovery.end);
+            }
+        }
+        Some(drive)
+    }
+}

@@ -1,0 +1,203 @@
+//! The control plane's record of the node's disks. The parts of a drive share one entry.
+
+use super::prepare::PreparedDrive;
+use crate::DiskConfig;
+use holdfast_types::DiskId;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+
+/// The control plane's state for each disk, which complements the shards' status. Cloned handles
+/// share the same state.
+#[derive(Clone, Default)]
+pub(crate) struct DiskInventory {
+    disks: Arc<Mutex<BTreeMap<DiskId, InventoryEntry>>>,
+    unopened: Arc<Mutex<Vec<UnopenedDisk>>>,
+    /// The number of disks that the node started with.
+    expected: usize,
+}
+
+/// A disk that could not be opened at the start.
+#[derive(Clone)]
+pub(crate) struct UnopenedDisk {
+    pub(crate) config: DiskConfig,
+    pub(crate) cause: String,
+}
+
+/// An open disk.
+struct InventoryEntry {
+    /// Holds the lock of the directory or device.
+    drive: Arc<PreparedDrive>,
+    open_parts: usize,
+    /// Why the next start could not open the disk, although it may still serve.
+    fault: Option<String>,
+    capacity_bytes: u64,
+    open_took: Duration,
+    /// Why the cluster rejected the disk, if it did.
+    unregistered: Option<String>,
+    /// Whether the disk is being removed, in which case it must not be registered again.
+    leaving: bool,
+}
+
+impl DiskInventory {
+    /// Creates the inventory of a node that starts with `expected` disks.
+    pub(crate) fn expecting(expected: usize) -> Self {
+        Self { expected, ..Self::default() }
+    }
+
+    /// Returns a disk's data capacity in bytes, and the time that it took to open.
+    pub(crate) fn capacity_and_open_time(&self, disk: DiskId) -> Option<(u64, Duration)> {
+        self.disks.lock().get(&disk.drive()).map(|held| (held.capacity_bytes, held.open_took))
+    }
+
+    /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
+    pub(crate) fn set_unregistered(&self, disk: DiskId, why: Option<String>) -> bool {
+        match self.disks.lock().get_mut(&disk.drive()) {
+            Some(held) if held.unregistered != why => {
+                held.unregistered = why;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Why the cluster rejected a disk, if it did.
+    pub(crate) fn unregistered(&self, disk: DiskId) -> Option<String> {
+        self.disks.lock().get(&disk.drive()).and_then(|held| held.unregistered.clone())
+    }
+
+    /// Marks or unmarks a disk as being removed.
+    pub(crate) fn set_leaving(&self, disk: DiskId, leaving: bool) {
+        if let Some(held) = self.disks.lock().get_mut(&disk.drive()) {
+            held.leaving = leaving;
+        }
+    }
+
+    /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
+    /// may ask about a closed disk.
+    pub(crate) fn is_leaving(&self, disk: DiskId) -> bool {
+        self.disks.lock().get(&disk.drive()).is_none_or(|held| held.leaving)
+    }
+
+    /// Forgets a closed disk, and releases its directory lock.
+    pub(crate) fn remove(&self, disk: DiskId) {
+        self.disks.lock().remove(&disk.drive());
+    }
+
+    /// Why the next start could not open a disk that is open now.
+    pub(crate) fn fault(&self, disk: DiskId) -> Option<String> {
+        self.disks.lock().get(&disk.drive()).and_then(|held| held.fault.clone())
+    }
+
+    pub(crate) fn set_fault(&self, disk: DiskId, fault: Option<String>) {
+        self.disks.lock().entry(disk.drive()).and_modify(|held| held.fault = fault);
+    }
+
+    pub(crate) fn set_capacity(&self, disk: DiskId, bytes: u64) {
+        self.disks.lock().entry(disk.drive()).and_modify(|held| held.capacity_bytes = bytes);
+    }
+
+    pub(crate) fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
+        self.disks
+            .lock()
+            .iter()
+            .map(|(disk, held)| (*disk, held.drive.disk.config.clone()))
+            .collect()
+    }
+
+    /// The disks that could not be opened at the start and have not come back.
+    pub(crate) fn unopened(&self) -> Vec<UnopenedDisk> {
+        self.unopened.lock().clone()
+    }
+
+    /// Records a disk that could not be opened at the start.
+    pub(crate) fn add_unopened(&self, config: DiskConfig, cause: String) {
+        self.forget_unopened(&config.path);
+        self.unopened.lock().push(UnopenedDisk { config, cause });
+    }
+
+    /// Stops waiting for the disk at `path`.
+    pub(crate) fn forget_unopened(&self, path: &Path) {
+        self.unopened.lock().retain(|disk| disk.config.path != path);
+    }
+
+    /// Why a disk that serves must not be relied on.
+    pub(crate) fn failure(&self, disk: DiskId) -> Option<String> {
+        let of_another_part = || {
+            let path = self.disks.lock().get(&disk.drive())?.drive.disk.config.path.clone();
+            self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| it.cause.clone())
+        };
+        self.fault(disk).or_else(|| self.unregistered(disk)).or_else(of_another_part)
+    }
+
+    pub(crate) fn has_all_parts(&self, disk: DiskId) -> bool {
+        self.disks
+            .lock()
+            .get(&disk.drive())
+            .is_some_and(|held| held.open_parts == disk.parts().len())
+    }
+
+    /// See [`holdfast_replica::Drive::set_underlying_bytes`].
+    pub(crate) fn set_underlying_bytes(&self, disk: DiskId, bytes: u64) {
+        self.disks
+            .lock()
+            .get(&disk.drive())
+            .into_iter()
+            .for_each(|held| held.drive.parts.set_underlying_bytes(bytes));
+    }
+
+    /// The number of disks that the node has once `drive` is open.
+    pub(super) fn count_with(&self, drive: &Arc<PreparedDrive>) -> usize {
+        self.expected.max(
+            1 + self.disks.lock().values().filter(|held| !Arc::ptr_eq(&held.drive, drive)).count(),
+        )
+    }
+
+    /// Whether a disk with this id is open at another path than that of `drive`.
+    pub(super) fn has_original(&self, disk: DiskId, drive: &Arc<PreparedDrive>) -> bool {
+        self.disks.lock().get(&disk.drive()).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
+    }
+
+    pub(super) fn add(
+        &self,
+        part: DiskId,
+        drive: &Arc<PreparedDrive>,
+        capacity_bytes: u64,
+        open_took: Duration,
+    ) {
+        let new = InventoryEntry {
+            drive: drive.clone(),
+            open_parts: 1,
+            fault: None,
+            capacity_bytes,
+            open_took,
+            unregistered: None,
+            leaving: false,
+        };
+        let add_part = |held: &mut InventoryEntry| {
+            (held.open_parts, held.open_took) = (held.open_parts + 1, held.open_took.max(open_took))
+        };
+        self.disks.lock().entry(part.drive()).and_modify(add_part).or_insert(new);
+        if self.has_all_parts(part) {
+            self.forget_unopened(&drive.disk.config.path);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disks::prepare;
+
+    #[test]
+    fn a_closed_disk_is_not_registered_from_a_stale_status() {
+        let (inventory, disk, dir) =
+            (DiskInventory::default(), DiskId::from_u128(1), tempfile::tempdir().unwrap());
+        let prepared =
+            prepare(DiskConfig { path: dir.path().into(), capacity_bytes: None }).unwrap();
+        inventory.add(disk, &prepared.find_parts().unwrap(), 0, Duration::ZERO);
+        assert!(!inventory.is_leaving(disk));
+        inventory.remove(disk);
+        inventory.set_leaving(disk, false);
+        assert!(inventory.is_leaving(disk));
+    }
+}

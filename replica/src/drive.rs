@@ -1,0 +1,174 @@
+//! A directory or raw device, and the *parts* into which it may be divided (ADR 0099).
+//!
+//! Each part is an ordinary disk, so each can have its own thread. The first part's superblock lies
+//! where that of an undivided disk does, and its id names the other parts.
+
+use crate::{
+    DiskStore, DiskStoreError, FormatOptions, StoreError,
+    store::{DriveShares, prepare_for_parts, stored_capacity},
+};
+use holdfast_io::{
+    BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe, open_disk,
+    open_disk_with_log, signature::WipeConsent,
+};
+use holdfast_types::{DiskId, SLOT_BYTES};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+/// In a directory, each part but the first has a subdirectory whose name is this prefix and its id.
+pub const PART_PREFIX: &str = "shard-";
+
+/// The parts at one path. An undivided or unformatted disk has one.
+pub struct Drive {
+    path: PathBuf,
+    divided: Option<Divided>,
+}
+
+struct Divided {
+    id: DiskId,
+    shares: Arc<DriveShares>,
+    device: Option<DeviceClaim>,
+}
+
+impl Drive {
+    /// Finds the parts at `path`. `capacity_bytes` limits the data of a raw device, whereas a directory
+    /// keeps the limit that it was formatted with. This call blocks.
+    ///
+    /// # Errors
+    /// A divided device is in use, or its extent tables cannot be read.
+    pub fn at(path: &Path, capacity_bytes: Option<u64>) -> io::Result<Self> {
+        // Opening the only part reports why a superblock is unusable.
+        let Some((id, slots_max)) = stored_capacity(path).filter(|(id, _)| id.is_divided()) else {
+            return Ok(Self { path: path.to_owned(), divided: None });
+        };
+        if !id.is_drive() {
+            return Err(io::Error::other(
+                "it is only a part of a disk; give the directory above it",
+            ));
+        }
+        let device = (!path.is_dir()).then(|| DeviceClaim::new(path)).transpose()?;
+        let slots_max = capacity_bytes
+            .filter(|_| device.is_some())
+            .map_or(slots_max, |it| it / SLOT_BYTES as u64);
+        Self::divided(path, id, slots_max, device)
+    }
+
+    fn divided(
+        path: &Path,
+        id: DiskId,
+        slots_max: u64,
+        device: Option<DeviceClaim>,
+    ) -> io::Result<Self> {
+        let load = |device: &DeviceClaim| {
+            ExtentPool::load(&mut *device.open(None, BackendChoice::Threads, &[])?, id)
+                .map(Arc::new)
+        };
+        let shares = Arc::new(DriveShares::new(
+            id.parts().len(),
+            slots_max,
+            device.as_ref().map(load).transpose()?,
+        ));
+        Ok(Self { path: path.to_owned(), divided: Some(Divided { id, shares, device }) })
+    }
+
+    /// Like [`DiskStore::format_over`], for all parts of the divided drive `id`. The log in `options` is
+    /// that of one part, and the capacity is that of all.
+    ///
+    /// # Errors
+    /// The disk is not empty, is too small, or has failed.
+    pub fn format(
+        path: &Path,
+        id: DiskId,
+        options: &FormatOptions,
+        consent: &WipeConsent,
+    ) -> Result<(), DiskStoreError> {
+        let failed =
+            |source| StoreError::Io { context: "cannot divide the disk".to_owned(), source };
+        let device =
+            (!path.is_dir()).then(|| DeviceClaim::new(path)).transpose().map_err(failed)?;
+        let whole = match &device {
+            Some(device) => device.open(None, BackendChoice::Threads, &[]),
+            None => open_disk(path, BackendChoice::Threads, &[]),
+        };
+        prepare_for_parts(&mut *whole.map_err(failed)?, id, options, consent)?;
+        let further = id.parts().skip(1).filter(|_| device.is_none());
+        let directories: Vec<_> = further.map(|part| directory(path, part)).collect();
+        let drive = Self::divided(path, id, u64::MAX, device).map_err(failed)?;
+        let format = || {
+            directories.iter().try_for_each(|it| crashsafe::create_dir(it)).map_err(failed)?;
+            // The first part comes last, so the drive counts as unformatted until all parts are durable.
+            id.parts().rev().try_for_each(|part| {
+                let disk = drive.open(part.part_index(), None, BackendChoice::Threads, &[]);
+                DiskStore::format_over(&mut *disk.map_err(failed)?, part, options, consent)
+                    .map(drop)
+            })
+        };
+        format().inspect_err(|_| {
+            if stored_capacity(path).is_none() {
+                // The next attempt has another id, so a directory that remains only wastes space.
+                directories.iter().for_each(|it| drop(std::fs::remove_dir_all(it)));
+            }
+        })
+    }
+
+    /// The number of parts.
+    #[must_use]
+    pub fn parts(&self) -> usize {
+        self.divided.as_ref().map_or(1, |it| it.id.parts().len())
+    }
+
+    /// Opens one part for the calling thread, like [`open_disk_with_log`].
+    ///
+    /// # Errors
+    /// As for that function.
+    ///
+    /// # Panics
+    /// If the part does not exist, or is on a device and has been opened before.
+    pub fn open(
+        &self,
+        index: usize,
+        log_disk: Option<&Path>,
+        backend: BackendChoice,
+        pools: &[BufPool],
+    ) -> io::Result<Box<dyn Disk>> {
+        let Some(Divided { id, shares, device }) = &self.divided else {
+            return open_disk_with_log(&self.path, log_disk, backend, pools);
+        };
+        let Some(part) = id.parts().nth(index) else { panic!("disk {id} has no part {index}") };
+        match device.as_ref().zip(shares.extents.clone()) {
+            Some((device, extents)) => {
+                Ok(Box::new(DevicePart::new(device.open(log_disk, backend, pools)?, extents, part)))
+            }
+            None => open_disk_with_log(&directory(&self.path, part), log_disk, backend, pools),
+        }
+    }
+
+    /// Opens each part in turn, for tools that read a stopped disk.
+    pub fn open_each(
+        &self,
+        log_disk: Option<&Path>,
+    ) -> impl Iterator<Item = io::Result<Box<dyn Disk>>> {
+        (0..self.parts()).map(move |index| self.open(index, log_disk, BackendChoice::Threads, &[]))
+    }
+
+    /// Makes the store of a part share its capacity, its map cache and its failure with the others.
+    pub fn join(&self, part: &mut DiskStore) {
+        self.divided.iter().for_each(|it| part.join_drive(it.shares.clone()));
+    }
+
+    /// Tells the parts the current size of the device, or the free space of the directory's file system.
+    pub fn set_underlying_bytes(&self, bytes: u64) {
+        match self.divided.as_ref().map(|it| &*it.shares) {
+            Some(DriveShares { extents: Some(extents), .. }) => extents.enlarge(bytes),
+            Some(shares) => shares.set_file_system_bytes(bytes),
+            None => {}
+        }
+    }
+}
+
+fn directory(drive: &Path, part: DiskId) -> PathBuf {
+    if part.is_drive() { drive.to_owned() } else { drive.join(format!("{PART_PREFIX}{part}")) }
+}
