@@ -12,6 +12,7 @@ pub mod core;
 pub mod cut;
 mod error;
 pub mod lease;
+pub mod revert;
 pub mod runtime;
 pub mod scrub;
 pub mod shard;

@@ -61,6 +61,8 @@ pub struct Setup {
     pub jumping_clocks: bool,
     /// The stripes of the volume that [`Cluster::create_volume`] creates.
     pub stripes: Option<usize>,
+    /// The shards of each new disk. `None` is the product's default, which depends on the machine.
+    pub disk_shards: Option<usize>,
 }
 
 impl Setup {
@@ -83,6 +85,7 @@ impl Setup {
             nvme: false,
             jumping_clocks: false,
             stripes: None,
+            disk_shards: Some(1),
         }
     }
 
@@ -116,7 +119,11 @@ impl Setup {
     /// Divides the nodes' disks, and gives the volume a stripe on each part.
     #[must_use]
     pub fn striped(self, count: usize) -> Setup {
-        Setup { stripes: Some(count), ..self.divided(count) }
+        Setup {
+            stripes: Some(count),
+            disk_shards: Some(count),
+            ..self.with(["--shards", &count.to_string()])
+        }
     }
 
     fn disk_parts(&self) -> usize {
@@ -290,6 +297,9 @@ impl Cluster {
                 command.env_remove(name);
             }
         }
+        // Earlier releases ignore this variable, whereas they would refuse the flag.
+        command
+            .envs(self.setup.disk_shards.map(|count| ("HOLDFAST_DISK_SHARDS", count.to_string())));
         command.arg("node").arg("--data-dir").arg(dir);
         command.args(["--name", &node.name]);
         let at = |port: u16| format!("{address}:{port}");

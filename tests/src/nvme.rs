@@ -1,4 +1,4 @@
-//! An NVMe/TCP host with one I/O queue, which sends one command at a time.
+//! An NVMe/TCP host that sends one command at a time on each I/O queue.
 
 #[path = "../../frontend/tests/nvme/wire.rs"]
 #[expect(dead_code, reason = "this host does not authenticate")]
@@ -17,6 +17,7 @@ const CAPSULE_BYTES_MAX: usize = 16 << 10;
 
 /// A connected controller. A failed command is [`Error::Refused`], with its NVMe status.
 pub struct Controller {
+    id: u16,
     queue: TcpStream,
     block_bytes: usize,
     /// The size of the namespace when the controller connected.
@@ -50,6 +51,16 @@ async fn exchange(queue: &mut TcpStream, request: &[u8], data: &[u8]) -> Result<
     }
 }
 
+/// Connects a queue, and returns it with its controller's id.
+async fn open(
+    dial: impl Fn() -> std::io::Result<std::net::TcpStream>,
+    connect: Vec<u8>,
+) -> Result<(TcpStream, u16)> {
+    let stream = dial().and_then(|it| it.set_nonblocking(true).map(|()| it));
+    let mut stream = stream.and_then(TcpStream::from_std).map_err(Error::io("connect"))?;
+    exchange(&mut stream, &connect, &[]).await.map(|(id, _)| (stream, id as u16))
+}
+
 impl Controller {
     /// Connects `host` to the subsystem `nqn`, over connections from `dial`.
     pub async fn connect(
@@ -57,13 +68,7 @@ impl Controller {
         host: &str,
         nqn: &str,
     ) -> Result<Self> {
-        let open = async |queue, controller| {
-            let stream = dial().and_then(|it| it.set_nonblocking(true).map(|()| it));
-            let mut stream = stream.and_then(TcpStream::from_std).map_err(Error::io("connect"))?;
-            let connect = wire::connect(host, nqn, queue, controller);
-            exchange(&mut stream, &connect, &[]).await.map(|(id, _)| (stream, id as u16))
-        };
-        let (mut admin, id) = open(0, 0xffff).await?;
+        let (mut admin, id) = open(&dial, wire::connect(host, nqn, 0, 0xffff)).await?;
         exchange(&mut admin, &wire::enable(), &[]).await?;
         // These features disable the keep-alive timeout, and enable ANA notices.
         for feature in [[0x0f, 0], [0x0b, 0x800]] {
@@ -77,7 +82,20 @@ impl Controller {
         tasks
             .spawn(async move { while exchange(&mut admin, &event_request, &[]).await.is_ok() {} });
         let nguid = u128::from_be_bytes(std::array::from_fn(|at| namespace[104 + at]));
-        Ok(Self { queue: open(1, id).await?.0, block_bytes, size_bytes, nguid, _admin: tasks })
+        let (queue, _) = open(&dial, wire::connect(host, nqn, 1, id)).await?;
+        Ok(Self { id, queue, block_bytes, size_bytes, nguid, _admin: tasks })
+    }
+
+    /// Returns another I/O queue of the same controller. The admin queue stays with `self`.
+    pub async fn add_queue(
+        &self,
+        dial: impl Fn() -> std::io::Result<std::net::TcpStream>,
+        host: &str,
+        nqn: &str,
+        queue: u16,
+    ) -> Result<Self> {
+        let (queue, _) = open(dial, wire::connect(host, nqn, queue, self.id)).await?;
+        Ok(Self { queue, _admin: JoinSet::new(), ..*self })
     }
 
     async fn execute(&mut self, command: wire::Command, data: &[u8]) -> Result<Vec<u8>> {

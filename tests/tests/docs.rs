@@ -178,7 +178,13 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Replica record", "replica/src/disk_store/meta.rs", "META_VERSION"),
     ("Replica label", "crates/meta/src/replica_label.rs", "VERSION_WITH_LINEAGE"),
     ("Snapshot label", "crates/meta/src/catalogue/model/snapshot.rs", "LABEL_VERSION"),
-    ("Label of the marker", "crates/meta/src/catalogue/model/marker.rs", "LABEL_VERSION"),
+    ("Extent table", "crates/io/src/disk/extents/table.rs", "MAGIC"),
+    ("Label of the marker of a striped", "engine/src/revert.rs", "LABEL_VERSION"),
+    (
+        "Label of the marker of a restore",
+        "crates/meta/src/catalogue/model/marker.rs",
+        "LABEL_VERSION",
+    ),
     ("Metadata store", "crates/meta/src/store/mod.rs", "FORMAT"),
     ("Metadata store", "crates/meta/src/store/value.rs", "VERSION"),
     ("Metadata snapshot", "crates/meta/src/raft/snapshot.rs", "VERSION"),
@@ -190,13 +196,14 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Message of the metadata group", "crates/meta/src/group/incarnation.rs", "VERSION"),
 ];
 
-/// Reads a private constant from the source: a number, or the last byte of a magic string.
+/// Reads a private constant from the source: a number, or the end of a magic string.
 fn constant(file: &str, name: &str) -> u32 {
     let source = fs::read_to_string(root().join(file)).expect(file);
     let declaration = source.split_once(&format!("const {name}:")).expect(file).1;
     let value = declaration.split(['=', ';']).nth(1).unwrap().trim_matches([' ', '"']);
     let hex = value.rsplit_once('x').map(|(_, digits)| u32::from_str_radix(digits, 16));
-    hex.unwrap_or_else(|| value.parse()).expect(file)
+    hex.unwrap_or_else(|| value.trim_start_matches(|it: char| !it.is_ascii_digit()).parse())
+        .expect(file)
 }
 
 #[test]

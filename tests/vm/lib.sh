@@ -22,6 +22,8 @@ says() { grep -Eq "$1" <<<"$("${@:2}" 2>&1 || true)"; }
 
 # thrice PATTERN COMMAND…: succeeds if exactly three lines match, one for each node.
 thrice() { [ "$("${@:2}" | grep -Ec "$1")" = 3 ]; }
+# streams VOLUME: succeeds if three replicas of each stripe are in sync.
+streams() { [ "$(holdfast volume show "$1" | grep -c streaming)" = $((3 * ${STRIPES:-1})) ]; }
 
 # medians: reads lines of a name and numbers, and prints the median of each column for each name.
 medians() {

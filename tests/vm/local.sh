@@ -5,7 +5,7 @@ set -euo pipefail
 . ./load.sh
 cp holdfast /usr/bin/
 trap '[ $? = 0 ] || { dmesg | tail -20; tail /run/holdfast/device/*.log /tmp/node.log; }' EXIT
-export HOLDFAST_DATA_DIR=/tmp/node
+export HOLDFAST_DATA_DIR=/tmp/node HOLDFAST_DISK_SHARDS=$STRIPES HOLDFAST_SHARDS=$STRIPES
 # The node is emulated too, so the load is light.
 export RATE=128k LINES_EACH=4
 REQUESTS=1000
@@ -53,6 +53,7 @@ only_nbd_direct() {
 
 # Every tag is in flight when the helper dies, so the kernel has no command left to cancel.
 only_ublk() {
+    [ -d "$(echo /sys/block/ublkb*/mq/$((STRIPES - 1)))" ] || fail "it lacks a queue for each stripe"
     kill -STOP $node
     fio --name=full --filename=/dev/holdfast/db --rw=randread --bs=4k --direct=1 --ioengine=libaio \
         --iodepth=256 --number_ios=512 --invalidate=0 --eta=never --output=/dev/null &
@@ -157,13 +158,23 @@ prove() {
     soon volume show db
 }
 
+# A striped volume gets a kind of device that has several queues.
+auto() {
+    local expected=nbd
+    [ "$STRIPES" = 1 ] || expected='nvme|ublk'
+    attach
+    says "$expected" readlink /dev/holdfast/db || fail "the device is not of the kind $expected"
+    write_block db
+    soon holdfast device detach db
+}
+
 # start_peer N
 start_peer() {
     "${NODE[@]}" --name "node$1" --data-dir "/tmp/node$1" --listen "127.0.0.$1:10819" \
         --api "127.0.0.$1:10829" --nbd "127.0.0.$1:10809" --seed 127.0.0.1:10819 >>"/tmp/node$1.log" 2>&1 &
     peers[$1]=$!
 }
-is_healthy() { thrice streaming holdfast volume show db; }
+is_healthy() { streams db; }
 
 # The default kind of device, on a volume with three replicas.
 cluster() {
@@ -276,10 +287,10 @@ size_mib=640
 start_node
 soon says "^ready" cat /tmp/node.log
 say "the node is ready"
-volume create db --size ${size_mib}MiB --replicas 1
+volume create db --size ${size_mib}MiB --replicas 1 --stripes "$STRIPES"
 for kind in "$@"; do
     case $kind in
-    count | compare | cluster | secure) "$kind" ;;
+    auto | count | compare | cluster | secure) "$kind" ;;
     *) prove ;;
     esac
 done

@@ -16,7 +16,7 @@ holdfast() { outside holdfast "$@" >/dev/null; }
 
 # create NAME [OPTION…]: attaches a new volume to node2, and sets $printed to its connect command.
 create() {
-    holdfast volume create "$@" --size 384MiB
+    holdfast volume create "$@" --size 384MiB --stripes "$STRIPES"
     printed=$(outside holdfast volume attach "$1" --node node2 | grep -o 'nvme connect .* 10.0.0.2 .*')
     volume=$1 nqn=${printed##* }
 }

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Tests the kernel's NVMe/TCP host against three nodes. Each node runs in a network namespace of its
 # own, and nvme.sh runs in a guest. Needs root. PARTS selects some of the parts of nvme.sh.
-# The part blktests needs a checkout of that suite in $BLKTESTS.
+# The part blktests needs a checkout of that suite in $BLKTESTS. STRIPES=2 stripes the volumes.
 #   prove-nvme.sh PATH/TO/holdfast [options of guest/run]
 # shellcheck source-path=SCRIPTDIR
 set -euo pipefail
@@ -28,14 +28,14 @@ start() {
     ip netns exec "node$1" "$program" node --data-dir "$work/node$1" --name "node$1" \
         --listen "10.0.0.$1:10819" --api "10.0.0.$1:10829" \
         --nbd "10.0.0.$1:10809" --nvme "10.0.0.$1:4420" --seed 10.0.0.2:10819,10.0.0.3:10819,10.0.0.4:10819 \
-        --wal-segment-mib 8 --wal-segments 16 "${@:2}" >>"$work/node$1.log" 2>&1 &
+        --wal-segment-mib 8 --wal-segments 16 --disk-shards "${STRIPES:-1}" "${@:2}" >>"$work/node$1.log" 2>&1 &
     nodes[$1]=$!
 }
 signal() { kill "-$1" "${nodes[$2]}"; }
 end() { signal "$@" && { wait "${nodes[$2]}" 2>/dev/null || true; }; }
 holdfast() { "$program" "$@" --data-dir "$work/node3"; }
 cpu_us() { awk -v hz="$(getconf CLK_TCK)" '{ printf "%.0f", ($14 + $15) * 1e6 / hz }' "/proc/${nodes[$1]}/stat"; }
-in_sync() { soon thrice streaming holdfast volume show "$1"; }
+in_sync() { soon streams "$1"; }
 # isolate N: drops all packets between node N and the other nodes. The guest still reaches all of them.
 isolate() {
     ip netns exec "node$1" nft -f - <<<'table ip cut {
@@ -61,7 +61,7 @@ cp "$here/lib.sh" "$here/nvme.sh" "$here/blktests-target" "$share/"
 [ -z "${BLKTESTS-}" ] || tar -C "$BLKTESTS" --exclude .git -cf "$share/blktests.tar" .
 for n in 2 3 4; do start $n; done
 soon thrice 'node[234]' holdfast disk list
-"$run" --share "$share" --tap lan --mod nvme-tcp --timeout 1800 "$@" -- "cd /share && bash nvme.sh ${PARTS-}" &
+"$run" --share "$share" --tap lan --mod nvme-tcp --timeout 1800 "$@" -- "cd /share && STRIPES=${STRIPES:-1} bash nvme.sh ${PARTS-}" &
 guest=$!
 
 # Execute the requests of the guest's function `outside`.

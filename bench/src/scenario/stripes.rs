@@ -88,13 +88,14 @@ fn measure(
                 table.compare(&format!("4k-{rw}-qd32, {unit}"), &SIDES, &sides.map(|it| it[at]));
             }
         }
-        for round in options.rounds_of("latency") {
-            let us = both(round, |side| {
-                Ok(volumes[usize::from(side)]
-                    .load(Job::small(rw, 1), options)?
-                    .latency_us("mixed", 50.0))
-            })?;
-            table.compare(&format!("4k-{rw}-qd1, p50 µs"), &SIDES, &us);
+        for (connections, label) in [(1, ""), (options.stripes.into(), " on each connection")] {
+            let job = Job { connections, ..Job::small(rw, 1) };
+            for round in options.rounds_of("latency") {
+                let us = both(round, |side| {
+                    Ok(volumes[usize::from(side)].load(job, options)?.latency_us("mixed", 50.0))
+                })?;
+                table.compare(&format!("4k-{rw}-qd1{label}, p50 µs"), &SIDES, &us);
+            }
         }
     }
     for round in options.rounds_of("pause") {

@@ -34,6 +34,16 @@ impl ClientIdentity {
     /// connections have no order, such as the controllers of an NVMe host (ADR 0076).
     pub const TAKEOVER: u64 = u64::MAX;
 
+    /// The generations from here on have no order.
+    const UNORDERED: u64 = u64::MAX << 48;
+
+    /// Like [`Self::TAKEOVER`], for several sessions that must not fence each other (ADR 0100). Those with the same
+    /// `token` coexist, and replace all others.
+    #[must_use]
+    pub fn shared(self, token: u64) -> Self {
+        Self { generation: Self::UNORDERED + token % (1 << 47), ..self }
+    }
+
     /// Returns the identity of a new client, before its first connection.
     #[must_use]
     pub fn random() -> Self {
@@ -42,14 +52,14 @@ impl ClientIdentity {
     }
 }
 
-/// The newest generation of each client of one device, and the session that carries it.
+/// The newest generation of each client of one device, and the sessions that carry it.
 #[derive(Debug, Default)]
 pub struct SessionGenerations {
-    newest: BTreeMap<u64, (u64, Weak<Session>)>,
+    newest: BTreeMap<u64, (u64, Vec<Weak<Session>>)>,
 }
 
 impl SessionGenerations {
-    /// Makes `session` the client's only session, and closes the client's previous session.
+    /// Admits `session`, and closes the sessions of the client's other generations.
     ///
     /// # Errors
     /// Returns [`BlockError::Superseded`] if an open session carries this generation or a newer one.
@@ -58,31 +68,41 @@ impl SessionGenerations {
         identity: ClientIdentity,
         session: &Rc<Session>,
     ) -> Result<(), BlockError> {
-        self.newest.retain(|_, (_, held)| held.upgrade().is_some_and(|held| !held.is_closed()));
+        self.newest.retain(|_, (_, held)| {
+            held.retain(|it| it.upgrade().is_some_and(|it| !it.is_closed()));
+            !held.is_empty()
+        });
         let this = Rc::downgrade(session);
-        if let Some((generation, held)) = self.newest.get(&identity.client) {
-            if *generation >= identity.generation && identity.generation != ClientIdentity::TAKEOVER
-            {
-                return Err(BlockError::Superseded);
-            }
-            if !held.ptr_eq(&this)
-                && !mutant::active(Mutant::OlderGenerationServed)
-                && let Some(older) = held.upgrade()
-            {
-                older.close();
-            }
+        let carried =
+            self.newest.values().flat_map(|(_, held)| held).filter(|it| it.ptr_eq(&this)).count();
+        let (generation, held) = self.newest.entry(identity.client).or_default();
+        if !held.is_empty()
+            && *generation >= identity.generation
+            && identity.generation < ClientIdentity::UNORDERED
+        {
+            return Err(BlockError::Superseded);
         }
-        if self.newest.values().filter(|(_, held)| held.ptr_eq(&this)).count() >= CLIENTS_MAX {
+        held.retain(|it| !it.ptr_eq(&this));
+        let joins = std::mem::replace(generation, identity.generation) == identity.generation
+            && identity.generation != ClientIdentity::TAKEOVER;
+        if !joins {
+            let older = held.drain(..).filter(|_| !mutant::active(Mutant::OlderGenerationServed));
+            older.filter_map(|it| it.upgrade()).for_each(|it| it.close());
+        }
+        held.push(this);
+        if carried >= CLIENTS_MAX {
             session.close();
         }
-        self.newest.insert(identity.client, (identity.generation, this));
         Ok(())
     }
 
     /// Closes every session that carries a client.
     pub fn close_all(&mut self) {
         let sessions = std::mem::take(&mut self.newest).into_values();
-        sessions.filter_map(|(_, held)| held.upgrade()).for_each(|session| session.close());
+        sessions
+            .flat_map(|(_, held)| held)
+            .filter_map(|it| it.upgrade())
+            .for_each(|session| session.close());
     }
 }
 
@@ -93,6 +113,20 @@ mod tests {
 
     fn sessions<const N: usize>() -> [Rc<Session>; N] {
         std::array::from_fn(|index| Rc::new(Session::new(SessionId(index as u64))))
+    }
+
+    #[test]
+    fn sessions_with_one_token_coexist_until_another_arrives() {
+        let (mut table, all, client) =
+            (SessionGenerations::default(), sessions::<4>(), ClientIdentity::random());
+        let mut admit = |at: usize, token| {
+            table.admit(client.shared(token), &all[at]).unwrap();
+            all.each_ref().map(|it| it.is_closed())
+        };
+        admit(0, 9);
+        assert_eq!(admit(1, 9), [false; 4]);
+        assert_eq!(admit(2, 8), [true, true, false, false]);
+        assert_eq!(admit(3, u64::MAX), [true, true, true, false]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub use generations::{ClientIdentity, SessionGenerations};
 pub use late_writes::{ArrivalOrder, PeerProbe, SharedWriters, Writer, Writers};
 pub use remote::{ClientEnd, ServerEnd, channel};
 pub use request::{BlockError, Context, Extent, Op, Payload, Reply, Request, Segments};
-pub use session::{Completion, Session, SessionId};
+pub use session::{Completion, Session, SessionId, SessionLink};
 pub use striped::StripedDevice;
 
 use std::rc::Rc;

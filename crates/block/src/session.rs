@@ -28,11 +28,11 @@ pub struct Completion {
     pub result: Result<Reply, BlockError>,
 }
 
-/// Closes a session from any thread, together with the sessions that [act for it](Session::act_for).
+/// Closes a session from any thread, together with the sessions that act for it on stripes.
 /// All of them see the close at the same instant, so no thread sequences one of their requests after
 /// a request that was submitted later.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SessionLink(Arc<LinkState>);
+pub struct SessionLink(Arc<LinkState>);
 
 #[derive(Debug, Default)]
 struct LinkState {
@@ -43,12 +43,14 @@ struct LinkState {
 }
 
 impl SessionLink {
-    fn is_closed(&self) -> bool {
-        self.0.closed.load(SeqCst)
-            || self.0.parent.as_ref().is_some_and(|it| it.0.closed.load(SeqCst))
+    /// Whether the session is closed.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.0.closed.load(SeqCst) || self.0.parent.as_ref().is_some_and(Self::is_closed)
     }
 
-    pub(crate) fn close(&self) {
+    /// Closes the session, and wakes its task.
+    pub fn close(&self) {
         let LinkState { closed, waker, .. } = &*self.0;
         closed.store(true, SeqCst);
         waker.lock().take().into_iter().for_each(Waker::wake);
@@ -89,7 +91,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn link(&self) -> &SessionLink {
+    /// Returns the handle through which other threads close this session.
+    pub fn link(&self) -> &SessionLink {
         self.link.get_or_init(SessionLink::default)
     }
 
@@ -98,8 +101,8 @@ impl Session {
     ///
     /// # Panics
     /// If this session has been used from another thread.
-    pub fn end_with(&self, client: &Self) {
-        let state = LinkState { parent: Some(client.link().clone()), ..LinkState::default() };
+    pub fn end_with(&self, client: &SessionLink) {
+        let state = LinkState { parent: Some(client.clone()), ..LinkState::default() };
         assert!(
             self.link.set(SessionLink(Arc::new(state))).is_ok(),
             "the session is already in use"
@@ -139,7 +142,8 @@ impl Session {
     /// Returns the next completion to the frontend, or `None` if the queue is empty.
     #[inline]
     pub fn try_next(&self) -> Option<Completion> {
-        self.completions.borrow_mut().pop_front().filter(|_| !self.is_closed())
+        let mut completions = self.completions.borrow_mut();
+        if completions.is_empty() || self.is_closed() { None } else { completions.pop_front() }
     }
 
     /// Returns `Ready` when a completion is queued or the session is closed.
@@ -164,6 +168,7 @@ impl Session {
     /// Returns whether the session is closed. The device drops the unsequenced requests of a closed
     /// session.
     #[must_use]
+    #[inline]
     pub fn is_closed(&self) -> bool {
         self.closed.get() || self.link.get().is_some_and(SessionLink::is_closed)
     }
@@ -171,6 +176,7 @@ impl Session {
     /// Whether the session is closed, or its frontend has dropped it. The caller is the device, which
     /// holds one reference.
     #[must_use]
+    #[inline]
     pub fn is_gone(self: &Rc<Self>) -> bool {
         self.is_closed() || Rc::strong_count(self) == 1
     }

@@ -20,6 +20,7 @@ pub struct StripedDevice {
     geometry: RefCell<Geometry>,
     clients: RefCell<IdMap<SessionId, Rc<Client>>>,
     last_session: Cell<u64>,
+    flushes: Cell<u64>,
 }
 
 /// A client's session, and the sessions that act for it on the stripes.
@@ -51,6 +52,7 @@ impl StripedDevice {
             geometry: geometry.into(),
             clients: RefCell::default(),
             last_session: Cell::new(0),
+            flushes: Cell::new(0),
         }
     }
 
@@ -58,6 +60,21 @@ impl StripedDevice {
     pub fn grow(&self, size_bytes: u64) {
         let mut geometry = self.geometry.borrow_mut();
         geometry.size_bytes = geometry.size_bytes.max(size_bytes);
+    }
+
+    /// Changes the geometry, for stripes that check requests against their own.
+    pub fn set_geometry(&self, geometry: Geometry) {
+        self.geometry.replace(geometry);
+    }
+
+    /// The devices of the stripes, in order.
+    pub fn stripes(&self) -> &[Rc<dyn BlockDevice>] {
+        &self.stripes
+    }
+
+    /// The flushes so far, which no stripe has seen.
+    pub fn flushes(&self) -> u64 {
+        self.flushes.get()
     }
 
     /// Closes all sessions, including those that no stripe has seen yet.
@@ -119,7 +136,10 @@ impl BlockDevice for StripedDevice {
                 return client.send(to, request.op, Sent { tag, context, part: None });
             }
             // Every acknowledged write is durable, so a flush needs no stripe.
-            (_, Op::Flush) => Ok(Reply::Done),
+            (_, Op::Flush) => {
+                self.flushes.update(|count| count + 1);
+                Ok(Reply::Done)
+            }
             // The frontends advertise a limit of one sector, because two logs cannot commit as one.
             (_, Op::CompareAndWrite { .. }) => Err(BlockError::Unsupported),
             _ => return client.send_parts(tag, context, &Rc::new(Split::new(request.op).into())),

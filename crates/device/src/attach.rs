@@ -95,9 +95,9 @@ pub fn recover_orphans() -> ! {
         for device in dead.filter_map(|volume| registry::find(&volume)).filter(is_orphan) {
             let volume = &device.record.order.source.volume;
             let taken = Lock::turn(volume).and_then(|_turn| {
-                registry::find(volume)
-                    .filter(is_orphan)
-                    .map_or(Ok(()), |it| start(&it.record.order))
+                registry::find(volume).filter(is_orphan).map_or(Ok(()), |it| {
+                    start(&DeviceSpec { kind: Some(it.record.kind), ..it.record.order })
+                })
             });
             match taken {
                 Ok(()) => {

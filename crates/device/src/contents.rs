@@ -45,7 +45,13 @@ pub(crate) async fn of(device: &ListedDevice) -> Result<Contents, Error> {
     let source = &device.record.order.source;
     let from = if device.plain.is_some() { luks::HEADER_BYTES } else { 0 };
     let failed = || Error::system(format!("probe the contents of volume {}", source.volume));
-    if is_empty(source, from).await.map_err(io::Error::other).map_err(failed())? {
+    // A relay needs a single-threaded runtime, which the caller may not have.
+    let own = source.clone();
+    let probe = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(is_empty(&own, from)).map_err(io::Error::other)
+    };
+    if crate::helper::run_blocking(probe).await.map_err(failed())? {
         return Ok(Contents::Nothing);
     }
     let ends = File::open(device.top()).and_then(|device| {

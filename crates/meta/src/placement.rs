@@ -22,12 +22,12 @@ pub struct PlacementRequest<'a> {
     pub rules: &'a PlacementRules,
 }
 
-/// Returns the members of each stripe of a new volume, with fresh replica ids and not yet ready. It considers only
-/// `usable` disks, such as those of reachable nodes, and places one member on `near` if possible.
-/// The size in `request` is that of one stripe.
+/// Returns the members of each stripe of a new volume, with fresh replica ids and not yet ready.
+/// It considers only `usable` disks, such as those of reachable nodes, and places one member on
+/// `near` if possible. The size in `request` is that of one stripe.
 ///
 /// # Errors
-/// As for [`choose_stripes`].
+/// Too few nodes or zones have a suitable disk.
 pub fn choose_stripes(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,

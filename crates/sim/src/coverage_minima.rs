@@ -221,6 +221,8 @@ const STRIPES: &[(&str, u64)] = &[
     ("writes_abandoned", 5_000),
     ("snapshots_compared", 5_000),
     ("snapshots_refused", 100),
+    ("reverts", 1_000),
+    ("resizes", 1_000),
 ];
 
 const NVME: &[(&str, u64)] = &[

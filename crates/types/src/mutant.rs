@@ -202,6 +202,14 @@ mutants! {
     StripeShipsForeignDiscard,
     /// A client's new connection fences its old one only on the first stripe.
     OneStripeFenced,
+    /// The stripes revert without a marker, so only the catalogue knows of an unfinished revert.
+    RevertUnmarked,
+    /// A resize is recorded only for the first stripe.
+    StripeKeepsSize,
+    /// A new epoch is granted only to the first stripe.
+    StripeKeepsEpoch,
+    /// An NVMe queue returns its writes to the host while the controller's other queues keep their claims.
+    QueuesKeepClaims,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.

@@ -36,6 +36,10 @@ impl Shard {
             attached.iter().filter_map(|attached| attached.status(self.index(), &mut core, now_ms));
         let mut volumes: Vec<_> = volumes.collect();
         volumes.sort_unstable_by_key(|status| status.volume);
+        for stripes in volumes.chunk_by_mut(|a, b| a.volume.whole() == b.volume.whole()) {
+            stripes[0].counters.flushes +=
+                self.striped(stripes[0].volume.whole()).map_or(0, |it| it.device.flushes());
+        }
         let devices = inner.devices.borrow();
         let disks = devices.iter().filter_map(|(at, device)| {
             Some(device.status(self.index(), core.disk_store(at)?, only))

@@ -150,6 +150,12 @@ impl Shard {
         }
     }
 
+    /// The devices of the stripes behind [`Self::device`], if there are several.
+    #[must_use]
+    pub fn stripe_devices(&self, volume: VolumeId) -> Option<Vec<Rc<dyn BlockDevice>>> {
+        Some(self.striped(volume)?.device.stripes().to_vec())
+    }
+
     /// Like [`Self::device`], on the volume's own shard, if its engine has `epoch`.
     #[must_use]
     pub fn device_at(&self, volume: VolumeId, epoch: Epoch) -> Option<Rc<dyn BlockDevice>> {

@@ -133,7 +133,7 @@ impl IscsiSession {
             (context.connections.memory_budget(), nexus.session().clone());
         let membership =
             context.connections.join(negotiated.arrival, peer, session.clone(), &memory_budget);
-        let presence = context.sessions.join(initiator, session.clone());
+        let presence = context.sessions.join(initiator, &session);
         Self {
             session,
             inbox: ReceiveBuffer::new(&negotiated.leftover),
@@ -339,7 +339,7 @@ impl IscsiSession {
 
     fn change_session(&mut self, session: Rc<DeviceSession>) {
         self.membership = self.membership.renew(session.clone(), self.tasks.memory_budget());
-        self.presence.renew(session.clone());
+        self.presence.renew(&session);
         self.session = session;
     }
 

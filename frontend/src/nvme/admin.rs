@@ -1,10 +1,11 @@
 //! The commands of an admin queue: properties, Identify, logs, features and event notices.
 
 use super::{
-    ConnectedQueue, IO_QUEUES_MAX, NAMESPACE_ID, QUEUE_ENTRIES_MAX, Subsystem, TRANSFER_BYTES_MAX,
+    ConnectedQueue, IO_QUEUES, NAMESPACE_ID, QUEUE_ENTRIES_MAX, Subsystem, TRANSFER_BYTES_MAX,
     command::{Command, Fuse, Response, Status},
     identify::{self, IDENTIFY_BYTES, Namespace, VERSION},
     pdu::{Capsule, require},
+    shared::HostSettings,
 };
 
 const GET_LOG_PAGE: u8 = 0x02;
@@ -109,6 +110,14 @@ impl Admin {
         self.configuration & 1 != 0 && !self.is_shut_down()
     }
 
+    pub(super) fn settings(&self) -> HostSettings {
+        HostSettings {
+            is_ready: self.is_ready(),
+            is_kernel_multipath: self.is_kernel_multipath(),
+            keep_alive_ms: self.keep_alive_ms,
+        }
+    }
+
     fn is_shut_down(&self) -> bool {
         self.configuration >> 14 & 3 != 0
     }
@@ -119,7 +128,7 @@ impl Admin {
 
     /// Returns whether a host that connects an I/O queue now behaves like Linux's native multipath,
     /// which reads the ANA log before that and enables notices afterwards.
-    pub(super) fn is_kernel_multipath(&self) -> bool {
+    fn is_kernel_multipath(&self) -> bool {
         self.has_read_ana_log && !self.sends_ana_notices()
     }
 
@@ -257,7 +266,11 @@ impl Admin {
     }
 
     fn feature(&self, command: &Command) -> Result<Response, Status> {
-        let last_queue = u32::from(IO_QUEUES_MAX - 1);
+        let queues = match &self.subject {
+            Subject::Volume(it) => it.subsystem.io_queues(),
+            _ => IO_QUEUES,
+        };
+        let last_queue = u32::from(queues - 1);
         match command.dword(10) as u8 {
             feature::QUEUES => Ok(Response::value(last_queue << 16 | last_queue)),
             feature::EVENTS => Ok(Response::value(self.enabled_notices)),

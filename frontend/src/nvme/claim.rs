@@ -3,7 +3,7 @@
 //! The claim alone is not enough, because a late command on an abandoned controller triggers one
 //! too. The host must also react to something that the controller sent after the claim succeeded.
 
-use super::{admin::Admin, command::Fields as _, handshake::Host};
+use super::{admin::Admin, command::Fields as _, handshake::Host, shared::SharedController};
 use holdfast_block::ClientIdentity;
 use holdfast_types::mutant::{self, Mutant};
 use sha2::{Digest as _, Sha256};
@@ -13,30 +13,11 @@ pub(super) enum Claim {
     None,
     /// The device is fencing the previous holder.
     Requested,
-    /// The previous holder is fenced, but the host may have abandoned this controller.
-    Granted,
-    /// A notice has been sent since the grant, so the next event request confirms the claim.
-    AwaitEventRequest,
-    /// A Keep Alive has been answered since the grant, so the next one confirms the claim.
-    AwaitKeepAlive,
+    /// The previous holder is fenced, but the host may have abandoned this controller. The value
+    /// is the number of the confirmation that the claim waits for.
+    Granted(u64),
     /// Writes may be submitted.
     Confirmed,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ClaimEvent {
-    Requested,
-    /// `can_confirm` is false for a host that uses neither ANA notices nor keep-alive.
-    Granted {
-        can_confirm: bool,
-    },
-    NoticeSent,
-    EventRequest,
-    /// A Keep Alive arrived from a host that has not enabled ANA notices.
-    KeepAlive,
-    /// The host has used an I/O queue whose Connect was answered since the grant.
-    QueueUsed,
-    Lost,
 }
 
 impl Claim {
@@ -44,35 +25,69 @@ impl Claim {
         !matches!(self, Self::None | Self::Requested)
     }
 
-    pub(super) fn awaits_host(self) -> bool {
-        self.is_granted() && self != Self::Confirmed
+    pub(super) fn review(&mut self, shared: &SharedController) {
+        if let Self::Granted(number) = *self
+            && (shared.is_confirmed(number) || mutant::active(Mutant::ClaimUnconfirmed))
+        {
+            *self = Self::Confirmed;
+        }
     }
+}
 
-    /// Grants a requested claim, and prompts the host to confirm it.
-    pub(super) fn grant(&mut self, admin: &mut Admin) {
-        let can_confirm = admin.sends_ana_notices() || admin.keep_alive_ms > 0;
-        self.apply(ClaimEvent::Granted { can_confirm });
+/// Obtains the confirmations of all queues through the admin queue.
+#[derive(Default)]
+pub(super) struct Confirmer {
+    /// The last request that the current stage covers.
+    number: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Nothing has been sent since the request.
+    Requested,
+    /// A notice has been sent since the request, so the next event request confirms it.
+    AwaitEventRequest,
+    /// A Keep Alive has been answered since the request, so the next one confirms it.
+    AwaitKeepAlive,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ClaimEvent {
+    NoticeSent,
+    EventRequest,
+    /// A Keep Alive arrived from a host that has not enabled ANA notices.
+    KeepAlive,
+}
+
+impl Confirmer {
+    /// Prompts the host if there is a new request. A host that uses neither ANA notices nor keep-alive is not asked.
+    pub(super) fn prompt(&mut self, shared: &SharedController, admin: &mut Admin) {
+        let number = shared.requested();
+        if number == self.number {
+            return;
+        }
+        *self = Self { number, stage: Stage::Requested };
         admin.raise_ana_notice();
+        if !admin.sends_ana_notices() && admin.keep_alive_ms == 0 {
+            shared.confirm(number);
+        }
     }
 
-    pub(super) fn apply(&mut self, event: ClaimEvent) {
-        *self = match (*self, event) {
-            (_, ClaimEvent::Lost) => Self::None,
-            (Self::Granted, _) if mutant::active(Mutant::ClaimUnconfirmed) => Self::Confirmed,
-            (Self::None, ClaimEvent::Requested) => Self::Requested,
-            (Self::Requested, ClaimEvent::Granted { can_confirm: true }) => Self::Granted,
-            (Self::Granted | Self::AwaitKeepAlive, ClaimEvent::NoticeSent) => {
-                Self::AwaitEventRequest
+    pub(super) fn apply(&mut self, event: ClaimEvent, shared: &SharedController) {
+        self.stage = match (self.stage, event) {
+            (Stage::Requested | Stage::AwaitKeepAlive, ClaimEvent::NoticeSent) => {
+                Stage::AwaitEventRequest
             }
-            (Self::Granted, ClaimEvent::KeepAlive) => Self::AwaitKeepAlive,
-            (Self::Requested, ClaimEvent::Granted { can_confirm: false })
-            | (Self::AwaitEventRequest, ClaimEvent::EventRequest)
-            | (Self::AwaitKeepAlive, ClaimEvent::KeepAlive) => Self::Confirmed,
-            (state, ClaimEvent::QueueUsed) if state.is_granted() => Self::Confirmed,
-            (state, ClaimEvent::NoticeSent | ClaimEvent::EventRequest | ClaimEvent::KeepAlive) => {
-                state
+            (Stage::Requested, ClaimEvent::KeepAlive) => Stage::AwaitKeepAlive,
+            (Stage::AwaitEventRequest, ClaimEvent::EventRequest)
+            | (Stage::AwaitKeepAlive, ClaimEvent::KeepAlive) => {
+                shared.confirm(self.number);
+                Stage::Idle
             }
-            (state, event) => unreachable!("{event:?} in claim state {state:?}"),
+            (stage, _) => stage,
         };
     }
 }

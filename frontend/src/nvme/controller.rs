@@ -14,32 +14,33 @@ mod opening;
 mod queue;
 mod session;
 mod task;
+mod timeouts;
 
 use super::{
-    ConnectedQueue, IO_QUEUES_MAX, Subsystem, TransportError,
+    ConnectedQueue, Subsystem, TransportError,
     admin::{Admin, Subject},
-    claim::{self, Claim, ClaimEvent},
+    claim::{self, Claim, ClaimEvent, Confirmer},
     command::Status,
     identify::Namespace,
     reservations::{self, SharedReservations},
+    shared::{HostSettings, SharedController},
 };
 use crate::clients::{CloseReason, ConnectionRegistration, Connections, MemoryBudget, ReadBuffers};
 use decisions::Decision;
-use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry, PeerProbe, Session};
+use holdfast_block::{
+    ArrivalOrder, BlockDevice, ClientIdentity, Geometry, PeerProbe, Session, SessionLink,
+};
 use holdfast_io::{BufPool, net::WriteSlices};
 use holdfast_types::reservations::InitiatorNexus;
 use queue::{Arrival, Queue, Slot};
 use std::{
     collections::VecDeque,
     rc::Rc,
-    task::{Context, Poll},
-    time::{Duration, Instant},
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Instant,
 };
 use task::Action;
-
-/// The time that a host gets beyond its keep-alive timeout. Fencing does not rely on the timeout,
-/// so it can be lenient with a busy host.
-const KEEP_ALIVE_GRACE: Duration = Duration::from_secs(5);
 
 /// A volume as one node serves it.
 pub struct VolumePath {
@@ -55,6 +56,13 @@ pub struct VolumePath {
     pub read_only: bool,
     /// Returns whether the volume's engine is currently on this node.
     pub is_optimized: Box<dyn Fn() -> bool>,
+}
+
+impl VolumePath {
+    fn geometry(&self) -> Geometry {
+        let geometry = self.device.geometry();
+        Geometry { read_only: geometry.read_only || self.read_only, ..geometry }
+    }
 }
 
 /// The reason why a controller ended.
@@ -95,12 +103,23 @@ enum Mode {
     Draining,
 }
 
-/// An I/O controller. Dropping it closes its session.
+/// The queues that a task serves.
+enum Scope {
+    /// The admin queue, and any I/O queues that are added to it.
+    Admin(Box<Admin>, Confirmer),
+    /// One I/O queue, until its link is closed.
+    Io(u16, SessionLink),
+}
+
+/// An I/O controller, or one I/O queue of it. Dropping it closes its session.
 ///
 /// The methods that take a queue id panic unless that queue is open.
 pub struct Controller {
-    admin: Admin,
-    queues: [Option<Queue>; IO_QUEUES_MAX as usize + 1],
+    scope: Scope,
+    shared: Arc<SharedController>,
+    /// The waker that `shared` has.
+    waker: Option<Waker>,
+    queues: Vec<Option<Queue>>,
     device: Rc<dyn BlockDevice>,
     geometry: Geometry,
     is_optimized: Box<dyn Fn() -> bool>,
@@ -115,9 +134,8 @@ pub struct Controller {
     registrant: InitiatorNexus,
     decision: Option<Decision>,
     claim: Claim,
-    /// The host's confirmation of a reservation change. It follows the same steps as the
-    /// confirmation of a write claim.
-    confirmation: Claim,
+    /// The token with which a separate I/O queue has claimed on its present session.
+    token: Option<u64>,
     /// The earliest time for the next claim of a non-optimized path.
     claim_after: Instant,
     /// Commands that wait for memory. The queues' sizes bound this list and the next three.
@@ -146,23 +164,60 @@ impl Controller {
         pool: BufPool,
         now: Instant,
     ) -> Self {
-        let VolumePath { subsystem, device, connections, reservations, read_only, is_optimized } =
-            path;
-        let (session, budget) = (device.open(), connections.memory_budget());
-        let registrant = reservations::registrant(&queue.host);
-        reservations.track(&registrant, &session);
-        let mut geometry = device.geometry();
-        geometry.read_only |= read_only;
         let namespace = Namespace {
-            subsystem,
-            geometry: geometry.clone(),
-            is_optimized: is_optimized(),
+            subsystem: path.subsystem.clone(),
+            geometry: path.geometry(),
+            is_optimized: (path.is_optimized)(),
             ana_changes: 0,
             has_changed: false,
         };
+        let admin = Box::new(Admin::new(queue, Subject::Volume(namespace)));
+        queue.shared.set_host(admin.settings());
+        Self::with_scope(Scope::Admin(admin, Confirmer::default()), queue, path, peer, pool, now)
+    }
+
+    /// Serves one I/O queue apart from its admin queue, on any thread.
+    ///
+    /// # Errors
+    /// As for [`Self::add_queue`].
+    pub fn for_io_queue(
+        queue: &ConnectedQueue,
+        path: VolumePath,
+        peer: Rc<dyn PeerProbe>,
+        pool: BufPool,
+        now: Instant,
+    ) -> Result<Self, Vec<u8>> {
+        let link =
+            queue.shared.open_queue(queue.id).ok_or_else(|| queue.refusal(Status::SEQUENCE))?;
+        let mut controller =
+            Self::with_scope(Scope::Io(queue.id, link), queue, path, peer, pool, now);
+        controller.begin_opening(queue.id);
+        Ok(controller)
+    }
+
+    fn with_scope(
+        scope: Scope,
+        queue: &ConnectedQueue,
+        path: VolumePath,
+        peer: Rc<dyn PeerProbe>,
+        pool: BufPool,
+        now: Instant,
+    ) -> Self {
+        let geometry = path.geometry();
+        let VolumePath { subsystem, device, connections, reservations, is_optimized, .. } = path;
+        let (session, budget) = (device.open(), connections.memory_budget());
+        if let Scope::Io(_, link) = &scope {
+            session.end_with(link);
+        }
+        let registrant = reservations::registrant(&queue.host);
+        reservations.track(&registrant, &session);
         Self {
-            admin: Admin::new(queue, Subject::Volume(namespace)),
-            queues: std::array::from_fn(|id| (id == 0).then(|| Queue::new(queue, None))),
+            scope,
+            shared: queue.shared.clone(),
+            waker: None,
+            queues: (0..=subsystem.io_queues())
+                .map(|id| (id == queue.id).then(|| Queue::new(queue, None)))
+                .collect(),
             registration: connections.join(ArrivalOrder::next(), peer, session.clone(), &budget),
             device,
             geometry,
@@ -177,7 +232,7 @@ impl Controller {
             registrant,
             decision: None,
             claim: Claim::None,
-            confirmation: Claim::None,
+            token: None,
             claim_after: now,
             starved: VecDeque::new(),
             undecided: VecDeque::new(),
@@ -193,6 +248,12 @@ impl Controller {
         open(&mut self.queues, id)
     }
 
+    /// The queue without which this task ends.
+    #[must_use]
+    pub fn own_queue(&self) -> u16 {
+        if let Scope::Io(id, _) = self.scope { id } else { 0 }
+    }
+
     /// Returns whether a queue is open. A reset or a shutdown closes all I/O queues.
     #[must_use]
     pub fn has_queue(&self, id: u16) -> bool {
@@ -204,12 +265,13 @@ impl Controller {
     /// # Errors
     /// The controller is not enabled, or the queue exists. The error is the response to send.
     pub fn add_queue(&mut self, queue: &ConnectedQueue) -> Result<u16, Vec<u8>> {
-        if !self.admin.is_ready() || self.has_queue(queue.id) {
+        if !self.shared.host().is_ready || self.has_queue(queue.id) {
             return Err(queue.refusal(Status::SEQUENCE));
         }
-        let mut new = Queue::new(queue, Some(self.connections.memory_budget()));
-        self.begin_opening(&mut new);
+        let new = Queue::new(queue, Some(self.connections.memory_budget()));
+
         self.queues[usize::from(queue.id)] = Some(new);
+        self.begin_opening(queue.id);
         Ok(queue.id)
     }
 
@@ -248,13 +310,15 @@ impl Controller {
     }
 
     fn parse_admin(&mut self) -> Result<(), TransportError> {
-        while open(&mut self.queues, 0).execute_admin(&mut self.admin, |event| {
-            self.claim.apply(event);
-            self.confirmation.apply(event);
-            self.unconfirmed_since = None;
-        })? {
-            if !self.admin.is_ready() {
-                (1..=IO_QUEUES_MAX).for_each(|id| self.remove_queue(id));
+        while let Scope::Admin(admin, confirmer) = &mut self.scope
+            && open(&mut self.queues, 0).execute_admin(admin, |event| {
+                confirmer.apply(event, &self.shared);
+                self.unconfirmed_since = None;
+            })?
+        {
+            self.shared.set_host(admin.settings());
+            if !admin.is_ready() {
+                (1..self.queues.len() as u16).for_each(|id| self.remove_queue(id));
             }
         }
         Ok(())
@@ -316,6 +380,9 @@ impl Controller {
     /// # Errors
     /// The controller has ended.
     pub fn advance(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<(), ControllerEnd> {
+        if !self.waker.as_ref().is_some_and(|it| it.will_wake(cx.waker())) {
+            self.shared.register(self.own_queue(), self.waker.insert(cx.waker().clone()).clone());
+        }
         while let Some(completion) = self.session.try_next() {
             self.complete(completion);
         }
@@ -326,12 +393,23 @@ impl Controller {
         while self.poll_decision(cx).is_ready() && !self.session.is_closed() {
             self.submit_waiting(now);
         }
-        if let Some((command_id, notice)) = self.admin.take_notice() {
-            self.queue(0).respond_to(command_id, &notice);
-            self.claim.apply(ClaimEvent::NoticeSent);
-            self.confirmation.apply(ClaimEvent::NoticeSent);
+        if let Scope::Admin(admin, confirmer) = &mut self.scope {
+            confirmer.prompt(&self.shared, admin);
+            if let Some((command_id, notice)) = admin.take_notice() {
+                open(&mut self.queues, 0).respond_to(command_id, &notice);
+                confirmer.apply(ClaimEvent::NoticeSent, &self.shared);
+            }
         }
         Ok(())
+    }
+
+    /// See [`SharedController::request_confirmation`].
+    fn request_confirmation(&mut self) -> u64 {
+        let number = self.shared.request_confirmation();
+        if let Scope::Admin(admin, confirmer) = &mut self.scope {
+            confirmer.prompt(&self.shared, admin);
+        }
+        number
     }
 
     /// Returns `Ready` if the device or the memory pool has more work for [`Self::advance`].
@@ -340,37 +418,13 @@ impl Controller {
         if self.budget.poll(cx).is_ready() { Poll::Ready(()) } else { self.session.poll_ready(cx) }
     }
 
-    /// Checks for volume growth, an engine move and a keep-alive timeout. Call it a few times a
-    /// second.
-    ///
-    /// # Errors
-    /// The keep-alive timeout has expired, or the host does not confirm a claim.
-    pub fn tick(&mut self, now: Instant) -> Result<(), ControllerEnd> {
-        self.observe();
-        let timeout = Duration::from_millis(self.admin.keep_alive_ms.into());
-        let silence = now - *self.silent_since.get_or_insert(now);
-        if !timeout.is_zero() && silence > timeout + KEEP_ALIVE_GRACE {
-            return Err(ControllerEnd::KeepAliveExpired);
-        }
-        self.tick_openings();
-        let awaits_host = self.claim.awaits_host() && !self.writes.is_empty()
-            || self.confirmation.awaits_host() && self.decision.is_some();
-        self.unconfirmed_since = awaits_host.then(|| self.unconfirmed_since.unwrap_or(now));
-        // A confirmation can take two Keep Alive commands.
-        if self
-            .unconfirmed_since
-            .is_some_and(|since| now - since > 2 * (timeout + KEEP_ALIVE_GRACE))
-        {
-            return Err(ControllerEnd::Unconfirmed);
-        }
-        Ok(())
-    }
-
     fn observe(&mut self) {
         // Never shrink the size. After a device switch, the new device may not know yet that the
         // volume has grown.
         self.geometry.size_bytes = self.geometry.size_bytes.max(self.device.geometry().size_bytes);
-        self.admin.observe(self.geometry.size_bytes, (self.is_optimized)());
+        if let Scope::Admin(admin, _) = &mut self.scope {
+            admin.observe(self.geometry.size_bytes, (self.is_optimized)());
+        }
     }
 
     /// Returns whether a queue has anything to send.
@@ -390,6 +444,20 @@ impl Controller {
         // that has stalled while holding memory.
         self.budget.moved(if queue == 0 { 0 } else { bytes });
         open(&mut self.queues, queue).sent(bytes, &self.budget);
+    }
+}
+
+impl Drop for Controller {
+    fn drop(&mut self) {
+        match &self.scope {
+            Scope::Admin(..) => self.shared.set_host(HostSettings::default()),
+            Scope::Io(_, link) => {
+                link.close();
+                // The host may retry this queue's writes on another one.
+                self.token.into_iter().for_each(|token| self.shared.retire(token));
+                self.shared.wake();
+            }
+        }
     }
 }
 

@@ -4,16 +4,18 @@
 //! controller can still refuse the queue.
 
 use super::{
-    ControllerHandle, ControllerSlot, Controllers, DISCOVERY_NQN, HostAccess, IO_QUEUES_MAX, Nonce,
+    ControllerHandle, ControllerSlot, Controllers, DISCOVERY_NQN, HostAccess, IO_QUEUES, Nonce,
     QUEUE_ENTRIES_MAX,
     auth::Authentication,
     command::{Fields as _, Response, Status},
     hosts::is_nqn,
     pdu::{self, Capsule, Codec, IC_BYTES, Pdu, TransportError, require},
+    shared::SharedController,
 };
 use holdfast_io::net::Outbox;
 use holdfast_types::VolumeId;
 use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 const CONNECT: u8 = 1;
 const AUTHENTICATION_SEND: u8 = 5;
@@ -45,6 +47,10 @@ pub struct Subsystem {
 }
 
 impl Subsystem {
+    pub(super) fn io_queues(&self) -> u16 {
+        IO_QUEUES.max(self.volume.stripe().count.into())
+    }
+
     /// Returns the NQN of one attachment of a volume, or of that attachment's readers (ADR 0079).
     #[must_use]
     pub fn name(export: &str, volume_id: &str, attachment: u64, for_readers: bool) -> String {
@@ -112,6 +118,7 @@ pub struct ConnectedQueue {
     pub(super) host: Host,
     pub(super) access: HostAccess,
     pub(super) keep_alive_ms: u32,
+    pub(super) shared: Arc<SharedController>,
     pub(super) codec: Codec,
     last_command: u16,
     last_response: Response,
@@ -294,7 +301,13 @@ impl<'a> Handshake<'a> {
             Authentication::new((host.nqn.clone(), secret), controller, self.nonce)
         });
         let demand = if authentication.is_some() { MUST_AUTHENTICATE } else { 0 };
+        let shared = match &role {
+            Role::Admin(_, slot) => slot.shared.clone(),
+            Role::Io(_, handle) => handle.shared.clone(),
+            Role::Discovery => Arc::default(),
+        };
         let queue = ConnectedQueue {
+            shared,
             id,
             controller_id,
             host,
@@ -317,7 +330,10 @@ impl<'a> Handshake<'a> {
         controller_id: u16,
     ) -> Result<(Role, u16), Rejection> {
         let no_controller = || Rejection::parameter(IN_DATA | 16, "the controller does not exist");
-        if queue_id > IO_QUEUES_MAX || (queue_id > 0 && nqn == DISCOVERY_NQN) {
+        let subsystem = self.subsystems.find(nqn);
+        if queue_id > subsystem.as_ref().map_or(IO_QUEUES, Subsystem::io_queues)
+            || (queue_id > 0 && nqn == DISCOVERY_NQN)
+        {
             return Err(Rejection::parameter(42, "the queue id is out of range"));
         }
         if queue_id == 0 && controller_id != ANY_CONTROLLER {
@@ -326,7 +342,7 @@ impl<'a> Handshake<'a> {
         if nqn == DISCOVERY_NQN {
             return Ok((Role::Discovery, self.subsystems.id_range()));
         }
-        let Some(subsystem) = self.subsystems.find(nqn) else {
+        let Some(subsystem) = subsystem else {
             let reason = format!("there is no subsystem {nqn}; `nvme discover` lists all");
             return Err(Rejection::parameter(IN_DATA | 256, reason));
         };

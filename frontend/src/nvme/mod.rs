@@ -3,6 +3,7 @@
 //! Every queue of a controller has its own TCP connection, which starts with a handshake on the
 //! control plane ([`negotiate`]). A discovery controller stays there. An admin queue moves to the
 //! volume's shard and starts a task ([`serve()`]), which the controller's I/O queues then join.
+//! Each I/O queue of a striped volume has its own task instead (ADR 0100).
 //!
 //! ```text
 //! negotiate ─┬─ Role::Discovery ─ serve_discovery
@@ -29,6 +30,7 @@ mod pdu;
 mod registry;
 mod reservations;
 mod serve;
+mod shared;
 
 pub use crate::clients::CloseReason;
 pub use auth::Nonce;
@@ -45,9 +47,9 @@ pub use registry::{CONTROLLERS_MAX, ControllerHandle, ControllerSlot, Controller
 pub use reservations::{ConditionalChange, ConditionalRegistry, SharedReservations};
 pub use serve::serve;
 
-/// The maximum number of I/O queues per controller. One thread serves all of them, so more would
+/// The number of I/O queues per controller, unless the volume has more stripes. More queues than threads would
 /// only cost memory.
-const IO_QUEUES_MAX: u16 = 4;
+const IO_QUEUES: u16 = 4;
 /// The maximum number of outstanding commands per queue, which matches Linux's default.
 const QUEUE_ENTRIES_MAX: usize = 128;
 /// The maximum transfer size of one command. Hosts split larger requests.

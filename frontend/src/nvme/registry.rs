@@ -1,6 +1,6 @@
 //! The controllers of a node, by which an I/O queue finds the task that serves its admin queue.
 
-use super::{ConnectedQueue, IO_QUEUES_MAX, Subsystem, handshake::Host};
+use super::{ConnectedQueue, IO_QUEUES, Subsystem, handshake::Host, shared::SharedController};
 use holdfast_io::net::{DetachedStream, Stream};
 use holdfast_types::VolumeId;
 use std::{
@@ -47,12 +47,16 @@ pub struct ControllerSlot {
     controllers: Controllers,
     volume: VolumeId,
     pub(super) id: u16,
+    pub(super) shared: Arc<SharedController>,
     pub(super) arrivals: mpsc::Receiver<ArrivingQueue>,
 }
 
 /// A handle to the task that serves a controller.
 #[derive(Clone)]
-pub struct ControllerHandle(mpsc::Sender<ArrivingQueue>);
+pub struct ControllerHandle {
+    sender: mpsc::Sender<ArrivingQueue>,
+    pub(super) shared: Arc<SharedController>,
+}
 
 impl Controllers {
     fn entries(&self) -> MutexGuard<'_, Entries> {
@@ -84,9 +88,13 @@ impl Controllers {
         let mut ids = turns.map(|turn| range * CONTROLLERS_MAX + turn % CONTROLLERS_MAX);
         let id = ids.find(|id| !entries.open.contains_key(&(volume, *id)))?;
         entries.next = (id + 1) % CONTROLLERS_MAX;
-        let (sender, arrivals) = mpsc::channel(IO_QUEUES_MAX.into());
-        entries.open.insert((volume, id), (host.clone(), ControllerHandle(sender)));
-        Some(ControllerSlot { controllers: self.clone(), volume, id, arrivals })
+        let (sender, arrivals) = mpsc::channel(IO_QUEUES.into());
+        let shared = Arc::new(SharedController::new());
+        entries.open.insert(
+            (volume, id),
+            (host.clone(), ControllerHandle { sender, shared: shared.clone() }),
+        );
+        Some(ControllerSlot { controllers: self.clone(), volume, id, shared, arrivals })
     }
 
     /// Finds a controller that `host` has created.
@@ -107,7 +115,7 @@ impl ControllerHandle {
     /// Passes an I/O queue to the controller, which holds `permit` until the queue closes. The
     /// queue is refused if the controller has ended.
     pub async fn add_queue(&self, stream: Stream, queue: ConnectedQueue, permit: Box<dyn Send>) {
-        match self.0.try_reserve() {
+        match self.sender.try_reserve() {
             Ok(sender) => sender.send(ArrivingQueue { socket: stream.detach(), queue, permit }),
             Err(_) => super::refuse_as_busy(stream, &queue).await,
         }

@@ -1,4 +1,4 @@
-//! The socket driver of an I/O controller: one task for all its queues, on the volume's shard.
+//! The socket driver of an I/O controller: one task for all its queues, or for one I/O queue.
 
 use super::{
     ConnectedQueue, Controller, ControllerEnd, ControllerSlot, VolumePath, registry::ArrivingQueue,
@@ -20,21 +20,34 @@ const ITERATIONS_MAX: usize = 4;
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Serves a controller until it ends. The future must run on a `LocalSet` of the shard that owns
-/// the device. Dropping it closes all queues immediately.
+/// the device. Dropping it closes all queues immediately. Without a `slot`, it serves
+/// one I/O queue apart from its admin queue.
 pub async fn serve(
     stream: Stream,
     queue: ConnectedQueue,
-    slot: ControllerSlot,
+    slot: Option<ControllerSlot>,
     path: VolumePath,
     pool: BufPool,
 ) -> ControllerEnd {
     let stream = Rc::new(stream);
-    let controller = Controller::new(&queue, path, stream.clone(), pool, Instant::now());
+    let (mut socket, now) = (ClientSocket::new(stream.clone()), Instant::now());
+    let controller = match slot {
+        Some(_) => Ok(Controller::new(&queue, path, stream, pool, now)),
+        None => Controller::for_io_queue(&queue, path, stream, pool, now),
+    };
+    let Ok(controller) =
+        controller.map_err(|refusal| socket.write(&[IoSlice::new(&refusal)], refusal.len()))
+    else {
+        return ControllerEnd::Disconnected;
+    };
     let mut ticks = interval(TICK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let admin = QueueSocket { id: 0, socket: ClientSocket::new(stream), _permit: None };
-    let mut driver = Driver { controller, sockets: vec![admin], slot, ticks };
+    let own = QueueSocket { id: queue.id, socket, _permit: None };
+    let mut driver = Driver { controller, sockets: vec![own], slot, ticks };
     let end = poll_fn(|cx| driver.run(cx).err().map_or(Poll::Pending, Poll::Ready)).await;
+    if !matches!(end, ControllerEnd::Disconnected | ControllerEnd::Stopped) {
+        queue.shared.fail(end);
+    }
     for socket in &mut driver.sockets {
         // A termination request is best effort, so do not wait for the socket.
         let _ = socket.send(&mut driver.controller);
@@ -77,7 +90,7 @@ impl QueueSocket {
 struct Driver {
     controller: Controller,
     sockets: Vec<QueueSocket>,
-    slot: ControllerSlot,
+    slot: Option<ControllerSlot>,
     ticks: Interval,
 }
 
@@ -85,7 +98,9 @@ impl Driver {
     /// Performs the I/O that is possible without blocking, and arranges for the task to be woken.
     fn run(&mut self, cx: &mut Context<'_>) -> Result<(), ControllerEnd> {
         let now = Instant::now();
-        while let Poll::Ready(Some(arriving)) = self.slot.arrivals.poll_recv(cx) {
+        while let Some(slot) = &mut self.slot
+            && let Poll::Ready(Some(arriving)) = slot.arrivals.poll_recv(cx)
+        {
             self.add_queue(arriving);
         }
         for iteration in 0..ITERATIONS_MAX {
@@ -150,7 +165,7 @@ impl Driver {
 /// Handles a closed connection. The admin queue outlives the others, because a host closes its I/O
 /// queues before it shuts the controller down.
 fn lose(controller: &mut Controller, queue: u16) -> Result<(), ControllerEnd> {
-    if queue == 0 {
+    if queue == controller.own_queue() {
         return Err(ControllerEnd::Disconnected);
     }
     controller.remove_queue(queue);

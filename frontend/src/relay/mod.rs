@@ -121,10 +121,17 @@ impl Relay {
 
     /// Forwards requests until the future is dropped. `connect` must yield a connection to the
     /// volume on the engine's node, negotiated with extended headers and `base:allocation`.
+    ///
+    /// # Panics
+    /// If the runtime has several threads, on which the relay could miss a reply.
     pub async fn run<C, E: std::fmt::Display>(&self, mut connect: impl FnMut() -> C)
     where
         C: Future<Output = Result<Stream, E>>,
     {
+        assert_eq!(
+            tokio::runtime::Handle::current().runtime_flavor(),
+            tokio::runtime::RuntimeFlavor::CurrentThread
+        );
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             self.moved.set(false);

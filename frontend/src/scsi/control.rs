@@ -2,7 +2,7 @@
 
 use super::{cdb::Cdb, inquiry, mode, nexus_state::NexusState, report, sense::Sense, unit::Unit};
 use holdfast_block::Geometry;
-use std::rc::Rc;
+use std::{rc::Rc, sync::atomic::Ordering::SeqCst};
 
 /// Parameter data, and the allocation length to which it is truncated.
 pub(super) type Data = (Vec<u8>, u32);
@@ -21,7 +21,7 @@ pub(super) fn execute(
     match cdb {
         Cdb::RequestSense { alloc } => {
             let sense = match is_unit {
-                true => state.attention().map_or_else(Sense::none, |sense| sense.to_bytes()),
+                true => state.inbox.attention().map_or_else(Sense::none, |sense| sense.to_bytes()),
                 false => Sense::WRONG_LUN.to_bytes(),
             };
             Ok((sense.to_vec(), alloc))
@@ -37,18 +37,18 @@ pub(super) fn execute(
         Cdb::ReportLuns { select, alloc } => Ok((report::luns(select)?, alloc)),
         Cdb::ModeSense { long, descriptor, values, page, subpage, alloc } => {
             let ask = mode::ModeSenseRequest { long, descriptor, values, page, subpage };
-            Ok((mode::sense(ask, geometry, unit.is_protected())?, alloc))
+            Ok((mode::sense(ask, geometry, unit.shared.is_protected())?, alloc))
         }
         Cdb::ModeSelect { long, .. } => {
-            if let Some(is_protected) = mode::select(list, long, unit.is_protected())? {
-                unit.protect(state, is_protected);
+            if let Some(is_protected) = mode::select(list, long, unit.shared.is_protected())? {
+                unit.shared.protect(&state.inbox, is_protected);
             }
             nothing()
         }
-        // Reject RESERVE (6) if other nodes serve the volume, because they would not enforce it.
-        Cdb::Reserve if unit.has_other_paths() => Err(Sense::INVALID_OPCODE),
-        Cdb::Reserve | Cdb::Release => {
-            unit.reserve(state, cdb == Cdb::Reserve);
+        // RESERVE (6) gets here if other nodes serve the volume, which would not enforce it.
+        Cdb::Reserve => Err(Sense::INVALID_OPCODE),
+        Cdb::Release => {
+            unit.shared.release(&state.inbox);
             nothing()
         }
         Cdb::StartStop { load } => {
@@ -56,7 +56,7 @@ pub(super) fn execute(
             nothing()
         }
         Cdb::PreventRemoval(prevents) => {
-            state.prevents_removal.set(prevents);
+            state.inbox.prevents_removal.store(prevents, SeqCst);
             nothing()
         }
         Cdb::ReadCapacity10 => Ok((report::capacity10(geometry), u32::MAX)),

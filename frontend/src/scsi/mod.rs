@@ -52,6 +52,7 @@ mod reserve;
 mod response;
 mod scan;
 mod sense;
+mod shared_unit;
 mod tasks;
 mod unit;
 
@@ -62,4 +63,5 @@ pub use response::{
     CommandResponse, Function, FunctionId, FunctionResponse, NexusEvent, Residual, TaskOutcome,
 };
 pub use sense::{SENSE_BYTES, Sense, Status};
+pub use shared_unit::SharedUnit;
 pub use unit::{Initiator, Path, Unit, UnitIdentity};

@@ -9,10 +9,11 @@ use super::{
     mapped::MappedCache,
     multi_step::copied,
     needs::{CommandNeeds, RejectedCommand, demand},
-    nexus_state::{Decision, NexusState, PendingFunction},
+    nexus_state::{Decision, NexusState},
     reserve::{self, DecisionError},
     response::{explain, truncate_segments},
     scan::StatusLookahead,
+    shared_unit::PendingFunction,
     tasks::{Aborted, CommandRefusal, Task, TaskStage, Tasks},
 };
 use holdfast_block::{
@@ -23,7 +24,8 @@ use holdfast_io::BufPool;
 use holdfast_types::reservations::ReservationChange;
 use std::{
     collections::VecDeque,
-    rc::{Rc, Weak},
+    rc::Rc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
     time::Instant,
 };
@@ -193,14 +195,14 @@ impl Nexus {
                 return Err(refuse(Sense::WRONG_LUN));
             }
             if std::mem::replace(&mut self.size_bytes, geometry.size_bytes) != geometry.size_bytes {
-                self.state.raise_attention(CAPACITY_CHANGED);
+                self.state.inbox.raise_attention(CAPACITY_CHANGED);
             }
-            if let Some(attention) = self.state.attention() {
+            if let Some(attention) = self.state.inbox.attention() {
                 return Err(refuse(attention));
             }
         }
         let cdb = decoded.map_err(refuse)?;
-        if self.unit.is_reserved_against(&self.state)
+        if self.unit.shared.is_reserved_against(&self.state.inbox)
             && !is_always_allowed
             && !matches!(cdb, Cdb::Release | Cdb::PreventRemoval(false))
         {
@@ -213,14 +215,14 @@ impl Nexus {
         if !self.state.may(cdb.right()) {
             return Err((CommandRefusal::UnconfirmedConflict(cdb.right()), 0));
         }
-        if cdb.needs_medium() && self.unit.is_ejected() {
+        if cdb.needs_medium() && self.unit.shared.is_ejected() {
             return Err(refuse(Sense::NO_MEDIUM));
         }
         let reserves = matches!(cdb, Cdb::ReserveOut { .. });
         if (cdb.writes() && geometry.read_only) || (reserves && self.only_reads) {
             return Err(refuse(Sense::WRITE_PROTECTED));
         }
-        if cdb.writes() && self.unit.is_protected() {
+        if cdb.writes() && self.unit.shared.is_protected() {
             return Err(refuse(Sense::SOFTWARE_WRITE_PROTECTED));
         }
         demand(&self.unit.identity, cdb, command.expected, &geometry)
@@ -313,35 +315,33 @@ impl Nexus {
         if let Some(response) = refused {
             return self.events.push_back(NexusEvent::Managed { id, response });
         }
-        let clearing = Rc::new(PendingFunction(self.state.clone()));
-        self.managing.push((id, Rc::downgrade(&clearing)));
+        let clearing = Arc::new(PendingFunction(self.state.inbox.clone()));
+        self.managing.push((id, Arc::downgrade(&clearing)));
         match only {
             Some(tag) => self.abort(tag, &clearing, false),
             None => self.abort_all(&clearing, false),
         }
         if matches!(function, Function::LunReset(_) | Function::TargetReset) {
-            self.unit.reset(&self.state, &clearing);
+            self.unit.shared.reset(&self.state.inbox, &clearing);
         }
     }
 
     /// Aborts tasks as requested by the task management functions of other nexuses.
     fn apply_remote_aborts(&mut self) {
-        if self.state.remote_aborts.borrow().is_empty() {
-            return;
-        }
-        for clearing in self.state.remote_aborts.take() {
+        let aborts = std::mem::take(&mut *self.state.inbox.aborts.lock());
+        for clearing in aborts {
             self.abort_all(&clearing, true);
         }
     }
 
-    fn abort_all(&mut self, clearing: &Rc<PendingFunction>, by_other: bool) {
+    fn abort_all(&mut self, clearing: &Arc<PendingFunction>, by_other: bool) {
         let tags: Vec<Tag> = self.tasks.tags().collect();
         tags.into_iter().for_each(|tag| self.abort(tag, clearing, by_other));
     }
 
     /// Aborts a task. A request in flight cannot be cancelled, so the task ends when that
     /// completes.
-    fn abort(&mut self, tag: Tag, clearing: &Rc<PendingFunction>, by_other: bool) {
+    fn abort(&mut self, tag: Tag, clearing: &Arc<PendingFunction>, by_other: bool) {
         let Some(task) = self.tasks.get(tag) else { return };
         let aborted = task.aborted.get_or_insert(Box::new(Aborted { by: Vec::new(), by_other }));
         aborted.by.push(clearing.clone());
@@ -367,10 +367,10 @@ impl Nexus {
 
     /// Ready when there may be an event, or the session is closed.
     pub fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.state.register_waker(cx);
+        self.state.inbox.register_waker(cx);
         let is_over = |(_, clearing): &(_, Weak<PendingFunction>)| clearing.strong_count() == 0;
         let waits = self.events.is_empty()
-            && self.state.remote_aborts.borrow().is_empty()
+            && self.state.inbox.aborts.lock().is_empty()
             && self.state.decisions.borrow().is_empty()
             && !self.managing.iter().any(is_over);
         if waits { self.session.poll_ready(cx) } else { Poll::Ready(()) }
@@ -473,7 +473,7 @@ impl Nexus {
 impl Drop for Nexus {
     fn drop(&mut self) {
         self.session.close();
-        self.state.remote_aborts.take();
+
         self.unit.leave(&self.state);
     }
 }

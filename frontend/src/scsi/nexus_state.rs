@@ -1,34 +1,23 @@
-//! The state of a nexus that is shared with its unit and with other nexuses.
+//! The state of a nexus that is shared with its unit.
 
-use super::{Initiator, Tag, needs::RequiredAccess, reserve::DecisionError, sense::Sense};
+use super::{
+    Initiator, Tag, needs::RequiredAccess, reserve::DecisionError, sense::Sense,
+    shared_unit::NexusInbox,
+};
 use holdfast_block::Session;
 use holdfast_types::reservations::{AccessRights, InitiatorNexus, Reservations};
 use std::{
     cell::{Cell, RefCell},
-    collections::VecDeque,
     rc::Rc,
-    task::{Context, Waker},
+    sync::Arc,
 };
 
-/// The limit on pending unit attentions per nexus. Later ones are dropped.
-const ATTENTIONS_MAX: usize = 8;
 /// POWER ON, RESET, OR BUS DEVICE RESET OCCURRED, the first attention of a nexus (SAM-5, 6.3.1).
 const POWER_ON: Sense = Sense::attention(0x2900);
 /// RESERVATIONS PREEMPTED, RESERVATIONS RELEASED and REGISTRATIONS PREEMPTED (SPC-4, 5.13.11).
 const CLEARED: Sense = Sense::attention(0x2a03);
 const RELEASED: Sense = Sense::attention(0x2a04);
 const PREEMPTED: Sense = Sense::attention(0x2a05);
-
-/// A task management function in progress. Each task or nexus that it waits for holds a reference,
-/// and it completes when the last one is dropped.
-#[derive(Debug)]
-pub(super) struct PendingFunction(pub(super) Rc<NexusState>);
-
-impl Drop for PendingFunction {
-    fn drop(&mut self) {
-        self.0.wake();
-    }
-}
 
 /// The outcome of a reservation request that a task was waiting for.
 #[derive(Clone, Copy, Debug)]
@@ -39,26 +28,22 @@ pub(super) struct Decision {
     pub(super) result: Result<(), DecisionError>,
 }
 
-/// The state of an I_T nexus that other nexuses can affect, such as its unit attentions.
+/// The state of an I_T nexus that a change of the reservations affects.
 #[derive(Debug)]
 pub(super) struct NexusState {
     pub(super) initiator: Initiator,
     pub(super) claimant: InitiatorNexus,
-    attentions: RefCell<VecDeque<Sense>>,
-    pub(super) prevents_removal: Cell<bool>,
+    pub(super) inbox: Arc<NexusInbox>,
     /// The access that persistent reservations grant to this nexus.
     rights: Cell<AccessRights>,
     /// The number of reservation changes that this nexus has in flight. A nexus gets no unit
     /// attention for its own changes.
     pub(super) changes: Cell<u32>,
     pub(super) decisions: RefCell<Vec<Decision>>,
-    /// The task management functions of other nexuses that abort this nexus's tasks.
-    pub(super) remote_aborts: RefCell<Vec<Rc<PendingFunction>>>,
+
     /// The device session. `asked` counts its requests in flight.
     pub(super) session: RefCell<Rc<Session>>,
     pub(super) asked: Cell<usize>,
-    /// Wakes the task that drives the nexus.
-    waker: RefCell<Option<Waker>>,
 }
 
 impl NexusState {
@@ -70,37 +55,20 @@ impl NexusState {
     ) -> Self {
         let Initiator { name, isid } = initiator.clone();
         let claimant = InitiatorNexus { initiator: name, isid, port };
+        let inbox = Arc::<NexusInbox>::default();
+        inbox.raise_attention(POWER_ON);
         Self {
             initiator,
-            attentions: RefCell::new(VecDeque::from([POWER_ON])),
-            prevents_removal: Cell::new(false),
+            inbox,
             rights: Cell::new(table.rights(&claimant)),
             changes: Cell::new(0),
             decisions: RefCell::default(),
-            remote_aborts: RefCell::default(),
+
             session: RefCell::new(session),
             asked: Cell::new(0),
-            waker: RefCell::default(),
+
             claimant,
         }
-    }
-
-    pub(super) fn raise_attention(&self, attention: Sense) {
-        let mut attentions = self.attentions.borrow_mut();
-        if attentions.len() < ATTENTIONS_MAX && !attentions.contains(&attention) {
-            attentions.push_back(attention);
-        }
-    }
-
-    /// Removes and returns the oldest pending unit attention.
-    pub(super) fn attention(&self) -> Option<Sense> {
-        self.attentions.borrow_mut().pop_front()
-    }
-
-    /// Asks the nexus to abort all its tasks.
-    pub(super) fn clear(&self, clearing: Rc<PendingFunction>) {
-        self.remote_aborts.borrow_mut().push(clearing);
-        self.wake();
     }
 
     /// Returns whether the reservations allow this access.
@@ -130,28 +98,14 @@ impl NexusState {
         let is = new.held.as_ref().map(|held| held.kind.code());
         if preempted {
             let all = new.registrants.is_empty();
-            self.raise_attention(if all { CLEARED } else { PREEMPTED });
+            self.inbox.raise_attention(if all { CLEARED } else { PREEMPTED });
         } else if is_registered(new) && was != is && was.is_some_and(for_registrants) {
-            self.raise_attention(RELEASED);
+            self.inbox.raise_attention(RELEASED);
         }
     }
 
     pub(super) fn decided(&self, decision: Decision) {
         self.decisions.borrow_mut().push(decision);
-        self.wake();
-    }
-
-    pub(super) fn wake(&self) {
-        if let Some(waker) = &*self.waker.borrow() {
-            waker.wake_by_ref();
-        }
-    }
-
-    /// Registers the waker of the task that drives the nexus.
-    pub(super) fn register_waker(&self, cx: &Context<'_>) {
-        match &mut *self.waker.borrow_mut() {
-            Some(held) => held.clone_from(cx.waker()),
-            none => *none = Some(cx.waker().clone()),
-        }
+        self.inbox.wake();
     }
 }

@@ -2,10 +2,10 @@
 
 use super::{
     Attribute, ExpectedTransfer, TASKS_MAX, Tag, cdb::Cdb, multi_step::MultiStepCommand,
-    needs::RequiredAccess, nexus_state::PendingFunction, sense::Sense,
+    needs::RequiredAccess, sense::Sense, shared_unit::PendingFunction,
 };
 use holdfast_block::Payload;
-use std::{rc::Rc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
 /// The reason why a command is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub(super) enum TaskStage {
 #[derive(Debug)]
 pub(super) struct Aborted {
     /// The task management functions that wait for the task to end.
-    pub(super) by: Vec<Rc<PendingFunction>>,
+    pub(super) by: Vec<Arc<PendingFunction>>,
     /// Only other nexuses aborted the task, so its initiator gets TASK ABORTED status.
     pub(super) by_other: bool,
 }

@@ -1,28 +1,15 @@
-//! A volume's logical unit, with the state that all its nexuses share.
+//! A volume's logical unit, with the state that its nexuses on one shard share.
 
 use super::{
-    Nexus,
-    nexus_state::{NexusState, PendingFunction},
-    reserve::ReservationRegistry,
-    sense::Sense,
+    Nexus, SharedUnit, nexus_state::NexusState, reserve::ReservationRegistry, sense::Sense,
 };
 use holdfast_block::BlockDevice;
 use holdfast_io::BufPool;
 use holdfast_types::{VolumeId, reservations::Reservations};
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-    sync::Arc,
-};
+use std::{cell::RefCell, rc::Rc, sync::Arc};
 
-/// MODE PARAMETERS CHANGED.
-const MODE_CHANGED: Sense = Sense::attention(0x2a01);
 /// ASYMMETRIC ACCESS STATE CHANGED.
 const PATHS_CHANGED: Sense = Sense::attention(0x2a06);
-/// NOT READY TO READY CHANGE, MEDIUM MAY HAVE CHANGED.
-const MEDIUM_CHANGED: Sense = Sense::attention(0x2800);
-/// BUS DEVICE RESET FUNCTION OCCURRED.
-const RESET: Sense = Sense::attention(0x2903);
 
 /// The identity of a logical unit, which is stable across nodes and restarts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,11 +50,7 @@ pub struct Unit {
     pub(super) pool: BufPool,
     nexuses: RefCell<Vec<Rc<NexusState>>>,
     paths: RefCell<Vec<Path>>,
-    ejected: Cell<bool>,
-    /// An initiator has enabled software write protection (`SWP` in the control mode page).
-    protected: Cell<bool>,
-    /// The holder of a legacy RESERVE (6) reservation.
-    reserved_by: RefCell<Option<Rc<NexusState>>>,
+    pub(super) shared: Arc<SharedUnit>,
     reservations: RefCell<Arc<Reservations>>,
     registry: RefCell<Option<Rc<dyn ReservationRegistry>>>,
 }
@@ -76,15 +59,19 @@ impl Unit {
     /// The volume's logical unit, without a nexus. Data for initiators comes from the pool.
     #[must_use]
     pub fn new(identity: UnitIdentity, pool: BufPool) -> Rc<Self> {
+        Self::sharing(identity, pool, Arc::default())
+    }
+
+    /// Like [`Self::new`], for a volume that also has units on other shards.
+    #[must_use]
+    pub fn sharing(identity: UnitIdentity, pool: BufPool, shared: Arc<SharedUnit>) -> Rc<Self> {
         let paths = vec![Path { port: identity.port, optimized: true }];
         Rc::new(Self {
             identity,
             pool,
             nexuses: RefCell::default(),
             paths: RefCell::new(paths),
-            ejected: Cell::new(false),
-            protected: Cell::new(false),
-            reserved_by: RefCell::default(),
+            shared,
             reservations: RefCell::default(),
             registry: RefCell::default(),
         })
@@ -96,6 +83,7 @@ impl Unit {
         let (port, table) = (self.identity.port, self.reservations());
         let state = Rc::new(NexusState::new(initiator, port, device.open(), &table));
         self.nexuses.borrow_mut().push(state.clone());
+        self.shared.join(state.inbox.clone());
         Nexus::new(self.clone(), state, device)
     }
 
@@ -104,7 +92,7 @@ impl Unit {
     pub fn set_paths(&self, paths: Vec<Path>) {
         if *self.paths.borrow() != paths {
             *self.paths.borrow_mut() = paths;
-            self.raise_attention(PATHS_CHANGED, None);
+            self.nexuses.borrow().iter().for_each(|it| it.inbox.raise_attention(PATHS_CHANGED));
         }
     }
 
@@ -145,72 +133,20 @@ impl Unit {
         self.paths.borrow().clone()
     }
 
-    /// Queues a unit attention for every nexus except `but`.
-    pub(super) fn raise_attention(&self, attention: Sense, but: Option<&Rc<NexusState>>) {
-        for state in self.nexuses.borrow().iter() {
-            if but.is_none_or(|but| !Rc::ptr_eq(state, but)) {
-                state.raise_attention(attention);
-            }
-        }
-    }
-
-    pub(super) fn is_ejected(&self) -> bool {
-        self.ejected.get()
-    }
-
-    /// Loads or ejects the medium. Any nexus can prevent that (SBC-3, 5.25).
+    /// Loads or ejects the medium.
     pub(super) fn load(&self, by: &Rc<NexusState>, loads: bool) -> Result<(), Sense> {
         if !self.identity.removable {
             return Err(Sense::cdb(4));
         }
-        let is_prevented = self.nexuses.borrow().iter().any(|state| state.prevents_removal.get());
-        // Also refuse to eject if other nodes serve the volume, because it would not affect them.
-        if is_prevented || !loads && self.has_other_paths() {
+        // Refuse to eject if other nodes serve the volume, because it would not affect them.
+        if !loads && self.has_other_paths() {
             return Err(Sense::REMOVAL_PREVENTED);
         }
-        if self.ejected.replace(!loads) && loads {
-            self.raise_attention(MEDIUM_CHANGED, Some(by));
-        }
-        Ok(())
-    }
-
-    pub(super) fn is_protected(&self) -> bool {
-        self.protected.get()
-    }
-
-    pub(super) fn protect(&self, by: &Rc<NexusState>, is_protected: bool) {
-        if self.protected.replace(is_protected) != is_protected {
-            self.raise_attention(MODE_CHANGED, Some(by));
-        }
-    }
-
-    /// Whether another nexus has reserved the unit (SPC-2, 5.5.1).
-    pub(super) fn is_reserved_against(&self, state: &Rc<NexusState>) -> bool {
-        self.reserved_by.borrow().as_ref().is_some_and(|holder| !Rc::ptr_eq(holder, state))
-    }
-
-    /// Reserves or releases the unit. The reservation of another nexus is unaffected.
-    pub(super) fn reserve(&self, state: &Rc<NexusState>, reserves: bool) {
-        if !self.is_reserved_against(state) {
-            *self.reserved_by.borrow_mut() = reserves.then(|| state.clone());
-        }
-    }
-
-    /// Resets the unit and aborts the other nexuses' tasks. `clearing` completes when none is left.
-    pub(super) fn reset(&self, by: &Rc<NexusState>, clearing: &Rc<PendingFunction>) {
-        self.protected.set(false);
-        *self.reserved_by.borrow_mut() = None;
-        for state in self.nexuses.borrow().iter() {
-            state.prevents_removal.set(false);
-            if !Rc::ptr_eq(state, by) {
-                state.clear(clearing.clone());
-            }
-        }
-        self.raise_attention(RESET, None);
+        self.shared.load(&by.inbox, loads)
     }
 
     pub(super) fn leave(&self, state: &Rc<NexusState>) {
-        self.reserve(state, false);
+        self.shared.leave(&state.inbox);
         self.nexuses.borrow_mut().retain(|other| !Rc::ptr_eq(other, state));
     }
 }

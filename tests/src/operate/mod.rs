@@ -68,7 +68,7 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
             false => Setup::three(),
         };
         let jumping_clocks = scenario.events.contains(&Event::ClockJumps);
-        let setup = Setup { nvme: true, jumping_clocks, ..setup };
+        let setup = Setup { nvme: true, jumping_clocks, disk_shards: Some(2), ..setup };
         let injector = chaos::prepare(&dir.join(name), &campaign, setup)?;
         (0..campaign.nodes)
             .for_each(|node| injector.cluster.set_program(node, scenario.previous.clone()));

@@ -12,7 +12,17 @@ use std::process::Command;
 /// and the volume becomes healthy without the operator accepting data loss.
 #[test]
 fn the_replicas_of_a_disk_vote_again_on_another_node() {
-    let setup = Setup::three().sharded().with(["--voters", "5"]);
+    take_over(1);
+}
+
+#[test]
+fn a_divided_disk_is_taken_over_as_one() {
+    take_over(2);
+}
+
+fn take_over(shards: usize) {
+    let setup =
+        Setup { disk_shards: Some(shards), ..Setup::three() }.sharded().with(["--voters", "5"]);
     let cluster = &demo_cluster(Setup { nodes: 5, ..setup });
     let dir = cluster.root();
     let holders = cluster.holders(0).unwrap();

@@ -59,7 +59,16 @@ fn a_node_relays_the_volume_whose_engine_was_taken_from_it() {
 /// so it serves before the old engine's node has exited.
 #[test]
 fn a_node_that_stops_hands_its_engine_to_the_relay_first() {
-    let cluster = &demo_cluster(Setup::three());
+    stop_beside_a_relay(Setup::three());
+}
+
+#[test]
+fn a_node_that_stops_hands_all_stripes_to_the_relay_first() {
+    stop_beside_a_relay(Setup::three().striped(2));
+}
+
+fn stop_beside_a_relay(setup: Setup) {
+    let cluster = &demo_cluster(setup);
     cluster.run_at(0, "volume relay demo node3");
     block_on(async {
         for (fill, (from, to)) in (1..).zip([(0, 2), (2, 0), (0, 2)]) {

@@ -1,6 +1,6 @@
 //! Who may claim a volume whose engine has left the node that holds its attachment.
 
-use super::{on_nodes, until, volume};
+use super::{on_nodes, striped_volume, until};
 use holdfast_tests::device::{Device, ShareServer};
 
 fn wait_for(server: &ShareServer<'_>, message: &str) {
@@ -9,8 +9,17 @@ fn wait_for(server: &ShareServer<'_>, message: &str) {
 
 #[test]
 fn a_device_and_a_share_recover_after_their_engine_has_moved() {
+    recover_after_a_move(1);
+}
+
+#[test]
+fn a_striped_share_recovers_after_its_engines_have_moved() {
+    recover_after_a_move(3);
+}
+
+fn recover_after_a_move(stripes: usize) {
     on_nodes(|cluster| {
-        let name = volume(cluster, "moved", "64MiB");
+        let name = striped_volume(cluster, "moved", "64MiB", stripes);
         let move_engine = || cluster.cli(0, &["volume", "move", &name, cluster.name(1)]).unwrap();
         cluster.run_at(0, &format!("volume attach {name}"));
         move_engine();

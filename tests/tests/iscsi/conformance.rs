@@ -32,7 +32,7 @@ fn every_valid_test_passes_with_stripes() {
 fn run_all(stripes: &str) {
     // Some tests eject the medium, and lock it.
     let fixture =
-        serve(&["--iscsi-medium", "removable", "--disk-parts", stripes, "--shards", stripes]);
+        serve(&["--iscsi-medium", "removable", "--disk-shards", stripes, "--shards", stripes]);
     let add = |name: &str, create: &str, attach: &str| {
         fixture.run(&format!("volume create {name} --size 256MiB --stripes {stripes}{create}"));
         fixture.run(&format!("volume attach {name}{attach}"));

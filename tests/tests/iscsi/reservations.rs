@@ -18,7 +18,16 @@ fn reserve(function: &str, urls: &[String]) -> tools::ToolOutput {
 
 #[test]
 fn a_reservation_holds_on_every_node_and_after_a_restart() {
-    let setup = Setup::three().sharded().with(["--iscsi", "127.0.0.1:0"]);
+    reserve_and_restart(Setup::three().sharded());
+}
+
+#[test]
+fn a_reservation_holds_on_every_shard() {
+    reserve_and_restart(Setup::three().striped(3));
+}
+
+fn reserve_and_restart(setup: Setup) {
+    let setup = setup.with(["--iscsi", "127.0.0.1:0"]);
     let cluster = demo_cluster(setup);
     cluster.run_at(0, "volume relay demo node2");
     cluster.until_volume(1, |volume| volume["relays"][0] == "node2");

@@ -12,15 +12,17 @@
 mod error;
 mod fuse_backend;
 mod handover;
+mod kinds;
 mod nbd_backend;
 mod nvme_backend;
 mod ublk_backend;
+mod ublk_queues;
 mod uplink;
 
+use self::uplink::UplinkOwner;
 use crate::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState,
-    netlink::Nbd,
-    registry::{self, Lock, name_of, now},
+    registry::{self, Lock, name_of},
     source::{ConnectFailure, Source},
 };
 use error::{HelperError, cannot};
@@ -95,13 +97,20 @@ fn start() -> Result<(), HelperError> {
             let ownership = Ownership::new(&volume, lock(&volume)?);
             (ownership.map_err(cannot("listen for successors"))?, None)
         };
-        let helper = Helper::new(launch, ownership)?;
-        match helper.kind {
-            DeviceKind::Fuse => fuse_backend::own(&helper, offer).await,
-            DeviceKind::Nbd => nbd_backend::own(&helper, offer).await,
-            DeviceKind::Nvme => nvme_backend::own(&helper, offer).await,
-            DeviceKind::Ublk => ublk_backend::own(&helper, offer).await,
+        let mut helper = Helper::new(launch, ownership)?;
+        if offer.is_none()
+            && let Some(kind) = kinds::with_several_queues(&helper.order)
+        {
+            let fallback = std::mem::replace(&mut helper.kind, kind);
+            match helper.own(None).await {
+                Err(error) if helper.record.borrow().is_none() => {
+                    tracing::warn!(%error, "cannot create a device with several queues");
+                }
+                ended => return ended,
+            }
+            helper.kind = fallback;
         }
+        helper.own(offer).await
     })
 }
 
@@ -172,7 +181,7 @@ impl Helper {
             (Some(record), _) => record.kind,
             (None, Some(kind)) if kind != DeviceKind::Nbd => kind,
             // `best` runs even if a kind was requested, because it loads the NBD module.
-            (None, wanted) => wanted.unwrap_or(best()),
+            (None, wanted) => wanted.unwrap_or(kinds::best()),
         };
         let identity = registry::identity(&order.source.volume)?;
         Ok(Self {
@@ -187,13 +196,17 @@ impl Helper {
         })
     }
 
-    fn source(&self) -> &Source {
-        &self.order.source
+    async fn own(&self, offer: Option<Offer>) -> Result<(), HelperError> {
+        match self.kind {
+            DeviceKind::Fuse => fuse_backend::own(self, offer).await,
+            DeviceKind::Nbd => nbd_backend::own(self, offer).await,
+            DeviceKind::Nvme => nvme_backend::own(self, offer).await,
+            DeviceKind::Ublk => ublk_backend::own(self, offer).await,
+        }
     }
 
-    /// Returns how long I/O waits for an unavailable volume, or `None` if there is no limit.
-    fn io_timeout(&self) -> Option<Duration> {
-        self.order.wait_s.map(Duration::from_secs)
+    fn source(&self) -> &Source {
+        &self.order.source
     }
 
     /// Waits for the next signal. Cancel-safe, but only one task may wait at a time.
@@ -285,8 +298,17 @@ impl Helper {
         }
         false
     }
+}
 
-    /// Updates the link state in the device's record.
+impl UplinkOwner for Helper {
+    fn order(&self) -> &DeviceSpec {
+        &self.order
+    }
+
+    fn identity(&self) -> ClientIdentity {
+        self.identity.get()
+    }
+
     fn link(&self, link: LinkState) {
         let mut record = self.record.borrow_mut();
         let Some(record) = record.as_mut() else { return };
@@ -320,18 +342,12 @@ impl Helper {
         }
     }
 
-    /// Records that the connection has ended, before the cause is known.
     fn lost(&self) {
         let connected =
             self.record.borrow().as_ref().is_some_and(|it| it.link == LinkState::Connected);
         if !self.has_just_taken_over.replace(false) && connected {
             self.report_waiting("the connection ended".to_owned());
         }
-    }
-
-    /// Records that the volume is unavailable for a reason that may be temporary.
-    fn report_waiting(&self, why: String) {
-        self.link(LinkState::Waiting { since: now(), why });
     }
 }
 
@@ -342,7 +358,7 @@ fn report_ready() {
 }
 
 /// Runs `work` on another thread, because it may wait for I/O that this thread serves.
-async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let (done, doing) = oneshot::channel();
@@ -361,15 +377,6 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
     let _ = fs::remove_file(&new);
     std::os::unix::fs::symlink(device, &new)?;
     fs::rename(new, name)
-}
-
-/// Loads the NBD module, and selects NBD if the kernel supports it and FUSE otherwise.
-fn best() -> DeviceKind {
-    load_module("nbd");
-    match Nbd::open() {
-        Ok(_) => DeviceKind::Nbd,
-        Err(_) => DeviceKind::Fuse,
-    }
 }
 
 fn load_module(name: &str) {

@@ -8,6 +8,7 @@ use super::{
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
     load_module, run_blocking,
+    uplink::UplinkOwner as _,
 };
 use crate::{
     DeviceSpec, LinkState,

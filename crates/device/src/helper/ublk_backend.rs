@@ -7,14 +7,14 @@ use super::{
     FORCED, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
-    load_module, run_blocking,
-    uplink::{Uplink, geometry},
+    kinds, load_module, run_blocking,
+    ublk_queues::{QueueEvent, Queues},
+    uplink::{UplinkOwner as _, geometry, geometry_of},
 };
-use crate::{registry, sysfs, ublk::Server};
-use holdfast_block::BlockDevice as _;
+use crate::{LinkState, registry, sysfs};
 use holdfast_frontend::nbd::Mode;
-use holdfast_io::ublk::{self, Device, Params, Queue};
-use std::{convert::Infallible, fs::File, io, rc::Rc, thread, time::Duration};
+use holdfast_io::ublk::{self, Device, Params};
+use std::{fs::File, io, thread, time::Duration};
 use tokio::time::{Instant, sleep};
 
 /// The kernel is silent about a request that exceeds this timeout. Before Linux 6.15, it is how the
@@ -37,8 +37,8 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Hel
         };
     };
     let recovered = recover(helper, device, offer).await;
-    let (uplink, queue) = recovered.map_err(cannot("recover the ublk device"))?;
-    serve(helper, device, &uplink, queue, async { Ok(()) }).await
+    let queues = recovered.map_err(cannot("recover the ublk device"))?;
+    serve(helper, device, queues, async { Ok(()) }).await
 }
 
 async fn create(helper: &Helper) -> Result<(), HelperError> {
@@ -47,16 +47,17 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
     if !ublk::is_supported() {
         return Err(HelperError::NoUblkDriver);
     }
-    let (first, agreed) = helper.first(Mode::Extended).await?;
+    let (_, agreed) = helper.first(Mode::Extended).await?;
     let geometry = geometry(&agreed);
     let device = Device::add(Params {
         size_bytes: geometry.size_bytes,
         block_bytes: geometry.logical_block_bytes,
         read_only: geometry.read_only,
+        queues: kinds::stripes(&helper.order).into(),
         owner: helper.identity.get().client,
     });
     let device = device.map_err(failed)?;
-    let uplink = Uplink::new(helper, geometry, Some(first));
+
     let started = async {
         let started = run_blocking(move || {
             device.start()?;
@@ -73,19 +74,18 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
         }
         named
     };
-    let queue = Queue::open(device).inspect_err(|_| drop(device.remove())).map_err(failed)?;
-    serve(helper, device, &uplink, queue, started).await
+    let queues = Queues::open(helper, device, geometry, None)
+        .await
+        .inspect_err(|_| drop(device.remove()))
+        .map_err(failed)?;
+    serve(helper, device, queues, started).await
 }
 
 /// Takes over the device of a helper that has died, or that exits when its `offer` is accepted.
 /// After an error, the device waits for another helper.
-async fn recover(
-    helper: &Helper,
-    device: Device,
-    mut offer: Option<Offer>,
-) -> io::Result<(Rc<Uplink>, Queue)> {
+async fn recover(helper: &Helper, device: Device, mut offer: Option<Offer>) -> io::Result<Queues> {
     let failure = offer.as_mut().and_then(|offer| offer.state.failure.take());
-    let uplink = Uplink::resume(helper, &device.path(), failure)?;
+    let geometry = geometry_of(&device.path())?;
     let is_handover = offer.map(|offer| helper.take_over(offer)).transpose()?.is_some();
     let until = Instant::now() + RECOVERY_MAX;
     while let Err(error) = device.begin_recovery() {
@@ -94,73 +94,71 @@ async fn recover(
         }
         sleep(RECOVERY_RETRY).await;
     }
-    let queue = Queue::open(device)?;
+    let queues = Queues::open(helper, device, geometry, failure).await?;
     device.end_recovery()?;
     if !is_handover {
         helper.ready(device.path()).map_err(io::Error::other)?;
     }
-    Ok((uplink, queue))
+    Ok(queues)
 }
 
-/// Serves the kernel, also during `start`, until the device is gone or a successor has taken it.
+/// Runs `start`, and supervises the queues until the device is gone or a successor has taken it.
 async fn serve(
     helper: &Helper,
     device: Device,
-    uplink: &Rc<Uplink>,
-    queue: Queue,
+    mut queues: Queues,
     start: impl Future<Output = Result<(), HelperError>>,
 ) -> Result<(), HelperError> {
-    let mut server = Server::new(queue, uplink.clone(), uplink.pool.clone());
-    let control = async {
-        start.await?;
-        tokio::select! {
-            never = handle_signals(helper, device, uplink) => match never {},
-            () = hand_over(helper, uplink) => Ok(()),
-        }
-    };
-    tokio::select! {
-        biased;
-        served = server.serve() => {
-            served.map_err(|error| HelperError::Kernel("ublk", error))?;
-            // The kernel may reuse the device number, so the record must not outlive the device.
-            registry::forget(&helper.source().volume);
-            Ok(())
-        }
-        never = uplink.run(helper) => match never {},
-        ended = control => ended,
-    }
-}
-
-/// Resolves when a successor has taken the device.
-async fn hand_over(helper: &Helper, uplink: &Uplink) {
+    start.await?;
+    let mut links = vec![LinkState::Connected; device.queues().into()];
+    let mut sizes = vec![0; links.len()];
+    let give_up = |why| queues.failure.send_modify(|held| _ = held.get_or_insert(why));
     loop {
-        let successor = helper.ownership.successor().await;
-        let state = HandoverState { failure: uplink.failure(), ..HandoverState::default() };
-        if helper.hand_over(successor, &state, &[]) {
-            return;
-        }
-    }
-}
-
-async fn handle_signals(helper: &Helper, device: Device, uplink: &Uplink) -> Infallible {
-    loop {
-        // Removal and resize run on other threads, because both wait for requests that this thread
-        // answers.
+        // Removal and resize run on other threads, because both wait for requests in flight.
         tokio::select! {
             told = helper.told() => match told {
-                HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
-                HelperSignal::RefreshSize => uplink.refresh_size(),
+                HelperSignal::GiveUp => give_up(FORCED.to_owned()),
+                HelperSignal::RefreshSize => queues.failure.send_modify(|_| {}),
                 HelperSignal::End => drop(thread::spawn(move || remove(device))),
             },
-            () = uplink.grown() => {
-                let size_bytes = uplink.geometry().size_bytes;
-                thread::spawn(move || {
-                    if let Err(error) = device.resize(size_bytes) {
-                        tracing::warn!(%error, "cannot resize the device to the size of its volume");
-                    }
-                });
+            successor = helper.ownership.successor() => {
+                let failure = queues.failure.borrow().clone();
+                let state = HandoverState { failure, ..HandoverState::default() };
+                if helper.hand_over(successor, &state, &[]) {
+                    return Ok(());
+                }
             }
+            Some(event) = queues.events.recv() => match event {
+                QueueEvent::Link(_, LinkState::Over { why }) => {
+                    give_up(why.clone());
+                    helper.link(LinkState::Over { why });
+                }
+                QueueEvent::Link(queue, link) => {
+                    links[usize::from(queue)] = link;
+                    let waiting = links.iter().find(|it| **it != LinkState::Connected);
+                    helper.link(waiting.cloned().unwrap_or(LinkState::Connected));
+                }
+                // A connection keeps the size of its handshake, so the device grows with the last queue.
+                QueueEvent::Grown(queue, bytes) => {
+                    sizes[usize::from(queue)] = bytes;
+                    if sizes.iter().all(|size| *size >= bytes) {
+                        thread::spawn(move || resize(device, bytes));
+                    }
+                }
+                QueueEvent::Ended(served) => {
+                    served.map_err(|error| HelperError::Kernel("ublk", error))?;
+                    // The kernel may reuse the device number, so the record must not outlive the device.
+                    registry::forget(&helper.source().volume);
+                    return Ok(());
+                }
+            },
         }
+    }
+}
+
+fn resize(device: Device, size_bytes: u64) {
+    if let Err(error) = device.resize(size_bytes) {
+        tracing::warn!(%error, "cannot resize the device to the size of its volume");
     }
 }
 

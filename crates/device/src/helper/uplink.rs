@@ -1,9 +1,10 @@
 //! The relayed connection to a volume, which hides outages from the device. Requests wait while no
 //! node serves the volume, and fail once its attachment has ended.
 
-use super::Helper;
-use crate::{LinkState, source::ConnectFailure, sysfs};
-use holdfast_block::{BlockDevice, BlockError, Completion, Geometry, Op, Request, Session};
+use crate::{DeviceSpec, LinkState, registry::now, source::ConnectFailure, sysfs};
+use holdfast_block::{
+    BlockDevice, BlockError, ClientIdentity, Completion, Geometry, Op, Request, Session,
+};
 use holdfast_frontend::{
     Relay,
     nbd::{AgreedExport, Mode, PAYLOAD_BYTES_MAX, proto::transmission_flag},
@@ -29,6 +30,25 @@ const POLL_MAX: Duration = Duration::from_micros(100);
 /// If no pending request completes for this long, the helper asks the node for the reason.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A helper, or one queue of its device.
+pub(super) trait UplinkOwner {
+    fn order(&self) -> &DeviceSpec;
+
+    /// The identity from which a relay starts.
+    fn identity(&self) -> ClientIdentity;
+
+    /// Updates the link state in the device's record.
+    fn link(&self, link: LinkState);
+
+    /// Records that the connection has ended, before the cause is known.
+    fn lost(&self);
+
+    /// Records that the volume is unavailable for a reason that may be temporary.
+    fn report_waiting(&self, why: String) {
+        self.link(LinkState::Waiting { since: now(), why });
+    }
+}
+
 /// The device's connection to its volume. Requests wait while no node serves the volume, and fail
 /// once the attachment has ended. Serving starts with [`Self::run`].
 pub(super) struct Uplink {
@@ -52,15 +72,19 @@ pub(super) struct Uplink {
 
 impl Uplink {
     /// Creates an uplink that uses the connection `first`, or otherwise connects when it runs.
-    pub(super) fn new(helper: &Helper, geometry: Geometry, first: Option<Stream>) -> Rc<Self> {
+    pub(super) fn new(
+        owner: &impl UplinkOwner,
+        geometry: Geometry,
+        first: Option<Stream>,
+    ) -> Rc<Self> {
         let pool = BufPool::new(BUFFERS_BYTES);
-        let relay = Relay::new(pool.clone(), geometry, helper.identity.get());
+        let relay = Relay::new(pool.clone(), geometry, owner.identity());
         Rc::new(Self {
             pool,
             session: relay.open(),
             relay,
             first: Cell::new(first),
-            io_timeout: helper.io_timeout(),
+            io_timeout: owner.order().wait_s.map(Duration::from_secs),
             in_flight: RefCell::default(),
             requests: Cell::new(0),
             answers: Cell::new(0),
@@ -74,11 +98,11 @@ impl Uplink {
     /// Creates an uplink for an existing device, which has failed if `failure` is given. The first
     /// connection reports any growth that the previous helper did not apply.
     pub(super) fn resume(
-        helper: &Helper,
+        owner: &impl UplinkOwner,
         device: &Path,
         failure: Option<String>,
     ) -> io::Result<Rc<Self>> {
-        let uplink = Self::new(helper, geometry_of(device)?, None);
+        let uplink = Self::new(owner, geometry_of(device)?, None);
         if let Some(why) = failure {
             uplink.give_up(why);
         }
@@ -111,19 +135,19 @@ impl Uplink {
     }
 
     /// Forwards requests to the node, and fails them once the device has failed.
-    pub(super) async fn run(&self, helper: &Helper) -> Infallible {
+    pub(super) async fn run(&self, owner: &impl UplinkOwner) -> Infallible {
         tokio::select! {
             biased;
-            () = self.relay.run(|| self.connect(helper)) => {}
+            () = self.relay.run(|| self.connect(owner)) => {}
             never = self.forward_completions() => match never {},
-            never = self.watch(helper) => match never {},
+            never = self.watch(owner) => match never {},
             () = self.ends.notified() => {}
             never = self.busy_poll() => match never {},
         }
         // Dropping the relay's future has closed the connection, so no request is sent after it has
         // been reported as failed.
         self.session.close();
-        helper.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
+        owner.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
         for (session, tag) in self.in_flight.take().into_values() {
             session.complete(Completion { tag, result: Err(BlockError::Io) });
         }
@@ -131,26 +155,29 @@ impl Uplink {
     }
 
     /// Returns the next connection. This never resolves after the attachment has ended.
-    async fn connect(&self, helper: &Helper) -> Result<Stream, ConnectFailure> {
+    async fn connect(&self, owner: &impl UplinkOwner) -> Result<Stream, ConnectFailure> {
         if let Some(stream) = self.first.take() {
             return Ok(stream);
         }
-        helper.lost();
-        let (stream, agreed) = self.try_connect(helper).await?;
+        owner.lost();
+        let (stream, agreed) = self.try_connect(owner).await?;
         if agreed.size_bytes > self.relay.geometry().size_bytes {
             self.relay.set_geometry(geometry(&agreed));
             self.grows.notify_one();
         }
-        helper.link(LinkState::Connected);
+        owner.link(LinkState::Connected);
         Ok(stream)
     }
 
     /// Connects to the export, and records the reason if the node refuses.
-    async fn try_connect(&self, helper: &Helper) -> Result<(Stream, AgreedExport), ConnectFailure> {
-        match helper.source().connect(Mode::Extended).await {
+    async fn try_connect(
+        &self,
+        owner: &impl UplinkOwner,
+    ) -> Result<(Stream, AgreedExport), ConnectFailure> {
+        match owner.order().source.connect(Mode::Extended).await {
             Ok(connected) => Ok(connected),
             Err(ConnectFailure::Unavailable(why)) => {
-                helper.report_waiting(why.clone());
+                owner.report_waiting(why.clone());
                 Err(ConnectFailure::Unavailable(why))
             }
             Err(ConnectFailure::AttachmentEnded(why)) => {
@@ -200,19 +227,18 @@ impl Uplink {
 
     /// Finds out why requests stall. A node whose volume has no quorum keeps its connections open
     /// and silent, like one with slow disks. Only a new connection is told the reason.
-    async fn watch(&self, helper: &Helper) -> Infallible {
+    async fn watch(&self, owner: &impl UplinkOwner) -> Infallible {
         loop {
             let (waited, answers) = (!self.in_flight.borrow().is_empty(), self.answers.get());
             let is_stalled =
                 || waited && self.answers.get() == answers && self.relay.is_connected();
             sleep(STALL_TIMEOUT).await;
-            let is_refused =
-                is_stalled() && self.try_connect(helper).await.is_err() && is_stalled();
+            let is_refused = is_stalled() && self.try_connect(owner).await.is_err() && is_stalled();
             if is_refused && self.io_timeout.is_some() {
                 // The I/O timeout runs only while there is no connection, so this drops it.
                 self.relay.engine_moved();
             } else if !is_refused && self.relay.is_connected() {
-                helper.link(LinkState::Connected);
+                owner.link(LinkState::Connected);
             }
         }
     }

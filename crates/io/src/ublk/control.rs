@@ -52,17 +52,20 @@ pub struct Params {
     pub block_bytes: u32,
     /// Whether the kernel refuses writes.
     pub read_only: bool,
+    /// The number of queues. The kernel lowers it to the number of CPUs.
+    pub queues: u16,
     /// An arbitrary number by which [`Device::find`] distinguishes this device from a later device
     /// with the same id.
     pub owner: u64,
 }
 
-/// A ublk device with one queue. Every method blocks, and needs `CAP_SYS_ADMIN`.
+/// A ublk device. Every method blocks, and needs `CAP_SYS_ADMIN`.
 ///
 /// The device has no volatile cache, so its server must complete only writes that are durable.
 #[derive(Clone, Copy, Debug)]
 pub struct Device {
-    pub(super) id: u32,
+    id: u32,
+    queues: u16,
     pub(super) depth: u16,
     pub(super) request_bytes_max: u32,
     flags: u64,
@@ -81,7 +84,7 @@ impl Device {
     /// The kernel lacks ublk or refuses io_uring.
     pub fn add(params: Params) -> io::Result<Self> {
         let mut info = vec![0; STRUCTURE_BYTES];
-        put(&mut info, 0, 1_u16.to_ne_bytes());
+        put(&mut info, 0, params.queues.to_ne_bytes());
         put(&mut info, 2, DEPTH.to_ne_bytes());
         put(&mut info, 8, REQUEST_BYTES_MAX.to_ne_bytes());
         put(&mut info, 12, ANY_ID.to_ne_bytes());
@@ -103,10 +106,25 @@ impl Device {
     fn of(info: &[u8]) -> Self {
         Self {
             id: u32::from_ne_bytes(get(info, 12)),
+            queues: u16::from_ne_bytes(get(info, 0)),
             depth: u16::from_ne_bytes(get(info, 2)),
             request_bytes_max: u32::from_ne_bytes(get(info, 8)),
             flags: u64::from_ne_bytes(get(info, 24)),
         }
+    }
+
+    /// Returns the number of queues, each of which needs a thread.
+    #[must_use]
+    pub fn queues(self) -> u16 {
+        self.queues
+    }
+
+    /// Opens the character device that all queues share.
+    ///
+    /// # Errors
+    /// It is already open, or the device is gone.
+    pub fn channel(self) -> io::Result<File> {
+        File::options().read(true).write(true).open(format!("/dev/ublkc{}", self.id))
     }
 
     /// Returns the path of the block device.

@@ -26,6 +26,8 @@ const FETCH_REQ: u32 = writing(0x20, COMMAND_BYTES);
 const COMMIT_AND_FETCH_REQ: u32 = writing(0x21, COMMAND_BYTES);
 /// The size of `struct ublksrv_io_desc`.
 const DESCRIPTOR_BYTES: usize = 24;
+/// `UBLK_MAX_QUEUE_DEPTH`, which sets the distance between the descriptors of two queues.
+const DEPTH_MAX: usize = 4096;
 /// `UBLK_IO_F_NOUNMAP`.
 const NO_UNMAP: u32 = 1 << 15;
 
@@ -67,6 +69,7 @@ pub struct Request {
 pub struct Queue {
     shared: &'static mut Shared,
     readable: AsyncFd<OwnedFd>,
+    index: u16,
     buffer_bytes: usize,
     /// Whether the server owns each tag.
     is_owned: Vec<bool>,
@@ -83,17 +86,18 @@ struct Shared {
 }
 
 impl Queue {
-    /// Opens the queue of a new device, or of one that is being recovered. The current thread must
+    /// Opens one queue of a new device, or of one that is being recovered. The current thread must
     /// have a tokio runtime.
     ///
     /// # Errors
     /// Another process has the queue open, or the kernel refuses io_uring.
-    pub fn open(device: Device) -> io::Result<Self> {
+    pub fn open(device: Device, channel: File, index: u16) -> io::Result<Self> {
         let (depth, buffer_bytes) = (usize::from(device.depth), device.request_bytes_max as usize);
-        let channel = format!("/dev/ublkc{}", device.id);
-        let channel = File::options().read(true).write(true).open(channel)?;
-        let descriptors =
-            MmapOptions::new().len(depth * DESCRIPTOR_BYTES).map_raw_read_only(&channel)?;
+        let stride = (DEPTH_MAX * DESCRIPTOR_BYTES).next_multiple_of(rustix::param::page_size());
+        let descriptors = MmapOptions::new()
+            .offset(stride as u64 * u64::from(index))
+            .len(depth * DESCRIPTOR_BYTES)
+            .map_raw_read_only(&channel)?;
         let buffers = MmapOptions::new().len(depth * buffer_bytes).map_anon()?.into();
         // A tag has one command at a time, so neither ring can overflow.
         let ring = IoUring::new(device.depth.into())?;
@@ -102,6 +106,7 @@ impl Queue {
         let mut queue = Self {
             readable: watch(readable, Interest::READABLE)?,
             shared: Box::leak(Box::new(Shared { ring, channel, descriptors, buffers })),
+            index,
             buffer_bytes,
             is_owned: vec![true; depth],
             _thread: PhantomData,
@@ -176,6 +181,7 @@ impl Queue {
     fn give(&mut self, op: u32, tag: u16, result: i32) {
         assert!(std::mem::take(&mut self.is_owned[usize::from(tag)]), "the kernel owns tag {tag}");
         let mut command = [0; COMMAND_BYTES as usize];
+        put(&mut command, 0, self.index.to_ne_bytes());
         put(&mut command, 2, tag.to_ne_bytes());
         put(&mut command, 4, result.to_ne_bytes());
         put(&mut command, 8, (self.address(tag) as u64).to_ne_bytes());

@@ -7,6 +7,7 @@ mod common;
 mod allocations;
 mod backends;
 mod device;
+mod extents;
 mod fallback;
 mod faults;
 mod killed;

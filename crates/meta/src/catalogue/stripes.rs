@@ -9,7 +9,10 @@ use super::{
     SnapshotStage, Volume, VolumeRole,
 };
 use crate::{CommandOutcome, NewVolume, Rejected, VolumeSummary};
-use holdfast_types::{HistoryId, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{
+    HistoryId, Lsn, SnapshotId, VolumeId,
+    mutant::{Mutant, active},
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -44,7 +47,13 @@ impl Volume {
         } else {
             VolumeRole::initial(&first.name)
         };
-        (self.size_bytes, self.epoch, self.qos) = (first.size_bytes, first.epoch, first.qos);
+        if !active(Mutant::StripeKeepsSize) {
+            self.size_bytes = first.size_bytes;
+        }
+        if !active(Mutant::StripeKeepsEpoch) {
+            self.epoch = first.epoch;
+        }
+        self.qos = first.qos;
         (self.attached, self.attachment_generation) = (first.attached, first.attachment_generation);
         (self.maintenance_node, self.engine_move) = (first.maintenance_node, first.engine_move);
         self.shared_attachments.clone_from(&first.shared_attachments);

@@ -2,6 +2,7 @@
 
 mod attachment_generations;
 mod disk_relocation;
+mod drives;
 mod indexes;
 mod limits;
 mod minimum;

@@ -32,7 +32,7 @@ use holdfast_engine::{
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, Stripe, VolumeId};
 use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -156,6 +156,9 @@ impl AttachmentTask {
         }
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
+        for stripe in self.volume.stripes().skip(1) {
+            self.cluster.shard.assign(stripe, None).await;
+        }
         loop {
             let wanted = self.desired.borrow_and_update().clone();
             let Some(AttachMode::Relay { engine, read_only, attachment }) =
@@ -279,6 +282,8 @@ impl AttachmentTask {
         if held.snapshots_unchecked && cluster.catalogue().marks_inflows() {
             let engine =
                 snapshots::local::LocalEngine { cluster: &cluster, volume: held.id, epoch };
+            // They may also hold a revert that has reached only some stripes.
+            engine.take_steps(engine.unfinished_revert().await?).await?;
             if engine.reconcile_markers(&held, &engine.snapshots().await?).await? {
                 return Ok(None);
             }
@@ -295,15 +300,26 @@ impl AttachmentTask {
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
             reservations::sync_catalogue(&cluster, id, epoch).await;
-            let writers = shard_exports::writers(&cluster.shard, id).await?;
+            let shared = shard_exports::shared(&cluster.shard, id).await?;
             let open = cluster.shard.each_with_clients(id, move |shard| async move {
                 if let Some(engine) = shard.device(id) {
                     reservations::refresh(&here, id);
-                    let device: Rc<dyn BlockDevice> = match gate {
-                        Some(link) => Rc::new(RestoreGate::new(engine, link, read_only)),
-                        None => engine,
+                    let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
+                        match gate.clone() {
+                            Some(link) => {
+                                Rc::new(RestoreGate::new(engine, stripe, link, read_only))
+                            }
+                            None => engine,
+                        }
                     };
-                    shard_exports::publish(id, device, attachment, writers);
+                    let device = gated(engine, Stripe { index: 0, count: 1 });
+                    let stripes = match shard.stripe_devices(id) {
+                        Some(all) => {
+                            id.stripes().zip(all).map(|(id, it)| gated(it, id.stripe())).collect()
+                        }
+                        None => vec![device.clone()],
+                    };
+                    shard_exports::publish(id, (device, stripes), attachment, shared);
                 }
             });
             open.await?;
@@ -404,7 +420,7 @@ impl AttachmentTask {
                 relays.clone_from(&wanted.relays);
                 let (volume, nodes) = (self.volume, wanted.relays);
                 let keep = move |_| async move { shard_exports::retain_relays(volume, &nodes) };
-                if self.cluster.shard.of_volume(volume).run(keep).await.is_err() {
+                if self.cluster.shard.each_with_clients(volume, keep).await.is_err() {
                     return;
                 }
             }

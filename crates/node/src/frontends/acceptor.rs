@@ -27,7 +27,6 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use holdfast_types::VolumeId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
@@ -172,7 +171,7 @@ impl Acceptor {
         clients::watch(&self.control.security, &stream);
         let socket = stream.detach();
         let mismatches = self.sector_mismatches.clone();
-        let serving = self.control.cluster.shard.of_volume(self.choose_stripe(&permit)).spawn(
+        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
             move |shard| async move {
                 serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
                 drop(permit);
@@ -180,17 +179,6 @@ impl Acceptor {
         );
         if serving.await.is_err() {
             tracing::debug!("the shard stopped before a connection reached it");
-        }
-    }
-
-    /// The stripe whose shard serves an NBD connection. A relay is on the first stripe's shard.
-    fn choose_stripe(&self, permit: &AdmissionPermit) -> VolumeId {
-        let (cluster, volume) = (&self.control.cluster, permit.volume);
-        let engine = cluster.catalogue().volume(volume).and_then(|it| it.attached);
-        if engine.is_some_and(|it| it.node == cluster.me.id) {
-            permit.presence.stripe
-        } else {
-            volume
         }
     }
 

@@ -16,6 +16,7 @@ use holdfast_frontend::{
     iscsi::{
         self, CloseReason, Credentials, LoginEnd, NegotiatedSession, SessionEnd, Target, Targets,
     },
+    scsi::SharedUnit,
     scsi::{Unit, UnitIdentity},
 };
 use holdfast_io::{
@@ -29,6 +30,7 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     rc::Rc,
+    sync::Arc,
 };
 use tokio::runtime::Handle;
 
@@ -152,16 +154,18 @@ impl Acceptor {
         let socket = stream.detach();
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
         let removable = self.iscsi.removable;
-        let serving = self.control.cluster.shard.of_volume(volume).spawn(move |shard| async move {
-            let make = |target, port| {
-                let identity = UnitIdentity { volume, target, port, removable };
-                let unit = Unit::new(identity, shard.pool());
-                reservations::open(&cluster, control, volume, &unit);
-                unit
-            };
-            serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
-            drop(permit);
-        });
+        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
+            move |shard| async move {
+                let make = |target, port, shared| {
+                    let identity = UnitIdentity { volume, target, port, removable };
+                    let unit = Unit::sharing(identity, shard.pool(), shared);
+                    reservations::open(&cluster, control, volume, &unit);
+                    unit
+                };
+                serve_here(&shard, volume, socket, *negotiated, &peer, make).await;
+                drop(permit);
+            },
+        );
         if serving.await.is_err() {
             tracing::debug!("the shard stopped before a session reached it");
         }
@@ -209,9 +213,9 @@ async fn serve_here(
     socket: DetachedStream,
     negotiated: NegotiatedSession,
     peer: &str,
-    make: impl FnOnce(String, u16) -> Rc<Unit>,
+    make: impl FnOnce(String, u16, Arc<SharedUnit>) -> Rc<Unit>,
 ) {
-    let unit = || make(negotiated.target.name.clone(), negotiated.group);
+    let unit = |shared| make(negotiated.target.name.clone(), negotiated.group, shared);
     let Some(target) = shard_exports::iscsi_target(volume, unit) else {
         return tracing::debug!(peer, %volume, "volume was detached during a login");
     };

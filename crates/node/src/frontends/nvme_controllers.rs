@@ -161,31 +161,34 @@ impl Acceptor {
             self.control.security.exposure.track_unauthenticated(&peer.to_string(), &stream);
         }
         let (subsystem, slot) = match role {
-            Role::Admin(subsystem, slot) => (subsystem, slot),
+            Role::Admin(subsystem, slot) => (subsystem, Some(slot)),
+            Role::Io(subsystem, _) if subsystem.volume.is_striped() => (subsystem, None),
             Role::Io(_, handle) => return handle.add_queue(stream, queue, Box::new(permit)).await,
             Role::Discovery => unreachable!("discovery needs no admission"),
         };
         let (socket, volume, peer) = (stream.detach(), permit.volume, peer.to_string());
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
-        let serving = self.control.cluster.shard.of_volume(volume).spawn(move |shard| async move {
-            let stream = match socket.attach() {
-                Ok(stream) => stream,
-                Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
-            };
-            let Some(path) = volume_path(cluster, control, subsystem, read_only) else {
-                return nvme::refuse_as_busy(stream, &queue).await;
-            };
-            let reason = nvme::serve(stream, queue, slot, path, shard.pool()).await;
-            drop(permit);
-            match reason {
-                ControllerEnd::Disconnected
-                | ControllerEnd::Stopped
-                | ControllerEnd::Closed(CloseReason::ByVolume) => {
-                    tracing::debug!(peer, host, %volume, %reason, "NVMe controller ended");
+        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
+            move |shard| async move {
+                let stream = match socket.attach() {
+                    Ok(stream) => stream,
+                    Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
+                };
+                let Some(path) = volume_path(cluster, control, subsystem, read_only) else {
+                    return nvme::refuse_as_busy(stream, &queue).await;
+                };
+                let reason = nvme::serve(stream, queue, slot, path, shard.pool()).await;
+                drop(permit);
+                match reason {
+                    ControllerEnd::Disconnected
+                    | ControllerEnd::Stopped
+                    | ControllerEnd::Closed(CloseReason::ByVolume) => {
+                        tracing::debug!(peer, host, %volume, %reason, "NVMe controller ended");
+                    }
+                    _ => tracing::warn!(peer, host, %volume, %reason, "NVMe controller terminated"),
                 }
-                _ => tracing::warn!(peer, host, %volume, %reason, "NVMe controller terminated"),
-            }
-        });
+            },
+        );
         if serving.await.is_err() {
             tracing::debug!("the shard stopped before a connection reached it");
         }

@@ -1,4 +1,7 @@
 //! Both ends of a relay, which forwards I/O from a client's node to the engine's node.
+//!
+//! Each stripe has its own relay and connection, on its own shard at both ends. All requests for one address
+//! therefore pass through one relay, which keeps their order (ADR 0100).
 
 use crate::{
     cluster::Cluster,
@@ -7,7 +10,7 @@ use crate::{
     },
     peer::RelayOrigin,
 };
-use holdfast_block::{ArrivalOrder, ClientIdentity, Geometry, channel};
+use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry, StripedDevice, channel};
 use holdfast_engine::runtime::{Shard, ShardGone};
 use holdfast_frontend::{
     Export, Relay,
@@ -21,6 +24,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
+    rc::Weak,
     time::Duration,
 };
 use tokio::{
@@ -70,6 +74,9 @@ struct ActiveRelay {
 std::thread_local! {
     /// The relays of the current shard.
     static ACTIVE_RELAYS: RefCell<BTreeMap<VolumeId, ActiveRelay>> = const { RefCell::new(BTreeMap::new()) };
+    /// The devices through which this shard's clients reach the relays of striped volumes.
+    static STRIPED: RefCell<BTreeMap<VolumeId, Weak<StripedDevice>>> =
+        const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Starts or redirects the relay that forwards a volume's local clients to `engine`.
@@ -81,58 +88,86 @@ pub(crate) async fn relay_to(
     attachment: AttachmentNo,
 ) -> Result<(), ShardGone> {
     let (me, geometry) = (cluster.me.id, export.geometry);
-    let (home, writers) =
-        (cluster.shard.of_volume(id), shard_exports::writers(&cluster.shard, id).await?);
-    // The clients of a striped volume stay on their shards, and reach the one relay from there.
-    let others: Vec<_> = cluster
-        .shard
-        .all()
-        .iter()
-        .filter(|it| id.is_striped() && !std::ptr::eq(*it, home))
-        .collect();
-    let (clients, servers): (Vec<_>, Vec<_>) = others.iter().map(|_| channel()).unzip();
-    let for_others = (geometry.clone(), writers.clone());
-    let begin = move |shard: Shard| async move {
-        let known = ACTIVE_RELAYS.with_borrow(|all| {
-            let active = all.get(&id).filter(|active| active.attachment == attachment)?;
-            active.relay.set_geometry(geometry.clone());
-            Some((active.relay.clone(), active.engine.replace(engine)))
-        });
-        if let Some((relay, before)) = known {
-            if before != engine {
-                relay.engine_moved();
+    let shared = shard_exports::shared(&cluster.shard, id).await?;
+    if !id.is_striped() {
+        let begin = move |shard| async move {
+            if let Some(relay) = start_or_redirect(shard, (me, engine), (id, attachment), geometry)
+            {
+                shard_exports::publish(id, (relay, Vec::new()), attachment, shared);
             }
-            return false;
-        }
-        let relay = Relay::new(shard.pool(), geometry, ClientIdentity::random());
-        let engine = Rc::new(Cell::new(engine));
-        let (offered, withdrawn) = oneshot::channel();
-        let (at, _offered) = (engine.clone(), offered);
-        let active = ActiveRelay { relay: relay.clone(), attachment, engine: at, _offered };
-        ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
-        shard_exports::publish(id, relay.clone(), attachment, writers);
-        servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()));
-        spawn_local(async move {
-            let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
-            tokio::select! {
-                () = relay.run(connect) => {}
-                () = unused(&relay, withdrawn) => {}
-            }
-        });
-        true
-    };
-    if !home.run(begin).await? {
-        return Ok(());
+        };
+        return cluster.shard.of_volume(id).run(begin).await;
     }
-    for (thread, end) in others.into_iter().zip(clients) {
-        let (geometry, writers) = for_others.clone();
-        thread
-            .run(move |shard| async move {
-                shard_exports::publish(id, shard.remote_device(end, geometry), attachment, writers)
+    let (mut by_shard, mut is_new) =
+        (Vec::from_iter(cluster.shard.all().iter().map(|_| Vec::new())), false);
+    for stripe in id.stripes() {
+        // A shard reaches even its own relay through a channel, because a completion may submit another request.
+        let (clients, servers): (Vec<_>, Vec<_>) = by_shard.iter().map(|_| channel()).unzip();
+        by_shard.iter_mut().zip(clients).for_each(|(ends, end)| ends.push(end));
+        let geometry = geometry.clone();
+        let begin = move |shard: Shard| async move {
+            let relay =
+                start_or_redirect(shard.clone(), (me, engine), (stripe, attachment), geometry);
+            relay.map(|relay| {
+                servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()))
             })
-            .await?;
+        };
+        is_new = cluster.shard.of_volume(stripe).run(begin).await?.is_some();
+    }
+    for (thread, ends) in cluster.shard.all().iter().zip(by_shard) {
+        let (geometry, shared) = (geometry.clone(), shared.clone());
+        let publish = move |shard: Shard| async move {
+            if is_new {
+                let stripes = ends
+                    .into_iter()
+                    .map(|end| shard.remote_device(end, geometry.clone()))
+                    .collect();
+                let device = Rc::new(StripedDevice::new(stripes, geometry));
+                STRIPED.with_borrow_mut(|all| {
+                    all.retain(|_, it| it.strong_count() > 0);
+                    all.insert(id, Rc::downgrade(&device))
+                });
+                shard_exports::publish(id, (device, Vec::new()), attachment, shared);
+            } else if let Some(device) = STRIPED.with_borrow(|all| all.get(&id)?.upgrade()) {
+                device.set_geometry(geometry);
+            }
+        };
+        thread.run(publish).await?;
     }
     Ok(())
+}
+
+/// Returns the relay of a stripe if it is new.
+fn start_or_redirect(
+    shard: Shard,
+    (me, engine): (NodeId, NodeId),
+    (id, attachment): (VolumeId, AttachmentNo),
+    geometry: Geometry,
+) -> Option<Rc<dyn BlockDevice>> {
+    let known = ACTIVE_RELAYS.with_borrow(|all| {
+        let active = all.get(&id).filter(|active| active.attachment == attachment)?;
+        active.relay.set_geometry(geometry.clone());
+        Some((active.relay.clone(), active.engine.replace(engine)))
+    });
+    if let Some((relay, before)) = known {
+        if before != engine {
+            relay.engine_moved();
+        }
+        return None;
+    }
+    let relay = Relay::new(shard.pool(), geometry, ClientIdentity::random());
+    let engine = Rc::new(Cell::new(engine));
+    let ((_offered, withdrawn), device) = (oneshot::channel(), relay.clone());
+    let active = ActiveRelay { relay: relay.clone(), attachment, engine: engine.clone(), _offered };
+    ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
+    spawn_local(async move {
+        let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
+        tokio::select! {
+            () = relay.run(connect) => {}
+            () = unused(&relay, withdrawn) => {}
+        }
+    });
+    Some(device)
 }
 
 /// Redirects a relay's in-flight requests to the local engine. Its clients switch to the next
@@ -142,21 +177,21 @@ pub(crate) async fn switch_to_local_engine(
     volume: VolumeId,
 ) -> Result<(), ShardGone> {
     let me = cluster.me.id;
-    let end = move |_| async move {
-        if let Some(active) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&volume)) {
+    let end = move |_, stripe| async move {
+        if let Some(active) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&stripe)) {
             active.engine.set(me);
             active.relay.engine_moved();
         }
     };
-    cluster.shard.of_volume(volume).run(end).await
+    cluster.shard.each_stripe(volume, end).await.map(drop)
 }
 
 /// Whether the engine of a volume that is relayed here can be reached; `None` if it is not relayed.
 pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<bool> {
-    let check = move |_| async move {
-        ACTIVE_RELAYS.with_borrow(|all| all.get(&volume).map(|active| active.relay.is_connected()))
+    let check = move |_, stripe| async move {
+        ACTIVE_RELAYS.with_borrow(|all| all.get(&stripe).map(|active| active.relay.is_connected()))
     };
-    cluster.shard.of_volume(volume).run(check).await.ok().flatten()
+    cluster.shard.each_stripe(volume, check).await.ok()?.into_iter().min()?
 }
 
 /// Resolves when the relay has been withdrawn and only its own task still refers to it.
@@ -167,7 +202,7 @@ async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
     }
 }
 
-/// Connects to a volume's engine, which may be on this node.
+/// Connects to the engine of a volume or a stripe, which may be on this node.
 async fn connect(
     shard: Shard,
     me: NodeId,
@@ -175,17 +210,17 @@ async fn connect(
     (volume, attachment): (VolumeId, AttachmentNo),
 ) -> Result<Stream, RelayError> {
     if engine != me {
-        let purpose = match (attachment, reservations::fence(volume)) {
+        let purpose = match (attachment, reservations::node_fence(volume.whole())) {
             (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume },
             (attachment, fence) => HelloPurpose::Reserved { volume, fence, attachment },
         };
         let connected = shard.connect(engine, purpose).await;
         return Ok(connected?);
     }
-    if !shard_exports::matches_attachment(volume, attachment) {
+    if !shard_exports::matches_attachment(volume.whole(), attachment) {
         return Err(RelayError::AttachmentEnded);
     }
-    let device = shard.device(volume).ok_or(RelayError::NoEngine)?;
+    let device = shard_exports::stripe_device(volume).ok_or(RelayError::NoEngine)?;
     let pair = UnixStream::pair().and_then(|(a, b)| Ok((Stream::unix(a)?, Stream::unix(b)?)));
     let (ours, theirs) = pair?;
     let negotiated = negotiated(volume.to_string(), device.geometry());
@@ -210,7 +245,7 @@ fn negotiated(export: String, geometry: Geometry) -> Negotiated {
     }
 }
 
-/// Serves a node that relays a volume whose engine is here.
+/// Serves a node that relays a volume or a stripe whose engine is here.
 pub(crate) async fn admit(
     cluster: &Cluster,
     exports: &ExportList,
@@ -220,7 +255,7 @@ pub(crate) async fn admit(
     volume: VolumeId,
 ) {
     let RelayOrigin { node: from, attachment, fence } = origin;
-    let export = match served_here(cluster, exports, from, volume).await {
+    let export = match served_here(cluster, exports, from, volume.whole()).await {
         Ok(export) => export,
         Err(error) => {
             let reason = error.to_string();
@@ -235,14 +270,14 @@ pub(crate) async fn admit(
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
         };
-        if reservations::fence(volume) > fence {
+        if reservations::fence(volume.whole()) > fence {
             // The relay might forward I/O that a newer reservation forbids. It reconnects once it
             // has applied the change.
             let reason = "the volume's reservations have changed".to_owned();
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
-        if !shard_exports::matches_attachment(volume, attachment) {
+        if !shard_exports::matches_attachment(volume.whole(), attachment) {
             // The relay's clients belong to an earlier attachment, or to a later one that this node
             // has not applied yet.
             let _ = greeting::welcome(

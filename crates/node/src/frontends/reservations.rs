@@ -13,6 +13,7 @@ use crate::{
 };
 use futures_util::future::join_all;
 use holdfast_block::{BlockDevice, ClientIdentity, Context, Op, Request};
+use holdfast_engine::runtime::ShardGone;
 use holdfast_frontend::{
     nvme::{ConditionalChange, ConditionalRegistry, SharedReservations},
     scsi::{DecisionCallback, DecisionError, ReservationRegistry, Unit},
@@ -46,6 +47,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Default)]
 struct VolumeReservations {
     table: Arc<Reservations>,
+    /// The fence number that every shard of this node has applied.
+    node_fence: u64,
     /// The logical unit, which is created when the first initiator logs in.
     unit: Weak<Unit>,
     nvme: Weak<SharedReservations>,
@@ -55,7 +58,34 @@ std::thread_local! {
     static VOLUME_RESERVATIONS: RefCell<BTreeMap<VolumeId, VolumeReservations>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The fence number of the reservations that this node has applied. Call it on the volume's shard.
+/// The fence number that a relay may claim, because no client on any shard can still violate it.
+pub(crate) fn node_fence(volume: VolumeId) -> u64 {
+    VOLUME_RESERVATIONS.with_borrow(|all| all.get(&volume).map_or(0, |known| known.node_fence))
+}
+
+/// Runs [`refresh`] and `then` in one turn of every shard with clients, and returns the lowest fence number.
+async fn refresh_all(
+    cluster: &Cluster,
+    volume: VolumeId,
+    then: fn(VolumeId),
+) -> Result<u64, ShardGone> {
+    let here = cluster.clone();
+    let apply = move |_| async move {
+        let fence = refresh(&here, volume);
+        then(volume);
+        fence
+    };
+    let fence =
+        cluster.shard.each_with_clients(volume, apply).await?.into_iter().min().unwrap_or(0);
+    let raise =
+        move |known: &mut VolumeReservations| known.node_fence = known.node_fence.max(fence);
+    let announce = move |_| async move {
+        VOLUME_RESERVATIONS.with_borrow_mut(|all| raise(all.entry(volume).or_default()))
+    };
+    cluster.shard.each_with_clients(volume, announce).await.map(|_| fence)
+}
+
+/// The fence number of the reservations that the calling shard has applied.
 pub(crate) fn fence(volume: VolumeId) -> u64 {
     VOLUME_RESERVATIONS.with_borrow(|all| all.get(&volume).map_or(0, |known| known.table.fence))
 }
@@ -176,10 +206,8 @@ pub(crate) async fn catch_up(
         tracing::warn!(%volume, "the volume's engine did not enforce a reservation in time");
         return Err(DecisionError::Unavailable);
     }
-    let handles = cluster.clone();
-    let refreshing =
-        cluster.shard.of_volume(volume).run(move |_| async move { refresh(&handles, volume) });
-    refreshing.await.map_err(|_| DecisionError::Unavailable)?;
+
+    refresh_all(cluster, volume, drop).await.map_err(|_| DecisionError::Unavailable)?;
     Ok(())
 }
 
@@ -233,12 +261,7 @@ pub(crate) async fn follow(
         };
         let fence = now.0.fence;
         if last.as_ref() != Some(&now) {
-            let handles = cluster.clone();
-            let refreshing = cluster
-                .shard
-                .of_volume(volume)
-                .run(move |_| async move { refresh(&handles, volume) });
-            if refreshing.await.is_err() {
+            if refresh_all(cluster, volume, drop).await.is_err() {
                 return std::future::pending().await;
             }
             last = Some(now);
@@ -263,11 +286,10 @@ pub(crate) async fn follow(
 /// Ends the I/O that the reservations now forbid, and confirms that to the metadata group. Returns
 /// the enforced fence number.
 async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u64> {
-    let here = cluster.clone();
+    // Relays reconnect once they have applied the same reservations.
+    let end_relays = |volume| shard_exports::retain_relays(volume, &BTreeSet::new());
+    let fence = refresh_all(cluster, volume, end_relays).await.ok()?;
     let end = cluster.shard.of_volume(volume).run(move |_| async move {
-        let fence = refresh(&here, volume);
-        // Relays reconnect once they have applied the same reservations.
-        shard_exports::retain_relays(volume, &BTreeSet::new());
         let device = shard_exports::nbd_target(volume)?.device;
         drain_in_flight(&device).await.then_some(fence)
     });

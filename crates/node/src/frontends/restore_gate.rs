@@ -5,7 +5,7 @@ use holdfast_backup::LEAF_SLOTS;
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Extent, Geometry, Op, Reply, Request, Session,
 };
-use holdfast_types::{BLOCK_BYTES, SLOT_BYTES};
+use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, Stripe};
 use std::{
     cell::RefCell,
     collections::BTreeSet,
@@ -51,6 +51,8 @@ pub(crate) struct RestoreGate(Rc<Gate>);
 
 struct Gate {
     engine: Rc<dyn BlockDevice>,
+    /// The stripe that `engine` stores. It is stripe 0 of 1 for a whole volume.
+    stripe: Stripe,
     link: GateLink,
     /// The engine must accept the restore's writes, so the gate refuses those of clients.
     read_only: bool,
@@ -60,9 +62,14 @@ struct Gate {
 }
 
 impl RestoreGate {
-    pub(crate) fn new(engine: Rc<dyn BlockDevice>, link: GateLink, read_only: bool) -> Self {
+    pub(crate) fn new(
+        engine: Rc<dyn BlockDevice>,
+        stripe: Stripe,
+        link: GateLink,
+        read_only: bool,
+    ) -> Self {
         let (present, proxies) = (RefCell::default(), RefCell::default());
-        Self(Rc::new(Gate { engine, link, read_only, present, proxies }))
+        Self(Rc::new(Gate { engine, stripe, link, read_only, present, proxies }))
     }
 }
 
@@ -244,14 +251,19 @@ impl Gate {
             borders.map(|(slot, is_data)| ((slot * SLOT).clamp(bytes.start, bytes.end), is_data));
         let (proxy, mut offset, mut running) = (self.engine.open(), bytes.start, 0);
         // The connection that fences the client may be on another shard, and never pass this gate.
-        proxy.end_with(&*open(session)?);
+        proxy.end_with(open(session)?.link());
         self.proxies.borrow_mut().push((session.clone(), Rc::downgrade(&proxy)));
         for (end, keep_allocated) in borders.chain([(bytes.end, false)]) {
-            if end > offset {
-                let op = Op::WriteZeroes { offset, len: end - offset, keep_allocated };
+            for part in self.stripe.parts(offset..end).filter(|part| !part.is_empty()) {
+                let op = Op::WriteZeroes {
+                    offset: part.start,
+                    len: part.end - part.start,
+                    keep_allocated,
+                };
                 self.forward(&proxy, Request { tag: running, context: request.context, op });
-                (offset, running) = (end, running + 1);
+                running += 1;
             }
+            offset = offset.max(end);
         }
         let mut result = Ok(());
         for _ in 0..running {
@@ -307,7 +319,12 @@ mod tests {
         let ((demands, mut demanded), (requests, mut submitted)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let link = GateLink { cursor: Arc::default(), demands };
-        let gate = RestoreGate::new(Rc::new(Silent(RefCell::default(), requests)), link, false);
+        let gate = RestoreGate::new(
+            Rc::new(Silent(RefCell::default(), requests)),
+            Stripe { index: 0, count: 1 },
+            link,
+            false,
+        );
         let (client, context) =
             (gate.open(), Context { arrived: std::time::Instant::now(), io_timeout: None });
         let discard = async {

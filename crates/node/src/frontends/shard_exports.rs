@@ -1,5 +1,5 @@
-//! Tracks the client connections and the block device of each volume on a shard. All state is
-//! confined to the shard's thread.
+//! Tracks the client connections and the block device of each volume on a shard. Only
+//! [`SharedExport`] leaves the shard's thread.
 //!
 //! The device can change while clients stay connected. It is the engine's device while the engine
 //! is local, and otherwise a [`Relay`](holdfast_frontend::Relay) to the engine's node.
@@ -10,6 +10,7 @@ use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_frontend::{
     iscsi::{Sessions, TargetContext},
     nbd::{Connections, MemoryPool},
+    scsi::SharedUnit,
     scsi::Unit,
 };
 use holdfast_reconcile::AttachMode;
@@ -18,6 +19,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -39,12 +41,21 @@ struct ShardExport {
     attachment: AttachmentNo,
     device: Option<Rc<dyn BlockDevice>>,
     clients: Connections,
-    /// The clients' connections on all shards.
+    shared: SharedExport,
+    /// The logical unit, which is created when the first initiator logs in.
+    unit: Option<Rc<Unit>>,
+    /// The device of each stripe, for relays. The list is empty unless the engines are on this node.
+    stripes: Vec<Rc<dyn BlockDevice>>,
+    /// The nodes that relay the volume, each with one connection for each stripe.
+    nodes: BTreeMap<(NodeId, VolumeId), Connections>,
+}
+
+/// What the clients of a volume on one shard must know of those on the others.
+#[derive(Clone, Default)]
+pub(crate) struct SharedExport {
     writers: SharedWriters,
-    /// The logical unit and its sessions, created when the first initiator logs in.
-    target: Option<(Rc<Unit>, Sessions)>,
-    /// The nodes that relay the volume, each with one connection.
-    nodes: BTreeMap<NodeId, Connections>,
+    unit: Arc<SharedUnit>,
+    sessions: Sessions,
 }
 
 /// The device that serves a new connection, and the registry that tracks the connection.
@@ -107,14 +118,13 @@ pub(crate) fn matches_attachment(volume: VolumeId, attachment: AttachmentNo) -> 
         })
 }
 
-/// The registry that every shard must [`publish`] the volume with, so that a connection on one shard
-/// fences the abandoned ones on the others.
-pub(crate) async fn writers(
+/// The state that every shard must [`publish`] the volume with.
+pub(crate) async fn shared(
     shards: &ShardHandle,
     volume: VolumeId,
-) -> Result<SharedWriters, ShardGone> {
+) -> Result<SharedExport, ShardGone> {
     let find = move |_| async move {
-        SHARD_EXPORTS.with_borrow(|all| Some(all.volumes.get(&volume)?.writers.clone()))
+        SHARD_EXPORTS.with_borrow(|all| Some(all.volumes.get(&volume)?.shared.clone()))
     };
     Ok(shards.of_volume(volume).run(find).await?.unwrap_or_default())
 }
@@ -122,27 +132,32 @@ pub(crate) async fn writers(
 /// Makes `device` serve the volume, for both new and existing connections.
 pub(crate) fn publish(
     volume: VolumeId,
-    device: Rc<dyn BlockDevice>,
+    (device, stripes): (Rc<dyn BlockDevice>, Vec<Rc<dyn BlockDevice>>),
     attachment: AttachmentNo,
-    writers: SharedWriters,
+    shared: SharedExport,
 ) {
-    let device: Rc<dyn BlockDevice> = match SHARD_EXPORTS.with_borrow(|all| all.io_timeout) {
-        None => device,
-        Some(most) => Rc::new(IoTimeoutDevice::new(device, most)),
+    let limited = |device| -> Rc<dyn BlockDevice> {
+        match SHARD_EXPORTS.with_borrow(|all| all.io_timeout) {
+            None => device,
+            Some(most) => Rc::new(IoTimeoutDevice::new(device, most)),
+        }
     };
+    let (device, stripes) = (limited(device), stripes.into_iter().map(limited).collect());
     let clients = SHARD_EXPORTS.with_borrow_mut(|all| {
         let (memory, nodes) = (&all.memory, BTreeMap::new());
 
         let new = || ShardExport {
             attachment,
             device: None,
-            clients: Connections::among(memory, writers.clone()),
-            writers,
-            target: None,
+            clients: Connections::among(memory, shared.writers.clone()),
+            shared,
+            unit: None,
+            stripes: Vec::new(),
             nodes,
         };
         let served = all.volumes.entry(volume).or_insert_with(new);
         (served.attachment, served.device) = (attachment, Some(device.clone()));
+        served.stripes = stripes;
         served.clients.clone()
     });
     clients.resume_with(device);
@@ -162,26 +177,31 @@ pub(crate) fn nbd_target(volume: VolumeId) -> Option<ConnectionTarget> {
 /// Returns the target for an iSCSI initiator. `unit` creates the logical unit on first use.
 pub(crate) fn iscsi_target(
     volume: VolumeId,
-    unit: impl FnOnce() -> Rc<Unit>,
+    unit: impl FnOnce(Arc<SharedUnit>) -> Rc<Unit>,
 ) -> Option<TargetContext> {
     SHARD_EXPORTS.with_borrow_mut(|all| {
         let served = all.volumes.get_mut(&volume)?;
         let device = served.device.clone()?;
-        let target = served.target.get_or_insert_with(|| (unit(), Sessions::default()));
-        let (unit, sessions) = target.clone();
+        let unit = served.unit.get_or_insert_with(|| unit(served.shared.unit.clone())).clone();
+        let sessions = served.shared.sessions.clone();
         Some(TargetContext { unit, device, connections: served.clients.clone(), sessions })
+    })
+}
+
+/// Returns the device of a stripe whose engine is on this node.
+pub(crate) fn stripe_device(stripe: VolumeId) -> Option<Rc<dyn BlockDevice>> {
+    SHARD_EXPORTS.with_borrow(|all| {
+        all.volumes.get(&stripe.whole())?.stripes.get(usize::from(stripe.stripe().index)).cloned()
     })
 }
 
 /// Returns the target for a relaying node. This closes that node's previous connection, so that its
 /// stale requests cannot run after those of the new connection.
-pub(crate) fn relay_target(volume: VolumeId, node: NodeId) -> Option<ConnectionTarget> {
-    let connections = connections();
-    let (device, older) = SHARD_EXPORTS.with_borrow_mut(|all| {
-        let served = all.volumes.get_mut(&volume)?;
-        let device = served.device.clone()?;
-        Some((device, served.nodes.insert(node, connections.clone())))
-    })?;
+pub(crate) fn relay_target(stripe: VolumeId, node: NodeId) -> Option<ConnectionTarget> {
+    let (device, connections) = (stripe_device(stripe)?, connections());
+    let older = SHARD_EXPORTS.with_borrow_mut(|all| {
+        all.volumes.get_mut(&stripe.whole())?.nodes.insert((node, stripe), connections.clone())
+    });
     if let Some(older) = older {
         older.close();
     }
@@ -192,7 +212,11 @@ pub(crate) fn relay_target(volume: VolumeId, node: NodeId) -> Option<ConnectionT
 pub(crate) fn retain_relays(volume: VolumeId, nodes: &BTreeSet<NodeId>) {
     let gone: Vec<Connections> = SHARD_EXPORTS.with_borrow_mut(|all| {
         let Some(served) = all.volumes.get_mut(&volume) else { return Vec::new() };
-        served.nodes.extract_if(.., |node, _| !nodes.contains(node)).map(|(_, gone)| gone).collect()
+        served
+            .nodes
+            .extract_if(.., |(node, _), _| !nodes.contains(node))
+            .map(|(_, gone)| gone)
+            .collect()
     });
     gone.iter().for_each(Connections::close);
 }

@@ -22,8 +22,8 @@ const fn seeds_max(scenario: Scenario) -> u64 {
     match scenario {
         Scenario::Epochs => 1000,
         Scenario::Cluster | Scenario::FullDisks => 400,
-        Scenario::Replica | Scenario::Forgery | Scenario::Backups => 200,
-        Scenario::Scrubs | Scenario::Nvme | Scenario::Stripes => 40,
+        Scenario::Replica | Scenario::Forgery | Scenario::Backups | Scenario::Nvme => 200,
+        Scenario::Scrubs | Scenario::Stripes => 40,
         Scenario::EveryCut => 20,
     }
 }

@@ -8,7 +8,6 @@
 use super::{Controller, TaskId, open, task::Action};
 use crate::{
     nvme::{
-        claim::Claim,
         command::{Response, Status},
         pdu::require,
         reservations::{self, ConditionalChange},
@@ -34,8 +33,15 @@ pub(super) struct Decision {
 
 enum Stage {
     Refreshing(Outcome),
-    Confirming(ConditionalChange),
+    /// The change, and the number of its confirmation.
+    Confirming(ConditionalChange, u64),
     Proposing(Outcome),
+}
+
+impl Decision {
+    pub(super) fn awaits_host(&self) -> bool {
+        matches!(self.stage, Stage::Confirming(..))
+    }
 }
 
 impl Controller {
@@ -72,10 +78,15 @@ impl Controller {
         Poll::Ready(Ok(match stage {
             Stage::Refreshing(outcome) => {
                 ready!(poll(outcome))?;
-                self.resume(*task, keys)?.map(Stage::Confirming)
+                self.resume(*task, keys)?
+                    .map(|change| Stage::Confirming(change, self.request_confirmation()))
             }
-            Stage::Confirming(_) if self.confirmation != Claim::Confirmed => return Poll::Pending,
-            Stage::Confirming(change) => Some(Stage::Proposing(self.decide(Some(change.clone())))),
+            Stage::Confirming(_, number) if !self.shared.is_confirmed(*number) => {
+                return Poll::Pending;
+            }
+            Stage::Confirming(change, _) => {
+                Some(Stage::Proposing(self.decide(Some(change.clone()))))
+            }
             Stage::Proposing(outcome) => match ready!(poll(outcome)) {
                 // The change was valid for the expected table, so a refusal means that another
                 // change was committed first.
@@ -116,8 +127,7 @@ impl Controller {
                     (self.registrant.clone(), Box::new(Reservations::clone(&table)));
                 let change = command.decode(keys, table.registrant(&by).map(|it| it.key))?;
                 expected.clone().apply(&by, &change).map_err(DecisionError::Refused)?;
-                self.confirmation = Claim::Requested;
-                self.confirmation.grant(&mut self.admin);
+
                 return Ok(Some(ConditionalChange { by, change, expected }));
             }
             action => {

@@ -8,7 +8,7 @@ use super::{
     Controller,
     queue::{Queue, Slot},
 };
-use crate::nvme::claim::ClaimEvent;
+use crate::nvme::claim::Claim;
 use holdfast_io::net::Outbox;
 
 /// A Connect waits for its claim for this many ticks, about two seconds. A volume without a quorum
@@ -40,9 +40,10 @@ impl Queue {
 }
 
 impl Controller {
-    pub(super) fn begin_opening(&self, queue: &mut Queue) {
+    pub(super) fn begin_opening(&mut self, id: u16) {
+        let queue = super::open(&mut self.queues, id);
         // Linux answers notices at once, and its new path must not displace the one that writes.
-        let claims = !self.geometry.read_only && !self.admin.is_kernel_multipath();
+        let claims = !self.geometry.read_only && !self.shared.host().is_kernel_multipath;
         if self.claim.is_granted() && !self.session.is_closed() {
             queue.opening = Opening::Confirms;
         } else if claims {
@@ -63,7 +64,7 @@ impl Controller {
     }
 
     pub(super) fn lose_claim(&mut self) {
-        self.claim.apply(ClaimEvent::Lost);
+        self.claim = Claim::None;
         for queue in self.queues.iter_mut().flatten().filter(|queue| !queue.awaits_claim()) {
             queue.opening = Opening::Open;
         }
@@ -73,7 +74,10 @@ impl Controller {
     pub(super) fn use_queue(&mut self, id: u16) {
         match self.queue(id).opening {
             Opening::Open => return,
-            Opening::Confirms => self.claim.apply(ClaimEvent::QueueUsed),
+            Opening::Confirms => {
+                assert!(self.claim.is_granted(), "a queue confirms a claim that was lost");
+                self.claim = Claim::Confirmed;
+            }
             // The host has not waited for the response, so its command proves nothing.
             Opening::AwaitsClaim { .. } => {}
         }

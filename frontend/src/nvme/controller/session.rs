@@ -1,12 +1,9 @@
 //! The controller's session on the device: submission, completion, claims and device switches.
 
-use super::{Controller, ControllerEnd, Mode, TaskId};
+use super::{Controller, ControllerEnd, Mode, Scope, TaskId};
 use crate::{
     clients::{CloseReason, Directive},
-    nvme::{
-        claim::{Claim, ClaimEvent},
-        command::Status,
-    },
+    nvme::{claim::Claim, command::Status},
 };
 use holdfast_block::{Completion, Context, Op, Reply, Request, Session, SessionId};
 use holdfast_types::mutant::{self, Mutant};
@@ -18,7 +15,8 @@ use std::{
 /// The tag of a claim's request, which no task has.
 const CLAIM_TAG: u64 = u64::MAX;
 /// A non-optimized path that has lost its claim waits this long before it claims again. If a host
-/// alternates between paths, the other path can complete its writes meanwhile.
+/// alternates between paths, the other path can complete its writes meanwhile. A Connect waits on any
+/// path, because two of them would otherwise displace each other without a pause.
 const RECLAIM_DELAY: Duration = Duration::from_millis(100);
 
 impl Controller {
@@ -28,10 +26,22 @@ impl Controller {
         directive: &Directive,
         now: Instant,
     ) -> Result<(), ControllerEnd> {
+        if self.token.is_some_and(|token| token != self.shared.token()) {
+            self.session.close();
+        }
         if self.session.is_closed() {
+            if matches!(&self.scope, Scope::Io(_, link) if link.is_closed()) {
+                return Err(ControllerEnd::Disconnected);
+            }
             let reason = self.registration.close_reason();
             if reason != CloseReason::ByVolume || matches!(directive, Directive::Stop) {
                 return Err(reason.into());
+            }
+            // The other queues must lose their claims before the host can retry a write on them.
+            if let Some(token) =
+                self.token.take().filter(|_| !mutant::active(Mutant::QueuesKeepClaims))
+            {
+                self.shared.retire(token);
             }
             self.abandon_requests();
             self.claim_after = now + RECLAIM_DELAY;
@@ -40,7 +50,8 @@ impl Controller {
             Directive::Stop => {
                 self.mode = Mode::Draining;
                 let is_sent = self.queues.iter().flatten().all(|queue| queue.outbox.is_empty());
-                return if self.submitted == 0 && is_sent {
+                let is_last = self.own_queue() > 0 || !self.shared.has_queues();
+                return if self.submitted == 0 && is_sent && is_last {
                     Err(ControllerEnd::Stopped)
                 } else {
                     Ok(())
@@ -74,6 +85,10 @@ impl Controller {
     }
 
     fn replace_session(&mut self, session: Rc<Session>) {
+        if let Scope::Io(_, link) = &self.scope {
+            session.end_with(link);
+        }
+        self.token = None;
         // Dropping the previous registration closes the previous session.
         self.registration = self.registration.renew(session.clone(), &self.budget);
         self.reservations.track(&self.registrant, &session);
@@ -113,6 +128,7 @@ impl Controller {
         while let Some(id) = self.reads.pop_front() {
             self.submit_task(id, now);
         }
+        self.claim.review(&self.shared);
         match self.claim {
             Claim::Confirmed if !self.writes.is_empty() => {
                 self.registration.writer().before_write();
@@ -121,9 +137,17 @@ impl Controller {
                 }
             }
             Claim::None if self.writes.is_empty() && !self.opening_awaits_claim() => {}
-            Claim::None if now >= self.claim_after || (self.is_optimized)() => {
-                self.claim.apply(ClaimEvent::Requested);
-                self.submit(CLAIM_TAG, Op::Identify(self.identity), now);
+            Claim::None
+                if now >= self.claim_after || !self.writes.is_empty() && (self.is_optimized)() =>
+            {
+                self.claim = Claim::Requested;
+                let identity = match self.scope {
+                    Scope::Admin(..) => self.identity,
+                    Scope::Io(..) => {
+                        self.identity.shared(*self.token.get_or_insert(self.shared.token()))
+                    }
+                };
+                self.submit(CLAIM_TAG, Op::Identify(identity), now);
             }
             _ => {}
         }
@@ -153,7 +177,7 @@ impl Controller {
                 self.lose_claim();
                 self.fail_writes(error.into());
             } else {
-                self.claim.grant(&mut self.admin);
+                self.claim = Claim::Granted(self.request_confirmation());
             }
             return self.finish_openings();
         }

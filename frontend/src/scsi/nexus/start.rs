@@ -37,6 +37,13 @@ impl Nexus {
             Ok(Cdb::ReserveIn { .. }) | Err(CommandRefusal::UnconfirmedConflict(_)) => {
                 return self.decide(tag, None);
             }
+            // A nexus on another shard may have reserved the unit since this command was checked.
+            Ok(Cdb::Reserve) if !self.unit.has_other_paths() => {
+                return match self.unit.shared.reserve(&self.state.inbox) {
+                    true => self.good(tag, Segments::new()),
+                    false => self.refuse(tag, CommandRefusal::Conflict),
+                };
+            }
             Ok(cdb) => cdb,
             Err(refusal) => return self.refuse(tag, refusal),
         };

@@ -4,6 +4,7 @@ mod clients;
 mod conversion;
 mod copies;
 mod failures;
+mod threads;
 
 use super::{access, empty_cluster};
 use crate::{
@@ -23,6 +24,11 @@ const NO_HOLE: u16 = 2;
 
 fn divided(nodes: usize) -> Setup {
     Setup { nodes, ..Setup::three().striped(STRIPES) }
+}
+
+/// Like [`divided`], with a separate disk for each stripe.
+fn with_disks(nodes: usize) -> Setup {
+    divided(nodes).with(["--disk-parts", &STRIPES.to_string()])
 }
 
 /// Starts a cluster whose first node serves the striped volume `demo`.

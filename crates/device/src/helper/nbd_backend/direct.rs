@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     DeviceSpec, LinkState,
+    helper::{kinds::kernel_version, uplink::UplinkOwner as _},
     netlink::{DeadLinks, Nbd},
     source::ConnectFailure,
     sysfs,
@@ -29,7 +30,7 @@ use holdfast_io::net::Stream;
 use rustix::net::{Shutdown, shutdown, sockopt::set_socket_send_buffer_size_force};
 use std::{
     cell::RefCell,
-    fs, io,
+    io,
     os::fd::{AsFd as _, OwnedFd},
     thread,
     time::Duration,
@@ -59,14 +60,7 @@ pub(super) enum Outcome {
 pub(super) fn is_allowed(order: &DeviceSpec) -> bool {
     let source = &order.source;
     let is_local = source.address.starts_with("unix:") && source.certificates.is_none();
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    is_local && order.wait_s.is_none() && order.direct && resends_reliably(&release)
-}
-
-/// Returns whether a kernel of this release is at least [`KERNEL_MIN`].
-fn resends_reliably(release: &str) -> bool {
-    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
-    matches!((numbers.next(), numbers.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= KERNEL_MIN)
+    is_local && order.wait_s.is_none() && order.direct && kernel_version() >= KERNEL_MIN
 }
 
 /// Returns an identified connection, or `None` if this export cannot be used directly. The socket is
@@ -298,16 +292,5 @@ impl DirectDevice<'_> {
 
     fn is_gone(&self) -> bool {
         self.creator_pid.is_none() || creator_pid_of(self.index) != self.creator_pid
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_and_unknown_kernels_are_relayed() {
-        let releases = ["6.1.0-41-amd64\n", "6.12+deb13", "7.0", "6.0.19", "5.15.0-91-generic", ""];
-        assert_eq!(releases.map(resends_reliably), [true, true, true, false, false, false]);
     }
 }

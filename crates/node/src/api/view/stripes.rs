@@ -26,6 +26,7 @@ impl ClusterView {
             sum.writes += more.writes;
             sum.write_bytes += more.write_bytes;
             sum.discards += more.discards;
+            sum.flushes += more.flushes;
             sum.errors += more.errors;
         }
         whole

@@ -5,6 +5,7 @@ use super::{
     propose,
 };
 use crate::cluster::Cluster;
+use holdfast_engine::revert::{self, RevertStep};
 use holdfast_meta::{Catalogue, Command, Inflow, SnapshotChange, Volume};
 use holdfast_reconcile::{AttachMode, SnapshotWork, check_commands, snapshot_work};
 use holdfast_types::{Backoff, Epoch, SnapshotId, VolumeId};
@@ -106,9 +107,17 @@ impl Worker<'_> {
         snapshot: SnapshotId,
     ) -> Result<bool, StepError> {
         let cluster = self.engine.cluster;
-        let succeeded = match self.engine.revert(snapshot).await {
-            // An earlier engine may have reverted some of the stripes, so the others must follow.
-            Err(StepError::NoSpace) if !volume.id.is_striped() || volume.is_retained() => false,
+        let mut steps = self.engine.unfinished_revert().await?;
+        if !steps.contains(&RevertStep::Revert(snapshot)) {
+            steps.extend(revert::steps(snapshot, SnapshotId::random()));
+        }
+        let succeeded = match self.engine.take_steps(steps).await {
+            // Once the stripes have the marker, some of them may have reverted, so the others must follow.
+            Err(StepError::NoSpace)
+                if volume.is_retained() || self.engine.unfinished_revert().await?.is_empty() =>
+            {
+                false
+            }
             reverted => reverted.map(|()| true)?,
         };
         if !volume.is_retained() {

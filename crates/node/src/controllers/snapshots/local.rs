@@ -1,7 +1,10 @@
 //! Lists and changes the snapshots on a volume's replicas, through its engine on this node.
 
 use crate::cluster::{Cluster, SnapshotCallError};
-use holdfast_engine::runtime::{ShardGone, SnapshotAction, SnapshotError};
+use holdfast_engine::{
+    revert::{self, RevertStep},
+    runtime::{ShardGone, SnapshotAction, SnapshotError},
+};
 use holdfast_meta::{BackupChange, Command, Inflow, ProposeError, ReplicaMember, Volume};
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
@@ -103,13 +106,41 @@ impl LocalEngine<'_> {
         self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
     }
 
+    pub(crate) async fn take_steps(&self, steps: Vec<RevertStep>) -> Result<(), StepError> {
+        for step in steps {
+            match step {
+                RevertStep::Mark(id, label) => {
+                    self.check_space().await?;
+                    self.create(id, label).await?;
+                    tracing::info!(volume = %self.volume, "all stripes have the marker of their revert");
+                }
+                RevertStep::Revert(id) => self.revert(id).await?,
+                RevertStep::Unmark(id) => self.delete(id).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The steps that an interrupted revert has left, which only a striped volume can have.
+    pub(crate) async fn unfinished_revert(&self) -> Result<Vec<RevertStep>, StepError> {
+        Ok(if self.volume.is_striped() {
+            revert::remaining_steps(&self.snapshots_by_stripe().await?.concat())
+        } else {
+            Vec::new()
+        })
+    }
+
     /// Lists the snapshots on the volume's replicas.
     pub(crate) async fn snapshots(&self) -> Result<HeldSnapshots, StepError> {
+        self.snapshots_by_stripe().await.map(HeldSnapshots::of)
+    }
+
+    async fn snapshots_by_stripe(&self) -> Result<Vec<Vec<SnapshotReport>>, StepError> {
         let mut stripes = Vec::new();
         for volume in self.volume.stripes() {
             stripes.push(Self { volume, ..*self }.snapshots_of_stripe().await?);
         }
-        Ok(HeldSnapshots::of(stripes))
+        Ok(stripes)
     }
 
     /// Lists the snapshots of a voter that knows every record that the engine has committed so far,

@@ -26,7 +26,8 @@ const LOST_MAX: usize = 6;
 
 /// A controller with the connections of its admin queue and two I/O queues.
 struct Path {
-    controller: Controller,
+    /// The task of all queues, or one for each.
+    tasks: Vec<Controller>,
     commands: [Pipe; 3],
     responses: [Pipe; 3],
     /// The admin command that the host repeats, and that confirms claims.
@@ -39,34 +40,52 @@ impl Path {
     fn connect(node: usize, nodes: &Nodes, world: &mut World) -> Self {
         let (queues, pool) = (target::connect(wire::HOST), world.pool.clone());
         let controller =
-            Controller::new(&queues[0], nodes.path(node), Rc::new(SilentPeer), pool, world.now);
+            Controller::new(&queues[0], nodes.path(node, 0), Rc::new(SilentPeer), pool, world.now);
         let (notices, opcode) =
             if world.rng.percent(75) { (0x800, EVENT_REQUEST) } else { (0, KEEP_ALIVE) };
         let confirmation = capsule(command(opcode, &[], 0), &[]);
         let (commands, responses, unsent) = Default::default();
-        let mut path = Self { controller, commands, responses, confirmation, unsent };
+        let mut path = Self { tasks: vec![controller], commands, responses, confirmation, unsent };
         // Linux reads the ANA log first. The Connects of any other host wait for a claim.
         let log = if world.rng.percent(70) { wire::read_ana_log() } else { Vec::new() };
         assert_eq!(path.receive(0, &[wire::enable(), log].concat()), Ok(()));
-        assert!(queues[1..].iter().all(|queue| path.controller.add_queue(queue).is_ok()));
+        for (shard, queue) in queues[1..].iter().enumerate() {
+            let added = match world.has_shards {
+                true => Controller::for_io_queue(
+                    queue,
+                    nodes.path(node, shard),
+                    Rc::new(SilentPeer),
+                    world.pool.clone(),
+                    world.now,
+                )
+                .map(|task| path.tasks.push(task)),
+                false => path.tasks[0].add_queue(queue).map(drop),
+            };
+            assert_eq!(added, Ok(()));
+        }
         assert_eq!(path.receive(0, &capsule(command(0x09, &[0x0b, notices], 0), &[])), Ok(()));
         path.unsent = [0, 1, 2].map(|queue| path.output(queue).is_empty().then(Vec::new));
         path.commands[0].segments.push_back(path.confirmation.clone());
         path
     }
 
+    fn task(&mut self, queue: u16) -> &mut Controller {
+        let at = usize::from(queue) % self.tasks.len();
+        &mut self.tasks[at]
+    }
+
     fn receive(&mut self, queue: u16, mut bytes: &[u8]) -> Result<(), ControllerEnd> {
         while !bytes.is_empty() {
-            let read = bytes.read_vectored(&mut self.controller.read_buffers(queue));
-            self.controller.received(queue, read.unwrap_or_default())?;
+            let read = bytes.read_vectored(&mut self.task(queue).read_buffers(queue));
+            self.task(queue).received(queue, read.unwrap_or_default())?;
         }
         Ok(())
     }
 
     fn output(&mut self, queue: u16) -> Vec<u8> {
         let bytes: Vec<u8> =
-            self.controller.gather(queue).0.iter().flat_map(|it| it.to_vec()).collect();
-        self.controller.sent(queue, bytes.len());
+            self.task(queue).gather(queue).0.iter().flat_map(|it| it.to_vec()).collect();
+        self.task(queue).sent(queue, bytes.len());
         bytes
     }
 
@@ -74,7 +93,7 @@ impl Path {
         for queue in 0..3 {
             let arrived = self.commands[queue].deliver(&mut world.rng);
             self.receive(queue as u16, &arrived)?;
-            self.controller.advance(&mut Context::from_waker(Waker::noop()), world.now)?;
+            self.task(queue as u16).advance(&mut Context::from_waker(Waker::noop()), world.now)?;
             let output = self.output(queue as u16);
             self.responses[queue].segments.push_back(output);
         }

@@ -47,6 +47,8 @@ struct World {
     now: Instant,
     /// The number of the last attempt that reached each sector.
     disk: [u32; SECTORS],
+    /// Each I/O queue has its own task and shard, as on a striped volume (ADR 0100).
+    has_shards: bool,
 }
 
 /// One direction of a TCP connection.
@@ -87,6 +89,7 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         pool: BufPool::new(1 << 20),
         now: Instant::now(),
         disk: [0; _],
+        has_shards: seed % 2 == 1,
     };
     let result = run(&mut world, seed, trim);
     (world.counts, result)
@@ -100,6 +103,7 @@ fn run(world: &mut World, seed: u64, trim: &Trim) -> Result<(), Violation> {
         let node = world.rng.within(0..NODES as u64) as usize;
         match world.rng.within(0..8) {
             0 => nodes.move_engine(node, world),
+            1 if world.has_shards => nodes.partition_relay(host.preferred, world),
             1 => nodes.cut_relay(node, world),
             2 => nodes.stall_relay(node, world),
             3 => host.preferred = node,

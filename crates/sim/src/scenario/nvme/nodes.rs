@@ -59,6 +59,10 @@ impl BlockDevice for Engine {
 }
 
 impl Engine {
+    fn close_sessions(&self) {
+        self.sessions.borrow().iter().for_each(|session| session.close());
+    }
+
     /// Commits the oldest request. It counts as sequenced, so it lands even if its session has
     /// closed.
     fn commit(&self, world: &mut World) -> Result<(), Violation> {
@@ -133,12 +137,15 @@ impl Link {
 }
 
 struct Node {
-    clients: Connections,
+    /// The connections on each of two shards.
+    clients: [Connections; 2],
     relay: Rc<Relay>,
     link: Link,
     /// The latest engine that the node knows of, and whether it runs here.
     engine: Rc<Engine>,
     is_home: bool,
+    /// The stopped engines that the second shard may still use.
+    stopped: Vec<Rc<Engine>>,
 }
 
 impl Node {
@@ -162,16 +169,23 @@ impl Nodes {
             let identity = ClientIdentity { client: node as u64, generation: 0 };
             let relay = Relay::new(world.pool.clone(), GEOMETRY, identity);
             let (link, engine) = (Link::connect(&relay, &engine, world), engine.clone());
-            Node { clients: Connections::new(), relay, link, engine, is_home: node == 0 }
+            Node {
+                clients: Default::default(),
+                relay,
+                link,
+                engine,
+                is_home: node == 0,
+                stopped: Vec::new(),
+            }
         });
         Self { all, engine, home: 0, abandoned: Vec::new() }
     }
 
-    pub(super) fn path(&self, node: usize) -> VolumePath {
+    pub(super) fn path(&self, node: usize, shard: usize) -> VolumePath {
         let (node, is_home) = (&self.all[node], self.all[node].is_home);
         VolumePath {
             is_optimized: Box::new(move || is_home),
-            ..target::path(node.device(), &node.clients)
+            ..target::path(node.device(), &node.clients[shard])
         }
     }
 
@@ -193,9 +207,24 @@ impl Nodes {
         self.abandoned.push(std::mem::replace(link, Link::connect(relay, engine, world)));
     }
 
+    /// Also delays the new connection, which would fence the old one.
+    pub(super) fn partition_relay(&mut self, node: usize, world: &mut World) {
+        self.cut_relay(node, world);
+        self.stall_relay(node, world);
+    }
+
     pub(super) fn turn(&mut self, world: &mut World) -> Result<(), Violation> {
         for index in 0..NODES {
             let node = &mut self.all[index];
+            // The second shard follows late, and often keeps the relay while the first uses the engine.
+            if world.has_shards && world.rng.percent(2) {
+                node.stopped.drain(..).for_each(|engine| engine.close_sessions());
+                node.clients[1].resume_with(if world.rng.percent(25) {
+                    node.device()
+                } else {
+                    node.relay.clone()
+                });
+            }
             node.link.forward(&node.relay, world);
             let (is_open, is_current) =
                 (node.link.serve(world), Rc::ptr_eq(&node.engine, &self.engine));
@@ -203,10 +232,11 @@ impl Nodes {
                 continue;
             }
             if !is_current && node.is_home {
-                node.engine.sessions.borrow().iter().for_each(|session| session.close());
+                node.engine.close_sessions();
+                node.stopped.push(node.engine.clone());
             }
             (node.engine, node.is_home) = (self.engine.clone(), index == self.home);
-            node.clients.resume_with(node.device());
+            node.clients[0].resume_with(node.device());
             self.cut_relay(index, world);
         }
         self.abandoned.retain_mut(|link| link.serve(world) && !link.requests.segments.is_empty());

@@ -10,23 +10,27 @@ use holdfast_engine::core::{
 };
 use holdfast_io::BufPool;
 use holdfast_replica::Tag;
-use holdfast_types::{BLOCK_BYTES, Epoch, Generation, Lsn, NodeId, VolumeId};
-use holdfast_wire::{Ack, Credits, Promise, Record};
+use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Generation, Lsn, NodeId, VolumeId};
+use holdfast_wire::{Ack, Credits, Promise, Record, RecordOp};
 use std::{
+    cell::Cell,
     cell::RefCell,
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     rc::Rc,
     time::Instant,
 };
 use tokio::sync::oneshot;
 
 const MEMBER: MemberId = MemberId(0);
-const EPOCH: Epoch = Epoch::new(1);
 
 type SnapshotResult = Result<SnapshotPoint, SnapshotError>;
 
 pub(super) struct SimStripe {
     pub(super) id: VolumeId,
+    pub(super) epoch: Epoch,
+    /// The number of records that a crash cannot take.
+    durable: Cell<u64>,
     geometry: Geometry,
     pub(super) engine: RefCell<EngineCore>,
     pub(super) log: RefCell<Vec<Record>>,
@@ -38,9 +42,10 @@ pub(super) struct SimStripe {
 }
 
 impl SimStripe {
-    /// Returns a stripe whose engine serves.
-    pub(super) fn start(
-        id: VolumeId,
+    /// Starts an engine on `log`.
+    pub(super) fn new(
+        (id, epoch): (VolumeId, Epoch),
+        log: Vec<Record>,
         geometry: Geometry,
         pool: &BufPool,
         now: Instant,
@@ -50,7 +55,7 @@ impl SimStripe {
         let (members, current) = ([MEMBER].into_iter().collect(), [MEMBER].into_iter().collect());
         let inbox = RefCell::new(vec![
             EngineEvent::Attach(Attach {
-                epoch: EPOCH,
+                epoch,
                 generation: Generation::new(1),
                 members,
                 current,
@@ -61,16 +66,50 @@ impl SimStripe {
             EngineEvent::MemberUp { member: MEMBER },
             EngineEvent::Lease { member: MEMBER, until_ms: u64::MAX },
         ]);
-        let (log, acks, sessions, generations, calls) = Default::default();
-        let stripe =
-            Rc::new(Self { id, geometry, engine, log, acks, inbox, sessions, generations, calls });
-        while !stripe.inbox.borrow().is_empty() {
-            stripe.turn();
-            stripe.acknowledge();
+        let (acks, sessions, generations, calls) = Default::default();
+        let (durable, log) = (Cell::new(log.len() as u64), log.into());
+        Rc::new(Self {
+            id,
+            epoch,
+            durable,
+            geometry,
+            engine,
+            log,
+            acks,
+            inbox,
+            sessions,
+            generations,
+            calls,
+        })
+    }
+
+    /// Runs the engine until it serves.
+    pub(super) fn settle(&self) {
+        while !self.inbox.borrow().is_empty() {
+            self.turn();
+            self.acknowledge();
         }
         let credits = Credits { slots: 1 << 40, wal_bytes: 1 << 40 };
-        stripe.queue(EngineEvent::Credits { member: MEMBER, as_of: Lsn::ZERO, credits });
-        stripe
+        self.queue(EngineEvent::Credits {
+            member: MEMBER,
+            as_of: Lsn::new(self.durable.get()),
+            credits,
+        });
+    }
+
+    /// Returns the log after a crash, whose length `choose` picks.
+    pub(super) fn crash(&self, choose: impl Fn(Range<u64>) -> u64) -> Vec<Record> {
+        let mut log = self.log.take();
+        log.truncate(choose(self.durable.get()..log.len() as u64 + 1) as usize);
+        log
+    }
+
+    /// The size according to the log.
+    pub(super) fn blocks(&self) -> u64 {
+        let grown = |size, record: &Record| {
+            if let RecordOp::Resize { blocks } = record.op { blocks } else { size }
+        };
+        self.log.borrow().iter().fold(super::UNITS * super::UNIT / super::BLOCK, grown)
     }
 
     pub(super) fn queue(&self, event: EngineEvent) {
@@ -80,6 +119,7 @@ impl SimStripe {
     /// Makes the oldest append durable.
     pub(super) fn acknowledge(&self) {
         if let Some(ack) = self.acks.borrow_mut().pop_front() {
+            self.durable.set(ack.durable_lsn.get());
             self.queue(EngineEvent::Ack { member: MEMBER, ack });
         }
     }
@@ -90,7 +130,7 @@ impl SimStripe {
         self.calls.borrow_mut().insert(tag, done);
         self.queue(EngineEvent::Snapshot {
             tag: Tag(tag),
-            epoch: EPOCH,
+            epoch: self.epoch,
             action: action.on(self.id.stripe()),
         });
         answer.await.unwrap_or(Err(SnapshotError::Stopped))
@@ -119,7 +159,7 @@ impl SimStripe {
                 EngineCommand::Append { append, .. } => {
                     let ack = |last: &Record| Ack {
                         volume: self.id,
-                        epoch: EPOCH,
+                        epoch: self.epoch,
                         session: append.session,
                         durable_lsn: last.lsn,
                     };
@@ -132,23 +172,31 @@ impl SimStripe {
                 EngineCommand::SnapshotDone { tag, result } => {
                     _ = self.calls.borrow_mut().remove(&tag.0).map(|done| done.send(result));
                 }
-                EngineCommand::Serving | EngineCommand::Commit { .. } => {}
+                EngineCommand::Serving
+                | EngineCommand::Resized { .. }
+                | EngineCommand::Commit { .. } => {}
                 other => unreachable!("no request of this scenario causes {other:?}"),
             }
         }
     }
 
     fn promise(&self) -> Promise {
-        assert!(self.log.borrow().is_empty(), "the engine fences a replica that has not failed");
+        let log = self.log.borrow();
+        let (last_epoch, last_lsn) = log.last().map(|it| (it.epoch, it.lsn)).unwrap_or_default();
+        assert!(last_epoch < self.epoch, "the engine fences a replica that has not failed");
+        let epochs = log
+            .chunk_by(|a, b| a.epoch == b.epoch)
+            .map(|it| EpochSpan { epoch: it[0].epoch, first: it[0].lsn })
+            .collect();
         Promise {
             volume: self.id,
-            epoch: EPOCH,
-            last_epoch: Epoch::ZERO,
-            last_lsn: Lsn::ZERO,
-            epochs: Vec::new(),
-            applied_lsn: Lsn::ZERO,
-            fetched_lsn: Lsn::ZERO,
-            blocks: self.geometry.size_bytes / BLOCK_BYTES as u64,
+            epoch: self.epoch,
+            last_epoch,
+            last_lsn,
+            epochs,
+            applied_lsn: last_lsn,
+            fetched_lsn: last_lsn,
+            blocks: self.blocks(),
             lease_owed_ms: 0,
             suspect: false,
         }

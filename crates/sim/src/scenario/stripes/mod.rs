@@ -3,9 +3,11 @@
 //! The devices, their channels, the engines, the commit tap and the procedure of a snapshot are the
 //! product's. Each stripe's replicas are reduced to a log (`engine`), because a stripe is an ordinary
 //! volume to them. `audit` compares the logs with what the clients have seen.
+//! Each run ends with crashes (`restarts`).
 
 mod audit;
 mod engine;
+mod restarts;
 
 use crate::{
     counters::Counts,
@@ -26,7 +28,7 @@ use holdfast_engine::{
     cut,
 };
 use holdfast_io::BufPool;
-use holdfast_types::{BLOCK_BYTES, STRIPE_UNIT_BYTES as UNIT, SnapshotId, Stripe, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, STRIPE_UNIT_BYTES as UNIT, SnapshotId, Stripe, VolumeId};
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
@@ -108,6 +110,7 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: &Trace) -> (Counts, Result<(), Vi
         true => Err(liveness::overdue("a request or a snapshot is not answered")),
         false => world.observed.borrow().check(&world.stripes, &tap.take()),
     };
+    let result = result.and_then(|()| restarts::run(&world));
     (world.counters.take(), result)
 }
 
@@ -125,7 +128,10 @@ impl World {
         };
         let stripes: Vec<_> = volume
             .stripes()
-            .map(|id| SimStripe::start(id, geometry.clone(), &pool, started))
+            .map(|id| {
+                SimStripe::new((id, Epoch::new(1)), Vec::new(), geometry.clone(), &pool, started)
+            })
+            .inspect(|it| it.settle())
             .collect();
         let mut tasks = Vec::new();
         let mut reach = |from: VolumeId, to: &Rc<SimStripe>| -> Rc<dyn BlockDevice> {

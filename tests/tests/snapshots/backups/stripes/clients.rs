@@ -1,6 +1,6 @@
 //! What clients and operators see of a striped volume.
 
-use super::{BYTES, NO_HOLE, STRIPES, UNIT, divided, striped_cluster};
+use super::{BYTES, NO_HOLE, STRIPES, UNIT, divided, striped_cluster, with_disks};
 use crate::{
     snapshots::{
         backups::{has, number},
@@ -18,7 +18,7 @@ use std::{
 
 #[test]
 fn the_stripes_take_different_disks_of_the_same_nodes_and_are_listed_as_one_volume() {
-    let rig = striped_cluster(divided(4));
+    let rig = striped_cluster(with_disks(4));
     rig.check(0, "demo", &rig.first_contents());
     let volume = rig.check_replicas();
     let distinct = |field| {

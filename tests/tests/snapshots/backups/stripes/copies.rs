@@ -49,9 +49,7 @@ fn snapshots_clones_and_reverts_cover_every_stripe_of_an_encrypted_volume() {
     rig.check(0, "copy", &copy);
     for node in 0..rig.len() {
         rig.stop(node).unwrap();
-        for part in 0..STRIPES {
-            rig.run(&format!("replica inspect --deep --disk {}/disk/part-{part}", rig.name(node)));
-        }
+        rig.run(&format!("replica inspect --deep --disk {}/disk", rig.name(node)));
     }
 }
 

@@ -1,6 +1,6 @@
 //! A striped volume loses disks, nodes and its catalogue.
 
-use super::{STRIPES, UNIT, divided, striped_cluster};
+use super::{STRIPES, UNIT, divided, striped_cluster, with_disks};
 use crate::{
     snapshots::{
         backups::{empty_cluster, finish, has, recover_from_export},
@@ -54,7 +54,7 @@ fn a_volume_of_three_times_any_disk_is_filled_and_rebuilds_only_the_stripe_of_a_
 
 #[test]
 fn a_detached_volume_heals_one_stripe_and_follows_a_drain_with_all() {
-    let rig = striped_cluster(divided(4).with(HEAL_SOON));
+    let rig = striped_cluster(with_disks(4).with(HEAL_SOON));
     let (model, holders) = (rig.first_contents(), rig.holders(0).unwrap());
     let node = holders.into_iter().max().unwrap();
     rig.run("volume detach demo");
@@ -70,7 +70,7 @@ fn a_detached_volume_heals_one_stripe_and_follows_a_drain_with_all() {
 
 #[test]
 fn only_a_stripe_without_a_quorum_waits_and_is_recovered() {
-    let rig = striped_cluster(divided(3));
+    let rig = striped_cluster(with_disks(3));
     let (_store, mut model) = (rig.add_store(), rig.first_contents());
     let first = model.clone();
     rig.run("snapshot create demo first");
@@ -101,6 +101,58 @@ fn only_a_stripe_without_a_quorum_waits_and_is_recovered() {
     rig.check_snapshot(0, "demo@first", &first);
     rig.run("backup create demo");
     rig.check_restore("demo", &model);
+}
+
+#[test]
+fn a_revert_that_has_begun_ends_on_all_stripes_although_the_catalogue_is_lost() {
+    let rig = striped_cluster(divided(1));
+    let first = rig.first_contents();
+    rig.run("snapshot create demo first");
+    rig.change_stripes(0, "demo", &mut first.clone(), 1);
+    rig.run("volume detach demo");
+    rig.run("cluster export export");
+    rig.stop(0).unwrap();
+    // The slow disk keeps each step running until the node is killed.
+    rig.start_as(0, |node| {
+        node.args(["--fault", "slow-write=1/1,hold=150"]).env("HOLDFAST_LOG", "info")
+    })
+    .unwrap();
+    rig.wait_formed().unwrap();
+    let revert = rig.spawn("snapshot revert demo@first --accept-data-loss");
+    crate::support::soon("the revert's marker", || {
+        rig.log(0).contains("all stripes have the marker")
+    });
+    rig.kill(0).unwrap();
+    finish(revert);
+    recover_from_export(&rig);
+    rig.until("volume attach demo", |_| true);
+    rig.check(0, "demo", &first);
+    // A marker that remained would revert these writes at the next recovery.
+    let mut model = first;
+    rig.change_stripes(0, "demo", &mut model, 2);
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    rig.until("volume attach demo", |_| true);
+    rig.check(0, "demo", &model);
+    assert_eq!(rig.names("snapshot list"), ["first"]);
+}
+
+#[test]
+fn a_resize_reaches_all_stripes_although_their_engines_crash_before_they_commit_it() {
+    let rig = striped_cluster(divided(3));
+    let mut model = rig.first_contents();
+    rig.kill(0).unwrap();
+    model.resize(2 * model.len(), 0);
+    let resize = rig.spawn(&format!(
+        "volume resize demo --size {} --data-dir {}",
+        model.len(),
+        rig.dir(1).display()
+    ));
+    rig.until_at(1, "volume show demo", |it| it["size_bytes"] == model.len());
+    rig.attach(1).unwrap();
+    finish(resize);
+    rig.change_stripes(1, "demo", &mut model, 1);
+    rig.check(1, "demo", &model);
 }
 
 #[test]

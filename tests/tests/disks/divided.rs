@@ -1,0 +1,159 @@
+//! Directories and raw devices that several shards serve (ADR 0099).
+
+use crate::support::{items, qemu_io, soon};
+use holdfast_tests::{
+    cluster::{Cluster, Setup},
+    command,
+    loop_device::LoopDevice,
+    tools,
+};
+use serde_json::Value;
+use std::path::Path;
+
+/// Starts one node with three shards on `disk`, or on its default disk.
+fn start(disk: Option<&Path>, args: &str) -> Cluster {
+    let cluster = Cluster::temporary(
+        Setup { nodes: 1, disk_shards: Some(3), ..Setup::three() }
+            .with(["--shards", "3"])
+            .with(args.split_whitespace()),
+    );
+    disk.into_iter().for_each(|disk| cluster.exchange_disk(0, disk.to_owned()));
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster
+}
+
+fn serve(cluster: &Cluster, name: &str) -> String {
+    cluster.run_at(0, &format!("volume create {name} --size 1GiB"));
+    cluster.run_at(0, &format!("volume attach {name}"));
+    cluster.unix(0, name)
+}
+
+#[track_caller]
+fn only_disk(cluster: &Cluster) -> Value {
+    let disks = cluster.show_at(0, "disk list");
+    assert_eq!(items(&disks).len(), 1, "{disks}");
+    disks[0].clone()
+}
+
+fn writes(uri: &str, range: &str) -> bool {
+    tools::run(&mut command!("qemu-io", "-f", "raw", "-c", &format!("write -P 8 {range}"), uri))
+        .unwrap()
+        .code
+        == 0
+}
+
+/// Two volumes take turns to fill more than half of the 640 MiB that three parts have for data.
+fn take_turns(cluster: &Cluster, path: &Path) {
+    let [first, second] = ["first", "second"].map(|name| serve(cluster, name));
+    qemu_io(&first, &["write -P 7 0 384M"]);
+    assert!(!writes(&second, "0 300M"), "the parts exceed the capacity of their disk");
+    let disk = only_disk(cluster);
+    assert!(
+        disk["shards"] == 3
+            && disk["replicas"] == 2
+            && disk["used_bytes"].as_u64() > Some(400 << 20),
+        "{disk}"
+    );
+    qemu_io(&first, &["discard 8M 376M"]);
+    soon("the space of the other part", || writes(&second, "0 384M"));
+    cluster.kill(0).unwrap();
+    cluster.start(0).unwrap();
+    cluster.wait_formed().unwrap();
+    qemu_io(&first, &["read -P 7 0 8M", "read -P 0 8M 376M"]);
+    qemu_io(&second, &["read -P 8 0 384M"]);
+    cluster.stop(0).unwrap();
+    let inspect = format!("replica inspect --deep --disk {}", path.display());
+    assert_eq!(items(&cluster.show_at(0, &inspect)["volumes"]).len(), 2);
+}
+
+#[test]
+fn the_parts_of_a_directory_share_its_capacity() {
+    let cluster = start(None, "--capacity 640MiB --rebalance asked");
+    take_turns(&cluster, &cluster.dir(0).join("disk"));
+}
+
+#[test]
+fn the_parts_of_a_device_share_its_space_and_its_growth() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("device");
+    let device = LoopDevice::new(&file, 400 << 20).unwrap();
+    let cluster = start(Some(device.path()), "--rebalance asked --fault withhold");
+    tools::succeed(&mut command!("truncate", "--size", "768M", &file)).unwrap();
+    tools::succeed(&mut command!("losetup", "--set-capacity", device.path())).unwrap();
+    soon("the new capacity", || only_disk(&cluster)["capacity_bytes"] == 768 << 20);
+    take_turns(&cluster, device.path());
+}
+
+#[test]
+fn a_divided_disk_is_added_tagged_drained_and_removed_as_one() {
+    let cluster = start(None, "");
+    let old = only_disk(&cluster)["id"].as_str().unwrap().to_owned();
+    cluster.run_at(0, &format!("disk tag {old} fast"));
+    cluster.create_volume(&["--size", "32MiB", "--stripes", "3"]).unwrap();
+    qemu_io(&cluster.unix(0, "demo"), &["write -P 7 0 32M"]);
+    let dir = tempfile::tempdir().unwrap();
+    let device = LoopDevice::new(&dir.path().join("device"), 1 << 30).unwrap();
+    tools::succeed(&mut command!("mkswap", device.path())).unwrap();
+    let add = ["disk", "add", device.path().to_str().unwrap()];
+    let refusal = cluster.try_cli(0, &add).unwrap().err;
+    let fingerprint = refusal
+        .split_whitespace()
+        .skip_while(|it| !it.ends_with("--overwrite"))
+        .nth(1)
+        .expect(&refusal);
+    let new = cluster.show_at(
+        0,
+        &format!("{} --overwrite {}", add.join(" "), fingerprint.trim_end_matches([')', ';', '.'])),
+    );
+    assert_eq!(new["shards"], 3);
+    let plan = cluster.show_at(0, &format!("disk drain {old} --dry-run"));
+    assert_eq!(
+        items(&plan["moves"])
+            .filter(|it| it["from_disk"] == old && it["to_disk"] == new["id"])
+            .count(),
+        3
+    );
+    cluster.run_at(0, &format!("disk drain {old}"));
+    cluster.run_at(0, &format!("disk remove {old}"));
+    assert_eq!(only_disk(&cluster)["replicas"], 3);
+    assert!(
+        items(&cluster.show_at(0, "volume show demo")["replicas"])
+            .all(|it| it["disk"] == new["id"])
+    );
+    qemu_io(&cluster.unix(0, "demo"), &["read -P 7 0 32M"]);
+    cluster.stop(0).unwrap();
+}
+
+#[test]
+fn an_error_in_one_part_fails_the_whole_disk_and_is_reported_once() {
+    let cluster = start(None, "--fault eio-write=200 --io-timeout-ms 1000");
+    let [busy, _] = ["busy", "idle"].map(|name| serve(&cluster, name));
+    soon("the injected error", || !writes(&busy, "0 16M"));
+    cluster.until_at(0, "volume show idle", |it| it["health"]["state"] == "in-danger");
+    assert!(only_disk(&cluster)["failure"].is_string());
+    let mut curl = command!("curl", "-sS", "http://localhost/metrics", "--unix-socket");
+    let page = tools::succeed(curl.arg(cluster.dir(0).join("api.sock"))).unwrap();
+    let failed: Vec<_> =
+        page.lines().filter(|it| it.starts_with("holdfast_disk_failed{")).collect();
+    assert!(matches!(failed[..], [only] if only.ends_with(" 1")), "{failed:?}");
+}
+
+#[test]
+fn only_a_new_solid_state_drive_is_divided_by_default_and_it_stays_as_it_is() {
+    let dir = tempfile::tempdir().unwrap();
+    for (rotational, expected) in [(["0", "1"], Value::from(2)), (["1", "0"], Value::Null)] {
+        let device = LoopDevice::new(&dir.path().join(rotational[0]), 32 << 30).unwrap();
+        let flag = Path::new("/sys/block")
+            .join(device.path().file_name().unwrap())
+            .join("queue/rotational");
+        let cluster =
+            Cluster::temporary(Setup { nodes: 1, disk_shards: None, ..Setup::three().sharded() });
+        cluster.exchange_disk(0, device.path().to_owned());
+        for value in rotational {
+            std::fs::write(&flag, value).unwrap();
+            cluster.bootstrap(|node| cluster.start(node)).unwrap();
+            assert_eq!(only_disk(&cluster)["shards"], expected);
+            cluster.stop(0).unwrap();
+        }
+    }
+}
