@@ -165,7 +165,7 @@ auto() {
     attach
     says "$expected" readlink /dev/holdfast/db || fail "the device is not of the kind $expected"
     write_block db
-    soon holdfast device detach db
+    soon holdfast device detach db --keep-attached
 }
 
 # start_peer N

@@ -3,8 +3,7 @@
 use crate::{BlockError, Reply};
 use parking_lot::Mutex;
 use std::{
-    cell::OnceCell,
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     collections::VecDeque,
     fmt,
     rc::Rc,

@@ -15,8 +15,7 @@ use super::{
     format::device_slots,
     image::SUPERBLOCK_FILE,
     page::PAGE_BYTES,
-    superblock::{SUPERBLOCK_BYTES, claimed_id},
-    superblock::{Superblock, choose},
+    superblock::{SUPERBLOCK_BYTES, Superblock, choose, claimed_id},
 };
 use holdfast_io::{BackingFile, Disk, read_start};
 use holdfast_types::{DiskId, SLOT_BYTES};

@@ -17,8 +17,7 @@
 
 use super::{
     StoreError, StoreOptions, blank_check,
-    growth::EXTENT_SLOTS,
-    growth::first_slots,
+    growth::{EXTENT_SLOTS, first_slots},
     image::{DATA_FILE, SUPERBLOCK_FILE, read_copies},
     log_location::{LogLocation, WAL_FILES},
     page::PAGE_BYTES,

@@ -23,7 +23,7 @@ pub(crate) struct StoreArgs {
     pub(crate) shards: Option<u16>,
 
     /// Number of shards that serve each new disk. They share its free space, and the disk keeps the
-    /// number [default: for an SSD, its share of the CPUs, up to 8 and one per 8 GiB; otherwise 1]
+    /// number [default: its share of the CPUs, up to 8 and one per 8 GiB; 1 for a rotational disk]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX), env = "HOLDFAST_DISK_SHARDS")]
     pub(crate) disk_shards: Option<u8>,
     /// Divide each new directory of --disk into this many separate disks of equal capacity. Prefer

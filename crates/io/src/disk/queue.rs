@@ -3,12 +3,17 @@
 use rustix::fs::{FileType, Stat, major, minor};
 use std::fs::read_to_string;
 
-/// One attribute, for a block device or a file on one.
-pub(super) fn attribute(stat: &Stat, name: &str) -> Option<String> {
+/// The sysfs directory of a block device, or of the device that holds a file.
+fn directory(stat: &Stat) -> String {
     let is_device = FileType::from_raw_mode(stat.st_mode) == FileType::BlockDevice;
     // A multi-device or deviceless file system has an anonymous number, so the lookup fails.
     let device = if is_device { stat.st_rdev } else { stat.st_dev };
-    let device = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+    format!("/sys/dev/block/{}:{}", major(device), minor(device))
+}
+
+/// One attribute, for a block device or a file on one.
+pub(super) fn attribute(stat: &Stat, name: &str) -> Option<String> {
+    let device = directory(stat);
     // A partition has no queue of its own, so fall back to that of its parent disk.
     let value = ["queue", "../queue"]
         .into_iter()
@@ -22,9 +27,12 @@ pub(super) fn needs_flushes(stat: &Stat) -> bool {
     is("write_cache", "write back") && is("fua", "0")
 }
 
-/// Returns whether the kernel knows that the device at or below `path` has no moving parts.
+/// Returns whether the kernel knows that the device at or below `path` has moving parts.
 #[must_use]
-pub fn is_solid_state(path: &std::path::Path) -> bool {
-    rustix::fs::stat(path)
-        .is_ok_and(|stat| attribute(&stat, "rotational").is_some_and(|it| it == "0"))
+pub fn is_rotational(path: &std::path::Path) -> bool {
+    let Ok(stat) = rustix::fs::stat(path) else { return false };
+    // The virtio block protocol has no such flag, so Linux reports all its disks as rotational.
+    let is_virtio = std::fs::read_link(directory(&stat))
+        .is_ok_and(|it| it.to_string_lossy().contains("/block/vd"));
+    !is_virtio && attribute(&stat, "rotational").is_some_and(|it| it == "1")
 }

@@ -31,8 +31,7 @@ pub use space::DiskUtilization;
 use crate::{
     Catalogue, Command, Disk, DroppedReplica, FillLimits, Fullness, LifecyclePhase,
     RebalanceRequest, ReplicaMember, Volume,
-    placement::Siblings,
-    placement::{self, PlacementContext},
+    placement::{self, PlacementContext, Siblings},
 };
 use holdfast_types::{
     DiskId, NodeId, ReplicaId, VolumeId,

@@ -15,8 +15,7 @@ use super::{
 };
 use crate::{
     Catalogue, Disk, Fullness, LifecyclePhase, PlacementRules, ReplicaMember, Tags, Volume,
-    placement::Siblings,
-    placement::{PlacementContext, is_tagged},
+    placement::{PlacementContext, Siblings, is_tagged},
 };
 use holdfast_types::{
     DiskId, NodeId, ReplicaId, VolumeId,

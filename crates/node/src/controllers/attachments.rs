@@ -27,8 +27,7 @@ use failure::AttachFailure;
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::QosConfig,
-    runtime::Shard,
-    runtime::{DetachError, ReplicaList, ShardGone},
+    runtime::{DetachError, ReplicaList, Shard, ShardGone},
 };
 use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};

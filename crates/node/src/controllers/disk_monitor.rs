@@ -7,9 +7,8 @@ use crate::{
     DiskConfig, NodeError, StoreConfig,
     cluster::{Cluster, Scope},
     peer::NodeReport,
-    storage::disks::add_to_shards,
     storage::{
-        disks::{DiskInventory, DiskSize, UnopenedDisk, log_disk, prepare_known},
+        disks::{DiskInventory, DiskSize, UnopenedDisk, add_to_shards, log_disk, prepare_known},
         known_disks::KnownDisks,
     },
 };

@@ -16,8 +16,7 @@ use holdfast_frontend::{
     iscsi::{
         self, CloseReason, Credentials, LoginEnd, NegotiatedSession, SessionEnd, Target, Targets,
     },
-    scsi::SharedUnit,
-    scsi::{Unit, UnitIdentity},
+    scsi::{SharedUnit, Unit, UnitIdentity},
 };
 use holdfast_io::{
     net::{Address, DetachedStream, Stream},

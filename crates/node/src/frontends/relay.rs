@@ -23,8 +23,7 @@ use holdfast_wire::peer::{HelloPurpose, Welcome};
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    rc::Rc,
-    rc::Weak,
+    rc::{Rc, Weak},
     time::Duration,
 };
 use tokio::{

@@ -6,8 +6,7 @@
 //! ([ADR 0026](../../../docs/adr/0026-reservations-are-enforced-where-writes-are-ordered.md)).
 
 use crate::{
-    cluster::REPORT_MAX,
-    cluster::{Cluster, PROPOSE_MAX},
+    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX},
     frontends::{portals, shard_exports},
     peer::PeerQuery,
 };

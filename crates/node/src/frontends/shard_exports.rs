@@ -10,8 +10,7 @@ use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_frontend::{
     iscsi::{Sessions, TargetContext},
     nbd::{Connections, MemoryPool},
-    scsi::SharedUnit,
-    scsi::Unit,
+    scsi::{SharedUnit, Unit},
 };
 use holdfast_reconcile::AttachMode;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};

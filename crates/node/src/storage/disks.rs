@@ -15,10 +15,7 @@ use self::prepare::PreparedDisk;
 use crate::{
     DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format, storage::wal_size,
 };
-use holdfast_engine::{
-    runtime::DiskParts,
-    runtime::{DiskChangeError, ShardHandle},
-};
+use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault, limits};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog};

@@ -9,8 +9,7 @@ use crate::storage::space::SpaceReport;
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
     Catalogue, ReplicaMember, Volume,
-    repair_controller::DiskUtilization,
-    repair_controller::{ObservedState, RepairPolicy},
+    repair_controller::{DiskUtilization, ObservedState, RepairPolicy},
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, time::Instant};

@@ -3,7 +3,7 @@
 use super::DiskSize;
 use crate::{DiskConfig, StoreConfig, storage::disk_parts::whole_of};
 
-/// By default, a drive has at most this many parts. Eight shards write about 300,000 blocks a second.
+/// By default, a drive has at most this many parts. At 27 µs each, they allow 300,000 writes a second.
 const DEFAULT_PARTS_MAX: usize = 8;
 /// By default, a drive has this much space for each part, so that their logs and reserves matter little.
 const DEFAULT_PART_BYTES: u64 = 8 << 30;
@@ -14,7 +14,7 @@ const PART_BYTES_MIN: u64 = 128 << 20;
 pub(crate) fn parts_of_new(config: &DiskConfig, store: &StoreConfig, cpus: usize) -> u8 {
     let is_divided_by_hand = whole_of(&config.path) != config.path;
     let bytes = DiskSize::of(config).map_or(0, |it| it.capacity_bytes.min(it.free_bytes));
-    let is_fast = holdfast_io::is_solid_state(&config.path);
+    let is_fast = !holdfast_io::is_rotational(&config.path);
     if is_divided_by_hand {
         1
     } else {

@@ -13,8 +13,7 @@ use holdfast_replica::Tag;
 use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Generation, Lsn, NodeId, VolumeId};
 use holdfast_wire::{Ack, Credits, Promise, Record, RecordOp};
 use std::{
-    cell::Cell,
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, VecDeque},
     ops::Range,
     rc::Rc,
