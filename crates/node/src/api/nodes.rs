@@ -262,9 +262,14 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     }
     // The reconciler registers the disk within a second.
     let mut catalogues = context.cluster.meta.catalogue();
-    let known = catalogues.wait_for(|catalogue| catalogue.disk(disk).is_some());
-    let _ = timeout(REGISTER_MAX, known).await;
-    if let Some(reason) = context.disks.unregistered(disk) {
+    let known = catalogues.wait_for(|catalogue| {
+        catalogue.disk(disk).is_some_and(|it| it.node == context.cluster.me.id)
+    });
+    let is_registered = timeout(REGISTER_MAX, known).await.is_ok();
+    if is_registered {
+        // The reconciler may have been refused the disk just before its takeover.
+        context.disks.set_unregistered(disk, None);
+    } else if let Some(reason) = context.disks.unregistered(disk) {
         // The disk stays open until the node restarts, because its data may still be needed.
         forget(context, path).await;
         let remedy = "this node keeps the disk open until it restarts, and ignores it after that";
