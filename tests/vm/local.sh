@@ -162,7 +162,7 @@ prove() {
 auto() {
     local expected=nbd
     [ "$STRIPES" = 1 ] || expected='nvme|ublk'
-    attach
+    attach --mount /srv/db
     says "$expected" readlink /dev/holdfast/db || fail "the device is not of the kind $expected"
     write_block db
     soon holdfast device detach db --keep-attached
