@@ -21,13 +21,21 @@ impl Timeline {
     /// of a later run. A run has no entry if the clock was stepped away before it and back after it.
     pub(crate) fn limits(&self) -> BTreeMap<u64, u64> {
         let current_ms = self.runs.last().map_or(0, |run| run.clock_offset_ms);
-        let mut least_error_ms = u64::MAX;
-        let is_dated = |run: &&Run| {
-            let error_ms = run.clock_offset_ms.abs_diff(current_ms);
-            least_error_ms = least_error_ms.min(error_ms);
-            error_ms - least_error_ms <= SKEW_MS
-        };
-        let dated: Vec<_> = self.runs.iter().filter(is_dated).collect();
+        let error_ms = |run: &Run| run.clock_offset_ms.abs_diff(current_ms);
+        let mut dated: Vec<&Run> = Vec::new();
+        for run in &self.runs {
+            let distance_ms = |other: &Run| other.clock_offset_ms.abs_diff(run.clock_offset_ms);
+            // The clock has come back to that of an earlier run. The runs in between were wrong, unless
+            // they are nearer to the current clock than to this one.
+            if let Some(same) = dated.iter().rposition(|it| distance_ms(it) <= SKEW_MS)
+                && dated[same + 1..].iter().all(|it| distance_ms(it) < error_ms(it))
+            {
+                dated.truncate(same + 1);
+            }
+            if dated.iter().all(|it| error_ms(run).saturating_sub(error_ms(it)) <= SKEW_MS) {
+                dated.push(run);
+            }
+        }
         let (mut limits, mut limit_ms) = (BTreeMap::new(), u64::MAX);
         for run in dated.into_iter().rev() {
             limits.insert(run.id, limit_ms);
@@ -41,11 +49,11 @@ impl Timeline {
 
     /// Estimates [`Run::clock_offset_ms`] for a new shipper whose first change has the date
     /// `start_ms`. No monotonic clock connects that shipper with its predecessor.
-    pub(crate) fn clock_offset_at(&self, start_ms: u64) -> i64 {
-        let Some(last) = self.runs.last() else { return 0 };
+    pub(crate) async fn clock_offset_at(&self, start_ms: u64) -> Result<i64> {
+        let Some(last) = self.runs.last() else { return Ok(0) };
         if start_ms > 0 && is_future(last.head.time_ms, start_ms) {
             let step_ms = last.head.time_ms - start_ms;
-            return last.clock_offset_ms.saturating_sub_unsigned(step_ms);
+            return Ok(last.clock_offset_ms.saturating_sub_unsigned(step_ms));
         }
         // The last run's clock was behind that of an earlier run, and has made up the difference.
         let (limits, leap_ms) = (self.limits(), start_ms.saturating_sub(last.head.time_ms));
@@ -54,19 +62,27 @@ impl Timeline {
                 && run.head.time_ms > last.head.time_ms
                 && !is_future(run.clock_offset_ms.abs_diff(last.clock_offset_ms), leap_ms)
         };
-        self.runs.iter().rfind(is_resumed).unwrap_or(last).clock_offset_ms
+        match self.runs.iter().rfind(is_resumed).map(|run| run.clock_offset_ms) {
+            Some(offset_ms) if offset_ms != last.clock_offset_ms => Ok(offset_ms),
+            _ => Ok(last
+                .clock_offset_ms
+                .saturating_add_unsigned(self.refuted_ms(last.head, leap_ms).await?)),
+        }
     }
 
-    /// Whether the time from `head` to `start_ms`, a new engine's first date, is longer than the
-    /// store's clock allows. One of the two engines then has a wrong clock, and their run would
-    /// offer times that never passed.
-    pub(crate) async fn is_silence_refuted(&self, head: Mark, start_ms: u64) -> Result<bool> {
-        let excess_ms = start_ms.saturating_sub(head.time_ms).saturating_sub(SILENCE_MAX_MS);
-        let Some(last) = head.next.checked_sub(1).filter(|_| excess_ms > 0) else {
-            return Ok(false);
+    /// The part of the silence after `head` that has not passed by the store's clock, or 0 if a late upload
+    /// explains it. One of the two engines then has a wrong clock.
+    async fn refuted_ms(&self, head: Mark, silence_ms: u64) -> Result<u64> {
+        let Some(last) =
+            head.next.checked_sub(1).filter(|_| head.time_ms > 0 && silence_ms > SILENCE_MAX_MS)
+        else {
+            return Ok(0);
         };
         let age = self.repository.target.age_ms(&self.repository.log_name(last)).await;
-        Ok(matches!(unless_lost(age)?, Ok(Some(age_ms)) if age_ms < excess_ms))
+        Ok(match unless_lost(age)? {
+            Ok(Some(age_ms)) if age_ms < silence_ms - SILENCE_MAX_MS => silence_ms - age_ms,
+            _ => 0,
+        })
     }
 
     /// Whether the log has no later date than `time_ms`, apart from dates in the future.

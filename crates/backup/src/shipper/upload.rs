@@ -193,26 +193,27 @@ impl Uploader<'_> {
         };
         self.rechecks = self.shipment.rechecks.load(SeqCst);
         let (mut waited_for, mut deadline_ms) = (None, 0);
-        let offset_in = |timeline: &Timeline| match self.clock_offset_ms {
-            Some(offset_ms) => offset_ms.saturating_add(self.stepped_ms),
-            None => timeline.clock_offset_at(start_ms),
-        };
+        let mut clock_offset_ms;
         let (timeline, continued) = loop {
             let timeline = repository.timeline().await?;
             check(&timeline.root)?;
             if timeline.head_epoch > *epoch {
                 return Err(Error::Superseded);
             }
+            clock_offset_ms = match self.clock_offset_ms {
+                Some(offset_ms) => offset_ms.saturating_add(self.stepped_ms),
+                None => timeline.clock_offset_at(start_ms).await?,
+            };
             let open = timeline.runs.last().filter(|run| {
                 !run.closed && run.history == *history && run.head.next == timeline.next_free
             });
-            let Some(&Run { id: run, head, clock_offset_ms, .. }) = open else {
+            let Some(&Run { id: run, head, clock_offset_ms: run_offset_ms, .. }) = open else {
                 break (timeline, None);
             };
             if continues(&head, summary) {
-                let is_new_engine = self.last_run.is_none();
-                let has_same_clock = clock_offset_ms == offset_in(&timeline)
-                    && !(is_new_engine && timeline.is_silence_refuted(head, start_ms).await?);
+                // A new engine cannot compare its clock with that of a run without a date.
+                let is_comparable = self.last_run.is_some() || head.time_ms > 0 || start_ms == 0;
+                let has_same_clock = is_comparable && run_offset_ms == clock_offset_ms;
                 break (timeline, has_same_clock.then_some((run, head)));
             }
             if waited_for.replace(head.next) != Some(head.next) {
@@ -232,7 +233,7 @@ impl Uploader<'_> {
             }
             host.sleep(HANDOVER_POLL).await;
         };
-        let clock_offset_ms = offset_in(&timeline);
+
         // Trigger a new base if damage has made the run unrestorable. A check in another cluster
         // cannot notify this shipper, and reports damage only through the root.
         if !timeline.root.damage.is_empty() && !timeline.is_last_run_restorable() {

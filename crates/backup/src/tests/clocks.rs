@@ -142,6 +142,30 @@ async fn a_restore_is_exact_or_refused_after_a_clock_has_jumped_and_returned() {
     }
 }
 
+/// The second engine starts with a clock that is ahead, so it measures only the step back.
+#[tokio::test]
+async fn a_second_jump_does_not_validate_the_dates_of_the_first() {
+    // In the last case, the store has the same wrong clock, and sees a year pass.
+    for (error_s, written_s) in [(DAY_S, 1000), (YEAR_S, 1000), (YEAR_S, -YEAR_S)] {
+        let rig = Rig::new().await;
+        rig.ship(1, 0, &[0, -DAY_S, 0]).await;
+        rig.store.log_ms.store(at(written_s), Relaxed);
+        rig.ship(2, 30, &[error_s, 0]).await;
+        for (second, error_s) in [(1, 0), (11, -DAY_S), (21, 0), (41, 0)] {
+            rig.back_up(Purpose::Base, second, error_s).await;
+        }
+        for (second, lsn) in
+            [(25, Some(25)), (5, Some(5)), (15 - DAY_S, None), (35, None), (45, Some(45))]
+        {
+            assert_eq!(
+                rig.restored(second).await,
+                lsn,
+                "second {second}, {error_s} s, {written_s} s"
+            );
+        }
+    }
+}
+
 /// No earlier run contradicts the first engine's dates, so only the store can tell a wrong clock
 /// from a volume that was detached for a year.
 #[tokio::test]
