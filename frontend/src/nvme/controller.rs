@@ -138,6 +138,8 @@ pub struct Controller {
     token: Option<u64>,
     /// The earliest time for the next claim of a non-optimized path.
     claim_after: Instant,
+    /// The last session was closed before its claim was granted.
+    was_displaced: bool,
     /// Commands that wait for memory. The queues' sizes bound this list and the next three.
     starved: VecDeque<TaskId>,
     /// Commands that wait for a decision about reservations.
@@ -234,6 +236,7 @@ impl Controller {
             claim: Claim::None,
             token: None,
             claim_after: now,
+            was_displaced: false,
             starved: VecDeque::new(),
             undecided: VecDeque::new(),
             reads: VecDeque::new(),

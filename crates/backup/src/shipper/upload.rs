@@ -3,7 +3,7 @@
 
 use super::{Appended, Protected, Shipment, gather::Segment};
 use crate::{
-    Error, LogEnd, Repository, Result, Root, Timeline,
+    Error, LogEnd, Repository, Result, Root,
     log::{self, Summary},
     root::{Mark, Run},
 };

@@ -15,7 +15,7 @@ use std::{
 /// The tag of a claim's request, which no task has.
 const CLAIM_TAG: u64 = u64::MAX;
 /// A non-optimized path that has lost its claim waits this long before it claims again. If a host
-/// alternates between paths, the other path can complete its writes meanwhile. A Connect waits on any
+/// alternates between paths, the other path can complete its writes meanwhile. A displaced Connect waits on any
 /// path, because two of them would otherwise displace each other without a pause.
 const RECLAIM_DELAY: Duration = Duration::from_millis(100);
 
@@ -45,6 +45,7 @@ impl Controller {
             }
             self.abandon_requests();
             self.claim_after = now + RECLAIM_DELAY;
+            self.was_displaced = self.claim == Claim::Requested;
         }
         let next = match directive {
             Directive::Stop => {
@@ -138,7 +139,8 @@ impl Controller {
             }
             Claim::None if self.writes.is_empty() && !self.opening_awaits_claim() => {}
             Claim::None
-                if now >= self.claim_after || !self.writes.is_empty() && (self.is_optimized)() =>
+                if now >= self.claim_after
+                    || (self.is_optimized)() && !(self.was_displaced && self.writes.is_empty()) =>
             {
                 self.claim = Claim::Requested;
                 let identity = match self.scope {
