@@ -16,12 +16,25 @@ use std::{
 
 pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
-    for part in &mut stopped.parts {
+    let mut ends = Vec::new();
+    for (index, part) in stopped.parts.iter_mut().enumerate() {
         let log = read_log(&mut **part).map_err(|error| error.to_string())?;
         print(|out| match output {
             Output::Table => print_table(out, &log),
-            Output::Json => print_json(out, &log),
+            Output::Json => print_json(out, index, &log),
         })?;
+        ends.push(json!({
+            "end": log.end.to_string(),
+            "finding": log.finding.to_string(),
+            "mark": log.mark.to_string(),
+            "damaged": log.mark > log.end,
+        }));
+    }
+    // Scripts take the last record as the verdict on the disk, so it describes a damaged part if there is one.
+    let worst = ends.iter().find(|end| end["damaged"] == true).or(ends.last());
+    if let (Output::Json, Some(mut end)) = (output, worst.cloned()) {
+        end["parts"] = ends.into();
+        print(|out| writeln!(out, "{end}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -56,7 +69,7 @@ fn print_table(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
     Ok(())
 }
 
-fn print_json(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
+fn print_json(out: &mut dyn Write, part: usize, log: &Dump) -> io::Result<()> {
     let object = |frame: &DumpFrame, in_log: bool| -> Value {
         let entries: Vec<Value> = frame
             .entries
@@ -64,6 +77,7 @@ fn print_json(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
             .map(|entry| json!({ "what": describe(entry), "payload_bytes": entry.payload_bytes }))
             .collect();
         json!({
+            "part": part,
             "position": frame.position.to_string(),
             "kind": frame.kind.to_string(),
             "incarnation": frame.incarnation,
@@ -78,11 +92,5 @@ fn print_json(out: &mut dyn Write, log: &Dump) -> io::Result<()> {
     for frame in &log.behind {
         writeln!(out, "{}", object(frame, false))?;
     }
-    let end = json!({
-        "end": log.end.to_string(),
-        "finding": log.finding.to_string(),
-        "mark": log.mark.to_string(),
-        "damaged": log.mark > log.end,
-    });
-    writeln!(out, "{end}")
+    Ok(())
 }

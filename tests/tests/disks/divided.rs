@@ -64,6 +64,10 @@ fn take_turns(cluster: &Cluster, path: &Path) {
     cluster.stop(0).unwrap();
     let inspect = format!("replica inspect --deep --disk {}", path.display());
     assert_eq!(items(&cluster.show_at(0, &inspect)["volumes"]).len(), 2);
+    let dump = cluster.run_at(0, &format!("wal dump -o json --disk {}", path.display()));
+    let records = dump.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let ends: Vec<_> = records.skip_while(|it| it["end"].is_null()).collect();
+    assert!(matches!(&ends[..], [end] if items(&end["parts"]).len() == 3), "{ends:?}");
 }
 
 #[test]
@@ -141,13 +145,16 @@ fn an_error_in_one_part_fails_the_whole_disk_and_is_reported_once() {
 #[test]
 fn only_a_new_solid_state_drive_is_divided_by_default_and_it_stays_as_it_is() {
     let dir = tempfile::tempdir().unwrap();
-    for (rotational, expected) in [(["0", "1"], Value::from(2)), (["1", "0"], Value::Null)] {
+    // The device has room for four parts.
+    let cpus = std::thread::available_parallelism().unwrap().get().min(4);
+    for (rotational, expected) in
+        [(["0", "1"], Value::from((cpus > 1).then_some(cpus))), (["1", "0"], Value::Null)]
+    {
         let device = LoopDevice::new(&dir.path().join(rotational[0]), 32 << 30).unwrap();
         let flag = Path::new("/sys/block")
             .join(device.path().file_name().unwrap())
             .join("queue/rotational");
-        let cluster =
-            Cluster::temporary(Setup { nodes: 1, disk_shards: None, ..Setup::three().sharded() });
+        let cluster = Cluster::temporary(Setup { nodes: 1, disk_shards: None, ..Setup::three() });
         cluster.exchange_disk(0, device.path().to_owned());
         for value in rotational {
             std::fs::write(&flag, value).unwrap();
