@@ -70,8 +70,9 @@ impl Timeline {
         }
     }
 
-    /// The part of the silence after `head` that has not passed by the store's clock, or 0 if a late upload
-    /// explains it. One of the two engines then has a wrong clock.
+    /// Compares `silence_ms`, the time since `head` by the engines' clocks, with the age of the last log
+    /// object by the store's clock. Returns the excess, which means that one of the engines has a wrong
+    /// clock. Returns 0 if a late upload can explain the difference.
     async fn refuted_ms(&self, head: Mark, silence_ms: u64) -> Result<u64> {
         let Some(last) =
             head.next.checked_sub(1).filter(|_| head.time_ms > 0 && silence_ms > SILENCE_MAX_MS)

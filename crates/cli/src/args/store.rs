@@ -18,7 +18,7 @@ pub(crate) const TIMING: &str = "Timing (the same on all nodes of a cluster)";
 #[command(next_help_heading = DISKS)]
 pub(crate) struct StoreArgs {
     /// Number of data plane threads, each of which serves some of the disks and volumes [default:
-    /// as many as the disks have, within the limits on CPUs and memory]
+    /// one for each disk or part of a disk, within the limits on CPUs and memory]
     #[arg(long, value_name = "N", value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_SHARDS")]
     pub(crate) shards: Option<u16>,
 
