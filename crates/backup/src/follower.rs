@@ -119,6 +119,11 @@ impl<'a> Follower<'a> {
         self.future_ms
     }
 
+    /// Makes the next poll read the root, so that it reaches the newest state without a delay.
+    pub fn forget_root(&mut self) {
+        self.root_ms = None;
+    }
+
     /// Applies the repository's new changes to the standby. Returns `false`, and changes nothing,
     /// if `me` has already written to the repository as its owner. That happens only if an outdated
     /// catalogue still lists the volume as a standby.

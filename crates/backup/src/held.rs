@@ -59,6 +59,17 @@ impl Held {
         Self { position, time_ms: point.time_ms, backup: point.backup, version }
     }
 
+    /// Whether the state is `point` or a newer one.
+    #[must_use]
+    pub fn has_reached(&self, point: &Point, timeline: &Timeline) -> bool {
+        let goal = Self::of(point, timeline);
+        match self.version.zip(goal.version) {
+            _ if self.position == Position::Unknown => false,
+            Some((own, other)) => own == other || self.is_newer_than(&goal, timeline),
+            None => self.position == goal.position,
+        }
+    }
+
     /// Adopts the base of `other` if both are in one run, because the run's older bases expire.
     pub(crate) fn rebase(&mut self, other: &Self) {
         if let (Position::Log { run, next }, Position::Log { run: same, next: reached }) =

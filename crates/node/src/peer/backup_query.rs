@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum BackupQuery {
     /// Reports the node's transfers, of all volumes or of the one volume or snapshot view.
     Transfers(Option<VolumeId>),
-    /// Makes the volume's shipper upload its buffered writes, and reports like [`Self::Transfers`].
+    /// Makes the volume's shipper upload its buffered writes, or its standby catch up and record its
+    /// position. Reports like [`Self::Transfers`].
     Flush(VolumeId),
     /// Checks that the node can read a target.
     Probe(Box<BackupTarget>),

@@ -135,3 +135,37 @@ fn a_superseded_volume_forks_its_backups_and_its_protection() {
     assert_eq!(old.show("backup list").as_array().unwrap().len(), 2);
     old.check_restore("demo@own", &model);
 }
+
+#[test]
+fn a_planned_switch_takes_nothing_over_until_the_standby_has_every_write() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    let new = second_cluster(&store);
+    let mut model = old.fill();
+    old.protect();
+    store.set(|faults| faults.hold_from_bytes = Some(MIB));
+    new.run("standby create demo");
+    WAIT.until("the download", || store.counts().held > 0);
+    old.run("volume detach demo");
+    old.run("volume attach demo");
+    old.change(0, "demo", &mut model, 1);
+    old.run("volume detach demo");
+    old.protection_is("idle");
+    // A running cluster could notice the loss, and repair it before the refusal.
+    old.stop(0).unwrap();
+
+    // The target loses a log object while the standby still downloads the base.
+    let promotion = new.spawn("standby promote demo");
+    assert_eq!(new.show("standby promote demo --dry-run")["promoted"], false);
+    store.damage(&store.objects("/log/").iter().nth_back(1).unwrap().0, None);
+    store.set(|faults| faults.hold_from_bytes = None);
+    let refusal = super::finish(promotion);
+    assert_ne!(refusal.code, 0, "{}", refusal.out);
+    has(&refusal.err, &["is missing", "backup verify"]);
+
+    // The old cluster still owns the backups, so it can replace what is lost.
+    old.start_with(0, &[]).unwrap();
+    old.fails("backup verify demo");
+    new.until("standby promote demo --dry-run", |promotion| promotion["complete"] == true);
+    assert_eq!(new.show("standby promote demo")["complete"], true);
+    new.check_attached("demo", &model);
+}

@@ -16,12 +16,15 @@ use holdfast_backup::{Held, Position, Timeline, is_future};
 use holdfast_meta::{
     BackupChange, BackupRejection, FeatureLevel, Inflow, InflowGuard, InflowStage, Volume,
 };
+use holdfast_types::Backoff;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A target counts as lost if it takes this long to answer, or a promotion fails for this long.
 const TARGET_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a dry run waits for the standby to catch up, which may reveal damage.
+const DRY_RUN_MAX: Duration = Duration::from_secs(3);
 
 pub(super) async fn promote(
     node: &NodeContext,
@@ -41,12 +44,27 @@ pub(super) async fn promote(
         ErrorBody::new(ErrorCode::Conflict, prediction.summary, remedy)
             .because(Reason::WouldLoseData)
     };
-    let cause = match standby.assess().await {
-        Ok(prediction) if dry_run => return Ok(prediction),
-        Ok(prediction) if !(prediction.complete || accept_data_loss || *is_requested) => {
-            let first =
-                "detach the volume in the old cluster, and wait until its protection is idle";
-            return Err(would_lose(prediction, first));
+    let may_lose = accept_data_loss || *is_requested;
+    let patience = match (dry_run, may_lose) {
+        (true, _) => DRY_RUN_MAX,
+        (false, true) => Duration::ZERO,
+        (false, false) => Duration::MAX,
+    };
+    let cause = match standby.catch_up(patience).await {
+        Ok(Assessment { mut prediction, delay, .. }) if dry_run => {
+            if prediction.complete && delay.is_some() {
+                prediction.summary +=
+                    ". The standby has yet to read the last writes from the target";
+            }
+            return Ok(prediction);
+        }
+        Ok(Assessment { prediction, remedy, .. }) if !(prediction.complete || may_lose) => {
+            return Err(would_lose(prediction, remedy));
+        }
+        Ok(Assessment { delay: Some(cause), .. }) if !may_lose => {
+            let message = format!("standby {name} does not have the last writes yet: {cause}");
+            let remedy = "remove the cause and repeat the command, or give --accept-data-loss";
+            return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
         }
         Ok(_) => {
             propose(node, BackupChange::Promote(volume.id)).await?;
@@ -72,6 +90,14 @@ pub(super) async fn promote(
     standby.result().await
 }
 
+struct Assessment {
+    prediction: Promotion,
+    /// What an operator can do if the prediction is not complete.
+    remedy: &'static str,
+    /// Why the standby does not have the predicted state yet, or `None` if it has.
+    delay: Option<String>,
+}
+
 struct Standby<'a> {
     node: &'a NodeContext,
     /// The record at the start of the request.
@@ -81,17 +107,25 @@ struct Standby<'a> {
 
 impl Standby<'_> {
     async fn report(&self) -> Option<TransferReport> {
+        self.ask(BackupQuery::Transfers(Some(self.volume.id))).await
+    }
+
+    async fn ask(&self, query: BackupQuery) -> Option<TransferReport> {
         let volume = self.node.cluster.volume(self.volume.id)?;
-        let query = BackupQuery::Transfers(Some(volume.id));
         transfers::report(&self.node.cluster, &volume, TransferRole::Inflow, query).await
+    }
+
+    /// The state that the catalogue records. The standby has this state or a later one.
+    fn recorded(&self) -> Option<Held> {
+        let volume = self.node.cluster.volume(self.volume.id)?;
+        let InflowStage::Standby { position, .. } = &volume.inflow()?.stage else { return None };
+        Some(Held::parse(position))
     }
 
     /// The time of the standby's state, if it has a complete one. The time is 0 if it is not known.
     async fn held_ms(&self) -> Option<u64> {
         let reported_ms = self.report().await.map_or(0, |it| it.until_ms);
-        let volume = self.node.cluster.volume(self.volume.id)?;
-        let InflowStage::Standby { position, .. } = &volume.inflow()?.stage else { return None };
-        let held = Held::parse(position);
+        let held = self.recorded()?;
         let held_ms = if reported_ms > 0 { reported_ms } else { unless_future(held.time_ms) };
         (held.position != Position::Unknown || reported_ms > 0).then_some(held_ms)
     }
@@ -109,7 +143,7 @@ impl Standby<'_> {
     }
 
     /// Predicts which writes a promotion would keep if it takes over the stored volume.
-    async fn assess(&self) -> Result<Promotion, ErrorBody> {
+    async fn assess(&self) -> Result<Assessment, ErrorBody> {
         let (held_ms, timeline) = (self.held_ms().await.unwrap_or(0), self.timeline().await?);
         let latest = timeline.latest().await.map_err(failed)?;
         let complete =
@@ -121,7 +155,39 @@ impl Standby<'_> {
                 format_time(head_ms)
             );
         }
-        Ok(prediction)
+        let mut remedy =
+            "detach the volume in the old cluster, and wait until its protection is idle";
+        if let Some(problem) = timeline.problems().first().filter(|_| !complete) {
+            prediction.summary += &format!(". The target is damaged ({problem})");
+            remedy = "detach the volume and run `holdfast backup verify` in the old cluster, and wait \
+                      until its protection is idle";
+        }
+        // An engine of an earlier release does not record its position on request.
+        let may_be_earlier = self.node.cluster.catalogue().feature_level() < FeatureLevel::V7;
+        let has_reached = self.recorded().is_some_and(|it| it.has_reached(&latest, &timeline))
+            || may_be_earlier && held_ms > 0 && held_ms == latest.time_ms;
+        let delay = (!has_reached).then(|| "it is still copying".to_owned());
+        Ok(Assessment { prediction, remedy, delay })
+    }
+
+    /// Repeats the assessment until the standby has the state that a lossless promotion needs. Until
+    /// then, the target can lose a part of that state, and only its owner can upload it again. The wait
+    /// ends early after `patience`, or if the standby keeps failing.
+    async fn catch_up(&self, patience: Duration) -> Result<Assessment, ErrorBody> {
+        let (started, mut stall) = (Instant::now(), Stall::new());
+        let mut backoff = Backoff::new(POLL_INTERVAL, 10 * POLL_INTERVAL);
+        loop {
+            let found = self.assess().await?;
+            if !found.prediction.complete || found.delay.is_none() || started.elapsed() >= patience
+            {
+                return Ok(found);
+            }
+            let report = self.ask(BackupQuery::Flush(self.volume.id)).await;
+            if let Some(cause) = stall.observe(report) {
+                return Ok(Assessment { delay: Some(cause), ..found });
+            }
+            sleep(backoff.next_delay()).await;
+        }
     }
 
     /// Predicts what a promotion would keep without the target, which is unusable because of
@@ -139,29 +205,22 @@ impl Standby<'_> {
 
     /// Waits until the volume is promoted, for as long as that makes progress.
     async fn wait(&self) -> Result<(), ErrorBody> {
-        let mut progressed = Instant::now();
+        let mut stall = Stall::new();
         while let Some(volume) = self.node.cluster.volume(self.volume.id).filter(Volume::is_standby)
         {
             let stage = volume.inflow().map(|it| &it.stage);
             let is_requested = matches!(stage, Some(InflowStage::Standby { promote: true, .. }))
                 || volume.inflow_guard() == InflowGuard::Released;
-            let cause = match self.report().await {
-                None => Some("the volume has no engine".to_owned()),
-                Some(_) if !is_requested => Some("the request was withdrawn".to_owned()),
-                Some(report) => report.error,
-            };
-            match cause {
-                None => progressed = Instant::now(),
-                Some(_) if progressed.elapsed() < TARGET_MAX => {}
-                Some(cause) => {
-                    let message = format!(
-                        "the promotion of volume {} is not complete yet: {cause}",
-                        volume.name
-                    );
-                    let remedy = "it continues in the background; if the target is lost, repeat \
+            let mut report = self.report().await;
+            if let Some(report) = report.as_mut().filter(|_| !is_requested) {
+                report.error = Some("the request was withdrawn".to_owned());
+            }
+            if let Some(cause) = stall.observe(report) {
+                let message =
+                    format!("the promotion of volume {} is not complete yet: {cause}", volume.name);
+                let remedy = "it continues in the background; if the target is lost, repeat \
                                   the command with --accept-data-loss";
-                    return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
-                }
+                return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -184,6 +243,26 @@ impl Standby<'_> {
             result = describe(true, until_ms, complete && target_has_every_write(&timeline));
         }
         Ok(result)
+    }
+}
+
+/// Detects a standby that has failed without interruption for [`TARGET_MAX`].
+struct Stall {
+    progressed: Instant,
+}
+
+impl Stall {
+    fn new() -> Self {
+        Self { progressed: Instant::now() }
+    }
+
+    /// Takes the standby's newest report, and returns the cause if it has stalled.
+    fn observe(&mut self, report: Option<TransferReport>) -> Option<String> {
+        let cause = report.map_or(Some("the volume has no engine".to_owned()), |it| it.error);
+        if cause.is_none() {
+            self.progressed = Instant::now();
+        }
+        cause.filter(|_| self.progressed.elapsed() >= TARGET_MAX)
     }
 }
 

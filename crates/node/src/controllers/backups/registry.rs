@@ -24,6 +24,8 @@ pub(super) struct Transfer {
     pub(super) shipment: Option<Shipment>,
     /// The time of a standby's state, or the time at which a shipper was superseded.
     pub(super) time_ms: Mutex<Option<u64>>,
+    /// Asks a standby to catch up at once, and to record its position in the catalogue.
+    pub(super) flush: tokio::sync::Notify,
     /// The last error, and the progress at that time.
     error: Mutex<Option<(String, u64)>>,
 }
@@ -88,9 +90,10 @@ impl Registry {
             .collect()
     }
 
-    /// Tells the volume's shipper to upload its buffered writes.
+    /// Tells the volume's shipper to upload its buffered writes, or its standby to catch up.
     pub(crate) fn flush(&self, volume: VolumeId) {
-        let shipper = self.0.lock().get(&(volume, TransferRole::Shipper)).and_then(Weak::upgrade);
-        shipper.iter().flat_map(|it| &it.shipment).for_each(Shipment::flush);
+        let find = |role| self.0.lock().get(&(volume, role)).and_then(Weak::upgrade);
+        find(TransferRole::Shipper).iter().flat_map(|it| &it.shipment).for_each(Shipment::flush);
+        find(TransferRole::Inflow).iter().for_each(|it| it.flush.notify_one());
     }
 }

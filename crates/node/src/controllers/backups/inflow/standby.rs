@@ -74,16 +74,20 @@ impl Task<'_> {
         let promote = |it: &Volume| {
             matches!(it.inflow()?.stage, InflowStage::Standby { promote: true, .. }).then_some(())
         };
+        let mut is_flushing = false;
         loop {
             let (was_ahead, was_misdated) = (follower.is_ahead(), follower.future_ms().is_some());
             let is_promoted =
                 engine.backups.cluster.volume(engine.volume).and_then(|it| promote(&it)).is_some();
             let step = async {
                 if !is_promoted {
-                    let is_bulk = follower.state().is_none();
+                    let is_bulk = follower.state().is_none() && !is_flushing;
                     let _permit =
                         if is_bulk { engine.backups.downloads.acquire().await.ok() } else { None };
                     if follower.poll(me).await? {
+                        if is_flushing && self.is_marked {
+                            self.advance(stage(follower.stored())).await?;
+                        }
                         return Ok(None);
                     }
                 }
@@ -118,7 +122,13 @@ impl Task<'_> {
             }
             let pause = if step.is_some() { POLL_INTERVAL } else { backoff.next_delay() };
             let newly_promoted = |it: &Volume| promote(it).filter(|()| !is_promoted);
-            let _ = timeout(pause, engine.wait_for(&mut touched, newly_promoted)).await;
+            is_flushing = tokio::select! {
+                _ = timeout(pause, engine.wait_for(&mut touched, newly_promoted)) => false,
+                () = self.transfer.flush.notified() => true,
+            };
+            if is_flushing {
+                follower.forget_root();
+            }
         }
     }
 
