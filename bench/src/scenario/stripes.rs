@@ -30,21 +30,33 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     }
     let count = options.stripes;
     let memory_mib = (64 * u32::from(count)).max(512).to_string();
-    let setup = setup(SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args);
-    let nodes = Nodes::start(
-        dir,
-        setup.divided(count.into()).with(["--client-memory-mib", &memory_mib]),
-        None,
-    )?;
-    let volumes = Volume::pair(nodes.cluster.dir(0), options)?;
-    measure(options, &volumes, &nodes.processes()?, table)?;
-    if options.wants("disks") {
-        (0..nodes.cluster.len()).try_for_each(|node| nodes.cluster.stop(node))?;
-        let slow = ["--fault".into(), SLOW_DISK.into()];
-        (0..nodes.cluster.len()).try_for_each(|node| nodes.cluster.start_with(node, &slow))?;
-        nodes.cluster.wait_formed()?;
-        volumes.iter().try_for_each(Volume::settle)?;
+    let setup = || {
+        setup(SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args)
+            .with(["--client-memory-mib", &memory_mib])
+    };
+    {
+        let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a directory"))?;
+        let nodes = Nodes::start(dir.path(), setup().striped(count.into()), None)?;
+        measure(
+            options,
+            &Volume::pair(nodes.cluster.dir(0), options)?,
+            &nodes.processes()?,
+            table,
+        )?;
     }
+    if options.wants("disks") {
+        slow_disks(options, &Nodes::start(dir, setup().divided(count.into()), None)?, table)?;
+    }
+    Ok(())
+}
+
+fn slow_disks(options: &Options, Nodes { cluster, .. }: &Nodes, table: &mut Table) -> Result<()> {
+    let volumes = Volume::pair(cluster.dir(0), options)?;
+    (0..cluster.len()).try_for_each(|node| cluster.stop(node))?;
+    let slow = ["--fault".into(), SLOW_DISK.into()];
+    (0..cluster.len()).try_for_each(|node| cluster.start_with(node, &slow))?;
+    cluster.wait_formed()?;
+    volumes.iter().try_for_each(Volume::settle)?;
     for rw in ["randread", "randwrite"] {
         for round in options.rounds_of("disks") {
             let rates = both(round, |side| {
