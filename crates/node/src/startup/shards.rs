@@ -103,7 +103,11 @@ pub(super) async fn start(
         if config.volume.is_some() && inventory.open_disks().is_empty() {
             return Err(error);
         }
-        tracing::error!(%error, "starting without a disk; the node will open it when it is available again");
+        if inventory.open_disks().iter().any(|(_, open)| open.path == disk.path) {
+            tracing::error!(%error, "starting without a part of a disk; remove the cause and restart the node");
+        } else {
+            tracing::error!(%error, "starting without a disk; the node will open it when it is available again");
+        }
         inventory.add_unopened(disk, error.to_string());
     }
     Ok(shards)
