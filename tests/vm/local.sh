@@ -182,6 +182,7 @@ cluster() {
     say "=== three nodes"
     for n in 2 3; do start_peer $n; done
     soon thrice 'node[123]' holdfast disk list
+    volume attach db
     soon volume replicas db 3
     soon is_healthy
     attach --mount /srv/db
@@ -190,6 +191,7 @@ cluster() {
     kill -KILL "${peers[@]}"
     soon says waiting holdfast device list
     sleep 10
+    say "the other nodes start again"
     for n in 2 3; do start_peer $n; done
     goes_on "no quorum for more than 10 s"
     soon is_healthy
