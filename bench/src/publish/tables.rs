@@ -52,7 +52,7 @@ pub(super) const TABLES: &[Published] = &[
     table("snapshots", 2, "snapshots --rows reads --area 512MiB --seconds 2 --rounds 5"),
     table("large", 3, "scale --large-volume 2,256"),
     table("security", 2, SECURITY),
-    Published { dir: TMPFS, ..table("stripes", 3, "stripes -- --poll-us 0") },
+    Published { dir: TMPFS, ..table("stripes", 9, "stripes --rounds 9 -- --poll-us 0") },
 ];
 
 /// The README's rows: a label, and the table, row and column that the figure comes from.
