@@ -30,13 +30,14 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     }
     let count = options.stripes;
     let memory_mib = (64 * u32::from(count)).max(512).to_string();
-    let setup = || {
-        setup(SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args)
+    // Each shard has a log of the same size on both kinds of node.
+    let setup = |parts: u64| {
+        setup(parts * SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args)
             .with(["--client-memory-mib", &memory_mib])
     };
     {
         let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a directory"))?;
-        let nodes = Nodes::start(dir.path(), setup().striped(count.into()), None)?;
+        let nodes = Nodes::start(dir.path(), setup(count.into()).striped(count.into()), None)?;
         measure(
             options,
             &Volume::pair(nodes.cluster.dir(0), options)?,
@@ -45,7 +46,7 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
         )?;
     }
     if options.wants("disks") {
-        slow_disks(options, &Nodes::start(dir, setup().divided(count.into()), None)?, table)?;
+        slow_disks(options, &Nodes::start(dir, setup(1).divided(count.into()), None)?, table)?;
     }
     Ok(())
 }
