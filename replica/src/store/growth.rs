@@ -28,6 +28,8 @@ pub(super) struct Growth {
     step_min: u64,
     /// Maximum growth step in slots, unless the minimum is higher.
     step_max: u64,
+    /// This part's share of its drive's unallocated slots, or zero on an undivided disk.
+    pooled_slots: u64,
     /// The ranges of the running step. Those that have completed are `None`.
     running: Vec<Option<GrowthStep>>,
     /// A range of the running step did not fit.
@@ -62,6 +64,7 @@ impl Growth {
         Self {
             capacity,
             step_max: *GROWTH_SLOTS.end(),
+            pooled_slots: 0,
             step_min,
             running: Vec::new(),
             is_partial: false,
@@ -104,7 +107,8 @@ impl Growth {
     /// Shrinks the steps of a drive's `parts` along with its free space. A part keeps only a few steps in reserve,
     /// so it returns the rest before another part runs out.
     pub(super) fn share(&mut self, free_slots: u64, parts: u64) {
-        self.step_max = (free_slots / GROWTH_DIVISOR).min(*GROWTH_SLOTS.end()) / parts;
+        self.pooled_slots = free_slots / parts;
+        self.step_max = (self.pooled_slots / GROWTH_DIVISOR).min(*GROWTH_SLOTS.end());
     }
 }
 
@@ -143,6 +147,13 @@ impl SlotStore {
     /// Returns the size of the next growth step in slots.
     pub(super) fn growth_step(&self) -> u64 {
         self.growth.step(self.slots())
+    }
+
+    /// Returns how many of `spare` slots must be free in the data area itself. A part grows in small
+    /// steps, so all but one step of them may still be in the pool of its drive.
+    pub(crate) fn own_spare_slots(&self, spare: u64) -> u64 {
+        let pooled = if self.is_at_limit() { 0 } else { self.growth.pooled_slots };
+        spare.saturating_sub(pooled).max(spare.min(self.growth_step()))
     }
 
     /// Sets the number of free slots that are reserved, so that growth stays ahead of them.

@@ -14,6 +14,8 @@ const BYTES: (u64, u64) = (64 * MIB, 8 << 30);
 /// Segments are small, because recovery reads the last two in full.
 const SEGMENT_BYTES: u64 = 16 * MIB;
 const SEGMENTS_MIN: u64 = 4;
+/// A configured log is not divided below this size, because large records would wait for apply passes.
+const PART_BYTES_MIN: u64 = 16 * MIB;
 /// A log up to this size is created with its final layout. Its space is not zeroed.
 const INITIAL_BYTES_MAX: u64 = 64 * MIB;
 /// The layout with which a larger log starts.
@@ -40,7 +42,7 @@ impl WalLayout {
 
     /// The layout of each of `parts` logs that together have about this size.
     pub(crate) fn divided(self, parts: u64) -> Self {
-        let bytes = self.bytes() / parts;
+        let bytes = (self.bytes() / parts).max(self.bytes().min(PART_BYTES_MIN));
         let segment_bytes =
             (bytes / SEGMENTS_MIN / MIB * MIB).max(MIB).min(self.segment_bytes.into());
         Self {

@@ -35,6 +35,8 @@ const APPLY_AT_FRESH_DIVISOR: u64 = 8;
 /// Ring usage triggers a pass only if over a quarter of the ring is below the cut. Carried records
 /// take space again, and a pass that frees little is not worth its syncs.
 const RING_GAIN_DIVISOR: u64 = 4;
+/// With less free space in the ring, the credits do not cover the largest write, so any gain is worth a pass.
+const RING_FREE_MIN: u64 = 2 * holdfast_types::RECORD_BYTES_MAX as u64;
 /// While clients are active, snapshot work starts a pass only this long after the last checkpoint.
 /// Each pass applies the whole log, so a series of deletions must share a few passes.
 pub(crate) const SNAPSHOT_PASS_PAUSE_MS: u64 = 5000;
@@ -89,7 +91,8 @@ impl ApplyPacer<'_> {
         let logged = self.journal.wal.cut().position.since(self.apply_pass.start().position);
         let limits = self.journal.limits();
         let short_of_ring = self.journal.ring_used() > limits.ring_capacity / APPLY_AT_DIVISOR
-            && logged > ring / RING_GAIN_DIVISOR;
+            && (logged > ring / RING_GAIN_DIVISOR
+                || self.journal.wal.free_bytes() < RING_FREE_MIN && self.replicas.has_appliable());
         let freeing = self.storage.store.deferred_slots() > 0
             || self.storage.space.holds()
             // A removal frees slots incrementally, and needs a checkpoint to finish.

@@ -230,3 +230,43 @@ fn turns_with_only_writes_start_a_pass_and_keep_buffers_free() {
     assert!(writer.last > 512 && rig.disk_store.replicas.totals().cached > MIB / 2);
     assert_eq!(pool.stats().overflow_total, 0);
 }
+
+/// The clock stands still, so the idle timer starts no pass.
+#[test]
+fn a_small_log_that_is_too_full_for_a_large_write_is_applied_at_once() {
+    let mut rig = TestStore::new(1);
+    let mut writer = Writer::create(&mut rig, VOLUME, 1 << 20);
+    // A nearly full disk logs large writes too.
+    let mut start = 0;
+    while rig.disk_store.credits().slots > 32 {
+        writer.write(&mut rig, start, 64, start);
+        writer.apply_all(&mut rig);
+        start += 64;
+    }
+    for round in 0..400 {
+        for _ in 0..=round % 2 {
+            writer.write(&mut rig, 0, 64 - round % 7 / 6 * (round % 60), round);
+        }
+        writer.commit_all(&mut rig);
+        rig.settle();
+        let bytes = rig.disk_store.credits_of(VOLUME).wal_bytes;
+        assert!(bytes >= holdfast_types::RECORD_BYTES_MAX as u64, "{bytes} in round {round}");
+    }
+}
+
+#[test]
+fn large_writes_bypass_the_log_of_a_part_that_grows_in_small_steps() {
+    let mut rig = TestStore::with(1, 128 * MIB, options());
+    let shares = crate::store::DriveShares::new(2, 1 << 20, None);
+    shares.set_file_system_bytes(32 * MIB);
+    rig.disk_store.join_drive(shares.into());
+    rig.disk_store.storage.store.set_growth_min(16);
+    rig.disk_store.storage.store.tick(0);
+    let mut writer = Writer::create(&mut rig, VOLUME, 1 << 20);
+    for round in 0..320 {
+        writer.write(&mut rig, round * 64, 64, round);
+        assert!(!rig.disk_store.journal.fresh.is_empty(), "write {round} went to the log");
+        writer.commit_all(&mut rig);
+        rig.settle();
+    }
+}

@@ -83,7 +83,8 @@ impl Appender<'_> {
             })
         };
         let spare = SPARE_SLOTS.min(self.storage.store.slots() / SPARE_PART);
-        if writes().map(|range| Credits::of_write(range).slots).sum::<u64>() + spare <= available {
+        let needed: u64 = writes().map(|range| Credits::of_write(range).slots).sum();
+        if needed + self.storage.store.own_spare_slots(spare) <= available {
             return Ok(true);
         }
         let Some(replica) = self.replicas.get(replica_no) else {
