@@ -484,5 +484,7 @@ fn open_files(
     };
     let log = open(&layout.log.name(layout.disk), wal_end)?;
     let logs = LogFiles::of(layout.log, log);
-    Ok(StoreFiles { superblock, logs, data: open(DATA_FILE, data_end)? })
+    // A thin device ends with its last extent, so it shrinks when the highest slots are returned.
+    let data = open(DATA_FILE, if layout.is_thin() { 0 } else { data_end })?;
+    Ok(StoreFiles { superblock, logs, data })
 }

@@ -8,7 +8,7 @@ use holdfast_tests::{
     tools,
 };
 use serde_json::Value;
-use std::path::Path;
+use std::{os::unix::fs::MetadataExt, path::Path};
 
 /// Starts one node with three shards on `disk`, or on its default disk.
 fn start(disk: Option<&Path>, args: &str) -> Cluster {
@@ -86,6 +86,29 @@ fn the_parts_of_a_device_share_its_space_and_its_growth() {
     tools::succeed(&mut command!("losetup", "--set-capacity", device.path())).unwrap();
     soon("the new capacity", || only_disk(&cluster)["capacity_bytes"] == 768 << 20);
     take_turns(&cluster, device.path());
+}
+
+#[test]
+fn a_part_of_a_device_opens_and_grows_again_after_it_has_returned_its_last_extents() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("device");
+    let device = LoopDevice::new(&file, 1 << 30).unwrap();
+    let cluster = start(Some(device.path()), "--fault withhold");
+    let uri = serve(&cluster, "demo");
+    let allocated_mib = || std::fs::metadata(&file).unwrap().blocks() >> 11;
+    qemu_io(&uri, &["write -P 7 0 8M"]);
+    for end in [Cluster::kill, Cluster::stop] {
+        qemu_io(&uri, &["write -P 8 8M 256M", "read -P 8 8M 256M"]);
+        let full_mib = allocated_mib();
+        qemu_io(&uri, &["discard 8M 256M"]);
+        soon("the returned extents", || allocated_mib() + 64 < full_mib);
+        end(&cluster, 0).unwrap();
+        cluster.start(0).unwrap();
+        cluster.wait_formed().unwrap();
+        qemu_io(&uri, &["read -P 7 0 8M", "read -P 0 8M 256M"]);
+    }
+    cluster.stop(0).unwrap();
+    cluster.run_at(0, &format!("replica inspect --deep --disk {}", device.path().display()));
 }
 
 #[test]
