@@ -74,6 +74,8 @@ test('each action on a volume works, and so does the command that it shows', asy
   await act('Snapshot', { Name: 'monday' }, isTaken, 'holdfast snapshot delete db@monday');
   await page.reload();
   await page.locator('.lane.snapshot .moment').waitFor();
+  // The charts move the snapshot's buttons when they arrive, which would make a click miss.
+  await page.locator('.loading').first().waitFor({ state: 'detached' });
   const hasOld = async () => (await volume('old')).origin?.snapshot === 'monday';
   await act('Clone db@monday', { 'Name of the clone': 'old' }, hasOld);
   await page.getByRole('link', { name: 'db@monday' }).click();
