@@ -27,8 +27,10 @@ impl FeatureLevel {
     /// Release 0.7: preconditions on every command, default minimums, listings of backup targets,
     /// conditions about clocks, and striped volumes.
     pub const V7: Self = Self(7);
+    /// Release 0.8: the trash, and lower bounds of the replicas' progress.
+    pub const V8: Self = Self(8);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::V7;
+    pub const NEWEST: Self = Self::V8;
 
     /// The level with this number, which this release need not support.
     #[must_use]
