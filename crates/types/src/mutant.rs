@@ -210,6 +210,12 @@ mutants! {
     StripeKeepsEpoch,
     /// An NVMe queue returns its writes to the host while the controller's other queues keep their claims.
     QueuesKeepClaims,
+    /// Recovery counts the log of a replica that was rolled back.
+    RolledBackLogCounted,
+    /// Recovery adopts a log that lacks the commit which the catalogue has recorded.
+    RecordedCommitIgnored,
+    /// An acknowledgement is timed at the engine's next tick, which may follow a long rest.
+    RestCountsAsLag,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.
