@@ -73,6 +73,11 @@ impl Convergence {
         self.is_too_slow
     }
 
+    /// Whether a catch-up is being measured. A tick must end that before the engine rests.
+    pub(super) fn is_measuring(&self) -> bool {
+        self.round.is_some()
+    }
+
     fn limit(&self, now: Instant) -> Option<u64> {
         self.limit
             .filter(|(_, until)| now < *until && !self.is_too_slow)

@@ -14,7 +14,7 @@ use super::{
 use holdfast_types::Lsn;
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 impl EngineCore {
     pub(super) fn dispatch(&mut self, event: EngineEvent) -> Result<(), StopReason> {
@@ -167,7 +167,7 @@ impl EngineCore {
             self.io_timeout().expire(now);
         }
         if boot_ms != before.boot_ms {
-            self.review_members(now);
+            self.review_members(now, Duration::from_millis(boot_ms.saturating_sub(before.boot_ms)));
         }
         if self.state.is_overdue(now) {
             self.stop(StopReason::Detached);
@@ -176,9 +176,9 @@ impl EngineCore {
 
     /// Runs the members' timers, none of which is finer than a millisecond.
     #[inline(never)]
-    fn review_members(&mut self, now: Instant) {
+    fn review_members(&mut self, now: Instant, gap: Duration) {
         self.refence(self.members.due_for_fence(self.time.now));
-        self.members.update_slow_flags(now, self.set.shrink_after());
+        self.members.update_slow_flags(now, gap, self.set.shrink_after());
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
         let limit = self.members.converge(
             &self.log,

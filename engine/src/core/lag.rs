@@ -8,6 +8,7 @@
 
 use super::{LinkState, MemberSet, Members};
 use holdfast_types::Lsn;
+use holdfast_types::mutant::{Mutant, active};
 use std::time::{Duration, Instant};
 
 /// An acknowledgement is late if it trails the commit by `shrink_after` divided by this.
@@ -15,6 +16,9 @@ const LATE_DIVISOR: u32 = 10;
 /// A member becomes slow after being late without interruption for this multiple of `shrink_after`.
 /// It recovers after the same time without being late.
 const SLOW_FACTOR: u32 = 6;
+/// An engine that awaits an acknowledgement is ticked several times a second. After a longer gap than
+/// this, its own process did not run, and the acknowledgement may have been in the socket all along.
+const TICK_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Tracks how far a member's acknowledgements trail the quorum.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,6 +53,16 @@ impl LagTracker {
         }
     }
 
+    /// Ends the measurement if `matched` completes it. This cannot wait for the next tick, because an
+    /// idle engine gets none.
+    #[inline]
+    pub(super) fn acknowledged(&mut self, matched: Lsn, now: Instant, shrink_after: Duration) {
+        let is_complete = self.awaited.is_some_and(|(lsn, _)| matched >= lsn);
+        if is_complete && !active(Mutant::RestCountsAsLag) {
+            self.update(matched, now, shrink_after);
+        }
+    }
+
     /// Updates the measurement and the slow flag.
     fn update(&mut self, matched: Lsn, now: Instant, shrink_after: Duration) {
         if self.awaited.is_none() && !self.is_slow {
@@ -80,9 +94,18 @@ impl Members {
         }
     }
 
-    /// Updates the slow flag of every streaming member.
-    pub(super) fn update_slow_flags(&mut self, now: Instant, shrink_after: Duration) {
+    /// Updates the slow flag of every streaming member, `gap` after the previous tick.
+    pub(super) fn update_slow_flags(
+        &mut self,
+        now: Instant,
+        gap: Duration,
+        shrink_after: Duration,
+    ) {
+        let was_paused = gap > TICK_GAP_MAX && !active(Mutant::RestCountsAsLag);
         for member in self.iter_mut().filter(|member| member.is(LinkState::Streaming)) {
+            if was_paused && let Some((_, since)) = &mut member.lag_tracker.awaited {
+                *since += gap;
+            }
             member.lag_tracker.update(member.matched, now, shrink_after);
         }
     }

@@ -51,6 +51,9 @@ impl Committer<'_> {
         if ack.durable_lsn > member.matched {
             member.matched = ack.durable_lsn;
             member.retry_now();
+            if let Some(now) = self.time.now {
+                member.lag_tracker.acknowledged(member.matched, now, self.set.shrink_after());
+            }
             return Ok(VoteChange::Changed);
         }
         Ok(VoteChange::Same)

@@ -164,7 +164,8 @@ impl EngineCore {
     pub fn is_idle(&self) -> bool {
         let last = self.log.last();
         let all = self.members.which(|m| {
-            m.is_complete(last) && m.commit_sent >= self.log.commit() && !m.lag_tracker.is_slow()
+            let needs_ticks = m.lag_tracker.is_slow() || m.convergence.is_measuring();
+            m.is_complete(last) && m.commit_sent >= self.log.commit() && !needs_ticks
         });
         self.state.name() == StateName::Serving
             && self.in_flight() == 0

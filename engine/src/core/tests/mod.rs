@@ -17,6 +17,7 @@ mod overlap;
 mod qos;
 mod random;
 mod repair;
+mod rests;
 mod rig;
 mod serve;
 mod sets;
