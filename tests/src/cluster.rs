@@ -8,6 +8,7 @@
 pub(crate) mod api;
 pub(crate) mod clocks;
 mod commands;
+pub mod image;
 mod nvme;
 mod script;
 mod secure;

@@ -27,6 +27,8 @@ pub enum Command {
         /// The cluster's permanent id.
         cluster: ClusterId,
     },
+    /// Records how far logs have come, or that one has gone back.
+    Progress(crate::ProgressChange),
     /// Registers a storage node, or updates its name, zone and addresses.
     ///
     /// A node with the same name and address as another replaces it, and the older one is renamed

@@ -3,8 +3,10 @@
 mod clocks;
 pub(crate) mod events;
 mod failures;
+mod progress;
 mod queries;
 mod reports;
+mod rollback;
 mod snapshot_changes;
 mod snapshot_queries;
 pub(crate) mod work;
@@ -42,6 +44,8 @@ pub(crate) struct Cluster {
     pub(crate) events: EventLog,
     pub(crate) work: Arc<work::WorkCounters>,
     pub(crate) failures: Arc<failures::Failures>,
+    progress: Arc<progress::ProgressRecorder>,
+    rollback: Arc<rollback::RollbackCheck>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -64,6 +68,8 @@ impl Cluster {
             events,
             work: Arc::default(),
             failures: Arc::default(),
+            progress: Arc::default(),
+            rollback: Arc::default(),
             links,
             local: Arc::default(),
         }

@@ -24,6 +24,10 @@ pub(crate) struct NodePeerHandler {
 }
 
 impl PeerHandler for NodePeerHandler {
+    fn hides_replicas(&self) -> bool {
+        self.context.cluster.hides_replicas()
+    }
+
     fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), OutdatedPeer> {
         self.context.cluster.meta.check_peer(node, supported)
     }

@@ -6,7 +6,7 @@ use holdfast_engine::{
     shard::{AttachVolume, MemberSpec, ReplicaList},
 };
 use holdfast_meta::{Attachment, Catalogue, FeatureLevel, Volume, placement};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
 /// The desired state of a volume on this node, according to the catalogue.
@@ -24,6 +24,8 @@ pub struct DesiredAttachment {
     pub size_bytes: u64,
     /// The replicas that the engine should write to.
     pub replicas: ReplicaList,
+    /// The replicas whose logs a starting engine must not count.
+    pub doubted: BTreeSet<ReplicaId>,
     /// The limits that the engine should enforce.
     pub qos: QosConfig,
     /// The same for each further stripe, which differs in its history and its replicas.
@@ -91,6 +93,10 @@ impl DesiredAttachment {
     pub fn continues(&self, earlier: &Self) -> bool {
         self.access == earlier.access
             && self.stripes().map(|it| it.history).eq(earlier.stripes().map(|it| it.history))
+            && self
+                .stripes()
+                .zip(earlier.stripes())
+                .all(|(now, then)| now.doubted.is_subset(&then.doubted))
     }
 
     fn of_stripe(volume: &Volume, catalogue: &Catalogue, access: AttachMode) -> Self {
@@ -102,6 +108,7 @@ impl DesiredAttachment {
             history: volume.history,
             size_bytes: volume.size_bytes,
             replicas: replica_list(volume, catalogue),
+            doubted: volume.doubts.keys().copied().collect(),
             qos: QosConfig {
                 qos: volume.qos,
                 reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
@@ -151,6 +158,7 @@ pub fn attach_spec(
         logical_block_bytes: volume.logical_block_bytes,
         encryption,
         read_only: !matches!(access, AttachMode::Clients { read_only: false, .. }),
+        bounds: catalogue.bounds(volume),
         replicas: replica_list(volume, catalogue),
     }
 }

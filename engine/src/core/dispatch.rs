@@ -118,6 +118,7 @@ impl EngineCore {
         }
         self.send();
         if self.state.name() != StateName::Serving || !self.set.is_steady(&self.members) {
+            self.choose_after_waiting()?;
             self.catch_up_driver().drive_catch_up();
             self.recovery().begin_to_serve();
             let votes = self.set_changer().change_set();
@@ -137,6 +138,7 @@ impl EngineCore {
         self.state.step(StateName::Fencing);
         self.state.wait_for_lease(attach.boot_ms);
         self.volume.epoch = attach.epoch;
+        self.volume.bounds.clone_from(&attach.bounds);
         self.set.attach(attach);
         self.members.attach(&attach.members, attach.now);
         self.time = Time { now: Some(attach.now), boot_ms: attach.boot_ms };
@@ -249,6 +251,17 @@ impl EngineCore {
         }
     }
 
+    /// Chooses the best log if the voters that the choice has waited for are lost or overdue.
+    #[cold]
+    fn choose_after_waiting(&mut self) -> Result<(), StopReason> {
+        let promised = self.recovery().choose_best_log()?;
+        if !promised.is_empty() {
+            self.reconcile_logs(promised)?;
+            self.send();
+        }
+        Ok(())
+    }
+
     /// Reconciles these members' logs with the engine's, and starts the epoch if they complete a
     /// quorum.
     fn reconcile_logs(&mut self, members: MemberSet) -> Result<(), StopReason> {
@@ -266,7 +279,10 @@ impl EngineCore {
         }
         match result {
             Ok(()) => self.join(id),
-            Err(refusal) => self.member_refused(id, refusal)?,
+            Err(refusal) => {
+                self.recovery().check_refused_truncation(id, refusal)?;
+                self.member_refused(id, refusal)?;
+            }
         }
         self.recovery().start_epoch();
         Ok(())

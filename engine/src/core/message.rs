@@ -6,7 +6,9 @@ use crate::cipher::{Encryption, Salt};
 use holdfast_block::{BlockError, Reply, Request, SessionId};
 use holdfast_io::BufPool;
 use holdfast_replica::{Extents, ReadError, ReadSegments, Tag};
-use holdfast_types::{BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, VolumeId};
+use holdfast_types::{
+    BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ProgressBounds, VolumeId,
+};
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession, Truncate};
 use std::time::Instant;
@@ -52,6 +54,8 @@ pub struct Attach {
     pub current: MemberSet,
     /// The next replica set, if a change is in progress.
     pub next: Option<MemberSet>,
+    /// What earlier engines have recorded about the logs.
+    pub bounds: ProgressBounds<MemberId>,
     /// The current monotonic time.
     pub now: Instant,
     /// The current boot clock time in milliseconds, used for leases.

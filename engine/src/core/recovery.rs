@@ -1,6 +1,7 @@
 //! Recovery: takes the engine from a newly granted epoch to serving the volume.
 //!
-//! 1. It collects promises until the fenced members intersect every commit quorum.
+//! 1. It collects promises until the fenced members intersect every commit quorum. Members that
+//!    were rolled back do not count for this (ADR 0102).
 //! 2. It adopts the best log among them, by last epoch and then last LSN. That log contains every
 //!    committed record.
 //! 3. It truncates each other log where it diverges from the best one. Members that lack records
@@ -90,19 +91,31 @@ impl LogRecovery<'_> {
         let logs = promised.and(self.set.quorums().voters()).without(self.members.suspects());
         let one = active(Mutant::RecoversFromOne) && !logs.is_empty();
         let meets = |have| one || self.set.quorums().intersects_every_quorum(have);
-        if !meets(promised) || !meets(logs) {
+        // Once every voter has answered, no better log can appear, and the recorded commit decides.
+        let has_all = self.set.quorums().voters().without(promised).is_empty();
+        let counted = if has_all { logs } else { logs.without(self.rolled_back()) };
+        if !meets(counted) || !one && self.awaits_commit_quorum(promised) {
             return Ok(MemberSet::EMPTY);
         }
+        let bounds = &self.volume.bounds;
         let best = self
             .members
             .iter()
             .filter(|member| logs.contains(member.id))
             .filter_map(|member| member.promise.as_ref().map(|promise| (member.id, promise)))
+            .filter(|(_, promise)| {
+                bounds.is_reached_by(promise.last_epoch, promise.last_lsn)
+                    || active(Mutant::RecordedCommitIgnored)
+            })
             .max_by_key(|(_, promise)| match active(Mutant::LongestLogChosen) {
                 true => (Epoch::ZERO, promise.last_lsn),
                 false => (promise.last_epoch, promise.last_lsn),
             });
-        let Some((id, best)) = best else { unreachable!("a quorum has a member") };
+        let (id, best) = match best {
+            Some(best) => best,
+            None if has_all => return Err(StopReason::RolledBack { commit: bounds.commit.1 }),
+            None => return Ok(MemberSet::EMPTY),
+        };
         // Every applied record is committed (invariant I7), so the commit LSN can start at the
         // highest LSN that a member or its catch-up source has applied. A member that is crossing a
         // revert relies on this, because it needs a source that applies the revert.
@@ -120,6 +133,47 @@ impl LogRecovery<'_> {
         self.log.inherit_commit(applied.min(best.last_lsn));
         self.state.step(StateName::Recovering);
         Ok(promised)
+    }
+
+    /// Returns the fenced members that have gone back in time. Each has a valid earlier log, and
+    /// catches up like any other, but cannot show that a record was never committed.
+    fn rolled_back(&self) -> MemberSet {
+        self.members.which(|member| {
+            let is_behind =
+                |it: &Promise| self.volume.bounds.is_rolled_back(member.id, it.last_lsn);
+            member.promise.as_ref().is_some_and(is_behind) && !active(Mutant::RolledBackLogCounted)
+        })
+    }
+
+    /// Returns whether the first choice should wait for more promises. Half of the voters suffice
+    /// unless one was rolled back unnoticed. Waiting for another costs nothing, because the epoch
+    /// cannot start without it until the set has shrunk.
+    fn awaits_commit_quorum(&self, promised: MemberSet) -> bool {
+        let expected = self.members.which(|member| {
+            let overdue_at = member.absent_since.map(|since| since + self.set.shrink_after());
+            !member.is(LinkState::Lost) && self.time.now < overdue_at
+        });
+        self.log.epoch_history().epoch_start() == Lsn::ZERO
+            && !self.set.quorums().commits(promised)
+            && self.set.quorums().commits(promised.union(expected))
+    }
+
+    /// Stops the engine if a member refuses to drop divergent records because they are committed.
+    pub(super) fn check_refused_truncation(
+        &self,
+        id: MemberId,
+        refusal: Refusal,
+    ) -> Result<(), StopReason> {
+        let Some(member) = self.members.get(id) else { return Ok(()) };
+        // A member that is far behind is asked to drop records that need not be divergent.
+        let known = self.log.epoch_history().known();
+        let was_compared = member.promise.as_ref().is_some_and(|it| !is_far_behind(known, it));
+        match (refusal, member.next.prev()) {
+            (Refusal::Mismatch { .. }, Some(common)) if was_compared => {
+                Err(StopReason::Diverged { member: id, common })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Restarts fencing if every holder of the best log is gone. This is safe only before the
@@ -159,11 +213,7 @@ impl LogRecovery<'_> {
             false => divergence(known, last, promise),
         };
         if common < promise.applied_lsn {
-            let detail = format!(
-                "it applied LSN {}, but the most up-to-date log diverges from it after {common}",
-                promise.applied_lsn
-            );
-            return Err(StopReason::Contradiction { member: id, detail });
+            return Err(StopReason::Diverged { member: id, common });
         }
         let sent = member.next == common.next() && active(Mutant::TruncationNotResent);
         let tail = promise.last_lsn > common && !sent;
@@ -261,7 +311,8 @@ fn divergence(spans: &[EpochSpan], last: Lsn, promise: &Promise) -> Lsn {
         spans.get(index + 1).and_then(|next| next.first.prev()).unwrap_or(last)
     };
     for (theirs, span) in promise.epochs.iter().enumerate().rev() {
-        if let Some(ours) = spans.iter().rposition(|our| our.epoch == span.epoch) {
+        // A metadata group that was rolled back can grant an epoch again, so the starts must agree.
+        if let Some(ours) = spans.iter().rposition(|our| our == span) {
             return end(spans, ours, last).min(end(&promise.epochs, theirs, promise.last_lsn));
         }
     }
@@ -315,6 +366,7 @@ mod tests {
             8,
             "their log continues in a later epoch"
         );
+        assert_eq!(common(&[(1, 1), (2, 4)], 9, &[(1, 1), (2, 7)], 9), 3, "an epoch was reused");
         assert_eq!(common(&[(3, 1)], 10, &[(2, 1)], 4), 0, "the logs share no epoch");
         assert_eq!(common(&[(3, 1)], 10, &[], 0), 0, "one log is empty");
     }

@@ -2,7 +2,7 @@
 
 use super::MemberId;
 use holdfast_block::BlockError;
-use holdfast_types::{Epoch, Generation};
+use holdfast_types::{Epoch, Generation, Lsn};
 use std::{fmt, time::Instant};
 
 /// The lifecycle state of an engine.
@@ -112,6 +112,8 @@ impl Lifecycle {
             | StopReason::Fenced { .. }
             | StopReason::SetChanged { .. } => BlockError::Stopped,
             StopReason::Suspect
+            | StopReason::RolledBack { .. }
+            | StopReason::Diverged { .. }
             | StopReason::NoQuorum { .. }
             | StopReason::Contradiction { .. } => BlockError::Io,
         };
@@ -177,6 +179,26 @@ pub enum StopReason {
         "too few replicas have space for its unacknowledged writes; the next engine drops them"
     )]
     NoSpace,
+    /// Every voter has answered, and none has a record that is known to be committed.
+    #[error(
+        "its replicas were rolled back, and none has the acknowledged writes up to LSN {commit}; \
+         bring back a disk with the newer state, or see `holdfast volume recover`"
+    )]
+    RolledBack {
+        /// The commit LSN in the catalogue.
+        commit: Lsn,
+    },
+    /// A member has committed records that the engine's log lacks.
+    #[error(
+        "member {member} contradicts the committed log: it has committed other records after LSN \
+         {common}; `holdfast volume recover` shows both histories"
+    )]
+    Diverged {
+        /// The member with the other history.
+        member: MemberId,
+        /// The last record that both logs share.
+        common: Lsn,
+    },
     /// A member's report violates an invariant.
     #[error(
         "member {member} contradicts the committed log: {detail}; do not write to this volume \

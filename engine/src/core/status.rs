@@ -4,7 +4,7 @@ use super::{
     EngineCore, Latencies, LinkState, MemberId, MemberSet, StateName, VolumeCounters,
     write::NextRecord,
 };
-use holdfast_types::{Epoch, Generation, Lsn, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, Generation, Lsn, ProgressReport, ReplicaId, VolumeId};
 use holdfast_wire::Refusal;
 
 /// The current status of one member.
@@ -49,6 +49,26 @@ impl EngineCore {
                 slow: member.is_slow(),
                 refused: member.lost.or(suspect).or(member.refused),
             }
+        })
+    }
+
+    /// Returns the report for the catalogue, once the epoch's first record is committed. An engine
+    /// that has stopped reports its last state.
+    pub fn progress(
+        &self,
+        replica: impl Fn(MemberId) -> Option<ReplicaId>,
+    ) -> Option<ProgressReport> {
+        let (first, commit) = (self.log.epoch_history().epoch_start(), self.log.commit());
+        let voters = self.set.quorums().current().and(self.members.streaming());
+        // A later engine may truncate uncommitted records, so they are no part of a bound.
+        let held = |id| Some((replica(id)?, self.members.get(id)?.matched.min(commit)));
+        (Lsn::ZERO < first && first <= commit).then(|| ProgressReport {
+            volume: self.volume.id,
+            history: self.volume.history,
+            generation: self.set.generation(),
+            span: EpochSpan { epoch: self.volume.epoch, first },
+            commit,
+            held: voters.iter().filter_map(held).collect(),
         })
     }
 

@@ -1,15 +1,16 @@
 //! The volume's identity and settings, and the engine's epoch. They are constant after the attach.
 
-use super::{EngineConfig, REQUEST_BYTES_MAX};
+use super::{EngineConfig, MemberId, REQUEST_BYTES_MAX};
 use holdfast_block::{BlockError, Op as BlockOp};
 use holdfast_io::BufPool;
-use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, VolumeId, block_crc};
+use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, ProgressBounds, VolumeId, block_crc};
 
 pub(super) struct VolumeSettings {
     pub(super) id: VolumeId,
     pub(super) history: HistoryId,
     pub(super) node: NodeId,
     pub(super) epoch: Epoch,
+    pub(super) bounds: ProgressBounds<MemberId>,
     pub(super) pool: BufPool,
     pub(super) zero_crc: u32,
     logical_block_bytes: u64,
@@ -23,6 +24,7 @@ impl VolumeSettings {
             history: config.history,
             node: config.node,
             epoch: Epoch::ZERO,
+            bounds: ProgressBounds::NONE,
             pool: config.pool.clone(),
             zero_crc: block_crc(&[0; BLOCK_BYTES]),
             logical_block_bytes: u64::from(config.logical_block_bytes),

@@ -58,6 +58,8 @@ pub(super) struct ShardState {
     pub(super) attached: RefCell<IdMap<AttachedVolumeNo, Rc<VolumeRuntime>>>,
     /// The striped volumes whose engines serve on this node.
     pub(super) striped: RefCell<IdMap<VolumeId, Rc<StripedVolume>>>,
+    /// See [`super::Shard::take_findings`].
+    pub(super) findings: RefCell<super::EngineFindings>,
     pub(super) peers: Peers,
     pub(super) inbound: ServerSockets,
     pub(super) outgoing: Rc<PendingLinks>,
@@ -109,6 +111,7 @@ impl ShardState {
             devices: RefCell::new(devices),
             attached: RefCell::default(),
             striped: RefCell::default(),
+            findings: RefCell::default(),
             peers: Peers::default(),
             inbound: ServerSockets::default(),
             outgoing: PendingLinks::new(SEND_QUEUE_BYTES_MAX),

@@ -18,6 +18,7 @@ mod inspect;
 mod load;
 mod local;
 mod peers;
+mod progress;
 mod proposal;
 mod qos;
 mod remote;
@@ -47,6 +48,7 @@ pub use commit_feed::{CommitBatch, CommitFeed};
 pub use handle::ShardHandle;
 pub use inbound::INBOUND_MAX;
 pub use load::{Census, CpuTimes, IoTotals, ShardUsage, VolumeLoad};
+pub use progress::EngineFindings;
 pub use proposal::SetProposal;
 pub use shard::Shard;
 pub use status::{

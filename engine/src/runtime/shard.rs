@@ -245,6 +245,7 @@ impl Shard {
         if !attached.is_stopped() {
             attached.stop(StopReason::Detached);
         }
+        self.keep_findings(attached);
         self.inner.core.borrow_mut().retire(attached.attached_volume());
         self.inner.attached.borrow_mut().remove(&attached.attached_volume());
     }

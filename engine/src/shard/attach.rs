@@ -9,7 +9,10 @@ use crate::{
     core::{CommitTap, EngineCore, EngineEvent, MemberId, QosConfig, SharedLimits},
     error::AttachError,
 };
-use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{
+    BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ProgressBounds, ProgressReport,
+    ReplicaId, VolumeId,
+};
 use holdfast_wire::FromReplica;
 use std::{rc::Rc, time::Instant};
 
@@ -61,6 +64,8 @@ pub struct AttachVolume {
     pub encryption: Encryption,
     /// The volume's replicas and the target for its replica set.
     pub replicas: ReplicaList,
+    /// What earlier engines have recorded about the logs.
+    pub bounds: ProgressBounds<ReplicaId>,
 }
 
 impl ShardCore {
@@ -205,6 +210,13 @@ impl ShardCore {
     #[must_use]
     pub fn engine(&self, attached_volume: AttachedVolumeNo) -> Option<&EngineCore> {
         self.attached_volumes.get(attached_volume).map(|attached_volume| &attached_volume.engine)
+    }
+
+    /// See [`EngineCore::progress`].
+    #[must_use]
+    pub fn progress(&self, attached_volume: AttachedVolumeNo) -> Option<ProgressReport> {
+        let attached = self.attached_volumes.get(attached_volume)?;
+        attached.engine.progress(|member| Some(attached.spec(member)?.replica))
     }
 
     /// See [`EngineCore::start_tap`].

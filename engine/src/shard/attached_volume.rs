@@ -131,6 +131,9 @@ impl AttachedVolume {
             members: ids().map(|(id, _)| id).collect(),
             current: ids().filter(|(_, spec)| spec.voter).map(|(id, _)| id).collect(),
             next: None,
+            bounds: attach
+                .bounds
+                .with_ids(|replica| Some(ids().find(|(_, it)| it.replica == replica)?.0)),
             now: now.instant,
             boot_ms: now.boot_ms,
         });

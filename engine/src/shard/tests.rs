@@ -128,6 +128,7 @@ impl TestShard {
             logical_block_bytes: 4096,
             encryption: crate::Encryption::Plain,
             read_only: false,
+            bounds: holdfast_types::ProgressBounds::NONE,
             replicas: ReplicaList {
                 generation: Generation::new(1),
                 members: (1..4).map(member).collect(),

@@ -242,6 +242,7 @@ impl Cluster {
             logical_block_bytes: 512,
             encryption: self.encryption.clone(),
             read_only: false,
+            bounds: holdfast_types::ProgressBounds::NONE,
             replicas: ReplicaList {
                 generation: volume.set.generation,
                 members: voters.chain(learners).collect(),

@@ -56,6 +56,7 @@ fn attach(disk: DiskId, n: u128, epoch: u64) -> AttachVolume {
         logical_block_bytes: 512,
         encryption: holdfast_engine::Encryption::Plain,
         read_only: false,
+        bounds: holdfast_types::ProgressBounds::NONE,
         replicas: ReplicaList { generation: Generation::new(1), members, wanted: 7, least: 1 },
     }
 }

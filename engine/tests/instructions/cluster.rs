@@ -102,6 +102,7 @@ impl Cluster {
             logical_block_bytes: BLOCK_BYTES as u32,
             encryption: Encryption::Plain,
             read_only: false,
+            bounds: holdfast_types::ProgressBounds::NONE,
             replicas: ReplicaList { generation: Generation::new(1), members, wanted: 3, least: 1 },
         };
         let volume =

@@ -19,6 +19,8 @@ pub struct Bounds {
     pub changes: u8,
     /// The maximum number of restarts that find a damaged log.
     pub damages: u8,
+    /// Whether one replica may be restored from an image, and engines record their progress.
+    pub rolls_back: bool,
     /// The duration of a lease. Zero leaves leases and reads out of the model.
     pub lease_ticks: u8,
     /// Whether lease grants can be delayed in the network, instead of arriving immediately.

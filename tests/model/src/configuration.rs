@@ -24,6 +24,7 @@ pub const BASE: Bounds = Bounds {
     crashes: 0,
     changes: 0,
     damages: 0,
+    rolls_back: false,
     lease_ticks: 0,
     grants_travel: false,
     flushes: false,
@@ -87,5 +88,7 @@ pub const CONFIGURATIONS: &[Configuration] = &[
     small("collapse", 403_857, Bounds { changes: 1, lease_ticks: 1, collapses: true, ..BASE }),
     // A set shrinks below the minimum while a write is in flight, and grows again.
     small("minimum", 162_668, Bounds { minimum: 2, changes: 2, collapses: true, ..BASE }),
+    // A replica is restored from an image, also after the set has shrunk to two.
+    small("rollback", 1, Bounds { changes: 1, rolls_back: true, ..BASE }),
     large("full", 54_197_364, Bounds { writes: 3, crashes: 2, changes: 1, lease_ticks: 1, ..BASE }),
 ];

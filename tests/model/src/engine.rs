@@ -79,9 +79,12 @@ impl Protocol {
             return;
         }
         let promised = |replica: &Replica| replica.views[at].link >= Link::Suspect;
-        let logs = |replica: &Replica| replica.views[at].link >= Link::Promised;
+        let logs = |replica: &Replica| {
+            replica.views[at].link >= Link::Promised && self.counts_log(state, at, replica)
+        };
         if self.intersects_every_quorum(state, at, promised)
             && self.intersects_every_quorum(state, at, logs)
+            && self.reaches_record(state, &state.engines[at].log)
         {
             let engine = &mut state.engines[at];
             engine.phase = Phase::Recovering;

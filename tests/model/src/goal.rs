@@ -20,7 +20,7 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
     let damages = bounds.damages > 0;
     // The goals about divergent logs apply only to a set of three members.
     let can_diverge = hands_over && bounds.members > 2;
-    let all: [(bool, &'static str, Goal); 19] = [
+    let all: [(bool, &'static str, Goal); 20] = [
         (can_diverge, "logs part", |m, s| m.first(0, s, logs_diverge)),
         (can_diverge, "logs diverge in a started epoch", |m, s| {
             m.first(1, s, logs_diverge_in_epoch)
@@ -62,6 +62,11 @@ pub(crate) fn properties(bounds: &Bounds) -> Vec<Property<Protocol>> {
         (bounds.minimum > 1 && bounds.changes > 1, "a regrown set acknowledges", |m, s| {
             m.first(18, s, |s| {
                 s.generation > 1 && has_committed_write(s, |at, lsn| can_reply(m, s, at, lsn))
+            })
+        }),
+        (bounds.rolls_back, "a later engine commits after a rollback", |m, s| {
+            m.first(19, s, |s| {
+                takes_over(s) && s.replicas.iter().any(|r| r.doubted && r.log == s.committed)
             })
         }),
     ];

@@ -17,6 +17,7 @@ mod mutant;
 mod packed;
 mod property;
 mod replica;
+mod rollback;
 mod sets;
 mod state;
 

@@ -60,6 +60,11 @@ pub enum Action {
     Floor { replica: usize },
     /// A damaged learner becomes usable again. With `drops`, it discards its unapplied records.
     Reset { replica: usize, drops: bool },
+    /// The catalogue records the engine's commit LSN.
+    Record { engine: usize },
+    /// A replica is restored from an image that ends at `last`. If that `is_noticed`, as when its whole
+    /// node goes back, the catalogue marks it.
+    RollBack { replica: usize, last: u8, is_noticed: bool },
     /// A replica grants a node's lease renewal. The grant may be delayed.
     Renew { node: u8, replica: usize },
     /// A delayed lease grant reaches the node.
@@ -122,6 +127,10 @@ impl Protocol {
             A::Damage { replica, last, forgets } => self.damage(state, replica, last, forgets),
             A::Floor { replica } => self.floor(state, replica),
             A::Reset { replica, drops } => self.reset(state, replica, drops),
+            A::Record { engine } => self.record(state, engine),
+            A::RollBack { replica, last, is_noticed } => {
+                self.roll_back(state, replica, last, is_noticed)
+            }
             A::Renew { node, replica } => self.renew(state, node, replica),
             A::Granted { node, replica } => self.granted(state, node, replica),
             A::Tick => self.tick(state),
@@ -180,6 +189,9 @@ impl Model for Protocol {
                 Action::Learn { engine },
                 Action::ChooseAgain { engine },
             ]);
+            if bounds.rolls_back {
+                actions.push(Action::Record { engine });
+            }
             if bounds.minimum > 1 {
                 let Engine { base, commit, .. } = state.engines[engine];
                 // The epoch's first record follows `base`, and all later ones are writes.
@@ -198,6 +210,15 @@ impl Model for Protocol {
                     for forgets in [false, true] {
                         actions.push(Action::Damage { replica, last, forgets });
                     }
+                }
+            }
+            if bounds.rolls_back {
+                for last in 0..state.replicas[replica].log.len() {
+                    actions.extend([false, true].map(|is_noticed| Action::RollBack {
+                        replica,
+                        last,
+                        is_noticed,
+                    }));
                 }
             }
             if bounds.damages > 0 {

@@ -61,4 +61,8 @@ pub enum Mutant {
     SuspectNotFloored,
     /// The minimum number of copies is checked when a write gets its LSN, but not at its reply.
     AckBelowMinimum,
+    /// Recovery counts the log of a replica that is known to be rolled back.
+    RolledBackLogCounted,
+    /// Recovery adopts a log that lacks the commit which the catalogue has recorded.
+    RecordedCommitIgnored,
 }

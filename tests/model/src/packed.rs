@@ -82,6 +82,7 @@ impl Hash for Replica {
         own.put(*owes_all, TICKS);
         own.put(*health as u8, 2);
         own.put(*refenced_epoch, EPOCH);
+        own.put(u8::from(self.doubted), 1);
         leases.iter().for_each(|lease| lease.pack(&mut own));
         let mut known = Packer::default();
         views.iter().for_each(|view| view.pack(&mut known));
@@ -122,6 +123,7 @@ impl Hash for State {
         }
         own.put(*writes, LSN);
         own.put(*seen, LSN);
+        own.put(self.recorded, LSN);
         own.put_option(broken.map(|invariant| invariant as u8), 4);
         for number in [committed.bits(), u64::from_le_bytes(*committed_by), own.bits] {
             to.write_u64(number);

@@ -174,7 +174,7 @@ impl Protocol {
     }
 
     /// Restarts the replica's process, which ends a colocated engine and loses all lease state.
-    fn restart(&self, state: &mut State, r: usize) {
+    pub(crate) fn restart(&self, state: &mut State, r: usize) {
         let home = state.replicas[r].home;
         if let Some(engine) = home.and_then(|node| state.engine_of(node)) {
             state.end(engine);

@@ -79,8 +79,8 @@ pub enum Health {
     Suspect,
     /// The log is still suspect, but the promise is again at least as high as any earlier one.
     Floored,
-    /// The replica was reset as a learner and is trusted again. It need not hold the records that
-    /// it acknowledged before the damage.
+    /// The replica was reset as a learner, or restored from an image. It need not hold the records
+    /// that it acknowledged before.
     Reset,
 }
 
@@ -109,6 +109,8 @@ pub struct Replica {
     pub health: Health,
     /// The highest epoch whose engine has fenced the replica since the log was damaged.
     pub refenced_epoch: u8,
+    /// Whether the catalogue marks the replica as rolled back.
+    pub doubted: bool,
     /// Leases, by node.
     pub leases: [Lease; NODES],
     /// Each engine's view of this replica.
@@ -187,6 +189,8 @@ pub struct State {
     pub epoch: u8,
     /// The catalogue: the generation of the current set.
     pub generation: u8,
+    /// The catalogue: the highest commit LSN that an engine has recorded.
+    pub recorded: u8,
     /// Engines so far.
     pub granted: u8,
     /// Writes so far.
@@ -216,6 +220,7 @@ impl State {
             engines: [Engine::default(); ENGINES_MAX],
             epoch: 0,
             generation: 0,
+            recorded: 0,
             granted: 0,
             writes: 0,
             crashes: 0,

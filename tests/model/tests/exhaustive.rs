@@ -44,7 +44,7 @@ macro_rules! explorations {
 
 explorations!(
     disks, engines, again, grow, leases, grants, ages, takeovers, local, applies, rejoin, outcast,
-    suspect, collapse, minimum,
+    suspect, collapse, minimum, rollback,
 );
 
 #[test]

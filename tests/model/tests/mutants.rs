@@ -17,9 +17,10 @@ const LEASES: Bounds = Bounds { lease_ticks: 1, ..BASE };
 const TRAVELS: Bounds = Bounds { grants_travel: true, ..LEASES };
 const APPLIES: Bounds = Bounds { applies: true, ..BASE };
 const DAMAGES: Bounds = Bounds { damages: 1, ..BASE };
+const ROLLBACKS: Bounds = Bounds { rolls_back: true, ..BASE };
 const REJOINS: Bounds = Bounds { members: 1, changes: 2, writes: 0, ..DAMAGES };
 
-const CASES: [Case; 28] = [
+const CASES: [Case; 30] = [
     Case(Mutant::EpochGrantedTwice, Invariant::I1, BASE),
     Case(Mutant::PromiseNotPersisted, Invariant::I8, FLUSHES),
     Case(Mutant::OldEpochAccepted, Invariant::I1, BASE),
@@ -47,6 +48,8 @@ const CASES: [Case; 28] = [
     Case(Mutant::ResetUnheard, Invariant::I3, REJOINS),
     Case(Mutant::ResetUnsealed, Invariant::I3, REJOINS),
     Case(Mutant::SuspectNotFloored, Invariant::I6, Bounds { damages: 1, ..LEASES }),
+    Case(Mutant::RolledBackLogCounted, Invariant::I3, ROLLBACKS),
+    Case(Mutant::RecordedCommitIgnored, Invariant::I3, ROLLBACKS),
     Case(Mutant::AckBelowMinimum, Invariant::I4, Bounds { minimum: 2, collapses: true, ..CHANGES }),
 ];
 

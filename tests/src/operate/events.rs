@@ -23,6 +23,8 @@ impl World<'_> {
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
             Event::BorrowDisk => self.operate_during(tenants, 0, self.borrow_disk()).await,
             Event::LoseQuorum => self.lose_quorum().await,
+            Event::RollBackDisk => self.roll_back(tenants, false).await,
+            Event::RollBackNode => self.roll_back(tenants, true).await,
             Event::FullDisks => self.fill_disks(tenants).await,
             Event::SlowReplica => self.operate_during(tenants, 0, self.slow_replica()).await,
             Event::StuckDrain => self.stuck_drain().await,

@@ -23,6 +23,7 @@ mod model;
 mod multipath;
 mod recovery;
 mod reports;
+mod rollback;
 mod scenario;
 mod site;
 mod snapshots;

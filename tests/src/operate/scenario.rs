@@ -29,6 +29,10 @@ pub enum Event {
     BorrowDisk,
     /// Two disks are lost at once, and volumes are recovered from their last replica.
     LoseQuorum,
+    /// A disk is restored from an image, and returns while the other node with its writes is down.
+    RollBackDisk,
+    /// The same happens to a whole node.
+    RollBackNode,
     /// All nodes lose power during a write, and another volume fills the disks before it is recovered.
     FullDisks,
     /// A node leaves a busy volume's replica set, and returns with a slow disk.
@@ -97,6 +101,8 @@ impl Scenario {
             (2, Event::Upkeep),
             (1, Event::BorrowDisk),
             (1, Event::LoseQuorum),
+            (1, Event::RollBackDisk),
+            (1, Event::RollBackNode),
             (2, Event::FullDisks),
             (1, Event::SlowReplica),
             (1, Event::StuckDrain),

@@ -23,6 +23,7 @@ mod qos;
 mod recover;
 mod relays;
 mod returned_replica;
+mod rollback;
 mod scrub;
 mod shards;
 mod stale;

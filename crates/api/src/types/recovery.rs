@@ -14,7 +14,8 @@ pub struct Recovery {
     pub needed: bool,
     /// A one-sentence explanation of `needed`.
     pub reason: String,
-    /// The id of the most up-to-date replica that the volume can be recovered from.
+    /// The id of the most up-to-date replica that the volume can be recovered from; absent if the
+    /// histories have diverged.
     pub best: Option<String>,
     /// Its replicas: members first, then learners, then unlisted ones.
     pub replicas: Vec<RemainingReplica>,
@@ -49,6 +50,12 @@ pub struct RemainingReplica {
     pub log_whole: Option<bool>,
     /// What recovering from this replica would lose, in one sentence; absent if it cannot be used.
     pub loss: Option<String>,
+    /// The replica or its node was restored to an earlier state.
+    #[serde(default)]
+    pub rolled_back: bool,
+    /// The replica has acknowledged writes without which the volume has continued.
+    #[serde(default)]
+    pub diverged: bool,
 }
 
 /// The replica that a volume is recovered from.

@@ -26,7 +26,12 @@ fn table(recovery: &Recovery) -> String {
     let mut table = Table::new(&headings, &[3, 4, 5]);
     let number = |value: Option<u64>| value.map(|value| value.to_string()).unwrap_or_default();
     for replica in &recovery.replicas {
-        let log = replica.log_whole.map(|whole| if whole { "intact" } else { "damaged" });
+        let log = replica.log_whole.map(|whole| match whole {
+            _ if replica.diverged => "diverged",
+            _ if replica.rolled_back => "rolled-back",
+            true => "intact",
+            false => "damaged",
+        });
         let role = match (replica.voter, replica.unlisted) {
             (true, _) => "voter",
             (false, false) => "learner",
@@ -52,17 +57,34 @@ fn table(recovery: &Recovery) -> String {
     }
     let best = recovery.best.as_ref().filter(|_| recovery.needed);
     if let Some(best) = recovery.replicas.iter().find(|replica| Some(&replica.id) == best) {
-        let on_node = recovery.replicas.iter().filter(|replica| replica.node == best.node);
-        let from = if on_node.count() == 1 { &best.node } else { &best.id };
         let _ = writeln!(
             out,
             "\nNothing was changed. If the missing replicas return, no data is lost.\nIf they are permanently lost, recover from the \
              most up-to-date replica.\nAll other replicas are then discarded, even if they return:\n\n  \
-             holdfast volume recover {} --accept-data-loss --from {}",
-            recovery.volume, from
+             {}",
+            command(recovery, best)
         );
     }
+    if recovery.replicas.iter().any(|replica| replica.diverged) {
+        out +=
+            "\nNothing was changed. Choose the history to keep; the other one is then discarded.\n";
+        for (diverged, history) in [(true, "before"), (false, "since")] {
+            let usable = recovery.replicas.iter().filter(|it| it.loss.is_some());
+            let side = usable.filter(|it| it.diverged == diverged);
+            if let Some(best) = side.max_by_key(|it| (it.last_epoch, it.last_lsn)) {
+                let command = command(recovery, best);
+                let _ = writeln!(out, "\nTo keep the writes {history} the rollback:\n  {command}");
+            }
+        }
+    }
     out
+}
+
+/// The command that recovers the volume from `replica`.
+fn command(recovery: &Recovery, replica: &RemainingReplica) -> String {
+    let on_node = recovery.replicas.iter().filter(|other| other.node == replica.node);
+    let from = if on_node.count() == 1 { &replica.node } else { &replica.id };
+    format!("holdfast volume recover {} --accept-data-loss --from {from}", recovery.volume)
 }
 
 /// Describes the outcome of recovering from this replica.
@@ -96,6 +118,8 @@ mod tests {
             commit_lsn: known,
             log_whole: known.map(|_| true),
             loss: loss.map(str::to_owned),
+            rolled_back: false,
+            diverged: false,
         }
     }
 

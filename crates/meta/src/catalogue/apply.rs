@@ -55,6 +55,7 @@ impl Catalogue {
             Command::ChangeSet { volume, epoch, generation, members } => {
                 self.change_set(*volume, *epoch, *generation, members)
             }
+            Command::Progress(change) => self.change_progress(change),
             Command::Resize { volume, size_bytes } => self.resize(*volume, *size_bytes),
             Command::AddReplica { volume, generation, member } => {
                 self.add_replica(*volume, *generation, *member, None)

@@ -19,6 +19,7 @@ mod model;
 mod nodes;
 mod placement_state;
 mod preconditions;
+mod progress;
 mod range;
 mod recover;
 mod repair_state;
@@ -60,6 +61,8 @@ pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };
 pub use preconditions::Precondition;
+pub use progress::{Doubt, ProgressChange};
+pub(crate) use progress::{NodeProgress, VolumeProgress};
 pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};
@@ -97,6 +100,8 @@ pub struct Catalogue {
     /// Dropped replicas have a table of their own, because they can outlive their volumes.
     pub(crate) dropped: Table<ReplicaId, DroppedReplica>,
     pub(crate) snapshots: SnapshotTable,
+    pub(crate) volume_progress: Table<VolumeId, VolumeProgress>,
+    pub(crate) node_progress: Table<NodeId, NodeProgress>,
 }
 
 impl Catalogue {

@@ -87,6 +87,7 @@ impl Catalogue {
             self.disks().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
         disks.into_iter().for_each(|disk| self.forget_disk(disk));
         self.nodes.remove(node);
+        self.node_progress.remove(node);
         for mut volume in self.volumes_on(node).cloned().collect::<Vec<_>>() {
             volume.maintenance_node.take_if(|at| *at == node);
             volume.engine_move.take_if(|to| *to == node);

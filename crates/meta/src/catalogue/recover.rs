@@ -124,6 +124,7 @@ impl Catalogue {
         }
         // The operator has decided which replica is current.
         held.unconfirmed = None;
+        held.doubts.clear();
         held.replica_moves.clear();
         self.mark_dropped(volume, lost);
         let outcome = self.store(held);

@@ -41,6 +41,7 @@ impl Catalogue {
         }
         held.set = changed(&held.set, volume, &wanted, &present, self.feature_level())?;
         held.follow_default_minimum();
+        self.release_bounds(&held);
         Ok(self.store(held))
     }
 }

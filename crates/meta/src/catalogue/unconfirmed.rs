@@ -44,6 +44,8 @@ impl Catalogue {
     pub fn restored(&self, before: Incarnation, incarnation: Incarnation) -> Self {
         let mut catalogue = self.clone();
         catalogue.recover_schedules(incarnation);
+        // Every node joins the new group with an empty log.
+        catalogue.node_progress = super::Table::default();
         // This records the known epochs, so it must precede raising them.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));

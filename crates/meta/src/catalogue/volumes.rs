@@ -170,7 +170,10 @@ impl Catalogue {
     /// Stores a volume that has lost replicas. A deleted volume disappears with its last replica.
     pub(super) fn store_or_remove(&mut self, volume: Volume) {
         match volume.phase == LifecyclePhase::Deleting && volume.set.all().next().is_none() {
-            true => self.volumes.remove(volume.id),
+            true => {
+                self.volumes.remove(volume.id);
+                self.volume_progress.remove(volume.id);
+            }
             false => self.volumes.put(volume),
         }
     }

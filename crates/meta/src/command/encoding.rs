@@ -96,6 +96,7 @@ tags! {
     56 => SetDefaults { two_copies },
     57 => ForgetNode { node },
     58 => CreateStriped(new),
+    59 => Progress(change),
 }
 
 tags! {

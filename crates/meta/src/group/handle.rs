@@ -7,7 +7,7 @@ use super::level::Trigger;
 use super::message::{
     self, AppendResultRepr, Envelope, GroupRequest, GroupResponse, RefusalReason,
 };
-use super::peer_history;
+use super::peer_history::{self, ReportedRaftState};
 use super::receive::ChunkOutcome;
 use crate::FeatureLevel;
 use crate::raft::repr::{EntryRepr, LogIdRepr};
@@ -126,6 +126,13 @@ impl GroupInner {
                     },
                     Err(refused) => return GroupResponse::Refused(refused),
                 };
+                // A leader stores an entry before it sends it.
+                let stored = ReportedRaftState { last: rpc.leader_commit, vote: None };
+                self.shared.peer_history.note(from, stored);
+                if self.contradicts_applied(&rpc).await {
+                    self.leave_fork().await;
+                    return stopped("it has applied entries that the leader lacks");
+                }
                 match self.raft.append_entries(rpc).await {
                     Ok(response) => {
                         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -199,6 +206,10 @@ impl GroupInner {
                 self.raise_level_here(Trigger::Operator { without }).await
             }
             GroupRequest::Fetch { index, id, offset } => self.part(index, &id, offset).await,
+            // A second process with this node's id learns whether this one is an outdated copy.
+            GroupRequest::Recall if from == self.me() => {
+                peer_history::answer(ReportedRaftState { last: self.lost_log_id, vote: None })
+            }
             GroupRequest::Recall => peer_history::answer(self.shared.peer_history.of(from)),
             GroupRequest::Process => GroupResponse::Process {
                 process: self.shared.process,

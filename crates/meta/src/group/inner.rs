@@ -39,6 +39,10 @@ pub(crate) struct GroupInner {
     pub(crate) contacts: Mutex<BTreeSet<String>>,
     /// The last entry that peers remember this node acknowledging, if its log has lost it.
     pub(crate) lost_log_id: Option<LogId>,
+    /// The last entry in the log when this process started.
+    pub(crate) opened_at: Option<LogId>,
+    /// See `MetaGroup::has_left_fork`.
+    pub(crate) has_left_fork: bool,
     pub(crate) levels: LevelState,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
@@ -81,21 +85,31 @@ impl GroupInner {
             cluster,
             incarnation.unwrap_or_default(),
         ));
-        if let Some(later) = store.get(key::LATER)? {
+        let stored_later = store.get(key::LATER)?;
+        let has_left_fork = stored_later == Some(*shared.incarnation.borrow());
+        if let Some(later) = stored_later {
             shared.observe_group(later);
         }
-        let found = shared.ensure_single_instance(&stored.members, &stored.contacts).await?;
-        let later = *shared.later.borrow();
+        let found = match shared.ensure_single_instance(&stored.members, &stored.contacts).await {
+            Err(MetaError::RunsTwice { address, .. }) => {
+                return Err(shared.refuse_second(address, stored.last_log_id().await?).await);
+            }
+            found => found?,
+        };
+        let later = shared.later.borrow().or(stored_later.filter(|_| has_left_fork));
         if let Some(later) = later {
             stored = stored.reset_for_new_group(later, found).await?;
             shared.switch_group(later);
         }
+        let opened_at = stored.last_log_id().await?;
         stored.heal(&shared).await?;
         level::check_supported(&stored.machine.catalogue().borrow())?;
         // Skip the rollback check on an observer, which neither votes nor acknowledges entries.
         let witnesses = if shared.config.is_compute { &BTreeMap::new() } else { &stored.members };
         let said = shared.fetch_own_history(witnesses).await;
         let lost = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
+        shared.check_copy(lost.is_some())?;
+        stored.step_down(node).await?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));
         let (catalogue, applied) = (machine.catalogue(), machine.applied());
@@ -115,6 +129,8 @@ impl GroupInner {
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
             lost_log_id: lost,
+            opened_at,
+            has_left_fork,
             levels: LevelState::default(),
             stop: watch::Sender::new(false),
         };

@@ -4,6 +4,7 @@ mod address_overrides;
 mod bootstrap;
 mod discovery;
 mod erase;
+mod fork;
 mod formation;
 mod handle;
 mod incarnation;
@@ -196,6 +197,21 @@ impl MetaGroup {
     /// No leader confirmed it `within` the time.
     pub async fn read_barrier(&self, within: Duration) -> Result<(), ProposeError> {
         self.inner.read_barrier(within).await
+    }
+
+    /// Whether this node started with less of the log than it once had. Running peers may say so at
+    /// once, and the catalogue does after a [read barrier](Self::read_barrier).
+    #[must_use]
+    pub fn was_rolled_back(&self) -> bool {
+        let bound = self.inner.catalogue.borrow().log_bound(self.inner.me());
+        self.inner.opened_at.is_some_and(|at| at.index < bound || self.inner.lost_log_id.is_some())
+    }
+
+    /// Whether this node has discarded its log at this start, because the group had continued
+    /// without some of its committed entries.
+    #[must_use]
+    pub fn has_left_fork(&self) -> bool {
+        self.inner.has_left_fork
     }
 
     /// Whether this node is a compute node.

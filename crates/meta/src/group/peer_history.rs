@@ -2,8 +2,8 @@
 //!
 //! Raft assumes that a member never loses either. A member whose disk was restored from a machine
 //! snapshot or a backup could help elect a leader that lacks committed entries. Each node therefore
-//! queries its peers at startup. A leader remembers acknowledgements only as long as its process
-//! runs, so a rollback goes undetected once no process remembers them.
+//! queries its peers at startup. A leader remembers its followers' acknowledgements, and they
+//! remember its commits, but only as long as their processes run.
 
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};

@@ -5,6 +5,8 @@ use super::MetaError;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use super::network::NetworkContext;
+use crate::raft::LogId;
+use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +18,8 @@ pub(super) const STARTUP_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of known addresses that are probed at startup, meant to include all voters.
 const ASKED_MAX: usize = 64;
+/// The file beside the store that marks a directory whose node was found running elsewhere.
+const COPY_FILE: &str = "copy";
 
 impl NetworkContext {
     /// Checks that no other process runs as this node, before this one participates or answers
@@ -61,6 +65,38 @@ impl NetworkContext {
             }
         }
         Ok(later)
+    }
+
+    /// Explains why this process, whose log ends at `last`, cannot run beside the one at `address`.
+    /// Unless that one is the outdated copy, this directory is marked for [`Self::check_copy`].
+    pub(crate) async fn refuse_second(
+        self: &Arc<Self>,
+        address: String,
+        last: Option<LogId>,
+    ) -> MetaError {
+        let node = self.config.node;
+        let answer = self.ask(Some(node), &address, GroupRequest::Recall, PROBE_TIMEOUT).await;
+        if let Ok(GroupResponse::Recalled { last: Some(lost), .. }) = answer
+            && last >= Some(lost.into())
+        {
+            return MetaError::OlderCopyRuns { node, address };
+        }
+        let marker = self.config.dir.join(COPY_FILE);
+        if let Err(error) = crashsafe::atomic_write(&marker, address.as_bytes()) {
+            tracing::warn!(%error, "cannot mark this data directory as a copy");
+        }
+        self.duplicate_instance_error(address)
+    }
+
+    /// Keeps a marked copy that `is_outdated` from taking over while the original restarts.
+    pub(crate) fn check_copy(&self, is_outdated: bool) -> Result<(), MetaError> {
+        let marker = self.config.dir.join(COPY_FILE);
+        let Ok(address) = std::fs::read_to_string(&marker) else { return Ok(()) };
+        if is_outdated {
+            return Err(MetaError::OutdatedCopy { node: self.config.node, address, marker });
+        }
+        crashsafe::remove(&marker)
+            .map_err(|error| MetaError::Store { path: marker, cause: error.to_string() })
     }
 
     pub(crate) fn duplicate_instance_error(&self, address: String) -> MetaError {

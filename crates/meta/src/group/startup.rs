@@ -3,11 +3,11 @@
 use super::inner::Bootstrap;
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, snapshot_fetch};
-use crate::raft::StorageError;
+use crate::raft::{LogId, RaftId, StorageError, Vote};
 use crate::store::{LogStore, MetaStore, StateMachine, key};
 use holdfast_types::NodeId;
 use openraft::StorageHelper;
-use openraft::storage::RaftStateMachine as _;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The Raft log and state machine as loaded at startup, made consistent before Raft runs on them.
@@ -53,6 +53,25 @@ impl StartupState {
         let new = Self::read(self.store).await?;
         new.machine.show(known);
         Ok(new)
+    }
+
+    /// The last entry in the log or the snapshot.
+    pub(super) async fn last_log_id(&mut self) -> Result<Option<LogId>, MetaError> {
+        let logged = self.log.get_log_state().await.map_err(stopped)?.last_log_id;
+        Ok(logged.max(self.machine.applied_state().await.map_err(stopped)?.0))
+    }
+
+    /// Makes a former leader stand for election again. Raft would let it resume its term, in which a
+    /// machine that was restored from an image would reuse the ids of entries that it has lost.
+    pub(super) async fn step_down(&mut self, node: NodeId) -> Result<(), MetaError> {
+        let vote = self.log.read_vote().await.map_err(stopped)?;
+        let own = vote.filter(|it| it.committed && it.leader_id.node_id == RaftId(node));
+        match own.filter(|_| self.members.len() > 1) {
+            Some(vote) => {
+                self.log.save_vote(&Vote { committed: false, ..vote }).await.map_err(stopped)
+            }
+            None => Ok(()),
+        }
     }
 
     /// Fills a gap between the snapshot and the log with another member's snapshot.

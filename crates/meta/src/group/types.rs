@@ -144,9 +144,10 @@ pub enum MetaError {
     Forgotten,
     /// Another process runs with this node's id.
     #[error(
-        "node {node} is already running at {address}: {dir} is a copy of its data directory, and \
-         a node must not run twice; to make this machine another node, start it with an empty \
-         data directory and empty disks, or stop the other process if this one is to replace it", dir = dir.display()
+        "node {node} is already running at {address}, and a node must not run twice: {dir} is a \
+         copy of its data directory, or the reverse; stop the process on the copy, and keep the disks of \
+         both machines until `holdfast status` is healthy; the copy can then join as another node \
+         with a new data directory", dir = dir.display()
     )]
     RunsTwice {
         /// This node.
@@ -155,6 +156,32 @@ pub enum MetaError {
         address: String,
         /// This process's data directory.
         dir: PathBuf,
+    },
+    /// A process with this node's id has started from an older copy of its data.
+    #[error(
+        "node {node} is already running at {address}, where it was started from an older copy of \
+         its data; if this machine is the original, keep its disks as they are, stop the process \
+         at {address}, and start this one again"
+    )]
+    OlderCopyRuns {
+        /// This node.
+        node: NodeId,
+        /// The address of the other process.
+        address: String,
+    },
+    /// This data directory was refused as a copy before, and lacks what the node has stored since.
+    #[error(
+        "this data directory is an outdated copy of node {node}, which was running at {address} and \
+         may only be restarting; if this machine is to replace that one, delete {marker} and start \
+         it again", marker = marker.display()
+    )]
+    OutdatedCopy {
+        /// This node.
+        node: NodeId,
+        /// The address at which the original ran.
+        address: String,
+        /// The file that marks the copy.
+        marker: PathBuf,
     },
     /// The group was recovered on another node, and this node must restart to join it.
     #[error(

@@ -272,6 +272,7 @@ impl VolumePlanner<'_> {
             is_intact && !self.is_leaving(copy) && copy.ready && is_in_sync
         };
         set.learners.is_empty()
+            && volume.doubts.is_empty()
             && set.members.len() == self.wanted()
             && set.members.iter().all(is_good)
             && (volume.attached.is_none() || in_sync.is_some())
@@ -476,6 +477,7 @@ impl VolumePlanner<'_> {
             && set.learners.is_empty()
             && !set.members.iter().any(|copy| self.needs_replacement(copy))
             && !self.has_snapshot_work()
+            && !self.volume.has_doubt(crate::Doubt::RolledBack)
             && !self.has_repairable_voter();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
         // Exactly half of the members intersect every majority, so they hold every committed write,

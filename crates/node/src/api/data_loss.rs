@@ -2,7 +2,7 @@
 //! and which writes that would lose. This module performs no I/O.
 
 use crate::peer::{LogEnd, QueryError, SurvivingState};
-use holdfast_meta::ReplicaMember;
+use holdfast_meta::{Catalogue, Doubt, ReplicaMember, Volume};
 use holdfast_types::Lsn;
 
 /// A replica and the state that its node reports for it.
@@ -15,6 +15,7 @@ pub(super) struct SurvivingReplica {
     /// Whether the volume's replica set lists this replica, as a member or as a learner.
     pub(super) listed: bool,
     pub(super) found: Result<SurvivingState, QueryError>,
+    pub(super) doubt: Option<Doubt>,
 }
 
 impl SurvivingReplica {
@@ -24,6 +25,26 @@ impl SurvivingReplica {
         // A rebuild that has not stored any record yet leaves an empty replica, even of a clone.
         let is_blank = !self.voter && found.recoverable.lsn == Lsn::ZERO;
         (!found.mixed && !is_blank).then_some(found.recoverable)
+    }
+
+    /// Compares the replica with the bounds of a catalogue that was read before its state.
+    pub(super) fn find_doubt(&self, catalogue: &Catalogue, volume: &Volume) -> Option<Doubt> {
+        let found = self.found.as_ref().ok().filter(|it| it.history == volume.history);
+        match (volume.doubts.get(&self.at.replica), found) {
+            (Some(doubt), _) => Some(*doubt),
+            (None, Some(it)) if catalogue.was_overwritten(volume, it.last.epoch, it.commit) => {
+                Some(Doubt::Diverged)
+            }
+            (None, Some(it)) if !it.damaged => catalogue
+                .bounds(volume)
+                .is_rolled_back(self.at.replica, it.last.lsn)
+                .then_some(Doubt::RolledBack),
+            (None, _) => None,
+        }
+    }
+
+    pub(super) fn has_diverged(&self) -> bool {
+        self.doubt == Some(Doubt::Diverged)
     }
 
     /// Whether the replica's log is reliable evidence of which records were committed.
@@ -64,6 +85,54 @@ pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
     }
 }
 
+/// Returns why a rollback keeps engines from serving the volume, if it does. The rules are those by
+/// which an engine chooses the best log.
+pub(super) fn rollback(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    copies: &[SurvivingReplica],
+) -> Option<String> {
+    let nodes_with = |doubt| {
+        let doubted = copies.iter().filter(|copy| copy.doubt == Some(doubt));
+        doubted.map(|copy| copy.node.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    if copies.iter().any(SurvivingReplica::has_diverged) {
+        return Some(format!(
+            "its histories have diverged after a rollback: the replica on {} has acknowledged \
+             writes without which the others have continued",
+            nodes_with(Doubt::Diverged)
+        ));
+    }
+    if volume.has_doubt(Doubt::Diverged) {
+        return Some(
+            "its histories had diverged, and the replica with the other one is gone".into(),
+        );
+    }
+    let (bounds, voters) = (catalogue.bounds(volume), || copies.iter().filter(|copy| copy.voter));
+    let intact = || voters().filter(|copy| copy.is_authoritative());
+    let are_enough = |count: usize| 2 * count >= voters().count();
+    if !are_enough(intact().count()) {
+        return None;
+    }
+    let mut ends = intact().filter_map(SurvivingReplica::recoverable);
+    if !ends.any(|end| bounds.is_reached_by(end.epoch, end.lsn)) {
+        return Some(format!(
+            "writes up to LSN {} were acknowledged, but the reachable voting replicas were rolled \
+             back or lag behind, and none has them all",
+            bounds.commit.1
+        ));
+    }
+    let is_decided = voters().all(|copy| copy.found.is_ok())
+        || are_enough(intact().filter(|copy| copy.doubt.is_none()).count());
+    (!is_decided).then(|| {
+        format!(
+            "the replica on {} was rolled back, so only the unreachable replicas can confirm which \
+             writes were committed",
+            nodes_with(Doubt::RolledBack)
+        )
+    })
+}
+
 /// Returns the usable replica with the highest recoverable (epoch, LSN). The first one wins a tie.
 pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
     let usable = copies.iter().rev().filter(|copy| copy.recoverable().is_some());
@@ -73,6 +142,15 @@ pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
 /// Describes in one sentence what a recovery from `copy` would lose, or `None` if it is unusable.
 pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
     let recovered_end = copy.recoverable()?;
+    let other_history = copies.iter().filter(|other| other.has_diverged() != copy.has_diverged());
+    let others: Vec<_> = other_history.map(|other| other.node.as_str()).collect();
+    if !others.is_empty() {
+        let when = if copy.has_diverged() { "since" } else { "before" };
+        return Some(format!(
+            "the writes {when} the rollback that are only on {}",
+            others.join(", ")
+        ));
+    }
     let after = |lsn: Lsn| format!("records {} to {lsn}", recovered_end.lsn.next());
     // An unlisted replica may belong to an abandoned history, whose LSNs are not comparable.
     let history = copy.found.as_ref().ok()?.history;
@@ -146,7 +224,7 @@ mod tests {
         let found = found.ok_or_else(|| QueryError::Failed("away".to_owned()));
         let (node, disk) = (NodeId::from_u128(n), DiskId::from_u128(n));
         let at = ReplicaMember { replica: ReplicaId::from_u128(n), node, disk, ready: true };
-        SurvivingReplica { at, node: format!("node{n}"), voter, listed: true, found }
+        SurvivingReplica { at, node: format!("node{n}"), voter, listed: true, found, doubt: None }
     }
 
     /// Whether a volume with `of` voters is intact when only `answer` of them respond.

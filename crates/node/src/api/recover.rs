@@ -1,24 +1,27 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 
+mod survey;
+
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
     errors, preconditions, snapshots,
     view::shown_name,
 };
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
+    cluster::{Cluster, PROPOSE_MAX, name_of},
     context::NodeContext,
-    peer::{PeerQuery, PeerResponse, ReplicaReport},
+    peer::{PeerQuery, PeerResponse},
 };
 use futures_util::future::join_all;
 use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
-use holdfast_meta::{Command, ProposeError, Rejected, Volume};
+use holdfast_meta::{Command, Doubt, ProposeError, Rejected, Volume};
 use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, VolumeId};
 use std::time::{Duration, Instant};
-use tokio::{task::JoinSet, time::timeout_at};
+use survey::survey;
+use tokio::time::timeout_at;
 
 /// The maximum number of attempts if the volume changes between the survey and the proposal.
 const ATTEMPTS_MAX: usize = 5;
@@ -33,8 +36,7 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
     let volume = errors::volume(&context.cluster, name)?;
     let lost = lost_stripes(context, &volume).await;
     let volume = lost.first().map_or(volume, |(stripe, _)| stripe.clone());
-    let copies = survey_replicas(context, &volume).await;
-    let verdict = assess_loss(&context.cluster, &volume, &copies);
+    let (verdict, copies) = survey(context, &volume).await;
     let shown = |copy: &SurvivingReplica| {
         let found = copy.found.as_ref().ok();
         RemainingReplica {
@@ -47,7 +49,9 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
             last_epoch: found.map(|found| found.last.epoch.get()),
             last_lsn: found.map(|found| found.last.lsn.get()),
             commit_lsn: found.map(|found| found.commit.get()),
-            log_whole: found.map(|found| !found.damaged),
+            log_whole: found.map(|found| !found.damaged && copy.doubt != Some(Doubt::RolledBack)),
+            rolled_back: copy.doubt == Some(Doubt::RolledBack),
+            diverged: copy.has_diverged(),
             loss: match &verdict {
                 LossVerdict::Intact(_) => None,
                 LossVerdict::Lost(_) => data_loss::loss(copy, &copies),
@@ -66,7 +70,10 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
                 verdict.reason()
             ),
         },
-        best: data_loss::best(&copies).map(|best| best.at.replica.to_string()),
+        // Neither of two histories contains the other, so only the operator can choose.
+        best: data_loss::best(&copies)
+            .filter(|_| !copies.iter().any(SurvivingReplica::has_diverged))
+            .map(|best| best.at.replica.to_string()),
         replicas: copies.iter().map(shown).collect(),
     })
 }
@@ -79,13 +86,11 @@ async fn lost_stripes(
     let catalogue = context.cluster.catalogue();
     let stripes: Vec<_> =
         catalogue.stripes(volume.id).filter(|it| it.id.is_striped()).cloned().collect();
-    let surveys: Vec<_> = stripes.iter().map(|stripe| survey_replicas(context, stripe)).collect();
-    let copies = join_all(surveys).await;
-    let mut all: Vec<_> = stripes.into_iter().zip(copies).collect();
-    all.retain(|(stripe, copies)| {
-        matches!(assess_loss(&context.cluster, stripe, copies), LossVerdict::Lost(_))
-    });
-    all
+    let surveys: Vec<_> = stripes.iter().map(|stripe| survey(context, stripe)).collect();
+    let surveys = join_all(surveys).await;
+    let all = stripes.into_iter().zip(surveys);
+    let lost = all.filter(|(_, (verdict, _))| matches!(verdict, LossVerdict::Lost(_)));
+    lost.map(|(stripe, (_, copies))| (stripe, copies)).collect()
 }
 
 /// Recovers each lost stripe that has a replica by the name in `recover`.
@@ -186,9 +191,8 @@ async fn recover_one(
         let name = shown_name(whole);
         preconditions::check_id(whole, expect)?;
         preconditions::compare(&context.cluster, whole, expect)?;
-        let copies = survey_replicas(context, &volume).await;
+        let (verdict, copies) = survey(context, &volume).await;
         let engine = engine(&context.cluster, &volume).await;
-        let verdict = assess_loss(&context.cluster, &volume, &copies);
         let kept = choose(&context.cluster, engine, (&verdict, &copies), &recover.from)?;
         let blocks = check_blocks(&context.cluster, &volume, kept, check_until).await;
         // The last usable replica is better than none. A read of its bad block fails.
@@ -308,85 +312,6 @@ fn impossible(cluster: &Cluster, kept: &SurvivingReplica, rejected: Rejected) ->
     }
 }
 
-/// Replicas of the volume that nodes have on their disks although its set does not list them.
-async fn unlisted(cluster: &Cluster, volume: &Volume) -> Vec<holdfast_meta::ReplicaMember> {
-    let (reports, catalogue) =
-        (cluster.reports(&Scope::everything(cluster.node_ids())).await, cluster.catalogue());
-    let mut found = Vec::new();
-    for (node, report) in reports {
-        for ReplicaReport { volume: of, replica, disk, .. } in report.replicas {
-            // A node may still have a stale copy of a disk that another node has taken over.
-            let is_owner = catalogue.disk(disk).is_some_and(|known| known.node == node);
-            if of == volume.id && is_owner && volume.set.all().all(|copy| copy.replica != replica) {
-                found.push(holdfast_meta::ReplicaMember { replica, node, disk, ready: true });
-            }
-        }
-    }
-    found
-}
-
-/// Asks for the state of every replica: members first, then learners, then unlisted ones.
-async fn survey_replicas(context: &NodeContext, volume: &Volume) -> Vec<SurvivingReplica> {
-    let all = volume.set.all().copied().chain(unlisted(&context.cluster, volume).await);
-    let (mut asked, mut found) = (JoinSet::new(), Vec::new());
-    for (index, at) in all.enumerate() {
-        found.push(SurvivingReplica {
-            at,
-            node: name_of(&context.cluster, at.node),
-            voter: index < volume.set.members.len(),
-            listed: index < volume.set.all().count(),
-            found: Err(crate::peer::QueryError::Failed("its node did not answer".to_owned())),
-        });
-        let (context, id) = (context.clone(), volume.id);
-        asked.spawn(async move {
-            (index, context.cluster.surviving_state(at.node, id, at.replica).await)
-        });
-    }
-    while let Some(answered) = asked.join_next().await {
-        // A query task that panicked counts as unanswered.
-        if let Ok((at, remains)) = answered {
-            found[at].found = remains;
-        }
-    }
-    found
-}
-
-/// Decides whether data may be lost, allowing for a recovered catalogue that may be outdated.
-fn assess_loss(cluster: &Cluster, volume: &Volume, copies: &[SurvivingReplica]) -> LossVerdict {
-    let catalogue = cluster.catalogue();
-    let Some(unconfirmed) = catalogue.unconfirmed_volume(volume.id) else {
-        return data_loss::assess(copies);
-    };
-    if unconfirmed.is_open {
-        let reason = "no replica records the replica count, so more up-to-date replicas may exist";
-        return LossVerdict::Lost(reason.to_owned());
-    }
-    // In a set of two, one member has every committed write, but cannot confirm alone that the set
-    // is current.
-    let answered = copies.iter().filter(|copy| copy.voter && copy.found.is_ok()).count();
-    let members = volume.set.members.len();
-    if 2 * answered <= members {
-        return LossVerdict::Lost(format!(
-            "only {answered} of {members} voting replicas are reachable. `holdfast cluster recover` \
-             restored the catalogue from a copy that may be outdated, so a majority is needed to \
-             rule out newer writes on other replicas"
-        ));
-    }
-    // The volume stays unconfirmed if all replicas are reachable but too few confirm the
-    // catalogue's replica set.
-    let listed = || copies.iter().filter(|copy| copy.listed);
-    match listed().all(|copy| copy.found.is_ok()) {
-        true if !listed().all(|copy| unconfirmed.reported.contains(&copy.at.replica)) => {
-            LossVerdict::Lost(
-                "the volume was used after the restored copy of the catalogue was made, and its \
-             replicas do not record which replicas it had then, so newer writes may exist elsewhere"
-                    .to_owned(),
-            )
-        }
-        _ => data_loss::assess(copies),
-    }
-}
-
 /// Returns the replica that `from` names, if recovery is necessary and that replica is usable.
 fn choose<'a>(
     cluster: &Cluster,
@@ -396,7 +321,9 @@ fn choose<'a>(
 ) -> Result<&'a SurvivingReplica, ErrorBody> {
     let conflict =
         |message: String, remedy: &str| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
-    if let EngineActivity::Serves(node) = engine {
+    if let EngineActivity::Serves(node) = engine
+        && !copies.iter().any(SurvivingReplica::has_diverged)
+    {
         let node = name_of(cluster, node);
         return conflict(format!("the volume is served on {node}: nothing is lost"), "");
     }
@@ -457,6 +384,7 @@ fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
         kept.node
     );
     let better = data_loss::best(copies)
+        .filter(|best| best.has_diverged() == kept.has_diverged())
         .filter(|best| best.found.as_ref().is_ok_and(|found| found.recoverable > recovered_end));
     if let Some(better) = better {
         summary += &format!(", although the replica on {} was more up to date", better.node);

@@ -411,6 +411,7 @@ impl ClusterView {
             _ if !disk_works => Lost,
             (Some(state), _) => state,
             (None, Some(held)) if held.suspect => Suspect,
+            (None, Some(_)) if volume.doubts.contains_key(&copy.replica) => Suspect,
             (None, Some(_)) if volume.phase == LifecyclePhase::Deleting => Deleting,
             (None, Some(_)) => Idle,
             (None, None) => Creating,

@@ -2,6 +2,7 @@
 //! epoch, starts an engine and monitors it. If the engine stops while the catalogue still names
 //! this node, the task restarts it with a new epoch.
 
+mod epoch;
 mod failure;
 mod peers;
 mod supervisor;
@@ -29,7 +30,7 @@ use holdfast_engine::{
     core::QosConfig,
     runtime::{DetachError, ReplicaList, Shard, ShardGone},
 };
-use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_meta::{Catalogue, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, Stripe, VolumeId};
 use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
@@ -57,6 +58,8 @@ struct AttachmentTask {
     desired: watch::Receiver<Option<DesiredAttachment>>,
     touched: watch::Receiver<()>,
     key: CachedVolumeKey,
+    /// An engine has stopped by itself, and the catalogue may not have its findings yet.
+    has_findings: bool,
 }
 
 /// The configuration of a running engine.
@@ -126,6 +129,7 @@ impl AttachmentTask {
                 }
             }
         }
+        self.cluster.record_last_progress().await;
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
@@ -227,6 +231,7 @@ impl AttachmentTask {
     ) -> Result<Option<(RunningEngine, EngineTransfers)>, AttachFailure> {
         // Clean up after any earlier engine.
         self.detach().await;
+        self.check_logs().await?;
         handover::wait_for_release(&self.cluster, self.volume).await;
         let for_clients = wanted.access != AttachMode::Maintenance;
         let has_data = for_clients || self.wait_for_transfer().await;
@@ -275,7 +280,9 @@ impl AttachmentTask {
                 }
             }
         };
+        self.has_findings = attached.is_err();
         attached?;
+        cluster.record_progress_soon();
         // After a recovery, the replicas may hold an unfinished restore that the catalogue does not
         // know. If so, record it and start over, so that no client reads incomplete data.
         if held.snapshots_unchecked && cluster.catalogue().marks_inflows() {
@@ -352,42 +359,6 @@ impl AttachmentTask {
         }
     }
 
-    /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
-    async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
-        // Wait for a clone's first replicas before acquiring an epoch, because the repair
-        // controller can restart a failed clone only before its first epoch.
-        let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
-        let may_start = |it: &Arc<Catalogue>| !it.stripes(id).any(Volume::awaits_first_members);
-        tokio::select! {
-            biased;
-            _ = catalogues.wait_for(may_start) => {}
-            _ = self.desired.changed() => return Ok(None),
-        }
-        let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
-        let mut expected: Epoch = volume.epoch;
-        loop {
-            let node = self.cluster.me.id;
-            let grant = Command::GrantEpoch { volume: self.volume, node, expected };
-            match self.cluster.propose(grant).await {
-                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted.into())),
-                Ok(other) => {
-                    return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
-                }
-                // An earlier proposal from this node or another one may have been committed.
-                Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
-                Err(ProposeError::Rejected(Rejected::NotAttached(_))) => {
-                    // The local catalogue lags. This task is notified when it catches up.
-                    tokio::time::sleep(RETRY_FIRST).await;
-                    return Ok(None);
-                }
-                Err(error) => return Err(error.into()),
-            }
-            if self.desired.has_changed().unwrap_or(true) {
-                return Ok(None);
-            }
-        }
-    }
-
     /// Returns when the engine stops, or when the desired state requires a different engine.
     async fn watch(&mut self, mut serving: RunningEngine) {
         let (shard, volume) = (self.cluster.shard.clone(), self.volume);
@@ -457,6 +428,7 @@ impl AttachmentTask {
                 },
                 stopped = &mut stopped => {
                     if stopped.is_ok() {
+                        self.has_findings = true;
                         self.record_event("its engine stopped and is restarting");
                         tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
                     }
@@ -473,7 +445,8 @@ impl AttachmentTask {
 
     async fn detach(&self) {
         match self.cluster.shard.detach(self.volume).await {
-            Ok(()) | Err(DetachError::NotAttached(_)) => {}
+            Ok(()) => self.cluster.record_progress_soon(),
+            Err(DetachError::NotAttached(_)) => {}
             Err(error) => {
                 tracing::debug!(volume = %self.volume, %error, "cannot detach the volume")
             }

@@ -57,6 +57,7 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
     }
     // The send fails only if the engine has just stopped, which is equally harmless.
     let _ = answer.send(said);
+    cluster.record_progress_soon();
 }
 
 /// Records an event that lists the nodes of the new voting replicas.

@@ -44,6 +44,10 @@ pub(crate) fn engine_reason(
     let absent =
         voters.clone().filter(|copy| matches!(copy.state, MemberState::Down | MemberState::Lost));
     let absent: Vec<NodeId> = absent.map(|copy| copy.node).collect();
+    let is_doubted = || cluster.volume(status.volume).is_some_and(|it| !it.doubts.is_empty());
+    if status.state == StateName::Fencing && !absent.is_empty() && is_doubted() {
+        return Some(format!("{}, and another was rolled back", waits_for(cluster, &absent)));
+    }
     if is_majority_without(&absent, voters.count()) {
         let why = failures.failure_reason(status.volume);
         return Some(why.unwrap_or_else(|| match status.state {

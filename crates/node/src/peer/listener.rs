@@ -40,6 +40,11 @@ pub(crate) struct RelayOrigin {
 
 /// Handles other nodes' requests on the control plane.
 pub(crate) trait PeerHandler: Send + Sync + 'static {
+    /// Whether other nodes' engines and replicas may not connect yet.
+    fn hides_replicas(&self) -> bool {
+        false
+    }
+
     /// Checks that a node that supports feature levels up to `supported` may take part.
     fn check_peer(&self, node: NodeId, supported: FeatureLevel) -> Result<(), OutdatedPeer>;
     /// Passes a message to the metadata group, which checks the sender's level itself.
@@ -157,6 +162,12 @@ impl PeerListener {
         if let Some((volume, attachment, fence)) = relayed {
             let from = RelayOrigin { node: hello.from, attachment, fence };
             return self.handler.admit_relay(stream, from, volume).await;
+        }
+        if self.handler.hides_replicas() {
+            let reason =
+                "the node was rolled back, and is fetching the current metadata".to_owned();
+            let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
+            return;
         }
         if self.shard.accept(stream.detach(), hello).await.is_err() {
             tracing::debug!(peer, "the shard stopped before a connection reached it");

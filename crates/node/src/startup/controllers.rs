@@ -53,6 +53,7 @@ pub(super) fn spawn(
     };
     tasks.spawn(data_dir_monitor.run(data));
     tasks.spawn(cluster().follow_clocks());
+    tasks.spawn(cluster().follow_progress());
     tasks.spawn(expiry::announce(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
     tasks.spawn(backups::checks::run(node.backups.clone()));

@@ -230,6 +230,7 @@ impl RunningNode {
 
         let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
         let cluster = Cluster::new(me, meta, shard, links, events);
+        cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
         let exposure =
             Exposure::of([&nbd, &api, peer.as_slice(), iscsi.as_slice(), nvme.as_slice()], config);
@@ -450,6 +451,7 @@ impl RunningNode {
     async fn shut_down(mut self) {
         tracing::info!("stopping");
         handover::evacuate_engines(&self.context.cluster).await;
+        self.context.cluster.record_last_progress().await;
         self.context.cluster.meta.resign().await;
         // No receiver left means that every task has ended already.
         let _ = self.stopping.send(true);

@@ -2,6 +2,7 @@
 
 use super::{Invariant::I3CommitIsForever, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, VolumeModel};
+use holdfast_engine::core::StopReason;
 use holdfast_types::VolumeId;
 use holdfast_wire::Promise;
 
@@ -44,4 +45,14 @@ pub fn check_commit(
     ensure(I3CommitIsForever, reference_log.knows(end) && holds, || {
         format!("{volume}: a log is committed up to {end:?} without the committed {committed:?}")
     })
+}
+
+/// Checks that the engine of the latest epoch finds no second history, which would need an operator.
+pub fn check_stop(
+    volume: VolumeId,
+    is_current: bool,
+    reason: &StopReason,
+) -> Result<(), Violation> {
+    let has_diverged = is_current && matches!(reason, StopReason::Diverged { .. });
+    ensure(I3CommitIsForever, !has_diverged, || format!("{volume}: {reason}"))
 }

@@ -227,16 +227,7 @@ fn an_unfetchable_best_log_is_abandoned_once_a_quorum_lacks_it() {
 /// Applied records are committed, so a catch-up can use the applied LSN as its target.
 #[test]
 fn applied_records_are_announced_as_committed() {
-    let mut rig = TestEngine::fencing(2);
-    rig.promise(0, &[(4, 1)], 5);
     let applied_lsn = Lsn::new(15);
-    let promise = Promise { applied_lsn, ..TestEngine::promise_of(&[(4, 1)], 20) };
-    // In a set of two, one promise suffices, so the engine has already adopted the shorter log.
-    rig.turn();
-    rig.core.handle(EngineEvent::Promised { member: MemberId(1), result: Ok(promise) });
-    let commands = rig.turn();
-    assert!(commands[0].starts_with("stopped: member 1 contradicts"), "{commands:?}");
-
     let mut rig = TestEngine::fencing(3);
     rig.promise(0, &[(4, 1)], 5);
     let promise = Promise { applied_lsn, ..TestEngine::promise_of(&[(4, 1)], 20) };

@@ -19,6 +19,7 @@ mod random;
 mod repair;
 mod rests;
 mod rig;
+mod rollback;
 mod serve;
 mod sets;
 mod snapshots;

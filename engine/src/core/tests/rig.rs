@@ -96,6 +96,7 @@ impl TestEngine {
             current: ids.iter().copied().take(usize::from(voters)).collect(),
             members: ids,
             next: None,
+            bounds: holdfast_types::ProgressBounds::NONE,
             now,
             boot_ms: BOOT_MS,
         }));

@@ -164,6 +164,7 @@ impl World {
             current: self.set,
             members: (0..members as u8).map(MemberId).collect(),
             next: None,
+            bounds: holdfast_types::ProgressBounds::NONE,
             now: self.began + Duration::from_millis(self.step),
             boot_ms: self.step,
         }));
@@ -259,7 +260,8 @@ impl World {
             StopReason::Fenced { .. } => self.seen.fenced += 1,
             StopReason::Detached => {}
             // A superseded engine may see logs that a newer engine has changed.
-            StopReason::Contradiction { .. } if self.sides[at].epoch < self.epoch => {}
+            StopReason::Contradiction { .. } | StopReason::Diverged { .. }
+                if self.sides[at].epoch < self.epoch => {}
             other => panic!("stopped: {other}"),
         }
         self.sides[at].stopped = true;

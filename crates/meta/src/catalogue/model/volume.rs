@@ -50,6 +50,8 @@ pub struct Volume {
     pub reservations: Option<VolumeReservations>,
     /// Present after a cluster recovery, until the replicas have confirmed the replica set.
     pub unconfirmed: Option<UnconfirmedVolume>,
+    /// The replicas that were rolled back, or have another history.
+    pub doubts: BTreeMap<ReplicaId, crate::Doubt>,
     /// The constraints on the disks that hold the replicas.
     pub rules: PlacementRules,
     /// The target disk of each replica that is marked to move.
@@ -123,6 +125,7 @@ impl From<VolumeSummary> for Volume {
             engine_move: None,
             reservations: None,
             unconfirmed: None,
+            doubts: BTreeMap::new(),
             rules: PlacementRules::default(),
             replica_moves: BTreeMap::new(),
             attachment_generation: None,

@@ -55,6 +55,7 @@ impl Fields for Volume {
         write_optional(out, 39, &self.qos);
         write_optional(out, 40, &self.inflow_guard());
         write_optional(out, 41, &self.backups.copied);
+        write_optional(out, 42, &self.doubts);
         write_optional(out, 44, &column(targets, |it| it.check.as_ref()));
         write_optional(out, 48, &self.schedules.options);
         write_optional(out, 49, &self.schedules.drills);
@@ -93,6 +94,7 @@ impl Fields for Volume {
             engine_move: records.optional(14)?,
             reservations: records.optional(15)?,
             unconfirmed: records.optional(16)?,
+            doubts: records.optional(42)?,
             rules: records.optional(17)?,
             replica_moves: records.optional(18)?,
             attachment_generation: records.optional(19)?,

@@ -88,10 +88,19 @@ async fn a_copy_of_a_running_node_does_not_start_or_disturb_the_group() {
     assert_eq!(hosts[1].status().failed, None);
     propose(&hosts[1], mark(2)).await.unwrap();
     assert_eq!(hosts[0].status().addresses[&hosts[1].id], "h2:1");
-    // Once the original has stopped, the copy may replace it.
+    // The copy replaces the original only when the operator says so.
+    propose(&hosts[1], mark(3)).await.unwrap();
     hosts[1].stop().await;
+    let refused = copy.try_start().await.map(|_| ());
+    let Err(MetaError::OutdatedCopy { marker, .. }) = &refused else { panic!("{refused:?}") };
+    std::fs::remove_file(marker).unwrap();
     copy.join(&[]).await;
-    propose(&copy, mark(3)).await.unwrap();
+    propose(&copy, mark(4)).await.unwrap();
+    let refused = hosts[1].try_start().await.map(|_| ());
+    assert!(matches!(refused, Err(MetaError::OlderCopyRuns { .. })), "{refused:?}");
+    copy.stop().await;
+    hosts[1].join(&[]).await;
+    propose(&hosts[1], mark(5)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,7 @@
 //! The body of snapshot version 12: a sequence of [records](crate::record).
 
 use super::{DecodeError, Position};
-use crate::catalogue::Cluster;
+use crate::catalogue::{Cluster, NodeProgress, VolumeProgress};
 use crate::raft::ReplicatedState;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
 use crate::record::{self, Fields, Records};
@@ -18,10 +18,21 @@ const DISK: u16 = 7;
 const VOLUME: u16 = 8;
 const DROPPED_REPLICA: u16 = 9;
 const SNAPSHOT: u16 = 10;
+const VOLUME_PROGRESS: u16 = 11;
+const NODE_PROGRESS: u16 = 12;
 
 pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
-    let Catalogue { cluster, last_attachment_no, nodes, disks, volumes: _, dropped, snapshots } =
-        state.catalogue.as_ref();
+    let Catalogue {
+        cluster,
+        last_attachment_no,
+        nodes,
+        disks,
+        volumes: _,
+        dropped,
+        snapshots,
+        volume_progress,
+        node_progress,
+    } = state.catalogue.as_ref();
     record::write_optional(out, LAST_LOG_ID, &state.last.map(LogIdRepr::from));
     record::write_value(out, MEMBERSHIP, &StoredMembershipRepr::from(&state.membership));
     record::write_optional(out, ANSWERS, &state.answers);
@@ -32,6 +43,8 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     write_all(out, VOLUME, state.catalogue.volumes());
     write_all(out, DROPPED_REPLICA, dropped.values());
     write_all(out, SNAPSHOT, snapshots.by_id().values());
+    write_all(out, VOLUME_PROGRESS, volume_progress.values());
+    write_all(out, NODE_PROGRESS, node_progress.values());
 }
 
 fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
@@ -67,6 +80,14 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     }
     for payload in records.all(SNAPSHOT) {
         catalogue.snapshots.put(Snapshot::read(payload)?);
+    }
+    for payload in records.all(VOLUME_PROGRESS) {
+        let progress = VolumeProgress::read(payload)?;
+        catalogue.volume_progress.put(progress.volume, progress);
+    }
+    for payload in records.all(NODE_PROGRESS) {
+        let progress = NodeProgress::read(payload)?;
+        catalogue.node_progress.put(progress.node, progress);
     }
     let (last, membership) = position(&mut records)?;
     let state = ReplicatedState {

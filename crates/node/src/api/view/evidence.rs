@@ -125,6 +125,7 @@ impl ClusterView {
             voter: at < volume.set.members.len(),
             state: self.replica_state(volume, replica),
             last: self.replica(replica.node, replica.replica).map(|held| held.last),
+            doubt: volume.doubts.get(&replica.replica).copied(),
         });
         let is_short = volume.set.all().count() < volume.replicas.into();
         VolumeEvidence {

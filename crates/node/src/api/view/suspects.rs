@@ -37,6 +37,7 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
     let is_suspect = |volume: &&Volume| {
         volume.set.members.len() < volume.replicas.into()
             || !volume.set.learners.is_empty()
+            || !volume.doubts.is_empty()
             || volume
                 .set
                 .all()

@@ -6,11 +6,11 @@ use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, ShardGone},
 };
-use holdfast_meta::{CommandOutcome, ProposeError};
+use holdfast_meta::{CommandOutcome, ProposeError, VolumeName};
 use std::time::Duration;
 
-/// The maximum backoff when too many logs are damaged. Each attempt uses up an epoch, and only a
-/// returning replica or an operator can help.
+/// The maximum backoff when too many logs are damaged or rolled back. Each attempt uses up an epoch,
+/// and only a returning replica or an operator can help.
 const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
 
 /// Why a volume is not served.
@@ -20,6 +20,8 @@ pub(super) enum AttachFailure {
     Key(#[from] holdfast_keys::KeyError),
     #[error(transparent)]
     Epoch(#[from] ProposeError),
+    #[error("has replicas with diverged histories; choose one with `holdfast volume recover {0}`")]
+    Diverged(VolumeName),
     #[error("unexpected response to an epoch grant: {0:?}")]
     UnexpectedGrant(Box<CommandOutcome>),
     #[error(transparent)]
@@ -34,9 +36,10 @@ impl AttachFailure {
     /// The longest pause before the next attempt.
     pub(super) fn backoff_max(&self) -> Duration {
         match self {
-            Self::Engine(AttachError::Stopped { reason: StopReason::Suspect, .. }) => {
-                RETRY_SUSPECT_MAX
-            }
+            Self::Engine(AttachError::Stopped {
+                reason: StopReason::Suspect | StopReason::RolledBack { .. },
+                ..
+            }) => RETRY_SUSPECT_MAX,
             _ => RETRY_MAX,
         }
     }

@@ -144,6 +144,7 @@ impl AttachmentSupervisor {
                 desired,
                 touched,
                 key,
+                has_findings: false,
             };
             self.tasks.spawn(async move {
                 task.run().await;

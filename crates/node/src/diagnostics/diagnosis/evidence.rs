@@ -112,6 +112,7 @@ pub(crate) struct ReplicaEvidence {
     pub(crate) state: ReplicaState,
     /// The last LSN in its log.
     pub(crate) last: Option<Lsn>,
+    pub(crate) doubt: Option<holdfast_meta::Doubt>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -8,6 +8,7 @@ use super::{
 };
 use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
+use holdfast_meta::Doubt;
 use holdfast_types::{NodeId, size};
 
 /// The state of a volume whose engine cannot start without its key contains these words.
@@ -88,6 +89,22 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let lacks_key = key(report, volume);
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
+    let diverged = || volume.replicas.iter().filter(|it| it.doubt == Some(Doubt::Diverged));
+    if diverged().next().is_some() {
+        let summary =
+            format!("Volume {name} cannot be served, because its replicas have diverged.");
+        let draft =
+            Draft::new(Cause::ReplicaQuorum, Severity::Critical, Component::Cluster, summary)
+                .fact(
+                    "acknowledged writes that the others lack",
+                    evidence.names(diverged().map(|it| it.node)),
+                )
+                .remedy(format!(
+                    "The volume has continued from a machine or a disk that was rolled back. Run \
+                 `holdfast volume recover {name}`, and choose the history to keep."
+                ));
+        return report.add_for(volume, draft);
+    }
     let lacks_quorum = volume.lacks_quorum();
     if lacks_quorum {
         let summary = format!("Volume {name} has too few replicas available to serve I/O.");
@@ -352,6 +369,12 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
                 "The cluster builds a new one, on the same node if no other can take it. If no \
                  disk has space for it, add a disk to {node} (`holdfast disk add`)."
             ),
+        ),
+        ReplicaState::Suspect if replica.doubt.is_some() => (
+            "rolled back to an earlier state",
+            "It catches up when the replicas with the newer state are available. If they are lost, \
+             see `holdfast volume recover --help`."
+                .to_owned(),
         ),
         ReplicaState::Suspect => (
             "damaged",

@@ -72,6 +72,7 @@ fn healthy() -> Evidence {
             voter: true,
             state: ReplicaState::Streaming,
             last: None,
+            doubt: None,
         });
         trace.members.push(MemberTrace { node, disk, ack_us: Some(900), ..MemberTrace::default() });
     }

@@ -111,6 +111,11 @@ impl World {
         }
         process.pending.retain(|_, pending| pending.epoch() != Some((host.volume, host.epoch)));
         self.watch_end(node, host.volume, host.epoch);
+        let is_current =
+            self.metadata.catalogue().volume(host.volume).is_some_and(|it| it.epoch == host.epoch);
+        let checked =
+            crate::invariants::i3_commit_is_forever::check_stop(host.volume, is_current, reason);
+        self.pending_violation = self.pending_violation.take().or(checked.err());
         let restart_delay_ns = self.restart_delay_ns(node, reason);
         process.retry_at_ns.insert(host.volume, self.now_ns() + restart_delay_ns);
         self.trace.note(&[44, node as u64, host.epoch.get()], || {

@@ -15,7 +15,7 @@ use holdfast_engine::{
     core::{EngineCore, LinkState as Stage, MEMBERS_MAX, MemberId, MemberView},
     shard::{AttachedVolumeNo, SetAnswer},
 };
-use holdfast_meta::{Command, CommandOutcome, Rejected};
+use holdfast_meta::{Command, CommandOutcome, ProgressChange, Rejected};
 use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeSet, rc::Rc};
 
@@ -86,6 +86,19 @@ impl World {
         let mut pending = process.pending.values();
         if !pending.any(|pending| pending.attached_volume.is_none() && pending.command == command) {
             self.ask(node, process, command, None);
+        }
+    }
+
+    /// Records the engines' progress without delay. These are the tightest bounds, and no fault of
+    /// this scenario may make them block a volume.
+    pub(super) fn record_progress(&mut self, node: usize, process: &Process) {
+        let reports = process.hosts.keys().filter_map(|no| process.core.progress(*no));
+        let reports: Vec<_> = reports.filter(|it| self.metadata.catalogue().is_news(it)).collect();
+        if !reports.is_empty() && self.reaches_metadata(node) && self.is_of_this_group(node) {
+            let record =
+                ProgressChange::Record { node: self.machines[node].id, log_index: 0, reports };
+            self.questions += 1;
+            self.metadata.ask(MetadataRequestId(self.questions), &Command::Progress(record));
         }
     }
 

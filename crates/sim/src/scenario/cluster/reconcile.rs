@@ -34,7 +34,7 @@ impl World {
     /// How long an engine's node waits before it starts another one.
     pub(super) fn restart_delay_ns(&mut self, node: usize, reason: &StopReason) -> u64 {
         match reason {
-            StopReason::Contradiction { .. } => REST_LONG_NS,
+            StopReason::Contradiction { .. } | StopReason::Diverged { .. } => REST_LONG_NS,
             _ => self.machines[node].rng.within(REST_NS / 4..REST_NS),
         }
     }

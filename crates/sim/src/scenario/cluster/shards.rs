@@ -198,6 +198,7 @@ impl Shards {
     of_engine! {
         engine(&;) -> Option<&EngineCore>;
         is_serving(&;) -> bool;
+        progress(&;) -> Option<holdfast_types::ProgressReport>;
         member(&; member: MemberId) -> Option<MemberSpec>;
         remotes(&;) -> impl Iterator<Item = (MemberId, MemberSpec)>;
         request_queue(&;) -> Option<&Rc<RequestQueue>>;

@@ -159,6 +159,7 @@ impl World {
         self.dial_engines(node, process);
         self.reconcile(node, process);
         self.ask_again(node, process);
+        self.record_progress(node, process);
         self.clean_up_clones(node, process);
         process
             .core

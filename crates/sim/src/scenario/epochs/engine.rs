@@ -54,8 +54,8 @@ pub(super) struct EpochEngine {
     voters: MemberSet,
     watched: Lsn,
     writes: BTreeMap<u64, WriteId>,
-    proposed: Option<(Generation, MemberSet)>,
-    over: bool,
+    pub(super) proposed: Option<(Generation, MemberSet)>,
+    pub(super) over: bool,
 }
 
 impl EpochEngine {
@@ -95,6 +95,8 @@ impl World {
         let voters = self.members_of(&voters);
         let mut config = config(node, super::BLOCKS, &self.pool);
         (config.shrink_after_ms, config.target.min_replicas) = (SHRINK_AFTER_MS, self.minimum);
+        let bounds = self.metadata.catalogue().bounds(&volume.clone().into());
+        let bounds = bounds.with_ids(|replica| self.members_of(&[replica]).iter().next());
         let mut core = EngineCore::new(config);
         core.handle(EngineEvent::Attach(Attach {
             epoch: volume.epoch,
@@ -102,6 +104,7 @@ impl World {
             members: (0..self.replicas.len()).map(member_of).collect(),
             current: voters,
             next: None,
+            bounds,
             now: self.now(),
             boot_ms: self.now_ms,
         }));
@@ -223,7 +226,8 @@ impl World {
                 let epoch = self.engines[number].epoch;
                 self.trace.note(&[22, epoch.get()], || format!("engine {epoch} stops: {reason}"));
                 self.engines[number].over = true;
-                return Ok(());
+                let is_current = number + 1 == self.engines.len();
+                return i3_commit_is_forever::check_stop(VOLUME, is_current, &reason);
             }
             EngineCommand::Resized { .. }
             | EngineCommand::SnapshotDone { .. }
@@ -318,6 +322,9 @@ impl World {
             Err(Rejected::EpochMoved { held, .. }) => {
                 let refusal = Refusal::Fenced { promised: held };
                 EngineEvent::MemberLost { member: member_of(0), refusal }
+            }
+            Err(Rejected::GenerationMoved { held, .. }) => {
+                EngineEvent::SetDecided { generation: held, members: voters, accepted: false }
             }
             _ => EngineEvent::SetDecided { generation, members: voters, accepted: false },
         };

@@ -16,6 +16,8 @@ mod engine;
 mod full;
 mod network;
 mod replica;
+mod rests;
+mod rollback;
 
 use super::engine::{HISTORY, VOLUME};
 use crate::{
@@ -47,9 +49,9 @@ const BLOCKS: u64 = 64;
 const POOL_BYTES: usize = 8 << 20;
 /// The initial quiescence rounds in which half of the truncations are lost with their connections.
 const LOSSES_ROUNDS: u32 = 12;
-/// Of this many seeds, one also shrinks a set below its minimum, and one repeats its steps with a
-/// minimum above one.
-const MINIMUM_EVERY: u64 = 4;
+/// Of this many seeds, one also shrinks a set below its minimum, one repeats its steps with a
+/// minimum above one, one rolls replicas back, and one lets a healthy volume rest.
+const VARIANTS: u64 = 4;
 
 struct World {
     replicas: Vec<Replica>,
@@ -117,13 +119,14 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
     let result = world.run(seed, trim, members).and_then(|()| {
         new_world(SimRng::of(seed, "full"), members, 1).recover_on_full_disks(members)?;
         let mut rng = SimRng::of(seed, "minimum");
-        match seed % MINIMUM_EVERY {
+        match seed % VARIANTS {
             0 => new_world(rng, 3, 2).shrink_under_a_write(),
             1 => {
                 let minimum = rng.within(2..members as u64 + 1) as u8;
                 new_world(rng, members, minimum).run(seed, trim, members)
             }
-            _ => Ok(()),
+            2 => new_world(rng, members, 1).roll_back_replicas(members),
+            _ => new_world(rng, members, 1).rest_between_writes(members),
         }
     });
     (world.counters, result)

@@ -134,6 +134,7 @@ impl ForgeryWorld {
             members: self.members().iter().collect(),
             current: self.members(),
             next: None,
+            bounds: holdfast_types::ProgressBounds::NONE,
             now: self.now,
             boot_ms: 0,
         }))?;

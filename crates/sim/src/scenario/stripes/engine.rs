@@ -59,6 +59,7 @@ impl SimStripe {
                 members,
                 current,
                 next: None,
+                bounds: holdfast_types::ProgressBounds::NONE,
                 now,
                 boot_ms: 0,
             }),

@@ -1,0 +1,242 @@
+//! Lower bounds for the logs of replicas and nodes, which reveal that a disk or a machine was
+//! restored from an image (ADR 0102).
+//!
+//! The bounds change every second, so they have tables of their own, and do not count as changes of
+//! their volumes or nodes.
+
+use super::{Catalogue, LifecyclePhase, Volume};
+use crate::{CommandOutcome, Rejected, record::fields};
+use holdfast_types::{
+    Epoch, EpochSpan, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport, ReplicaId, VolumeId,
+};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The number of epochs whose start is kept, to judge a replica that returns after it was replaced.
+const SPANS_MAX: usize = 16;
+
+/// Why a replica's log is not trusted, although it is undamaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Doubt {
+    /// The replica or its node has gone back in time. The next report of an engine ends the doubt.
+    RolledBack,
+    /// The replica has committed records that the others lack. Only `volume recover` ends the doubt.
+    Diverged,
+}
+
+/// A change of the bounds or doubts. Log entries encode the variants and fields by position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProgressChange {
+    /// Raises bounds. A report that is outdated has no effect.
+    Record {
+        /// The proposer.
+        node: NodeId,
+        /// The index of a committed entry in the proposer's metadata log.
+        log_index: u64,
+        /// The reports of the proposer's engines.
+        reports: Vec<ProgressReport>,
+    },
+    /// Marks these replicas as rolled back, as far as they vote.
+    RolledBack(Vec<(VolumeId, ReplicaId)>),
+    /// Keeps a volume from being served until an operator has chosen between two histories.
+    Diverged {
+        /// The volume or stripe.
+        volume: VolumeId,
+        /// The epoch of the engine that has compared the logs.
+        epoch: Epoch,
+        /// The replica whose history differs from that engine's.
+        replica: ReplicaId,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct VolumeProgress {
+    pub(crate) volume: VolumeId,
+    history: HistoryId,
+    /// The latest epochs that have committed their first record, in ascending order.
+    spans: Vec<EpochSpan>,
+    /// A committed record of the last of those epochs.
+    commit: Lsn,
+    held: BTreeMap<ReplicaId, Lsn>,
+}
+
+fields!(VolumeProgress {
+    required: {
+        1 => volume,
+        2 => history,
+        3 => spans,
+        4 => commit,
+        5 => held,
+    }
+    optional: {}
+});
+
+impl VolumeProgress {
+    fn epoch(&self) -> Epoch {
+        self.spans.last().map_or(Epoch::ZERO, |span| span.epoch)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NodeProgress {
+    pub(crate) node: NodeId,
+    log_index: u64,
+}
+
+fields!(NodeProgress {
+    required: {
+        1 => node,
+        2 => log_index,
+    }
+    optional: {}
+});
+
+impl Volume {
+    /// The replicas that have this doubt.
+    pub fn doubted(&self, doubt: Doubt) -> impl Iterator<Item = ReplicaId> {
+        self.doubts.iter().filter(move |(_, it)| **it == doubt).map(|(replica, _)| *replica)
+    }
+
+    /// Whether any replica has this doubt.
+    #[must_use]
+    pub fn has_doubt(&self, doubt: Doubt) -> bool {
+        self.doubted(doubt).next().is_some()
+    }
+
+    fn has_voter(&self, replica: ReplicaId) -> bool {
+        self.set.members.iter().any(|member| member.replica == replica)
+    }
+}
+
+impl Catalogue {
+    /// The bounds that an engine of `volume` must respect.
+    #[must_use]
+    pub fn bounds(&self, volume: &Volume) -> ProgressBounds<ReplicaId> {
+        let progress = self.progress_of(volume);
+        // `volume` may come from a command's outcome, which has no doubts.
+        let stored = self.volume(volume.id).filter(|it| it.history == volume.history);
+        ProgressBounds {
+            commit: (progress.epoch(), progress.commit),
+            held: progress.held.into_iter().collect(),
+            rolled_back: stored.iter().flat_map(|it| it.doubted(Doubt::RolledBack)).collect(),
+        }
+    }
+
+    /// Whether a log that ends in `last_epoch` has committed records, up to `commit`, at LSNs that a
+    /// later epoch has used again.
+    #[must_use]
+    pub fn was_overwritten(&self, volume: &Volume, last_epoch: Epoch, commit: Lsn) -> bool {
+        let spans = self.progress_of(volume).spans;
+        spans.iter().any(|span| span.epoch > last_epoch && span.first <= commit)
+    }
+
+    /// An index that the metadata log of `node` has reached.
+    #[must_use]
+    pub fn log_bound(&self, node: NodeId) -> u64 {
+        self.node_progress.get(node).map_or(0, |progress| progress.log_index)
+    }
+
+    /// Whether recording `report` would change anything.
+    #[must_use]
+    pub fn is_news(&self, report: &ProgressReport) -> bool {
+        self.subject_of(report).is_some_and(|volume| {
+            ends_doubts(volume, report) || self.raised(volume, report) != self.progress_of(volume)
+        })
+    }
+
+    fn progress_of(&self, volume: &Volume) -> VolumeProgress {
+        let (volume, history) = (volume.id, volume.history);
+        let stored = self.volume_progress.get(volume).filter(|it| it.history == history);
+        stored.cloned().unwrap_or(VolumeProgress { volume, history, ..VolumeProgress::default() })
+    }
+
+    fn subject_of(&self, report: &ProgressReport) -> Option<&Volume> {
+        self.volume(report.volume).filter(|volume| {
+            (volume.phase, volume.history) == (LifecyclePhase::Active, report.history)
+        })
+    }
+
+    fn raised(&self, volume: &Volume, report: &ProgressReport) -> VolumeProgress {
+        let mut progress = self.progress_of(volume);
+        if report.span.epoch < progress.epoch() {
+            return progress;
+        }
+        if report.span.epoch > progress.epoch() {
+            progress.spans.push(report.span);
+            progress.spans.drain(..progress.spans.len().saturating_sub(SPANS_MAX));
+            progress.commit = report.commit;
+        }
+        progress.commit = progress.commit.max(report.commit);
+        // Since an earlier generation, a voter may have left, reset its damaged log, and returned.
+        if report.generation == volume.set.generation {
+            for (replica, lsn) in &report.held {
+                let held = progress.held.entry(*replica).or_default();
+                *held = (*held).max(*lsn);
+            }
+        }
+        progress.held.retain(|replica, _| volume.has_voter(*replica));
+        progress
+    }
+
+    /// Drops the bounds of replicas that no longer vote, because a learner may discard its log.
+    pub(super) fn release_bounds(&mut self, volume: &Volume) {
+        if let Some(mut progress) = self.volume_progress.get(volume.id).cloned() {
+            progress.held.retain(|replica, _| volume.has_voter(*replica));
+            self.volume_progress.put(volume.id, progress);
+        }
+    }
+
+    pub(super) fn change_progress(
+        &mut self,
+        change: &ProgressChange,
+    ) -> Result<CommandOutcome, Rejected> {
+        match change {
+            ProgressChange::Record { node, log_index, reports } => {
+                if self.node(*node).is_some_and(|it| !it.is_compute) {
+                    let log_index = self.log_bound(*node).max(*log_index);
+                    self.node_progress.put(*node, NodeProgress { node: *node, log_index });
+                }
+                reports.iter().for_each(|report| self.record(report));
+            }
+            ProgressChange::RolledBack(replicas) => {
+                replicas.iter().for_each(|(id, replica)| self.mark_rolled_back(*id, *replica));
+            }
+            ProgressChange::Diverged { volume, epoch, replica } => {
+                let mut volume = self.active(*volume)?;
+                // A superseded engine may have seen its successor's records.
+                volume.check_epoch(*epoch)?;
+                volume.doubts.insert(*replica, Doubt::Diverged);
+                self.volumes.put(volume);
+            }
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    fn record(&mut self, report: &ProgressReport) {
+        let Some(volume) = self.subject_of(report) else { return };
+        let progress = self.raised(volume, report);
+        if ends_doubts(volume, report) {
+            let mut volume = volume.clone();
+            volume.doubts.retain(|_, doubt| *doubt != Doubt::RolledBack);
+            self.volumes.put(volume);
+        }
+        self.volume_progress.put(report.volume, progress);
+    }
+
+    fn mark_rolled_back(&mut self, volume: VolumeId, replica: ReplicaId) {
+        let Ok(mut volume) = self.active(volume) else { return };
+        // An unconfirmed set must keep its generation, which is compared with the replicas' labels.
+        if volume.has_voter(replica) && volume.unconfirmed.is_none() {
+            volume.doubts.entry(replica).or_insert(Doubt::RolledBack);
+            volume.set.generation = volume.set.generation.next();
+            self.volumes.put(volume);
+        }
+    }
+}
+
+/// Whether `report` was made after the rollbacks, each of which has started a generation. Its commit
+/// LSN then covers every acknowledged write that they have lost, and takes over from the doubts.
+fn ends_doubts(volume: &Volume, report: &ProgressReport) -> bool {
+    (report.span.epoch, report.generation) == (volume.epoch, volume.set.generation)
+        && volume.has_doubt(Doubt::RolledBack)
+}

@@ -1,0 +1,105 @@
+//! Asks for the state of a volume's replicas, and decides whether it needs a recovery.
+
+use crate::{
+    api::data_loss::{self, LossVerdict, SurvivingReplica},
+    cluster::{Cluster, Scope, name_of},
+    context::NodeContext,
+    peer::ReplicaReport,
+};
+use holdfast_meta::{Catalogue, Volume};
+use tokio::task::JoinSet;
+
+/// Returns the verdict, and the replicas that it rests on.
+pub(super) async fn survey(
+    context: &NodeContext,
+    volume: &Volume,
+) -> (LossVerdict, Vec<SurvivingReplica>) {
+    // The bounds are read first, because those of a busy volume soon pass the replicas' answers.
+    let catalogue = context.cluster.catalogue();
+    let mut copies = survey_replicas(context, volume).await;
+    copies.iter_mut().for_each(|copy| copy.doubt = copy.find_doubt(&catalogue, volume));
+    let verdict = match data_loss::rollback(&catalogue, volume, &copies) {
+        Some(reason) => LossVerdict::Lost(reason),
+        None => assess_loss(&context.cluster.catalogue(), volume, &copies),
+    };
+    (verdict, copies)
+}
+
+/// Replicas of the volume that nodes have on their disks although its set does not list them.
+async fn unlisted(cluster: &Cluster, volume: &Volume) -> Vec<holdfast_meta::ReplicaMember> {
+    let (reports, catalogue) =
+        (cluster.reports(&Scope::everything(cluster.node_ids())).await, cluster.catalogue());
+    let mut found = Vec::new();
+    for (node, report) in reports {
+        for ReplicaReport { volume: of, replica, disk, .. } in report.replicas {
+            // A node may still have a stale copy of a disk that another node has taken over.
+            let is_owner = catalogue.disk(disk).is_some_and(|known| known.node == node);
+            if of == volume.id && is_owner && volume.set.all().all(|copy| copy.replica != replica) {
+                found.push(holdfast_meta::ReplicaMember { replica, node, disk, ready: true });
+            }
+        }
+    }
+    found
+}
+
+/// Asks for the state of every replica: members first, then learners, then unlisted ones.
+async fn survey_replicas(context: &NodeContext, volume: &Volume) -> Vec<SurvivingReplica> {
+    let all = volume.set.all().copied().chain(unlisted(&context.cluster, volume).await);
+    let (mut asked, mut found) = (JoinSet::new(), Vec::new());
+    for (index, at) in all.enumerate() {
+        found.push(SurvivingReplica {
+            at,
+            node: name_of(&context.cluster, at.node),
+            voter: index < volume.set.members.len(),
+            listed: index < volume.set.all().count(),
+            doubt: None,
+            found: Err(crate::peer::QueryError::Failed("its node did not answer".to_owned())),
+        });
+        let (context, id) = (context.clone(), volume.id);
+        asked.spawn(async move {
+            (index, context.cluster.surviving_state(at.node, id, at.replica).await)
+        });
+    }
+    while let Some(answered) = asked.join_next().await {
+        // A query task that panicked counts as unanswered.
+        if let Ok((at, remains)) = answered {
+            found[at].found = remains;
+        }
+    }
+    found
+}
+
+/// Decides whether data may be lost, allowing for a recovered catalogue that may be outdated.
+fn assess_loss(catalogue: &Catalogue, volume: &Volume, copies: &[SurvivingReplica]) -> LossVerdict {
+    let Some(unconfirmed) = catalogue.unconfirmed_volume(volume.id) else {
+        return data_loss::assess(copies);
+    };
+    if unconfirmed.is_open {
+        let reason = "no replica records the replica count, so more up-to-date replicas may exist";
+        return LossVerdict::Lost(reason.to_owned());
+    }
+    // In a set of two, one member has every committed write, but cannot confirm alone that the set
+    // is current.
+    let answered = copies.iter().filter(|copy| copy.voter && copy.found.is_ok()).count();
+    let members = volume.set.members.len();
+    if 2 * answered <= members {
+        return LossVerdict::Lost(format!(
+            "only {answered} of {members} voting replicas are reachable. `holdfast cluster recover` \
+             restored the catalogue from a copy that may be outdated, so a majority is needed to \
+             rule out newer writes on other replicas"
+        ));
+    }
+    // The volume stays unconfirmed if all replicas are reachable but too few confirm the
+    // catalogue's replica set.
+    let listed = || copies.iter().filter(|copy| copy.listed);
+    match listed().all(|copy| copy.found.is_ok()) {
+        true if !listed().all(|copy| unconfirmed.reported.contains(&copy.at.replica)) => {
+            LossVerdict::Lost(
+                "the volume was used after the restored copy of the catalogue was made, and its \
+             replicas do not record which replicas it had then, so newer writes may exist elsewhere"
+                    .to_owned(),
+            )
+        }
+        _ => data_loss::assess(copies),
+    }
+}

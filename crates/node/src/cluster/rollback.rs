@@ -1,0 +1,134 @@
+//! Finds out at a node's start whether its machine or one of its disks was restored from an image,
+//! and tells the cluster (ADR 0102). Engines also compare each log with its bound by themselves.
+
+use super::{Cluster, PROPOSE_MAX, REPORT_MAX};
+use crate::peer::PeerQuery;
+use futures_util::future::join_all;
+use holdfast_engine::runtime::{ShardGone, ShardStatus};
+use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
+use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, VolumeId};
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+
+/// The replicas in one command, which keeps it below the size limit.
+const REPLICAS_MAX: usize = 1024;
+
+/// The state of the check, which succeeds once in each process.
+#[derive(Default)]
+pub(super) struct RollbackCheck {
+    /// The replicas that were below their bounds in the node's own catalogue, before any engine
+    /// could bring them up to date.
+    found_at_start: Mutex<Vec<LocalReplica>>,
+    done: OnceCell<()>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LocalReplica {
+    volume: VolumeId,
+    replica: ReplicaId,
+    disk: DiskId,
+}
+
+impl Cluster {
+    /// Compares the disks with the node's own catalogue. Call it before any peer can connect.
+    pub(crate) async fn check_disks_at_start(&self, status: &ShardStatus) -> Result<(), ShardGone> {
+        let found = rolled_back(&self.catalogue(), status, false);
+        self.restore_promises(&found).await?;
+        *self.rollback.found_at_start.lock() = found;
+        Ok(())
+    }
+
+    /// Whether engines must stay away from this node, because they do not know of its rollback yet.
+    pub(crate) fn hides_replicas(&self) -> bool {
+        !self.rollback.done.initialized() && self.meta.was_rolled_back()
+    }
+
+    /// Returns once the catalogue marks all of this node's replicas that were rolled back.
+    pub(crate) async fn check_rollback(&self) -> Result<(), ProposeError> {
+        if self.rollback.done.initialized() || self.meta.is_compute() {
+            return Ok(());
+        }
+        // Each caller has its own barrier, so that none queues behind the others' timeouts.
+        self.meta.read_barrier(PROPOSE_MAX).await?;
+        self.rollback.done.get_or_try_init(|| self.report_rollback()).await.copied()
+    }
+
+    async fn report_rollback(&self) -> Result<(), ProposeError> {
+        // The bounds are read before the logs, which only grow.
+        let (catalogue, is_whole_node) = (self.catalogue(), self.meta.was_rolled_back());
+        // A node whose shards have stopped is about to exit.
+        let status = self.shard.status().await.unwrap_or_default();
+        let mut found = rolled_back(&catalogue, &status, is_whole_node);
+        found.extend(self.rollback.found_at_start.lock().iter());
+        found.sort();
+        found.dedup();
+        let _ = self.restore_promises(&found).await;
+        if !found.is_empty() && catalogue.feature_level() >= FeatureLevel::V8 {
+            for batch in found.chunks(REPLICAS_MAX) {
+                let replicas = batch.iter().map(|it| (it.volume, it.replica)).collect();
+                self.propose(Command::Progress(ProgressChange::RolledBack(replicas))).await?;
+            }
+            // Engines that are starting elsewhere start again when their nodes see the marks.
+            let nodes = self.node_ids().into_iter();
+            join_all(nodes.map(|node| self.query(node, PeerQuery::CatchUp, REPORT_MAX))).await;
+        }
+        self.record_rollback(is_whole_node, found.len());
+        Ok(())
+    }
+
+    fn record_rollback(&self, is_whole_node: bool, replicas: usize) {
+        let name = &self.me.name;
+        if self.meta.has_left_fork() {
+            self.events.record(format!(
+                "node {name}: the metadata group had lost changes that this node knew, as after \
+                 another voter was restored from an image; its former catalogue is in the file \
+                 meta/diverged-*.json of its data directory"
+            ));
+        }
+        if is_whole_node || replicas > 0 {
+            let what = if is_whole_node { "its machine" } else { "one of its disks" };
+            let event = format!(
+                "node {name}: {what} was rolled back to an earlier state, so {replicas} of its \
+                 replicas must be brought up to date from the others"
+            );
+            tracing::warn!("{event}");
+            self.events.record(event);
+        }
+    }
+
+    /// Makes the replicas reject superseded engines again, since they may have lost that promise.
+    async fn restore_promises(&self, replicas: &[LocalReplica]) -> Result<(), ShardGone> {
+        let catalogue = self.catalogue();
+        for &LocalReplica { volume, replica, disk } in replicas {
+            let Some(epoch) = catalogue.volume(volume).map(|it| it.epoch) else { continue };
+            self.shard.suspend_leases(vec![volume]).await?;
+            // A replica that cannot store the promise answers no engine either.
+            if let Err(error) = self.shard.set_floor(disk, volume, replica, epoch).await {
+                tracing::warn!(%volume, %replica, %error, "cannot send the current epoch to the replica");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The undamaged voters that are below their bounds. If the `whole_node` was rolled back, so is any
+/// other that has been served, unless there is no second voter to compare it with.
+fn rolled_back(catalogue: &Catalogue, status: &ShardStatus, whole_node: bool) -> Vec<LocalReplica> {
+    let has_gone_back = |it: &LocalReplica, last: Lsn| {
+        catalogue.volume(it.volume).is_some_and(|volume| {
+            let voters = &volume.set.members;
+            let may_lack_writes = whole_node && voters.len() > 1 && volume.epoch > Epoch::ZERO;
+            voters.iter().any(|voter| voter.replica == it.replica)
+                && (may_lack_writes || catalogue.bounds(volume).is_rolled_back(it.replica, last))
+        })
+    };
+    let mut found = Vec::new();
+    for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
+        for held in disk.replicas.iter().filter(|held| !held.suspect) {
+            let local =
+                LocalReplica { volume: held.volume, replica: held.replica, disk: disk.disk };
+            found.extend(has_gone_back(&local, held.last_lsn).then_some(local));
+        }
+    }
+    found
+}

@@ -1,0 +1,128 @@
+//! Machines and disks that are restored from images (ADR 0102).
+
+use super::volume::{accept_loss, read, replicas, wait_healthy, write};
+use crate::support::{demo_cluster, soon};
+use holdfast_tests::cluster::{Cluster, Setup, image::Image};
+use serde_json::Value;
+use std::sync::Arc;
+
+const OLD: u8 = 1;
+const NEW: u8 = 2;
+
+/// Returns a cluster in which only the first two nodes have the data `NEW`, and an image of the first
+/// from before that. Only the second node is running.
+fn with_lagging_third(setup: Setup, whole_node: bool) -> (Arc<Cluster>, Image) {
+    let cluster = demo_cluster(setup);
+    write(&cluster, 0, 0..8, OLD);
+    cluster.identical(0).unwrap();
+    cluster.stop(0).unwrap();
+    let image = cluster.image(0, whole_node).unwrap();
+    cluster.stop(2).unwrap();
+    cluster.start(0).unwrap();
+    cluster.wait_served(0).unwrap();
+    write(&cluster, 0, 0..8, NEW);
+    cluster.until_volume(0, |it| replicas(it).iter().any(|replica| replica["voter"] == false));
+    cluster.stop(0).unwrap();
+    (cluster, image)
+}
+
+fn until_event(cluster: &Cluster, words: &str) {
+    soon(words, || cluster.ask(0, "events").out.contains(words));
+}
+
+fn until_recovery(cluster: &Cluster, node: &str, flag: &str) -> Value {
+    cluster.until_at(0, "volume recover demo", |it| {
+        it["needed"] == true && replicas(it).iter().any(|it| it["node"] == node && it[flag] == true)
+    })
+}
+
+fn waits_for_the_only_other_holder(setup: Setup, whole_node: bool) {
+    let (cluster, image) = &with_lagging_third(setup, whole_node);
+    image.restore().unwrap();
+    cluster.start(2).unwrap();
+    soon("a quorum", || cluster.ask(2, "node tag node3 back").code == 0);
+    cluster.stop(1).unwrap();
+    cluster.start(0).unwrap();
+    until_recovery(cluster, "node1", "rolled_back");
+    cluster.until_volume(0, |it| it["state"].to_string().contains("rolled back"));
+    cluster.start(1).unwrap();
+    cluster.wait_served(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..8), [NEW; 8]);
+    cluster.until_volume(0, |it| it["health"]["state"] == "healthy");
+    cluster.identical(0).unwrap();
+    until_event(cluster, "was rolled back to an earlier state");
+}
+
+#[test]
+fn a_restored_machine_waits_for_the_only_other_holder() {
+    waits_for_the_only_other_holder(Setup::three(), true);
+}
+
+#[test]
+fn a_restored_disk_with_stripes_waits_for_the_only_other_holder() {
+    waits_for_the_only_other_holder(Setup::three().striped(2), false);
+}
+
+#[test]
+fn a_detached_volume_heals_by_itself_unless_all_its_disks_went_back() {
+    let cluster = &demo_cluster(Setup::three());
+    write(cluster, 0, 0..8, OLD);
+    cluster.identical(0).unwrap();
+    let restart = |meanwhile: &mut dyn FnMut()| {
+        (0..3).for_each(|node| cluster.kill(node).unwrap());
+        meanwhile();
+        (0..3).for_each(|node| cluster.start(node).unwrap());
+        cluster.wait_formed().unwrap();
+    };
+    let mut images = Vec::new();
+    restart(&mut || images.extend((0..3).map(|node| cluster.image(node, false).unwrap())));
+    cluster.wait_served(0).unwrap();
+    write(cluster, 0, 0..8, NEW);
+    cluster.identical(0).unwrap();
+    cluster.run_at(0, "volume detach demo");
+    assert!(!cluster.run_at(0, "events").contains("rolled back"), "a crash is no rollback");
+
+    restart(&mut || images[1].restore().unwrap());
+    until_event(cluster, "maintenance attachment ended");
+    wait_healthy(cluster, 0, 3);
+
+    restart(&mut || images.iter().for_each(|image| image.restore().unwrap()));
+    cluster.until_volume(0, |it| it["health"]["reason"].to_string().contains("volume recover"));
+    until_recovery(cluster, "node3", "rolled_back");
+    accept_loss(cluster, 0, "node3").exits(0, "continues from the replica on node3");
+    cluster.attach(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..8), [OLD; 8]);
+    wait_healthy(cluster, 0, 3);
+}
+
+/// The restored node and the lagging one form a majority, and nothing that they have shows what they
+/// lack. Both the metadata and the volume then have two histories.
+fn diverges_until_the_operator_chooses(from: &str, expected: [u8; 2]) {
+    let (cluster, image) = &with_lagging_third(Setup::three(), true);
+    cluster.stop(1).unwrap();
+    image.restore().unwrap();
+    [0, 2].into_iter().for_each(|node| cluster.start(node).unwrap());
+    cluster.wait_served(0).unwrap();
+    write(cluster, 0, 8..9, 3);
+    cluster.start(1).unwrap();
+    until_recovery(cluster, "node2", "diverged");
+    cluster.until_volume(1, |it| it["health"]["reason"].to_string().contains("have diverged"));
+    until_event(cluster, "had lost changes");
+    let shown = cluster.run_at(0, "volume recover demo");
+    assert_eq!(shown.matches("--accept-data-loss --from").count(), 2, "{shown}");
+    accept_loss(cluster, 0, from).exits(0, "continues from the replica on");
+    cluster.wait_served(0).unwrap();
+    assert_eq!(read(cluster, 0, 7..9), expected);
+    wait_healthy(cluster, 0, 3);
+    cluster.identical(0).unwrap();
+}
+
+#[test]
+fn the_operator_keeps_the_history_from_before_a_rollback() {
+    diverges_until_the_operator_chooses("node2", [NEW, 0]);
+}
+
+#[test]
+fn the_operator_keeps_the_history_since_a_rollback() {
+    diverges_until_the_operator_chooses("node1", [OLD, 3]);
+}
