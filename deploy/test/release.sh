@@ -33,6 +33,11 @@ is_healthy() { system exec "$(pod_of node "$spared")" -c node -- holdfast kubern
 # Returns when every volume has all its replicas.
 await_health() { eventually is_healthy; }
 
+# What users see: `status` says healthy, and lists no condition.
+has_healthy_status() {
+    [[ $(holdfast status) = healthy* && $(holdfast status -o json | jq -c .conditions) = '[]' ]]
+}
+
 step_install() {
     # The namespace may exist already, with a secret for pulling the image.
     if is_gone "namespace/$SYSTEM"; then k create namespace "$SYSTEM"; fi

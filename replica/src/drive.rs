@@ -5,7 +5,7 @@
 
 use crate::{
     DiskStore, DiskStoreError, FormatOptions, StoreError,
-    store::{DriveShares, prepare_for_parts, stored_capacity},
+    store::{DriveShares, check_blank, check_reopen, prepare_for_parts, stored_capacity},
 };
 use holdfast_io::{
     BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe, open_disk,
@@ -112,6 +112,26 @@ impl Drive {
                 directories.iter().for_each(|it| drop(std::fs::remove_dir_all(it)));
             }
         })
+    }
+
+    /// Checks that the contents of a device would not prevent its format. This call blocks.
+    ///
+    /// # Errors
+    /// The device is in use, or holds data that `consent` does not cover.
+    pub fn check_blank_device(path: &Path, consent: &WipeConsent) -> Result<(), StoreError> {
+        let failed =
+            |source| StoreError::Io { context: "cannot open the device".to_owned(), source };
+        check_blank(&mut *open_disk(path, BackendChoice::Threads, &[]).map_err(failed)?, consent)
+    }
+
+    /// Checks that this process could open the drive at `path` once its present user has closed it.
+    /// This call blocks, and takes no lock.
+    ///
+    /// # Errors
+    /// The format is too new, or a part or its log is missing or read-only.
+    pub fn check_reopen(path: &Path, log_disk: Option<&Path>) -> Result<(), StoreError> {
+        let mut further = check_reopen(path, log_disk)?.parts().skip(1).filter(|_| path.is_dir());
+        further.try_for_each(|part| check_reopen(&directory(path, part), log_disk).map(drop))
     }
 
     /// The number of parts.

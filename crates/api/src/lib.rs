@@ -13,6 +13,7 @@ mod document;
 pub mod operation;
 pub mod operations;
 pub mod server;
+pub mod standby;
 pub mod types;
 
 pub use access_control::{

@@ -26,15 +26,19 @@ impl Cron {
     pub fn parse(text: &str, zone: Zone) -> Result<Self, CalendarError> {
         let parser =
             CronParser::builder().year(Year::Disallowed).fixed_time_rule(FixedTimeRule::NoWildcard);
-        // Vixie cron and Kubernetes take `*/1` as unrestricted, so that the other of the day and the
-        // weekday decides alone. The library would match every day.
-        let fields: Vec<_> =
-            text.split_whitespace().map(|it| if it == "*/1" { "*" } else { it }).collect();
         let pattern = parser
             .build()
-            .parse(&fields.join(" "))
+            .parse(&Self::with_plain_wildcards(text))
             .map_err(|it| CalendarError::Cron(text.into(), it))?;
         Ok(Self { pattern, zone })
+    }
+
+    /// Replaces each field `*/1` with `*`. Vixie cron and Kubernetes take it as unrestricted, so that
+    /// the other of the day and the weekday decides alone. The library would match every day.
+    #[must_use]
+    pub fn with_plain_wildcards(text: &str) -> String {
+        let fields = text.split_whitespace().map(|it| if it == "*/1" { "*" } else { it });
+        Vec::from_iter(fields).join(" ")
     }
 
     /// The first occurrence after `at_s`.

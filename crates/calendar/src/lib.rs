@@ -5,12 +5,14 @@
 
 mod cron;
 mod retention;
+mod stored;
 #[cfg(test)]
 mod tests;
 mod zone;
 
 pub use cron::Cron;
 pub use retention::Retention;
+pub use stored::earlier_meaning;
 pub use zone::Zone;
 
 /// Why a schedule's times cannot be computed.

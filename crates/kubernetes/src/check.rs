@@ -29,7 +29,12 @@ impl Check {
     /// # Errors
     /// The condition does not hold, or the node cannot report a current status.
     pub async fn ask(self, client: &Client) -> Result<(), Error> {
-        client.ready().await?;
+        match client.ready().await {
+            // The node works, and only keeps an outdated standby from replacing it.
+            Err(ClientError::Refused(it))
+                if it.reason == Reason::OldRelease && self != Self::Others => {}
+            ready => ready?,
+        }
         // Snapshots come first, because the status shows their deleted volume only by its id.
         if self == Self::Empty
             && let Some(why) = remaining_snapshots(client).await?

@@ -11,6 +11,7 @@ use crate::{
     node_dir::{NodeData, default_disk, devices, finish_erasure, unless_missing},
     persist,
     scheduling::{has_condition, node_of, running_on},
+    seeds,
 };
 use ipnet::IpNet;
 use k8s_openapi::api::{
@@ -141,9 +142,11 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
         let membership = asked.membership(kube, me, &data, pod).await?;
         let Some(membership) = membership else { return Ok(None) };
         // The founder has an address before it writes its lot, so this later list includes it.
-        Ok(Some((membership, asked.seeds(&asked.pods(kube).await?)?)))
+        let pods = asked.pods(kube).await?;
+        let optional = seeds::optional(&pods, &asked.name, asked.ip, is_member);
+        Ok(Some((membership, asked.seeds(&pods)?, optional)))
     };
-    let Some((membership, seeds)) = persist(RETRY, learn).await else { return Ok(None) };
+    let Some((membership, seeds, optional)) = persist(RETRY, learn).await else { return Ok(None) };
     let disks = disks?;
     // A new node also replaces its predecessor's record.
     if (!is_member || !pool.name.is_empty()) && previous.as_ref() != Some(&pool.name) {
@@ -166,6 +169,9 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
         ("api_advertise", json!(SocketAddr::new(asked.ip, asked.api_port))),
         ("seed", json!(seeds)),
     ];
+    let optional =
+        Vec::from_iter(optional.into_iter().map(|ip| SocketAddr::new(ip, asked.peer_port)));
+    settings.extend((!optional.is_empty()).then(|| ("optional_seed", json!(optional))));
     // Seeds are pod addresses, so a node with a replication network listens on both.
     let listen = match peer.ip() {
         ip if ip == asked.ip => ip,
@@ -235,8 +241,7 @@ impl Prepare {
     /// Returns the peer addresses of all node pods. It fails until this pod is listed too, so that
     /// of two pods that start together, at least one sees the other.
     fn seeds(&self, pods: &[Pod]) -> Result<Vec<SocketAddr>, Error> {
-        let ip = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_ref()?.parse().ok();
-        let ips: Vec<IpAddr> = pods.iter().filter_map(ip).collect();
+        let ips: Vec<IpAddr> = pods.iter().filter_map(seeds::address).collect();
         if self.compute.is_none() && !ips.contains(&self.ip) {
             return Err(Error::Other(format!(
                 "no pod with {} has the address {} yet",

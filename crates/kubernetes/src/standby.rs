@@ -2,15 +2,17 @@
 //! not for Kubernetes to replace a pod.
 //!
 //! The new pod waits as a *standby* until the old node releases the data directory. The old pod
-//! delays its stop until there is a standby. The standby announces itself by locking the directory
-//! `standby` next to the data directory.
+//! delays its stop until there is a standby. A standby shows itself to its predecessor and to the
+//! kubelet only while it can prove that it could take over (ADR 0104).
 
-use crate::Error;
-use holdfast_api::client::Client;
-use holdfast_io::{DirLock, dirlock::LOCK_FILE};
+use crate::{Error, node_dir::unless_missing};
+use holdfast_api::{
+    client::Client,
+    standby::{Waiting, announce, is_locked},
+};
 use std::{
     convert::Infallible,
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -26,6 +28,30 @@ use tokio::{
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time for one request to the standby's port, and for one to the running node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two proofs. The chart's readiness probe needs twice as long to succeed.
+const PROOF_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Whether a standby could take over now.
+#[derive(Debug)]
+pub enum Proof {
+    /// It has everything that its predecessor uses.
+    Holds,
+    /// It lacks something, which the text names.
+    Fails(String),
+    /// The check did not finish, for this reason.
+    Unknown(String),
+}
+
+/// Why a standby has stopped waiting while its predecessor runs.
+#[derive(Debug, thiserror::Error)]
+pub enum StandbyError {
+    /// It could not take over.
+    #[error("this node does not replace the running one: {0}")]
+    Unfit(String),
+    /// A lock, the marker or the listener has failed.
+    #[error("cannot wait as a standby: {0}")]
+    Io(#[from] io::Error),
+}
 
 /// A node that starts when its predecessor has stopped.
 #[derive(Clone, Debug)]
@@ -47,41 +73,68 @@ impl Standby {
         is_locked(&self.data_dir)
     }
 
-    /// Returns when no other node uses the data directory.
+    /// Returns when no other node uses the data directory. Meanwhile it calls `prove` repeatedly,
+    /// because the predecessor can get new disks, keys and feature levels.
     ///
     /// # Errors
-    /// A lock cannot be tested, or the marker or the listener cannot be created.
-    pub async fn wait(&self) -> io::Result<()> {
-        if self.has_predecessor()? {
-            tracing::info!("waiting for the previous node on this machine to stop");
-            File::create(&self.marker)?;
-            let listener = TcpListener::bind(self.api).await?;
-            tokio::select! {
-                released = self.wait_for_release() => released?,
-                never = answer_probes(&listener) => match never {},
-            }
-            tracing::info!("the previous node has stopped");
-        }
-        match fs::remove_file(&self.marker) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+    /// The proof has failed, a lock cannot be tested, or the marker or the listener cannot be created.
+    pub async fn wait(&self, prove: impl AsyncFnMut() -> Proof) -> Result<(), StandbyError> {
+        // Without a predecessor, a refusal would only keep this machine's volumes unavailable.
+        let waited = tokio::select! {
+            biased;
+            released = self.wait_for_release() => released.map_err(Into::into),
+            Err(error) = self.stand_by(prove) => Err(error),
+        };
+        unless_missing(fs::remove_file(&self.marker))?;
+        waited
     }
 
     async fn wait_for_release(&self) -> io::Result<()> {
-        let dir = standby_dir(&self.data_dir);
-        fs::create_dir_all(&dir)?;
-        let _announcement = loop {
-            match DirLock::acquire(&dir) {
-                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
-                acquired => break acquired?,
-            }
-            sleep(POLL_INTERVAL).await;
-        };
         while self.has_predecessor()? {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
+    }
+
+    async fn stand_by(
+        &self,
+        mut prove: impl AsyncFnMut() -> Proof,
+    ) -> Result<Infallible, StandbyError> {
+        // The kubelet runs no readiness probe before `/healthz` has answered.
+        loop {
+            match prove().await {
+                Proof::Holds => break,
+                Proof::Fails(cause) => return Err(StandbyError::Unfit(cause)),
+                Proof::Unknown(cause) => tracing::warn!(cause, "cannot check the takeover yet"),
+            }
+            sleep(PROOF_INTERVAL).await;
+        }
+        let _announcement = loop {
+            match announce(&self.data_dir) {
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {}
+                announced => break announced?,
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+        File::create(&self.marker)?;
+        let listener = TcpListener::bind(self.api).await?;
+        tracing::info!("waiting for the previous node on this machine to stop");
+        let disproved = async {
+            loop {
+                sleep(PROOF_INTERVAL).await;
+                // A predecessor that is stopping gives no answer. A failure must be seen twice,
+                // because a check can coincide with the removal of a disk or the move of a log.
+                if let Proof::Fails(_) = prove().await
+                    && let Proof::Fails(cause) = prove().await
+                {
+                    return cause;
+                }
+            }
+        };
+        tokio::select! {
+            cause = disproved => Err(StandbyError::Unfit(cause)),
+            never = answer_probes(&listener) => match never {},
+        }
     }
 }
 
@@ -91,8 +144,11 @@ impl Standby {
 /// # Errors
 /// The node does not answer, or no standby appears within `limit`.
 pub async fn await_standby(client: &Client, data_dir: &Path, limit: Duration) -> Result<(), Error> {
-    let dir = standby_dir(data_dir);
-    let has_standby = || is_locked(&dir).map_err(|error| Error::Other(error.to_string()));
+    let has_standby = || {
+        Waiting::at(data_dir)
+            .map(|it| it != Waiting::Nobody)
+            .map_err(|error| Error::Other(error.to_string()))
+    };
     if has_standby()? {
         return Ok(());
     }
@@ -110,20 +166,6 @@ pub async fn await_standby(client: &Client, data_dir: &Path, limit: Duration) ->
     };
     let late = |_| Error::Other(format!("no standby has started within {limit:?}"));
     timeout(limit, appears).await.map_err(late)?
-}
-
-fn standby_dir(data_dir: &Path) -> PathBuf {
-    data_dir.with_file_name("standby")
-}
-
-/// Whether a process holds the [`DirLock`] of `dir`.
-fn is_locked(dir: &Path) -> io::Result<bool> {
-    match File::open(dir.join(LOCK_FILE)).map(|file| file.try_lock_shared()) {
-        Ok(Ok(())) => Ok(false),
-        Ok(Err(TryLockError::WouldBlock)) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Ok(Err(TryLockError::Error(error))) | Err(error) => Err(error),
-    }
 }
 
 async fn answer_probes(listener: &TcpListener) -> Infallible {

@@ -42,13 +42,14 @@ use crate::{
     cluster::PROPOSE_MAX,
     context::NodeContext,
     metrics::{Detail, Metrics},
+    security::wrapping_keys,
     storage::catalogue_backups,
 };
 use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
     types::{
         CallerStatus, Changed, ClusterExport, ErrorBody, ErrorCode, Event, FeatureLevelStatus,
-        MovePlan, RaiseLevel, RebalanceCluster, Status, Version, VolumeDefaults,
+        MovePlan, RaiseLevel, RebalanceCluster, Status, Version, VolumeDefaults, WrappingKeys,
     },
 };
 use tokio::{sync::watch, time::Instant};
@@ -127,7 +128,7 @@ impl HealthApi for ApiService {
                 let message = "the node has no key that the cluster trusts";
                 return Err(ErrorBody::new(ErrorCode::Unavailable, message, "see its log"));
             }
-            Ok(())
+            feature_level::refuse_outdated_standby(&self.context).await
         })
     }
 
@@ -207,6 +208,10 @@ impl ClusterApi for ApiService {
 
     fn raise_level(&self, raise: RaiseLevel) -> ServiceFuture<'_, FeatureLevelStatus> {
         Box::pin(feature_level::raise(&self.context.cluster, raise))
+    }
+
+    fn wrapping_keys(&self) -> ServiceFuture<'_, WrappingKeys> {
+        Box::pin(async { Ok(wrapping_keys::status(&self.context.security).await) })
     }
 
     fn defaults(&self) -> ServiceFuture<'_, VolumeDefaults> {

@@ -24,6 +24,8 @@ pub struct Config {
     /// The peer addresses through which the first start finds the cluster. If the list is empty or
     /// names only this node, the node forms a single-node cluster.
     pub seeds: Vec<String>,
+    /// Those of the seeds at which no node needs to join.
+    pub optional_seeds: Vec<String>,
     /// What the node does if no seed belongs to a cluster yet.
     pub bootstrap: holdfast_meta::BootstrapMode,
     /// The TCP listen address for NBD; port 0 picks a free port. `None` disables the listener.

@@ -14,7 +14,7 @@ use crate::{
     storage::{added_disks::AddedDisks, disks::DiskInventory, known_disks::KnownDisks},
 };
 use holdfast_meta::repair_controller::RepairPolicy;
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 /// Every shared handle of a node. Cloned handles share the same state.
 pub(crate) type NodeContext = Arc<NodeHandles>;
@@ -30,6 +30,7 @@ pub(crate) struct NodeHandles {
     pub(crate) sector_mismatches: SectorSizeMismatches,
     pub(crate) attachments: AttachFailures,
     pub(crate) disks: DiskInventory,
+    pub(crate) data_dir: PathBuf,
     pub(crate) data_dir_fault: DataDirFault,
     /// The layout of disks that are added.
     pub(crate) store: StoreConfig,

@@ -39,7 +39,7 @@ pub(crate) struct Diagnostics {
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     /// [`forecast::UsageHistory::record`] must run as a task.
     pub(crate) usage: Arc<forecast::UsageHistory>,
-    /// The seeds that this node was started with.
+    /// The seeds that this node was started with, except the optional ones.
     pub(crate) seeds: BTreeSet<String>,
     /// The result of this node's last survey, or its copy of the leader's.
     pub(crate) history: watch::Sender<Arc<HealthHistory>>,
@@ -62,7 +62,7 @@ impl Diagnostics {
             rebuild_marks: Mutex::default(),
             exceptions: Shared::default(),
             usage: Arc::default(),
-            seeds: seeds.iter().cloned().collect(),
+            seeds: seeds.iter().filter(|it| !config.optional_seeds.contains(it)).cloned().collect(),
             history: watch::Sender::default(),
         }
     }

@@ -60,6 +60,7 @@ pub use startup::lifecycle::run;
 pub use startup::preflight::check_settings;
 pub use startup::ready::{Ready, ReadyVolume};
 pub use startup::shards::shard_count;
+pub use startup::successor::{Successor, TakeoverError};
 pub use storage::added_disks::added_disks;
 pub use storage::catalogue_backups;
 pub use storage::data_dir::{DataDir, DataDirSummary, MARKER, check_mounted};

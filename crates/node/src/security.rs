@@ -11,6 +11,7 @@ pub(crate) mod exposure;
 pub(crate) mod key_holders;
 pub(crate) mod key_rotation;
 pub(crate) mod volume_keys;
+pub(crate) mod wrapping_keys;
 
 pub(crate) use error::{KeyUnavailable, RewrapError, SecurityError};
 
@@ -32,7 +33,14 @@ use holdfast_trust::{
 };
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// The key store's file.
@@ -69,14 +77,17 @@ pub(crate) enum TokenRejection {
 
 /// The key store in a data directory, or a new one.
 pub(crate) fn load(data: &DataDir) -> Result<KeyStore, NodeError> {
-    let key_store = match std::fs::read(data.join(FILE)) {
+    read_key_store(&data.join(FILE))
+}
+
+fn read_key_store(file: &Path) -> Result<KeyStore, NodeError> {
+    let key_store = match std::fs::read(file) {
         Ok(bytes) => KeyStore::from_bytes(&bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => KeyStore::generate(),
         Err(error) => Err(TrustError(error.to_string())),
     };
-    key_store.map_err(|cause| {
-        NodeError::Security(format!("cannot use {}: {cause}", data.join(FILE).display()))
-    })
+    key_store
+        .map_err(|cause| NodeError::Security(format!("cannot use {}: {cause}", file.display())))
 }
 
 /// Puts a key store into the data directory of a stopped node.
@@ -93,8 +104,25 @@ pub(crate) fn open_gate(
 ) -> Result<PeerGate, NodeError> {
     let hosts = [&me.peer, &me.api, &me.nbd].into_iter().filter_map(|at| at.rsplit_once(':'));
     let hosts = hosts.map(|(host, _)| host.trim_matches(['[', ']'])).chain([me.name.as_str()]);
-    let closed = config.secure || config.join_token.is_some();
-    Ok(PeerGate::new(load(data)?, hosts.map(str::to_owned).collect(), closed))
+    Ok(PeerGate::new(load(data)?, hosts.map(str::to_owned).collect(), starts_closed(config)))
+}
+
+/// Whether the node refuses plain connections even before it has keys.
+fn starts_closed(config: &SecurityConfig) -> bool {
+    config.secure || config.join_token.is_some()
+}
+
+/// Checks that a member of a cluster of `nodes` could start with its key store and these settings.
+pub(crate) fn check_start(config: &Config, nodes: usize) -> Result<(), NodeError> {
+    check_mode(&config.security, &read_key_store(&config.data_dir.join(FILE))?, nodes)
+}
+
+fn check_mode(config: &SecurityConfig, keys: &KeyStore, nodes: usize) -> Result<(), NodeError> {
+    if starts_closed(config) && !keys.trust_store().is_secure() && nodes > 1 {
+        let cause = "this node's cluster is not secure; start it without --secure and without a token, and run `holdfast cluster secure`";
+        return Err(NodeError::Security(cause.to_owned()));
+    }
+    Ok(())
 }
 
 impl Security {
@@ -181,10 +209,7 @@ pub(crate) async fn start(security: &Security, config: &Config) -> Result<(), No
     let _ = follow(security).await;
     let catalogue = security.cluster.catalogue();
     let is_plain = !security.gate.key_store().trust_store().is_secure();
-    if security.gate.is_secure() && is_plain && catalogue.nodes().count() > 1 {
-        let cause = "this node's cluster is not secure; start it without --secure and without a token, and run `holdfast cluster secure`";
-        return Err(NodeError::Security(cause.to_owned()));
-    }
+    check_mode(&config.security, &security.gate.key_store(), catalogue.nodes().count())?;
     let forms = config.security.secure && config.security.join_token.is_none() && is_plain;
     if forms
         && config.bootstrap != BootstrapMode::Alone

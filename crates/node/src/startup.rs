@@ -3,8 +3,10 @@
 mod controllers;
 pub(crate) mod lifecycle;
 pub(crate) mod listeners;
+mod new_drives;
 pub(crate) mod preflight;
 pub(crate) mod quick_start;
 pub(crate) mod ready;
 pub(crate) mod shards;
+pub(crate) mod successor;
 mod tasks;

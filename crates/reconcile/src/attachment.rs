@@ -180,6 +180,6 @@ pub fn replica_list(volume: &Volume, catalogue: &Catalogue) -> ReplicaList {
         generation: volume.set.generation,
         members: voters.chain(learners).collect(),
         wanted: volume.replicas,
-        least: volume.min_replicas,
+        least: catalogue.minimum_in_force(volume),
     }
 }

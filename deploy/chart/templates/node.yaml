@@ -12,6 +12,8 @@
 {{- end }}
 {{- end }}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" "node" }}
+{{- /* The newest feature level of this release, for the policy in takeover.yaml. */}}
+{{- $_ := set $annotations "csi.holdfast.internal/feature-level" "8" }}
 {{- /* A cloud's webhook gives a pod its identity only when the pod is created. */}}
 {{- with .Values.node.serviceAccountAnnotations }}
 {{- $_ := set $annotations "checksum/service-account" (toJson . | sha256sum) }}

@@ -100,6 +100,13 @@ spec:
         {{- if hasPrefix "out-of-service" .Values.controller.lostNodes }} {{ $evicts }} ||{{ end }} it in oldObject.spec.?taints.orValue([]))
       message: holdfast-controller may change only its own taints and the volumes in use
 
+{{- include "holdfast.policy" (list . "controller-needs" "controller" "apps" "UPDATE" "daemonsets/status") }}
+  validations:
+    - expression: >-
+        {{ $sameOwners }} && object.metadata.?labels == oldObject.metadata.?labels && object.status == oldObject.status &&
+        {{ include "holdfast.changed" "metadata.?annotations" }}.all(key, key.startsWith("csi.holdfast.internal/needs-"))
+      message: holdfast-controller may only record what the nodes need
+
 {{- include "holdfast.policy" (list . "controller-volumes" "controller" "" "CREATE, UPDATE, DELETE" "persistentvolumes") }}
   validations:
     - expression: '(object == null ? oldObject : object).spec.?csi.driver.orValue("") == "csi.holdfast.internal"'

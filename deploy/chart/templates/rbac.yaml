@@ -82,6 +82,7 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [""], resources: [pods], verbs: [get, list, delete]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-founder], verbs: [get, update]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
+  - {apiGroups: [apps], resources: [daemonsets/status], resourceNames: [holdfast-node, holdfast-compute], verbs: [get, patch]}
   - {apiGroups: [apps], resources: [deployments], resourceNames: [holdfast-controller, holdfast-guard], verbs: [get]}
 {{- if .Values.guard.enabled }}
   - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [holdfast-guard], verbs: [patch]}

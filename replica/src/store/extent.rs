@@ -34,7 +34,7 @@ pub fn disk_ids_at(path: &Path) -> io::Result<Vec<DiskId>> {
     }
 }
 
-fn read_superblocks(path: &Path) -> io::Result<holdfast_io::BufMut> {
+pub(super) fn read_superblocks(path: &Path) -> io::Result<holdfast_io::BufMut> {
     let file = if path.is_dir() { &path.join(SUPERBLOCK_FILE) } else { path };
     read_start(file, SUPERBLOCK_BYTES as usize)
 }

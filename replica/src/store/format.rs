@@ -205,6 +205,12 @@ fn thin_plan(config: RingConfig) -> FormatPlan {
     FormatPlan { wal_base: AREA_ALIGN, data_base, slots: EXTENT_SLOTS, slot_capacity: u64::MAX }
 }
 
+/// Checks that a device is empty, or that `consent` permits overwriting it. Changes nothing.
+pub(crate) fn check_blank(device: &mut dyn Disk, consent: &WipeConsent) -> Result<(), StoreError> {
+    let file = open_superblock(device, &BufPool::new(0))?;
+    blank_check::inspect_device(device, file, consent).map(drop)
+}
+
 /// Checks that a whole disk may be formatted as the divided drive `id`, and erases a device.
 pub(crate) fn prepare_for_parts(
     disk: &mut dyn Disk,

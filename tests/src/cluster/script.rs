@@ -67,6 +67,16 @@ impl Cluster {
         self.until_at(node, &format!("volume show {VOLUME}"), done)
     }
 
+    /// Waits until `status` calls the cluster healthy, and lists no condition but notes on an upgrade.
+    #[track_caller]
+    pub fn until_status_is_healthy(&self, node: usize) {
+        let is_note = |it: &Value| it["severity"] == "info" && it["cause"] == "upgrade";
+        self.until_at(node, "status", |status| {
+            status["conditions"].as_array().is_some_and(|all| all.iter().all(is_note))
+                && self.ask(node, "status").out.starts_with("healthy")
+        });
+    }
+
     /// Returns the NBD URI of a volume at a node's Unix socket.
     pub fn unix(&self, node: usize, volume: &str) -> String {
         format!("nbd+unix:///{volume}?socket={}/nbd.sock", self.dir(node).display())

@@ -38,6 +38,7 @@ fn replace_disks_under_load(cluster: &Arc<Cluster>, nodes: &'static [usize]) {
         assert_eq!((report.errors, report.violations, report.unanswered), (0, 0, 0), "{report}");
     });
     cluster.identical(0).unwrap();
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]
@@ -76,6 +77,8 @@ fn a_drain_that_cannot_finish_fails_and_can_be_cancelled() {
     cluster.run_at(0, &format!("disk drain {disk} --cancel"));
     assert!(!cluster.run_at(0, "disk list").contains("draining"));
     assert_eq!(cluster.show_at(0, "volume show demo")["health"]["state"], "healthy");
+    cluster.run_at(0, "node uncordon node3");
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -50,6 +50,10 @@ fn a_disk_that_was_exchanged_for_an_empty_one_is_filled() {
     });
     cluster.until_volume(0, renewed);
     cluster.identical(0).unwrap();
+    let disks = cluster.show_at(0, "disk list");
+    let failed = disks.as_array().unwrap().iter().find(|it| it["failure"].is_string()).unwrap();
+    cluster.run_at(0, &format!("disk remove {}", failed["id"].as_str().unwrap()));
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]
@@ -74,6 +78,7 @@ fn a_node_is_drained_and_removed() {
     }
     cluster.stop(leaves).unwrap();
     cluster.run_at(0, &format!("node remove {name}"));
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]
@@ -99,6 +104,7 @@ fn a_drain_moves_the_engine_and_waits_for_the_nodes_clients() {
     assert!(drain.all_output().unwrap().contains("it can be removed"));
     cluster.stop(0).unwrap();
     cluster.run_at(1, &format!("node remove {name}"));
+    cluster.until_status_is_healthy(1);
 }
 
 /// A replica whose disk is much slower than the others is demoted, so that it cannot delay writes.

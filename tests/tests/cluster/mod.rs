@@ -27,6 +27,7 @@ mod rollback;
 mod scrub;
 mod shards;
 mod stale;
+mod successor;
 mod top;
 mod upgrade;
 mod visible;

@@ -10,6 +10,9 @@ fn survive_on(setup: Setup, load: Load, these: &[Fault]) -> Vec<FaultImpact> {
     let (report, seen) = faults::run_blocking(&cluster, load, these).unwrap();
     println!("{report}");
     report.verdict(OPERATIONS_MIN * these.len() as u64).unwrap();
+    if these.contains(&Fault::ReplaceNode) {
+        cluster.until_status_is_healthy(0);
+    }
     seen
 }
 

@@ -1,6 +1,9 @@
 //! Rolling upgrades and downgrades between real earlier releases and this one, under the
 //! verifying client. `tests/upgrade` builds those releases and runs these tests.
 
+mod stored;
+
+use super::successor::Standby;
 use crate::support::{block_on, soon};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup};
 use holdfast_tests::verify::faults::OPERATIONS_MIN;
@@ -24,16 +27,31 @@ const MANUAL: Release = Release::Current("manual");
 const V0_2: Release = Release::Earlier("HOLDFAST_PREVIOUS_BIN");
 const V0_5: Release = Release::Earlier("HOLDFAST_0_5_BIN");
 const V0_6: Release = Release::Earlier("HOLDFAST_0_6_BIN");
+const V0_7: Release = Release::Earlier("HOLDFAST_0_7_BIN");
+
+impl Release {
+    fn program(self) -> Option<PathBuf> {
+        let Self::Earlier(variable) = self else { return None };
+        Some(std::env::var_os(variable).expect("run tests/upgrade").into())
+    }
+}
+
+/// Forms a cluster of one release.
+fn formed(setup: Setup, release: Release) -> Cluster {
+    let cluster = Cluster::temporary(setup);
+    let start_node = |node| {
+        start(&cluster, node, release);
+        Ok(())
+    };
+    cluster.bootstrap(start_node).unwrap();
+    cluster
+}
 
 fn start(cluster: &Cluster, node: usize, release: Release) {
+    cluster.set_program(node, release.program());
     let started = match release {
-        Release::Earlier(variable) => {
-            let program = std::env::var_os(variable).expect("run tests/upgrade");
-            cluster.set_program(node, Some(PathBuf::from(program)));
-            cluster.start(node)
-        }
+        Release::Earlier(_) => cluster.start(node),
         Release::Current(policy) => {
-            cluster.set_program(node, None);
             // A node with several shards must also work with peers that know only one.
             let shards = if node == 0 { "2" } else { "1" };
             cluster
@@ -88,12 +106,7 @@ type Step = (&'static str, fn(&Cluster));
 /// Forms a cluster of an earlier release and takes the steps under load. After each step the
 /// whole volume is read and checked, and its replicas are compared.
 fn run(setup: Setup, from: Release, steps: &[Step]) {
-    let cluster = Arc::new(Cluster::temporary(setup));
-    let start_previous = |node| {
-        start(&cluster, node, from);
-        Ok(())
-    };
-    cluster.bootstrap(start_previous).unwrap();
+    let cluster = Arc::new(formed(setup, from));
     cluster.create_volume(&["--size", "64MiB"]).unwrap();
     block_on(async {
         let client = Client::new(Load { moves: true, ..Load::default() });
@@ -113,6 +126,7 @@ fn run(setup: Setup, from: Release, steps: &[Step]) {
         }
         println!("{}", client.report());
     });
+    (0..3).for_each(|node| cluster.until_status_is_healthy(node));
 }
 
 const THERE_AND_BACK: &[Step] = &[
@@ -215,8 +229,10 @@ fn upgrade_all(cluster: &Cluster) {
 }
 
 fn downgrade_all(cluster: &Cluster, to: Release) {
+    let minimum = cluster.show_at(0, "volume show demo")["min_replicas"].clone();
     (0..3).rev().for_each(|node| replace(cluster, node, to));
-    assert_eq!(cluster.show_at(0, "volume show demo")["min_replicas"], 1);
+    assert_eq!(cluster.show_at(0, "volume show demo")["min_replicas"], minimum);
+    assert_eq!(minimum, if level(cluster, 0) == 7 { 2 } else { 1 });
     assert!(cluster.run_at(0, "snapshot list").contains("new-"));
 }
 
@@ -247,4 +263,35 @@ fn release_0_6_is_upgraded_downgraded_and_raised() {
         ("raise the level", raise),
     ];
     run(Setup { secure: true, first_address: 12, ..Setup::three() }, V0_6, steps);
+}
+
+#[test]
+#[ignore = "needs release 0.7: run tests/upgrade"]
+fn release_0_7_is_upgraded_downgraded_and_raised() {
+    let steps: &[Step] = &[
+        ("upgrade", upgrade_all),
+        ("downgrade", |cluster| downgrade_all(cluster, V0_7)),
+        ("upgrade again", upgrade_all),
+        ("raise the level", raise),
+    ];
+    run(Setup { first_address: 15, disk_shards: Some(2), ..Setup::three() }, V0_7, steps);
+}
+
+#[test]
+#[ignore = "needs releases 0.6 and 0.7: run tests/upgrade"]
+fn a_released_standby_is_ready_only_until_the_level_rises() {
+    for release in [V0_6, V0_7] {
+        let cluster = &formed(Setup { nodes: 1, ..Setup::three() }, release);
+        cluster.create_volume(&["--size", "8MiB"]).unwrap();
+        Standby::start(cluster, None, "").waits();
+        replace(cluster, 0, MANUAL);
+        let standby = Standby::start(cluster, release.program(), "").waits();
+        soon("the standby's readiness", || standby.probe(cluster).code == 0);
+        raise(cluster);
+        standby.probe(cluster).exits(1, "cannot run at the cluster's feature level");
+        cluster.run_at(0, "kubernetes check level");
+        drop(standby);
+        soon("the end of the refusal", || cluster.ask(0, "kubernetes check others").code == 0);
+        cluster.until_status_is_healthy(0);
+    }
 }

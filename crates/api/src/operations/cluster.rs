@@ -44,6 +44,10 @@ operations! {
     fn raise_level(body raise: RaiseLevel) -> Json<FeatureLevelStatus>
         = Route::post("/v1/cluster/raise-level");
 
+    /// Lists the wrapping keys that volumes and backup targets use, and tests each on this node.
+    fn wrapping_keys() -> Json<WrappingKeys>
+        = Route::get("/v1/wrapping-keys").id("test_wrapping_keys");
+
     /// Returns the defaults for new volumes.
     fn defaults() -> Json<VolumeDefaults>
         = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]);
@@ -76,6 +80,16 @@ pub struct CallerStatus {
     pub node: String,
     /// Whether that node requires TLS and a token over TCP.
     pub secure: bool,
+}
+
+/// The wrapping keys that are in use, named as in a volume's `wrapped_by`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct WrappingKeys {
+    /// The keys with which the responding node can unwrap.
+    pub available: Vec<String>,
+    /// The keys that it lacks, or whose key server does not answer.
+    pub unavailable: Vec<String>,
 }
 
 /// `POST /v1/cluster/raise-level`.

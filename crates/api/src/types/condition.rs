@@ -212,7 +212,7 @@ pub enum Cause {
     Schedule,
     /// The NFS server of a share has failed or is gone.
     Share,
-    /// The cluster has not reached the newest feature level.
+    /// The cluster has not reached the newest feature level, or an upgrade changes a volume.
     Upgrade,
     /// Other requested work makes no progress.
     Stalled,

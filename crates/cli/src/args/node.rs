@@ -106,6 +106,11 @@ pub(crate) struct NetworkArgs {
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = peer, env = "HOLDFAST_SEED")]
     pub(crate) seed: Vec<String>,
 
+    /// Those of the seeds that `status` does not expect to join, such as the addresses of pods that
+    /// are being replaced.
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = peer, env = "HOLDFAST_OPTIONAL_SEED")]
+    pub(crate) optional_seed: Vec<String>,
+
     /// How a new node forms a cluster if none of its seeds belongs to one. If seed lists differ
     /// between nodes, use `alone` on one node and `never` on all others. `--bootstrap` is another name
     /// for this flag.

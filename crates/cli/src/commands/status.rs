@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
 };
 use holdfast_api::types::{
-    Condition, ConditionSource, DiskFullness, HealthState, Status, SubjectKind, Transfer,
+    Cause, Condition, ConditionSource, DiskFullness, HealthState, Status, SubjectKind, Transfer,
     VolumePhase, VolumeState,
 };
 use holdfast_types::text::printable;
@@ -43,6 +43,11 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
     let _ =
         writeln!(out, "reported by {} ({}), holdfast {}", status.name, status.node, status.version);
     out.extend(status.feature_level.as_ref().map(super::cluster::feature_level));
+    let of_volumes = status.volumes.iter().flat_map(|volume| &volume.conditions);
+    for change in of_volumes.filter(|it| it.cause == Cause::Upgrade) {
+        let _ =
+            writeln!(out, "UPGRADE: {} {}", printable(&change.summary), printable(&change.remedy));
+    }
     for listener in &status.listeners {
         let _ = writeln!(out, "listening at {listener}");
     }

@@ -28,7 +28,7 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
     }
 }
 
-/// Finds minimums of one where two would cost no availability at the first failure. They are only
+/// Finds minimums that tolerate no failure, and those of one where two would cost nothing. They are only
 /// notes, because the user may have chosen them, and so they do not change the exit status.
 async fn minimums(client: &Client) -> Vec<Finding> {
     let note = |subject: &str, message: String, remedy: String| {
@@ -42,6 +42,15 @@ async fn minimums(client: &Client) -> Vec<Finding> {
         findings.push(note("cluster", message.to_owned(), remedy.to_owned()));
     }
     let mut volumes = client.volumes().await.unwrap_or_default();
+    // This also reaches the operator who runs a new program beside a node of release 0.6.
+    for volume in volumes.iter().filter(|it| it.min_replicas >= it.replicas_wanted.max(3)) {
+        let (name, replicas) = (&volume.name, volume.replicas_wanted);
+        findings.push(note(
+            &format!("volume {name}"),
+            format!("from feature level 7 on, its minimum of {replicas} stops writes while any of its nodes restarts"),
+            format!("unless that is intended, run `holdfast volume replicas {name} {replicas} --min-replicas {}`", replicas - 1),
+        ));
+    }
     volumes.retain(|it| it.replicas_wanted >= 3 && it.min_replicas == 1 && !it.name.contains('@'));
     for volume in volumes.iter().take(VOLUMES_NAMED_MAX) {
         let (name, replicas) = (&volume.name, volume.replicas_wanted);

@@ -17,6 +17,7 @@ mod scheduling_state;
 pub use guards::Guards;
 
 use crate::events::{Events, Reason};
+use crate::needs::Needs;
 use crate::scheduling::{has_condition, is_cordoned, node_of, running_on};
 use crate::{Error, autoscaler, claims, failover, persist};
 use drain::Obstacle;
@@ -82,19 +83,21 @@ struct Storage {
     online_compute: BTreeSet<String>,
     /// Whether each removed node was forgotten, as opposed to removed by an operator, by id.
     removed: BTreeMap<String, bool>,
+    needs: Needs,
 }
 
 impl Storage {
     /// `removed` must not be older than `status`.
     fn new(status: Status, removed: Vec<RemovedNode>) -> Self {
         let removed: BTreeMap<_, _> = removed.into_iter().map(|it| (it.id, it.forgotten)).collect();
+        let needs = Needs::of(&status);
         let all = status.volumes.into_iter().chain(status.internal_volumes);
         let active: Vec<_> = all.filter(|volume| volume.phase == VolumePhase::Active).collect();
         let volumes = active.iter().flat_map(VolumeStatus::by_stripe).collect();
         let members = status.nodes.into_iter().filter(|node| !removed.contains_key(&node.id));
         let (compute, nodes): (Vec<_>, _) = members.partition(|node| node.compute);
         let online_compute = compute.into_iter().filter(|it| it.online).map(|it| it.name).collect();
-        Self { nodes, volumes, online_compute, removed }
+        Self { nodes, volumes, online_compute, removed, needs }
     }
 
     fn node(&self, name: &str) -> Option<&NodeStatus> {
@@ -187,6 +190,7 @@ impl Controller<'_> {
             None => Ok(Coverage::default()),
         };
         let mut outcome = self.label_storage_nodes(&storage, &nodes).await;
+        outcome = outcome.and(storage.needs.publish(self.kube).await);
         outcome = outcome.and(self.follow_machines(&storage, &nodes).await);
         for node in &storage.nodes {
             let situation = match (nodes.get(&node.name).is_some_and(is_cordoned), &coverage) {

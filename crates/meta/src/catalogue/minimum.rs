@@ -4,7 +4,7 @@
 //! and rises only when the replica set can meet it, so that no write waits for a first rebuild.
 
 use super::{Catalogue, Volume, repair_state::check_numbers};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::VolumeId;
 
 /// The minimum of a volume with this many `replicas` and `voters`, in a cluster that
@@ -21,6 +21,16 @@ impl Catalogue {
     #[must_use]
     pub fn defaults_to_two_copies(&self) -> bool {
         self.cluster.defaults_to_two_copies
+    }
+
+    /// The number of copies that a write to `volume` needs now. Up to release 0.6, that was a majority
+    /// of its minimum, and it stays so while the cluster can return to such a release (ADR 0104).
+    #[must_use]
+    pub fn minimum_in_force(&self, volume: &Volume) -> u8 {
+        match self.feature_level() >= FeatureLevel::V7 {
+            true => volume.min_replicas,
+            false => volume.min_replicas / 2 + 1,
+        }
     }
 
     pub(super) fn set_replicas_with_default_minimum(

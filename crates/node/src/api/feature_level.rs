@@ -1,9 +1,20 @@
 //! Showing and raising the cluster's feature level.
 
 use super::errors;
-use crate::cluster::{Cluster, PROPOSE_MAX};
-use holdfast_api::types::{ErrorBody, FeatureLevelStatus, RaiseLevel};
+use crate::{
+    cluster::{Cluster, PROPOSE_MAX},
+    context::NodeContext,
+};
+use holdfast_api::{
+    standby::Waiting,
+    types::{ErrorBody, ErrorCode, FeatureLevelStatus, RaiseLevel, Reason},
+};
 use holdfast_meta::FeatureLevel;
+use std::time::Duration;
+use tokio::{task::spawn_blocking, time::timeout};
+
+/// Testing a lock takes microseconds, unless its file system hangs.
+const LOCK_TEST_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn status(cluster: &Cluster) -> FeatureLevelStatus {
     let blockers = cluster.meta.level_blockers().await;
@@ -26,4 +37,20 @@ pub(super) async fn raise(
     let raised = cluster.meta.raise_level(without, PROPOSE_MAX).await;
     raised.map_err(|error| errors::refused(cluster, error))?;
     Ok(status(cluster).await)
+}
+
+/// Fails while a standby waits whose release cannot run at the cluster's level. Such a standby does
+/// not check that itself, but it is ready only if this node is (ADR 0104).
+pub(super) async fn refuse_outdated_standby(context: &NodeContext) -> Result<(), ErrorBody> {
+    let (level, dir) = (context.cluster.meta.feature_level(), context.data_dir.clone());
+    let waiting = timeout(LOCK_TEST_MAX, spawn_blocking(move || Waiting::at(&dir))).await;
+    if level < FeatureLevel::V8 || !matches!(waiting, Ok(Ok(Ok(Waiting::Unchecked)))) {
+        return Ok(());
+    }
+    let message = format!(
+        "a node of release 0.7 or earlier waits to replace this one, and cannot run at the \
+         cluster's feature level {level}"
+    );
+    let remedy = concat!("return to release ", env!("CARGO_PKG_VERSION"));
+    Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy).because(Reason::OldRelease))
 }

@@ -222,13 +222,12 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
         overwrite.map_err(|error| ErrorBody::new(ErrorCode::Invalid, error.to_string(), ""))?;
     let format_config = StoreConfig { overwrite, ..store.clone() };
     let added = context.added_disks.clone();
-    // Below level 7, the node may still be downgraded to a release that cannot open a divided drive.
-    let may_divide = context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V7;
+    let level = context.cluster.meta.feature_level();
     // A disk often replaces another, so it gets the share that each of the present ones has.
     let cpus = context.cpus_for_drives.div_ceil(context.disks.open_disks().len().max(1));
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
-        let parts = if may_divide { disks::parts_of_new(&config, &format_config, cpus) } else { 1 };
+        let parts = disks::parts_of_new(&config, &format_config, cpus, level);
         disks::format_if_needed(&prepared, &format_config, parts)?;
         let prepared = prepared.find_parts()?;
         // Once the disk is recorded, the next start opens it even if this request fails.

@@ -17,6 +17,7 @@ use holdfast_api::{
         VolumeFilter,
     },
 };
+use holdfast_calendar::Cron;
 use holdfast_meta::{
     BackupChange, Catalogue, Command, FeatureLevel, Schedule,
     ScheduleAction::{self, Backup, Drill, Snapshot},
@@ -112,7 +113,13 @@ async fn set(
     expect: &Expect,
     put: PutSchedule,
 ) -> Result<ScheduleDetail, ErrorBody> {
-    let (key, spec) = ((action, errors::parse(&put.name)?), build_spec(action, &put)?);
+    let (key, mut spec) = ((action, errors::parse(&put.name)?), build_spec(action, &put)?);
+    // A node of release 0.6 would misread `*/1`, and so would this one if the gap fits both meanings.
+    if cluster.meta.feature_level() < FeatureLevel::V7
+        || schedules::options_in_force(&spec) != spec.options
+    {
+        spec.options.cron = spec.options.cron.as_deref().map(Cron::with_plain_wildcards);
+    }
     let volume = find(cluster, put.volume, expect).await?;
     store(cluster, volume.as_ref(), expect, key.clone(), Some(spec.clone())).await?;
     let catalogue = cluster.catalogue();
@@ -264,7 +271,7 @@ fn describe(
         target: spec.target.as_ref().map(ToString::to_string),
         interval_s: spec.schedule.interval_s,
         keep: if *action == Drill { 0 } else { spec.schedule.keep },
-        options: schedules::to_api(&spec.options),
+        options: schedules::to_api(spec),
         snapshots,
         last_ms,
         last: last_ms.map(format_time),

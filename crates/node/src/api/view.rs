@@ -1,6 +1,7 @@
 //! A point-in-time view of the cluster, built from the local catalogue and the nodes' reports.
 
 mod ask;
+mod changes;
 mod collect;
 mod drains;
 mod drives;

@@ -12,13 +12,18 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX},
 };
 use holdfast_api::types as api;
-use holdfast_calendar::{CalendarError, Cron, Retention, Zone};
+use holdfast_calendar::{CalendarError, Cron, Retention, Zone, earlier_meaning};
 use holdfast_meta::{
     BackupChange, BackupKind, Catalogue, Command, DrillChange, FeatureLevel, ProposeError,
     Schedule, ScheduleAction, ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange,
     SnapshotLabel, SnapshotName, Volume,
 };
 use holdfast_types::VolumeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// The number of results that [`earlier_cron`] caches. Volumes share few distinct expressions.
+const CACHED_MAX: usize = 1024;
 
 /// Why a volume's schedules did not all run.
 #[derive(Debug, thiserror::Error)]
@@ -52,12 +57,37 @@ pub(crate) fn cron(options: &ScheduleOptions) -> Result<Option<Cron>, CalendarEr
     options.cron.as_ref().map(|text| Cron::parse(text, zone)).transpose()
 }
 
+/// The expression that takes the place of a stored one, if release 0.6 gave that another meaning.
+pub(crate) fn earlier_cron(cron: Option<&str>, zone: Option<&str>, gap_s: u64) -> Option<String> {
+    type Stored = (String, Option<String>, u64);
+    static CACHE: Mutex<BTreeMap<Stored, Option<String>>> = Mutex::new(BTreeMap::new());
+    let text = cron.filter(|text| text.contains("*/1"))?;
+    let mut cache = CACHE.lock();
+    if cache.len() >= CACHED_MAX {
+        cache.pop_first();
+    }
+    let entry = cache.entry((text.to_owned(), zone.map(str::to_owned), gap_s));
+    entry.or_insert_with(|| earlier_meaning(text, &Zone::named(zone).ok()?, gap_s)).clone()
+}
+
+/// A schedule's options, with a cron expression that means what the stored one meant when it was set.
+pub(crate) fn options_in_force(spec: &ScheduleSpec) -> ScheduleOptions {
+    let stored = spec.options.clone();
+    let earlier =
+        earlier_cron(stored.cron.as_deref(), stored.time_zone.as_deref(), spec.schedule.interval_s);
+    ScheduleOptions { cron: earlier.or(stored.cron), ..stored }
+}
+
+fn stored_cron(spec: &ScheduleSpec) -> Result<Option<Cron>, CalendarError> {
+    cron(&options_in_force(spec))
+}
+
 /// The Unix time of the run that follows one at `last_s`.
 ///
 /// If that run lies in the future, a clock is or was wrong, and the age of the run is unknown. The
 /// next one is then due at once, and replaces the stored time.
 pub(crate) fn next_s(spec: &ScheduleSpec, last_s: u64, now_s: u64) -> Result<u64, CalendarError> {
-    let cron = cron(&spec.options)?;
+    let cron = stored_cron(spec)?;
     if last_s > now_s.saturating_add(spec.schedule.interval_s.min(TOLERANCE_S)) {
         return Ok(now_s);
     }
@@ -77,8 +107,8 @@ pub(super) fn due_s(spec: &ScheduleSpec, now_s: u64) -> u64 {
     next_s(spec, spec.schedule.last_s, now_s).unwrap_or(0)
 }
 
-pub(crate) fn to_api(options: &ScheduleOptions) -> api::ScheduleOptions {
-    let ScheduleOptions { cron, time_zone, keep_periods, selector } = options.clone();
+pub(crate) fn to_api(spec: &ScheduleSpec) -> api::ScheduleOptions {
+    let ScheduleOptions { cron, time_zone, keep_periods, selector } = options_in_force(spec);
     let [keep_daily, keep_weekly, keep_monthly] = keep_periods.map(|it| (it > 0).then_some(it));
     api::ScheduleOptions { cron, time_zone, keep_daily, keep_weekly, keep_monthly, selector }
 }
@@ -100,8 +130,7 @@ pub(super) fn expired<T>(
     let Some(spec) = volume.schedule(key).filter(|_| !volume.expires_by_count(key)) else {
         return Vec::new();
     };
-    let (Ok(zone), Ok(cron)) =
-        (Zone::named(spec.options.time_zone.as_deref()), cron(&spec.options))
+    let (Ok(zone), Ok(cron)) = (Zone::named(spec.options.time_zone.as_deref()), stored_cron(&spec))
     else {
         return Vec::new();
     };
@@ -229,7 +258,7 @@ fn timed_name(
 ) -> Result<SnapshotName, CalendarError> {
     let now_s = now_s();
     let due_s =
-        latest_s(spec, cron(&spec.options)?.as_ref(), now_s).ok_or(CalendarError::OutOfRange)?;
+        latest_s(spec, stored_cron(spec)?.as_ref(), now_s).ok_or(CalendarError::OutOfRange)?;
     // A recovered catalogue may have forgotten a run with this name, so the name's timestamp is
     // never earlier than the recovery.
     let recovered_s = volume.recovered_ms().map_or(0, |at_ms| now_s.min(at_ms.div_ceil(1000)));

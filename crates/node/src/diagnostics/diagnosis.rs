@@ -18,6 +18,7 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 mod throttling;
+mod upgrades;
 
 pub(crate) use availability::FULL_BELOW_BYTES;
 pub(crate) use conditions::Conditions;
@@ -25,6 +26,7 @@ pub(crate) use evidence::{
     BackupEvidence, DiskEvidence, DrainEvidence, Evidence, Focus, Neighbour, NodeEvidence,
     RebuildEvidence, ReplicaEvidence, VolumeEvidence,
 };
+pub(crate) use upgrades::{ChangeEvidence, UpgradeChange};
 
 use holdfast_api::types::{Cause, Condition, Explanation};
 use report::{Component, Draft, Report, measurement};
@@ -48,6 +50,7 @@ fn apply_rules(report: &mut Report<'_>) {
         load::volume(report, volume);
         throttling::volume(report, volume);
     }
+    upgrades::changes(report);
     load::connections(report);
     load::map_caches(report);
     if let Some(volume) = evidence.subject_volume() {

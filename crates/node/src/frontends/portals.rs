@@ -64,6 +64,12 @@ impl Portals {
         Self { own, own_nvme, others: Mutex::default() }
     }
 
+    /// Whether any node is known to listen for NVMe hosts.
+    pub(crate) fn has_nvme(&self) -> bool {
+        !self.own_nvme.address.is_empty()
+            || self.others.lock().values().any(|it| !it.nvme.is_empty())
+    }
+
     /// Returns the host and port on which a node serves NVMe, if they are known.
     pub(super) fn nvme_address(&self, me: NodeId, node: NodeId) -> Option<(String, u16)> {
         let others = self.others.lock();

@@ -32,6 +32,7 @@ use crate::{
     security::{self, Security, enrol, exposure::Exposure, key_rotation},
     startup::{
         listeners::Listeners,
+        new_drives::{self, NewDrive},
         preflight,
         quick_start::{self, foreign_disk},
         shards::{self, ShardSettings},
@@ -128,6 +129,7 @@ struct RunningNode {
     /// The iSCSI listener, which is bound early and served once the node is up.
     iscsi: Option<holdfast_io::net::Listener>,
     nvme: Option<holdfast_io::net::Listener>,
+    new_drives: Vec<NewDrive>,
     addresses: ListenAddresses,
     seeds: watch::Sender<Vec<String>>,
     acceptor: Acceptor,
@@ -172,7 +174,11 @@ impl RunningNode {
             poll_us: config.timing.poll_us,
             proposals: propose,
         };
-        let shard = shards::start(config, prepared, settings, &inventory).await?;
+        let forms_alone = !data.has_metadata()?
+            && config.seeds.is_empty()
+            && config.bootstrap != BootstrapMode::Never;
+        let (shard, new_drives) =
+            shards::start(config, prepared, settings, &inventory, forms_alone).await?;
 
         let me = NodeSpec {
             id: data.node(),
@@ -248,6 +254,7 @@ impl RunningNode {
             attachments: AttachFailures::default(),
             diagnostics: Diagnostics::new(inventory.clone(), connections.clone(), config),
             disks: inventory,
+            data_dir: config.data_dir.clone(),
             data_dir_fault: Arc::default(),
             store: config.store.clone(),
             cpus_for_drives: shards::cpus_for_drives(config),
@@ -338,6 +345,7 @@ impl RunningNode {
             nbd,
             iscsi,
             nvme,
+            new_drives,
             addresses,
             seeds,
             acceptor,
@@ -363,6 +371,7 @@ impl RunningNode {
             }
         }
         self.join().await?;
+        new_drives::open_all(&self.context, std::mem::take(&mut self.new_drives)).await?;
         let monitoring = self.acceptor.monitor_clients().await;
         monitoring.map_err(|_| NodeError::shard_gone())?;
         super::controllers::spawn(

@@ -1,5 +1,6 @@
 //! Decides how many shards a node runs and which disks each gets, and starts them (ADR 0060).
 
+use super::new_drives::NewDrive;
 use crate::{
     Config, NodeError, SHARDS_MAX,
     frontends::client_limits,
@@ -48,19 +49,29 @@ fn default_count(disks: usize, cpus: usize, client_bytes: u64) -> usize {
 }
 
 /// Starts the shards, which open their disks in parallel. A disk that does not open is recorded in
-/// `inventory`, and the node starts without it.
+/// `inventory`, and the node starts without it. New drives that may be divided are returned unopened,
+/// unless the node `forms_alone` a new cluster, which has the newest feature level.
 pub(super) async fn start(
     config: &Config,
     candidates: Vec<CandidateDisk>,
     settings: ShardSettings,
     inventory: &DiskInventory,
-) -> Result<ShardHandle, NodeError> {
+    forms_alone: bool,
+) -> Result<(ShardHandle, Vec<NewDrive>), NodeError> {
     let ((report, failures), disks) = (mpsc::channel(), candidates.len());
     let (mut parts, mut ids) = (Vec::new(), Vec::new());
+    let (mut new_drives, mut new_parts) = (Vec::new(), 0);
     for candidate in candidates {
+        let cpus = cpus_for_drives(config).div_ceil(disks);
+        let planned = disks::planned_parts(&candidate, &config.store, cpus);
+        if planned > 1 && !forms_alone {
+            new_parts += usize::from(planned);
+            new_drives.push(NewDrive { candidate, cpus });
+            continue;
+        }
         let (disk, id, is_required) =
             (candidate.config.clone(), candidate.id(), candidate.is_required);
-        match disks::divide(candidate, &config.store, cpus_for_drives(config).div_ceil(disks)) {
+        match disks::divide(candidate, &config.store, planned) {
             Ok(drive) => {
                 for index in 0..drive.parts.parts() {
                     parts.push((drive.clone(), index, disk.clone(), is_required));
@@ -71,7 +82,7 @@ pub(super) async fn start(
             Err(error) => drop(report.send((disk, error))),
         }
     }
-    let count = shard_count(config, parts.len().max(disks));
+    let count = shard_count(config, (parts.len() + new_parts).max(disks));
     tracing::info!(shards = count, disks, "starting the data plane");
     let mut by_shard = vec![Vec::new(); count];
     for (part, shard) in parts.into_iter().zip(assign_shards(&ids, count)) {
@@ -110,7 +121,7 @@ pub(super) async fn start(
         }
         inventory.add_unopened(disk, error.to_string());
     }
-    Ok(shards)
+    Ok((shards, new_drives))
 }
 
 /// Waits for feature level 6, which rules out a downgrade to 0.5, and then lets the disks use the

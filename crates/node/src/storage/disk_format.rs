@@ -34,6 +34,12 @@ pub(crate) fn format_divided(
     Drive::format(&config.path, id, &options, &consent).map(|()| announce(config, id))
 }
 
+/// Checks that a device is blank or may be overwritten. This call blocks.
+pub(crate) fn check_device(path: &Path, overwrite: &[Fingerprint]) -> Result<(), DiskStoreError> {
+    let consent = WipeConsent { device: device_instance(path), given: overwrite.to_vec() };
+    Ok(Drive::check_blank_device(path, &consent)?)
+}
+
 fn options(
     config: &DiskConfig,
     log: WalLayout,

@@ -4,7 +4,7 @@ mod division;
 mod inventory;
 mod prepare;
 
-pub(crate) use division::parts_of_new;
+pub(crate) use division::{parts_of_new, planned_parts};
 pub(crate) use inventory::{DiskInventory, UnopenedDisk};
 pub(crate) use prepare::{
     CandidateDisk, PreparedDrive, is_device_name, log_disk, prepare, prepare_all, prepare_known,
@@ -248,15 +248,14 @@ pub(crate) fn volumes_with_missing_replicas(
     away.map(|volume| volume.id).collect()
 }
 
-/// Finds the parts of a disk at startup. A new drive that gets several of the `cpus` is formatted first. This call blocks.
+/// Finds the parts of a disk at startup. A new drive is first formatted with that many `parts`. This call blocks.
 pub(crate) fn divide(
     candidate: CandidateDisk,
     store: &StoreConfig,
-    cpus: usize,
+    parts: u8,
 ) -> Result<Arc<PreparedDrive>, NodeError> {
     let is_blank = candidate.id().is_none();
     let prepared = candidate.prepared?;
-    let parts = parts_of_new(&prepared.config, store, cpus);
     // Overwriting cannot wait for the open, which would accept another cluster's disk.
     if prepared.may_format && (is_blank && parts > 1 || !store.overwrite.is_empty()) {
         format_if_needed(&prepared, store, parts)?;

@@ -36,6 +36,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         listen: None,
         advertise: None,
         seeds: Vec::new(),
+        optional_seeds: Vec::new(),
         bootstrap: holdfast_meta::BootstrapMode::Together,
         is_compute: false,
         level_policy: holdfast_meta::LevelPolicy::Auto,

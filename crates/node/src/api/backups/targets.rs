@@ -5,9 +5,9 @@ use crate::{
     api::errors,
     cluster::name_of,
     context::NodeContext,
-    controllers::backups::targets::{KEY_OWNER, seal_credentials},
+    controllers::backups::targets::seal_credentials,
     peer::{BackupQuery, PeerQuery, QueryError},
-    security::volume_keys,
+    security::{volume_keys, wrapping_keys::KEY_OWNER},
 };
 use holdfast_api::types::{AddBackupTarget, BackupTargetStatus, ErrorBody, ErrorCode, Rewrapped};
 use holdfast_backup::{Credentials, Key};

@@ -1,6 +1,6 @@
 //! Gives a restored volume or a standby its stored schedules.
 
-use crate::{api::errors, cluster::Cluster};
+use crate::{api::errors, cluster::Cluster, controllers::schedules::earlier_cron};
 use holdfast_api::types::{ErrorBody, PutSchedule, StoredSchedule, VolumeSettings};
 use holdfast_meta::{
     ScheduleAction::{Backup, Drill, Snapshot},
@@ -29,13 +29,15 @@ pub(in crate::api) async fn apply(
             {
                 continue;
             }
+            let earlier =
+                earlier_cron(options.cron.as_deref(), options.time_zone.as_deref(), interval_s);
             let put = PutSchedule {
                 name,
                 volume: Some(volume.to_owned()),
                 selector: Default::default(),
                 target: (action != Snapshot).then(|| target.to_string()),
                 interval_s: options.cron.is_none().then_some(interval_s),
-                cron: options.cron,
+                cron: earlier.or(options.cron),
                 time_zone: options.time_zone,
                 keep: (action != Drill).then_some(keep),
                 keep_daily: options.keep_daily,

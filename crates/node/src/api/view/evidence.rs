@@ -59,6 +59,7 @@ impl ClusterView {
             backups: backups.collect(),
             task_names: self.task_names(history.tasks.keys().map(|(subject, _)| subject), only),
             history,
+            changes: self.changes(only),
             ..Evidence::default()
         }
     }
@@ -139,7 +140,7 @@ impl ClusterView {
             not_serving: self.why_not_serving(volume),
             share_error: self.share_error(volume),
             replicas_wanted: volume.replicas.into(),
-            min_replicas: volume.min_replicas.into(),
+            min_replicas: self.catalogue.minimum_in_force(volume).into(),
             replicas: replicas.collect(),
             placement_problem: is_short
                 .then(|| placement::obstacle(&self.catalogue, volume))

@@ -128,7 +128,7 @@ fn stored_schedules(
         name: name.to_string(),
         interval_s: it.schedule.interval_s,
         keep: it.schedule.keep,
-        options: schedules::to_api(&it.options),
+        options: schedules::to_api(&it),
     });
     stored.collect()
 }

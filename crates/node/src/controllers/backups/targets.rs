@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
-    security::{Security, volume_keys},
+    security::{Security, volume_keys, wrapping_keys::KEY_OWNER},
 };
 use bytes::Bytes;
 use holdfast_backup::{
@@ -14,12 +14,9 @@ use holdfast_backup::{
     StoreFuture, SystemHost, Target, Throttle,
 };
 use holdfast_meta::{BackupTarget, Catalogue, TargetKey, TargetName};
-use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
-/// The id to which the wrapped keys of targets are bound. No volume has it.
-pub(crate) const KEY_OWNER: VolumeId = VolumeId::from_u128(0);
 /// The name under which a target's credentials are sealed.
 const CREDENTIALS: &str = "credentials";
 

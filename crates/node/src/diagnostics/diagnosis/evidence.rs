@@ -1,6 +1,6 @@
 //! The input of a diagnosis.
 
-use super::Component;
+use super::{ChangeEvidence, Component};
 use crate::peer::{HealthHistory, MapCacheSample, ProbeReport, Subject, Vitals, VolumeTrace};
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
@@ -39,6 +39,8 @@ pub(crate) struct Evidence {
     pub(crate) backups: Vec<BackupEvidence>,
     /// The names of the volumes and targets whose tasks in the history are of interest.
     pub(crate) task_names: BTreeMap<Subject, String>,
+    /// What an upgrade will change for volumes.
+    pub(crate) changes: Vec<ChangeEvidence>,
     /// The drains that have not finished.
     pub(crate) drains: BTreeMap<Subject, DrainEvidence>,
     /// The rebuilds on the probed nodes.

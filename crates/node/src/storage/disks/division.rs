@@ -1,7 +1,11 @@
 //! Decides how many shards serve a new drive (ADR 0099).
 
-use super::DiskSize;
-use crate::{DiskConfig, StoreConfig, storage::disk_parts::whole_of};
+use super::{CandidateDisk, DiskSize};
+use crate::{
+    DiskConfig, StoreConfig,
+    storage::{disk_format, disk_parts::whole_of},
+};
+use holdfast_meta::FeatureLevel;
 
 /// By default, a drive has at most this many parts. At 27 µs each, they allow 300,000 writes a second.
 const DEFAULT_PARTS_MAX: usize = 8;
@@ -10,16 +14,35 @@ const DEFAULT_PART_BYTES: u64 = 8 << 30;
 /// With `--disk-shards`, it has at least this much, which holds the smallest log and some data.
 const PART_BYTES_MIN: u64 = 128 << 20;
 
-/// The number of parts for a new drive that has `cpus` of the node's CPUs to itself. This call blocks.
-pub(crate) fn parts_of_new(config: &DiskConfig, store: &StoreConfig, cpus: usize) -> u8 {
+/// The number of parts for a new drive that has `cpus` of the node's CPUs to itself. Below `level` 7,
+/// the node may still return to a release that cannot open a divided drive. This call blocks.
+pub(crate) fn parts_of_new(
+    config: &DiskConfig,
+    store: &StoreConfig,
+    cpus: usize,
+    level: FeatureLevel,
+) -> u8 {
     let is_divided_by_hand = whole_of(&config.path) != config.path;
     let bytes = DiskSize::of(config).map_or(0, |it| it.capacity_bytes.min(it.free_bytes));
     let is_fast = !holdfast_io::is_rotational(&config.path);
-    if is_divided_by_hand {
+    if is_divided_by_hand || level < FeatureLevel::V7 {
         1
     } else {
         choose(store.disk_shards, if is_fast { cpus } else { 1 }, bytes)
     }
+}
+
+/// The number of parts that a format of `candidate` would make at the newest level. It is 1 for a disk
+/// that will not be formatted. This call blocks.
+pub(crate) fn planned_parts(candidate: &CandidateDisk, store: &StoreConfig, cpus: usize) -> u8 {
+    let path = &candidate.config.path;
+    let is_new = || match path.is_dir() {
+        true => candidate.id().is_none(),
+        false => disk_format::check_device(path, &store.overwrite).is_ok(),
+    };
+    let parts = parts_of_new(&candidate.config, store, cpus, FeatureLevel::NEWEST);
+    let may_format = candidate.prepared.as_ref().is_ok_and(|it| it.may_format);
+    if parts > 1 && may_format && is_new() { parts } else { 1 }
 }
 
 fn choose(wanted: Option<u8>, cpus: usize, bytes: u64) -> u8 {

@@ -54,6 +54,11 @@ fn drain(evidence: &mut Evidence, obstacle: Option<String>) {
     evidence.drains.insert(Subject::Node(node(2)), drain);
 }
 
+fn add_change(evidence: &mut Evidence) {
+    let change = UpgradeChange::NvmeIdentifiers { awaits_level: false };
+    evidence.changes.push(ChangeEvidence { id: DB, name: "db".into(), change });
+}
+
 fn heal_replicas(evidence: &mut Evidence) {
     db(evidence).replicas = healthy().volumes.remove(0).replicas;
 }
@@ -103,6 +108,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| db(it).keys = vec![(node(1), text())], |it| db(it).keys[0].1 = None),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
     (|it| db(it).share_error = text(), |it| db(it).share_error = None),
+    (add_change, |it| it.changes.clear()),
     (|it| drain(it, None), |it| it.drains.clear()),
     (|it| drain(it, text()), |it| it.drains.clear()),
     (|it| _ = backups(it).damage.insert("s3".into(), "x".into()), |it| backups(it).damage.clear()),

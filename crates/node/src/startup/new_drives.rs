@@ -1,0 +1,64 @@
+//! Formats the new drives that may be divided, once the node knows its cluster's feature level.
+
+use crate::{
+    NodeError,
+    cluster::PROPOSE_MAX,
+    context::NodeContext,
+    storage::disks::{self, CandidateDisk},
+};
+use holdfast_engine::runtime::DiskChangeError;
+use holdfast_meta::FeatureLevel;
+use std::io;
+use tokio::task::spawn_blocking;
+
+/// A drive that is locked and not formatted yet.
+pub(super) struct NewDrive {
+    pub(super) candidate: CandidateDisk,
+    /// The drive's share of the node's CPUs.
+    pub(super) cpus: usize,
+}
+
+/// Formats and opens the drives of a node that has joined its cluster, and has not registered yet.
+pub(super) async fn open_all(
+    context: &NodeContext,
+    drives: Vec<NewDrive>,
+) -> Result<(), NodeError> {
+    let meta = &context.cluster.meta;
+    if !drives.is_empty() && meta.feature_level() < FeatureLevel::V7 {
+        // The node may not have applied a rise yet. Without a quorum, the drives stay whole.
+        let _ = meta.read_barrier(PROPOSE_MAX).await;
+    }
+    for drive in drives {
+        let (config, is_required) = (drive.candidate.config.clone(), drive.candidate.is_required);
+        match open(context, drive, meta.feature_level()).await {
+            Ok(()) => {}
+            Err(error) if is_required => return Err(error),
+            Err(error) => {
+                tracing::error!(%error, "starting without a new disk");
+                context.disks.add_unopened(config, error.to_string());
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn open(
+    context: &NodeContext,
+    drive: NewDrive,
+    level: FeatureLevel,
+) -> Result<(), NodeError> {
+    let NewDrive { candidate, cpus } = drive;
+    let (path, store) = (candidate.config.path.clone(), context.store.clone());
+    let failed = |source| NodeError::DiskOpen { path: path.clone(), source };
+    let divided = spawn_blocking(move || {
+        let parts = disks::parts_of_new(&candidate.config, &store, cpus, level);
+        disks::divide(candidate, &store, parts)
+    });
+    let drive = divided.await.map_err(|error| failed(error.into()))??;
+    let added = disks::add_to_shards(&context.cluster.shard, drive, &context.store, &context.disks);
+    let id = added.await.map_err(|error| match error {
+        DiskChangeError::Build(error) => error,
+        error => failed(io::Error::other(error.to_string())),
+    })?;
+    context.known_disks.record([(path.clone(), id)]).map_err(failed)
+}
