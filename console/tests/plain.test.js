@@ -86,6 +86,12 @@ test('each action on a volume works, and so does the command that it shows', asy
   await page.getByRole('heading', { level: 1, name: 'copy' }).waitFor();
   const isGone = () => volume('copy').then((it) => it.phase === 'deleting', (error) => /no-volume/.test(error));
   await act('Delete', { 'Type copy to confirm': 'copy' }, isGone);
+  await button(page, 'Trash').click();
+  await act('Undelete copy', { Name: 'back' }, async () => (await volume('back')).origin?.volume === 'db');
+  const trash = async () => /** @type {Api.DeletedVolume[]} */ (await cluster.api('v1/trash')).length;
+  await act('Delete', { 'Time in the trash': '2h', 'Type back to confirm': 'back' }, async () => (await trash()) === 1);
+  await button(page, 'Trash').click();
+  await act('Purge back', { 'Type back to confirm': 'back' }, async () => (await trash()) === 0);
   await go(page, '#/volumes/db');
   await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
   await page.locator('button:focus', { hasText: 'Attach' }).waitFor();

@@ -108,6 +108,10 @@ controller:
 guard:
   enabled: true
 
+# How long the volume of a deleted claim can be undeleted, such as 7d, or none. "": a new cluster starts with 24h, and an
+# existing one keeps its setting, which is none after an upgrade from 0.7. See docs/trash.md.
+trash: ""
+
 # A new cluster uses TLS and tokens from its start. This never changes an existing cluster.
 secure: true
 # Your own Secret with the tokens `viewer` and `join`. If it is set, `secure` has no effect and the

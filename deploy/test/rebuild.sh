@@ -3,12 +3,13 @@
 
 RAW='volumeDevices: [{name: data, devicePath: /disk}]'
 
-# rebind OPTION...: the plugin uses the current context, so it gets a configuration with only the test's.
-rebind() {
+# plugin ARGUMENT...: the plugin uses the current context, so it gets a configuration with only the test's.
+plugin() {
     k config view --minify --flatten >"$scratch/kubeconfig"
-    KUBECONFIG=$scratch/kubeconfig HOLDFAST_NAMESPACE=$SYSTEM "$here/../kubectl-holdfast" rebind "$@" 2>&1 | tee "$scratch/rebind"
+    KUBECONFIG=$scratch/kubeconfig HOLDFAST_NAMESPACE=$SYSTEM "$here/../kubectl-holdfast" "$@"
 }
 
+rebind() { plugin rebind "$@" 2>&1 | tee "$scratch/rebind"; }
 rebind_said() { grep -q "$1" "$scratch/rebind" || fail "rebind did not say: $1"; }
 attachments() { holdfast volume list -o json | jq -c 'map(select(.attached) | [.name, .attached.users])'; }
 is_recorded() { holdfast volume show "$(volume_of "$1")" -o json | jq -e '.labels["kubernetes-objects"]' >/dev/null; }

@@ -176,7 +176,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Log frame", "crates/wal/src/frame.rs", "VERSION"),
     ("Log segment index", "crates/wal/src/index.rs", "VERSION"),
     ("Replica record", "replica/src/disk_store/meta.rs", "META_VERSION"),
-    ("Replica label", "crates/meta/src/replica_label.rs", "VERSION_WITH_LINEAGE"),
+    ("Replica label", "crates/meta/src/replica_label.rs", "VERSION_WITH_TRASH"),
     ("Snapshot label", "crates/meta/src/catalogue/model/snapshot.rs", "LABEL_VERSION"),
     ("Extent table", "crates/io/src/disk/extents/table.rs", "MAGIC"),
     ("Label of the marker of a striped", "engine/src/revert.rs", "LABEL_VERSION"),

@@ -58,12 +58,13 @@ const createGroup = (volumes) => ({
 /**
  * @param {Volume[]} volumes One or more.
  * @param {import('../lib/poll.js').Polled<Api.BackupTargetStatus[]>} targets
+ * @param {import('../lib/poll.js').Polled<Api.VolumeDefaults>} defaults
  */
-export const actionsOn = (volumes, targets) => [
+export const actionsOn = (volumes, targets, defaults) => [
   volumes.length > 1 ? createGroup(volumes) : createSnapshot(volumes[0]),
   createBackup(volumes, targets),
   ...forEach(volumes.filter((it) => !it.deletion_protection), (it) => lockVolume(it, true), 'Locked'),
   ...forEach(volumes.filter((it) => it.deletion_protection), (it) => lockVolume(it, false), 'Unlocked'),
   ...forEach(volumes.filter((it) => it.attached), detachVolume, 'Detached'),
-  ...forEach(volumes, deleteVolume, 'Deleted'),
+  ...forEach(volumes, (it) => deleteVolume(it, defaults), 'Deleted'),
 ];

@@ -2,7 +2,7 @@
 // that stays open never affects a later volume of the same name.
 
 import { command } from '../lib/command.js';
-import { bytes, parseList, parseSize, sizeArgument } from '../lib/format.js';
+import { bytes, parseList, parseSize, parseSpan, spanArgument, sizeArgument } from '../lib/format.js';
 import { volumeLink } from '../lib/router.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
@@ -143,22 +143,31 @@ export const detachVolume = (volume) => ({
   }),
 });
 
-/** @param {Volume} volume @returns {Action} */
-export const deleteVolume = (volume) => ({
+/** @param {Volume} volume @param {import('../lib/poll.js').Polled<Api.VolumeDefaults>} defaults @returns {Action} */
+export const deleteVolume = (volume, defaults) => ({
   verb: 'Delete',
   icon: 'trash',
   title: `Delete ${volume.name}`,
-  about: 'Its current data is lost for good. Its snapshots, clones and backups stay.',
+  about: 'Its name is free at once. Its snapshots, clones and backups stay.',
   warning: managedWarning(volume),
   blocked: volume.deletion_protection
     ? 'The volume is locked against deletion. Unlock it first.'
     : Boolean(volume.attached) && 'Detach the volume first.',
-  operation: 'DELETE /v1/volumes/{name}',
+  operation: 'POST /v1/volumes/{name}/trash',
+  isLoading: !defaults.data && !defaults.error,
+  fields: [
+    { name: 'forGood', label: 'Delete for good', type: 'checkbox', hint: 'The data cannot be brought back.' },
+    {
+      name: 'keep', label: 'Time in the trash', type: 'span', when: ({ forGood }) => !forGood,
+      value: defaults.data?.trash_s ? spanArgument(defaults.data.trash_s) : '24h',
+      hint: 'The volume can be undeleted for this long, unless its space is needed sooner.',
+    },
+  ],
   confirm: volume.name,
-  plan: () => ({
-    command: command('volume delete', [volume.name]),
-    request: target(volume),
-    done: `Deleted ${volume.name}.`,
+  plan: ({ forGood, keep }) => ({
+    command: command('volume delete', [volume.name], { trash: forGood ? 'none' : keep || 'TIME' }),
+    request: { ...target(volume), body: { keep_s: forGood ? 0 : parseSpan(keep) } },
+    done: parseSpan(keep) ? `Moved ${volume.name} to the trash.` : `Deleted ${volume.name}.`,
     next: '#/volumes',
   }),
 });

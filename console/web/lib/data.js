@@ -14,6 +14,7 @@ const LOG_OVERLAP_MS = 120_000;
 const LOG_ENTRIES_MAX = 5000;
 
 export const useHealth = () => usePoll('GET /v1/health', 5000);
+export const useDefaults = () => usePoll('GET /v1/cluster/defaults', 60_000);
 export const useDisks = () => usePoll('GET /v1/disks', 5000);
 
 /** A `user` token sees the nodes only in the status, which is expensive in a large cluster. */

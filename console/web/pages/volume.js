@@ -14,7 +14,7 @@ import { Drills, Schedules } from '../components/schedules.js';
 import { Topology } from '../components/topology.js';
 import { Card, Copyable, Facts, Notice, PageHeader, loaded } from '../components/widgets.js';
 import { useStored, useTargets } from '../lib/backups.js';
-import { useActivity, useNodes } from '../lib/data.js';
+import { useActivity, useDefaults, useNodes } from '../lib/data.js';
 import { bytes, count, duration, plural, rate, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
@@ -24,12 +24,12 @@ import { may } from '../lib/session.js';
 /** @param {{ name: string }} props */
 export function Volume({ name }) {
   const polled = usePoll('GET /v1/volumes/{name}', 3000, { path: { name } });
-  const [volume, nodes, targets] = [polled.data, useNodes().data ?? [], useTargets()];
+  const [volume, nodes, targets, defaults] = [polled.data, useNodes().data ?? [], useTargets(), useDefaults()];
   const title = html`${name} ${volume && html`<${HealthBadge} state=${volume.health?.state} />`}`;
   return html`
     ${may('GET /v1/search/volumes') && html`<a class="back" href="#/volumes">Volumes</a>`}
     <${PageHeader} title=${title}>
-      ${volume?.phase === 'active' && actions(volume, nodes, targets).map((action) =>
+      ${volume?.phase === 'active' && actions(volume, nodes, targets, defaults).map((action) =>
         html`<${ActionButton} key=${action.operation} action=${action} />`)}
     <//>
     ${loaded(polled, (volume) => html`<${Details} volume=${volume} nodes=${nodes} />`)}`;
@@ -39,8 +39,9 @@ export function Volume({ name }) {
  * @param {Api.VolumeStatus} volume
  * @param {Api.NodeStatus[]} nodes
  * @param {import('../lib/poll.js').Polled<Api.BackupTargetStatus[]>} targets
+ * @param {import('../lib/poll.js').Polled<Api.VolumeDefaults>} defaults
  */
-function actions(volume, nodes, targets) {
+function actions(volume, nodes, targets, defaults) {
   const attachment = volume.attached
     ? [detachVolume(volume), moveEngine(volume, nodes)]
     : [attachVolume(volume, nodes)];
@@ -53,7 +54,7 @@ function actions(volume, nodes, targets) {
     cloneVolume(volume.name, { volume: volume.name }),
     createBackup([volume], targets),
     lockVolume(volume, !volume.deletion_protection),
-    deleteVolume(volume),
+    deleteVolume(volume, defaults),
   ];
 }
 

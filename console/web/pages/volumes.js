@@ -4,9 +4,10 @@ import { actionsOn } from '../actions/several.js';
 import { createVolume } from '../actions/volumes.js';
 import { ActionButton } from '../components/action.js';
 import { HealthBadge, replicaState, usedBytes, weakestStripe } from '../components/health.js';
+import { Trash } from '../components/trash.js';
 import { Badge, Icon, PageHeader, Paged, Pager, Search, Segments, loaded, table } from '../components/widgets.js';
 import { useTargets } from '../lib/backups.js';
-import { useActivity, useHealth } from '../lib/data.js';
+import { useActivity, useDefaults, useHealth } from '../lib/data.js';
 import { bytes, count, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
@@ -31,11 +32,13 @@ export function Volumes() {
     <div class="toolbar">
       <${Search} label=${show ? 'Search by name' : 'Search by name, claim, namespace or pod'} value=${text}
         change=${(/** @type {string} */ q) => setQuery({ q, show })} />
-      <${Segments} label="Volumes to show" value=${show} options=${[['', 'All'], ['unhealthy', 'Not healthy']]}
+      <${Segments} label="Volumes to show" value=${show} options=${[['', 'All'], ['unhealthy', 'Not healthy'], ['trash', 'Trash']]}
         choose=${(/** @type {string} */ show) => setQuery({ q: text, show })} />
     </div>
     <div class="card">
-      ${show ? html`<${Unhealthy} text=${text} />` : html`<${Matches} text=${text} offset=${offset} />`}
+      ${show === 'trash'
+        ? html`<${Trash} text=${text} size=${PAGE_SIZE} />`
+        : show ? html`<${Unhealthy} text=${text} />` : html`<${Matches} text=${text} offset=${offset} />`}
     </div>`;
 }
 
@@ -87,7 +90,7 @@ function Matches({ text, offset }) {
 
 /** @param {{ selectable: Api.VolumeStatus[], selected: Api.VolumeStatus[], select: (volumes: Api.VolumeStatus[]) => void }} props */
 function Selection({ selectable, selected, select }) {
-  const [targets, isAll] = [useTargets(), selected.length === selectable.length];
+  const [targets, defaults, isAll] = [useTargets(), useDefaults(), selected.length === selectable.length];
   return html`
     <div class="selection">
       <div>
@@ -96,7 +99,7 @@ function Selection({ selectable, selected, select }) {
         <span class="muted" aria-live="polite">${count(selected.length)} selected</span>
       </div>
       <div class="buttons">
-        ${selected.length > 0 && actionsOn(selected, targets).map((action) =>
+        ${selected.length > 0 && actionsOn(selected, targets, defaults).map((action) =>
           html`<${ActionButton} key=${action.verb} action=${action} />`)}
       </div>
     </div>`;

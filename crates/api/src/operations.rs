@@ -28,11 +28,12 @@ pub mod nodes;
 pub mod schedules;
 pub mod security;
 pub mod snapshots;
+pub mod trash;
 pub mod volumes;
 
 use crate::{
     AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, ScheduleApi,
-    SecurityApi, SnapshotApi, VolumeApi, operation::Operation,
+    SecurityApi, SnapshotApi, TrashApi, VolumeApi, operation::Operation,
 };
 
 /// Everything that the server needs from a node.
@@ -41,6 +42,7 @@ pub trait Service:
     + HealthApi
     + ClusterApi
     + VolumeApi
+    + TrashApi
     + SnapshotApi
     + BackupApi
     + ScheduleApi
@@ -56,6 +58,7 @@ impl<T> Service for T where
         + HealthApi
         + ClusterApi
         + VolumeApi
+        + TrashApi
         + SnapshotApi
         + BackupApi
         + ScheduleApi
@@ -72,6 +75,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         health::OPERATIONS,
         cluster::OPERATIONS,
         volumes::OPERATIONS,
+        trash::OPERATIONS,
         snapshots::OPERATIONS,
         backups::OPERATIONS,
         schedules::OPERATIONS,

@@ -16,7 +16,7 @@ use crate::{
 };
 use holdfast_kubernetes::{
     Check, Error, EvictionMethod, FailoverConfig, Guards, Machines, NodeData, Outcome, Prepare,
-    Restore, SharePlacement, Spread, Targets, TokenStore,
+    Restore, SharePlacement, Spread, Targets, TokenStore, TrashDefault,
 };
 use holdfast_types::text::printable_lines;
 use std::{path::Path, process::ExitCode, time::Duration};
@@ -80,7 +80,12 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
         }
         KubernetesCommand::Migrate(args) => return Ok(holdfast_migrate::run(*args).await),
         KubernetesCommand::Restore(args) => return restore(*args).await,
-        KubernetesCommand::Rebind(args) => return rebind::run(*args).await,
+        KubernetesCommand::Rebind(args) => {
+            return rebind::run(*args, rebind::Source::Survivors).await;
+        }
+        KubernetesCommand::Undelete(args) => {
+            return rebind::run(*args, rebind::Source::Trash).await;
+        }
         KubernetesCommand::Check { what, api } => {
             let check = match what {
                 CheckArg::Level => Check::Level,
@@ -195,6 +200,7 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
     let client = args.api.given_or_found().await?;
     let gone_after = Duration::from_millis(args.gone_after.0);
     let lost = means.map(|means| FailoverConfig { client: client.clone(), gone_after, means });
+    let trash = TrashDefault { declared_s: args.trash, config_map: args.config_map.clone() };
     let guards = args.guards.zip(args.nodes.clone());
     let guards = guards.map(|(deployment, daemon_set)| Guards { deployment, daemon_set });
     let machines = (guards.is_some() || args.config_map.is_some()).then(|| Machines {
@@ -208,7 +214,7 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
     let shares = args.shares.then(|| SharePlacement { client: client.clone(), gone_after });
     let mut stop = StopSignals::new()?;
     tokio::select! {
-        ended = holdfast_kubernetes::control(&client, lost, machines, spread, shares) => match ended? {},
+        ended = holdfast_kubernetes::control(&client, lost, machines, spread, shares, trash) => match ended? {},
         () = stop.next() => Ok(()),
     }
 }

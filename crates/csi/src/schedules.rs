@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use tonic::Status;
 
 /// Begins the names of a class's snapshot schedules, whose snapshots are deleted with the volume.
-pub(crate) const SNAPSHOT_PREFIX: &str = "csi-class-";
+pub(crate) const SNAPSHOT_PREFIX: &str = holdfast_api::types::CLASS_SCHEDULE_PREFIX;
 
 // The catalogue has the same limits, but could apply them only after the volume has been created.
 pub(crate) const SNAPSHOTS_MAX: u64 = 1000;

@@ -3,11 +3,16 @@
 use crate::Error;
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase, VolumeStatus},
+    types::{
+        CLASS_SCHEDULE_PREFIX, NodeRole, NodeStatus, Reason, SnapshotFilter, Status, VolumePhase,
+        VolumeStatus,
+    },
 };
 
 /// The maximum number of volumes or snapshots that an error message lists.
 const NAMED_MAX: usize = 5;
+/// The label of a snapshot that a backup has taken for itself.
+const BACKUP_LABEL: &str = "holdfast.io/backup-target";
 
 /// A condition that must hold before the next step of an upgrade or an uninstall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,11 +98,18 @@ impl Check {
 
 /// Names some of the snapshots, which outlive their volumes, if there are any.
 async fn remaining_snapshots(client: &Client) -> Result<Option<String>, Error> {
-    let snapshots = match client.snapshots(SnapshotFilter::default()).await {
+    let mut snapshots = match client.all_snapshots(SnapshotFilter::default()).await {
         // A node of an earlier release has no snapshots.
         Err(ClientError::Refused(body)) if body.reason == Reason::NoPath => return Ok(None),
-        page => page?.snapshots,
+        all => all?,
     };
+    // The trash blocks no uninstall, and neither do the snapshots that would be purged with it.
+    let trash = client.trash().await?;
+    snapshots.retain(|it| {
+        let is_automatic = it.labels.contains_key(BACKUP_LABEL)
+            || it.schedule.as_ref().is_some_and(|it| it.starts_with(CLASS_SCHEDULE_PREFIX));
+        !is_automatic || trash.iter().all(|deleted| deleted.id != it.volume_id)
+    });
     let names: Vec<String> = snapshots.iter().take(NAMED_MAX).map(|it| it.full_name()).collect();
     let some = names.join(", ");
     Ok((!names.is_empty()).then(|| format!("snapshots have to be deleted first, such as {some}")))

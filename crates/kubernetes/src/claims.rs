@@ -7,6 +7,7 @@
 use crate::{
     DRIVER, Error, persist,
     record::{self, Record},
+    watch_cache::WatchCache,
 };
 use holdfast_api::{
     client::{Client, ClientError},
@@ -19,7 +20,10 @@ use std::{
     convert::Infallible,
     time::Duration,
 };
+use tokio::time::{Instant, sleep, timeout};
 
+/// Kubernetes has updated a claim this long after it has marked its PersistentVolume as bound.
+const BINDING_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The volumes are listed again after this many rounds, in case someone else has changed a label.
 const ROUNDS_PER_LIST: usize = 20;
@@ -37,14 +41,39 @@ pub(crate) fn of(volume: &VolumeStatus) -> Option<(&str, &str)> {
 }
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let mut stored = persist(POLL_INTERVAL, async || stored_labels(client).await).await;
-        for _ in 0..ROUNDS_PER_LIST {
-            persist(POLL_INTERVAL, async || reconcile(kube, client, &mut stored).await).await;
-            tokio::time::sleep(POLL_INTERVAL).await;
+    let bound = WatchCache::new();
+    let rounds = async {
+        let mut known = Vec::new();
+        await_round(&bound, &mut known, Duration::ZERO).await;
+        loop {
+            let mut stored = persist(POLL_INTERVAL, async || stored_labels(client).await).await;
+            for _ in 0..ROUNDS_PER_LIST {
+                let began = Instant::now();
+                persist(POLL_INTERVAL, async || reconcile(kube, client, &mut stored).await).await;
+                await_round(&bound, &mut known, began.elapsed()).await;
+            }
         }
+    };
+    tokio::select! {
+        never = bound.run(Api::all(kube.clone()), |it| bound_claim(it).map(drop)) => never,
+        never = rounds => never,
     }
+}
+
+/// Waits for the next round, which comes early once a volume is bound that is not `known`. A claim
+/// that is deleted before it has been recorded cannot be undeleted.
+async fn await_round(bound: &WatchCache<()>, known: &mut Vec<String>, last_round: Duration) {
+    let newly_bound = async {
+        // Rounds take at most a fifth of the time, however many claims are being created.
+        sleep(4 * last_round).await;
+        while bound.names().iter().all(|name| known.binary_search(name).is_ok()) {
+            *known = bound.names();
+            sleep(BINDING_PAUSE).await;
+        }
+    };
+    let _ = timeout(POLL_INTERVAL, newly_bound).await;
+    *known = bound.names();
+    sleep(BINDING_PAUSE).await;
 }
 
 /// The labels in the catalogue, by CSI handle.

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 const FOUNDER: &str = "founder";
 /// The key that exists if new nodes need a join token. Earlier releases never wrote it.
 const SECURE: &str = "secure";
+/// The key that exists if the cluster starts with a trash. Earlier releases never wrote it.
+pub(crate) const TRASH: &str = "trash";
 /// The prefix of the keys with which machines report that they have no data.
 const EMPTY: &str = "empty.";
 /// The value of `FOUNDER` if the cluster is older than the ConfigMap.
@@ -76,6 +78,7 @@ pub(crate) fn decide(record: &Record, me: Candidate<'_>, peers: &Peers<'_>) -> D
     }
     let founded = |lot: &str| {
         let entries = [(FOUNDER, lot)].into_iter().chain(me.secure.then_some((SECURE, "true")));
+        let entries = entries.chain((!me.is_member).then_some((TRASH, "true")));
         let mut record = record.clone();
         record.retain(|key, _| !key.starts_with(EMPTY));
         record.extend(entries.map(|(key, value)| (key.to_owned(), value.to_owned())));
@@ -140,6 +143,7 @@ mod tests {
         assert!(matches!(run(&mut record, empty("a"), &both), Decision::Wait(_)));
         assert_eq!(run(&mut record, empty("b"), &both), Decision::Form { secure: true });
         assert_eq!(run(&mut record, empty("a"), &both), Decision::Join { secure: true });
+        assert!(record.contains_key(TRASH));
         let wiped = Candidate { lot: "another", ..empty("b") };
         assert_eq!(run(&mut record, wiped, &both), Decision::Join { secure: true });
         let alone = run(&mut Record::new(), empty("a"), &peers(&["a"], 1));
@@ -161,6 +165,7 @@ mod tests {
             let old = Candidate { is_member: true, secure, ..empty("old") };
             assert!(matches!(run(&mut record, empty("new"), &both), Decision::Wait(_)));
             assert_eq!(run(&mut record, old, &both), Decision::Join { secure });
+            assert!(!record.contains_key(TRASH));
             assert_eq!(run(&mut record, empty("new"), &both), Decision::Join { secure });
         }
     }

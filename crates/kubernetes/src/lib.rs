@@ -8,7 +8,8 @@
 //! - [`Shares`] and [`serve_shares`]: export ReadWriteMany file systems over NFS.
 //! - [`Targets`]: adds the chart's backup targets from their Secrets.
 //! - [`Restore`]: restores the volumes of claims from a backup target.
-//! - [`Rebind`]: gives a rebuilt Kubernetes cluster the claims of the surviving volumes.
+//! - [`Rebind`]: gives a rebuilt Kubernetes cluster the claims of the surviving volumes, and
+//!   brings deleted claims back from the trash.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
 //! - [`report_fallback`]: marks a node whose devices have fallen back to FUSE.
@@ -39,6 +40,7 @@ mod spread;
 mod standby;
 mod targets;
 mod tokens;
+mod trash;
 mod watch_cache;
 
 pub use attachments::ATTACHMENT;
@@ -52,13 +54,14 @@ pub use node_dir::NodeData;
 pub use pools::NodePool;
 pub use prepare::{Prepare, prepare};
 pub use rebind::{ExistingObjects, Rebind, RebindError, Rebound};
-pub use record::recorded_attribute;
+pub use record::{recorded_attribute, recorded_claim};
 pub use restore::{Outcome, Restore, RestoredClaim};
 pub use shares::{ShareRecord, Shares, agent::serve_shares, placement::SharePlacement};
 pub use spread::Spread;
 pub use standby::{Proof, Standby, StandbyError, await_standby};
 pub use targets::Targets;
 pub use tokens::TokenStore;
+pub use trash::TrashDefault;
 
 use holdfast_api::client::{Client, ClientError};
 use std::{convert::Infallible, time::Duration};
@@ -118,6 +121,7 @@ pub async fn control(
     machines: Option<Machines>,
     spread: Option<Spread>,
     shares: Option<SharePlacement>,
+    trash: TrashDefault,
 ) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
     tokio::select! {
@@ -127,6 +131,7 @@ pub async fn control(
         Some(never) = async { Some(shares?.run(&kube).await) } => Ok(never),
         never = attachments::run(&kube, client) => Ok(never),
         never = claims::run(&kube, client) => Ok(never),
+        never = trash.run(&kube, client) => Ok(never),
         never = minimums::run(&kube, client) => Ok(never),
     }
 }

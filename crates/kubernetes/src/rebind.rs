@@ -3,6 +3,8 @@
 //! As in [`crate::restore`], nothing here calls Kubernetes. The user lists the existing objects, and
 //! creates the missing ones.
 
+mod undelete;
+
 use crate::{DRIVER, record::Record};
 use holdfast_api::{
     client::{Client, ClientError},
@@ -58,6 +60,12 @@ pub enum RebindError {
     /// A node refused a request, or did not answer.
     #[error(transparent)]
     Holdfast(#[from] ClientError),
+    /// The claim is deleted, but its PersistentVolume still exists and may delete the volume.
+    #[error(
+        "its old PersistentVolume still exists; wait until Kubernetes has deleted that or, if its \
+         reclaim policy is Retain, delete it yourself, and run this command again"
+    )]
+    Released,
     /// A newer claim has the name.
     #[error(
         "the claim has been created again with another volume; to go back to this one, stop the \

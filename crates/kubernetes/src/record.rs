@@ -165,6 +165,12 @@ pub fn recorded_attribute(labels: &BTreeMap<String, String>, key: &str) -> Optio
     Record::from_labels(labels)?.attributes.remove(key)
 }
 
+/// Returns `NAMESPACE/NAME` of the claim that a volume's labels record.
+#[must_use]
+pub fn recorded_claim(labels: &BTreeMap<String, String>) -> Option<String> {
+    Record::from_labels(labels).map(|it| format!("{}/{}", it.namespace, it.claim))
+}
+
 /// Parses a quantity in the API server's canonical form, if it is a whole number of bytes.
 fn bytes(quantity: &str) -> Option<u64> {
     let unit = quantity.trim_start_matches(|c: char| c.is_ascii_digit());

@@ -73,6 +73,8 @@ pub enum Command {
         /// The volume to delete.
         volume: VolumeId,
     },
+    /// Moves a volume into or out of the trash, or changes how long volumes stay there.
+    Trash(crate::TrashChange),
     /// Confirms that a replica has been created on its disk.
     ReplicaReady {
         /// The replica's volume.

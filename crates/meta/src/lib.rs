@@ -48,6 +48,7 @@ pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
     ScheduleOptions, ScheduleSpec, Schedules,
 };
+pub use catalogue::{TrashChange, TrashEntry, TrashTerm};
 pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};

@@ -124,7 +124,10 @@ pub fn catalogue_from_labels(
     // If two volumes have the same name, a retained volume loses it. Otherwise, the more recently
     // used volume keeps it.
     let is_retained = |reported: &LabelReport| {
-        reported.replica_label.as_ref().is_some_and(|it| it.lineage.retained)
+        reported
+            .replica_label
+            .as_ref()
+            .is_some_and(|it| it.lineage.retained || it.lineage.trash_version % 2 == 1)
     };
     all.sort_by_key(|(_, reported)| {
         (is_retained(reported), std::cmp::Reverse(reported.promised), reported.replica)

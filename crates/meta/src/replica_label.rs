@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 const VERSION: u8 = 1;
 /// The version of a label that is followed by a [`Lineage`], which needs feature level 4.
 const VERSION_WITH_LINEAGE: u8 = 2;
+/// The version of a label whose lineage is followed by its trash version, from feature level 8.
+const VERSION_WITH_TRASH: u8 = 3;
 /// The memory limit for decoding a label, which exceeds its space on disk.
 const BYTES_MAX: usize = 8 << 10;
 /// Node names are only informational, and are truncated to this length.
@@ -90,6 +92,10 @@ impl ReplicaLabel {
             bytes[0] = VERSION_WITH_LINEAGE;
             codec::encode_into(&self.lineage, &mut bytes);
         }
+        if self.lineage.trash_version > 0 {
+            bytes[0] = VERSION_WITH_TRASH;
+            codec::encode_into(&self.lineage.trash_version, &mut bytes);
+        }
         bytes
     }
 
@@ -101,6 +107,11 @@ impl ReplicaLabel {
             (&VERSION_WITH_LINEAGE, body) => {
                 let (label, lineage) = codec::decode::<(Self, Lineage), BYTES_MAX>(body).ok()?;
                 Some(Self { lineage, ..label })
+            }
+            (&VERSION_WITH_TRASH, body) => {
+                let (label, lineage, trash_version) =
+                    codec::decode::<(Self, Lineage, u32), BYTES_MAX>(body).ok()?;
+                Some(Self { lineage: Lineage { trash_version, ..lineage }, ..label })
             }
             _ => None,
         }
@@ -176,7 +187,14 @@ mod tests {
             volume_name,
             size_bytes: u64::MAX,
         };
-        label.lineage = Lineage { origin: Some(origin), key_owner: Some(volume), retained: true };
+        label.lineage = Lineage {
+            origin: Some(origin),
+            key_owner: Some(volume),
+            retained: true,
+            trash_version: 0,
+        };
+        assert_eq!(ReplicaLabel::from_bytes(&label.to_bytes()).as_ref(), Some(&label));
+        label.lineage.trash_version = u32::MAX;
         let bytes = label.to_bytes();
         assert!(bytes.len() <= ROOM, "{} bytes", bytes.len());
         assert_eq!(ReplicaLabel::from_bytes(&bytes), Some(label));

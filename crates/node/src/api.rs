@@ -8,6 +8,7 @@ mod clocks;
 mod data_loss;
 mod default_minimum;
 mod default_replicas;
+mod defaults;
 mod diagnostics;
 mod disk_takeover;
 mod errors;
@@ -31,6 +32,7 @@ mod schedules;
 mod snapshots;
 mod stripes;
 mod survey;
+mod trash;
 mod verify;
 mod view;
 mod volume_service;
@@ -49,7 +51,8 @@ use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
     types::{
         CallerStatus, Changed, ClusterExport, ErrorBody, ErrorCode, Event, FeatureLevelStatus,
-        MovePlan, RaiseLevel, RebalanceCluster, Status, Version, VolumeDefaults, WrappingKeys,
+        MovePlan, RaiseLevel, RebalanceCluster, SetDefaults, Status, Version, VolumeDefaults,
+        WrappingKeys,
     },
 };
 use tokio::{sync::watch, time::Instant};
@@ -177,8 +180,8 @@ impl ClusterApi for ApiService {
                 conditions: Some(view.conditions.listed()),
                 nodes: view.nodes(),
                 disks: view.disks(),
-                volumes: view.volumes(|it| !it.is_internal()),
-                internal_volumes: view.volumes(|it| it.is_internal()),
+                volumes: view.volumes(|it| !it.is_internal() && !it.is_in_trash()),
+                internal_volumes: view.volumes(|it| it.is_internal() || it.is_in_trash()),
             };
             Ok(status.visible_to(&caller))
         })
@@ -215,11 +218,11 @@ impl ClusterApi for ApiService {
     }
 
     fn defaults(&self) -> ServiceFuture<'_, VolumeDefaults> {
-        Box::pin(async { Ok(default_minimum::show(&self.context.cluster)) })
+        Box::pin(async { Ok(defaults::show(&self.context.cluster)) })
     }
 
-    fn set_defaults(&self, defaults: VolumeDefaults) -> ServiceFuture<'_, VolumeDefaults> {
-        Box::pin(default_minimum::set(&self.context.cluster, defaults))
+    fn set_defaults(&self, set: SetDefaults) -> ServiceFuture<'_, VolumeDefaults> {
+        Box::pin(defaults::set(&self.context.cluster, set))
     }
 
     fn rebalance(&self, rebalance: RebalanceCluster) -> ServiceFuture<'_, MovePlan> {

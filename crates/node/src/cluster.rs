@@ -11,6 +11,7 @@ mod snapshot_changes;
 mod snapshot_queries;
 pub(crate) mod work;
 
+pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;
@@ -21,10 +22,11 @@ use holdfast_engine::runtime::ShardHandle;
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, ComputeChange, MetaGroup, NodeSpec, ProposeError, Volume,
 };
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::{
+    collections::BTreeMap,
     sync::{Arc, OnceLock, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// The timeout for the metadata group to commit a command. It allows for one or two elections.
@@ -32,6 +34,10 @@ pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 
 /// A leader that has not heard from a quorum for this long may have been replaced.
 pub(crate) const QUORUM_SILENT_MS_MAX: u64 = 3000;
+
+/// The replica that waits for the trash on each local disk: its bytes, its volume, and when it was
+/// last asked for.
+pub(crate) type RoomRequests = BTreeMap<DiskId, (u64, holdfast_meta::VolumeName, Instant)>;
 
 /// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]
@@ -46,6 +52,7 @@ pub(crate) struct Cluster {
     pub(crate) failures: Arc<failures::Failures>,
     progress: Arc<progress::ProgressRecorder>,
     rollback: Arc<rollback::RollbackCheck>,
+    pub(crate) room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -70,6 +77,7 @@ impl Cluster {
             failures: Arc::default(),
             progress: Arc::default(),
             rollback: Arc::default(),
+            room_requests: Arc::default(),
             links,
             local: Arc::default(),
         }

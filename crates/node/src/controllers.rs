@@ -13,4 +13,5 @@ pub(crate) mod schedules;
 pub(crate) mod scrub;
 pub(crate) mod set_proposals;
 pub(crate) mod snapshots;
+pub(crate) mod trash;
 pub(crate) mod voter_events;

@@ -58,6 +58,9 @@ spec:
             - --controllers=holdfast-controller
             - --nodes=holdfast-node
             - --config-map=holdfast-founder
+            {{- with .Values.trash }}
+            - --trash={{ . }}
+            {{- end }}
             {{- if ne (.Values.controller.forgetAfter | default "never") "never" }}
             - --forget-after={{ .Values.controller.forgetAfter }}
             {{- end }}

@@ -41,7 +41,7 @@ spec:
     - expression: >-
         request.kind.kind == "Secret" || {{ include "holdfast.changed" "?data" }}.all(key,
         ["machine.", "empty."].exists(prefix, key.startsWith(prefix) && {{ $machines }}.all(name, key == prefix + name)) ||
-        !oldObject.?data.founder.hasValue() && (key in ["founder", "secure"] || key.startsWith("empty.") && !(key in object.data)))
+        !oldObject.?data.founder.hasValue() && (key in ["founder", "secure", "trash"] || key.startsWith("empty.") && !(key in object.data)))
       message: holdfast-node may report only on its own machine
 
 {{- include "holdfast.policy" (list . "driver" "driver" "" "UPDATE" "nodes/status") }}

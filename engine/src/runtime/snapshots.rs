@@ -143,6 +143,19 @@ impl ShardHandle {
         .await
     }
 
+    /// Changes a setting of a disk store.
+    pub async fn change_disk(
+        &self,
+        disk: DiskId,
+        change: impl FnOnce(&mut DiskStore) + Send + 'static,
+    ) -> Result<(), ShardGone> {
+        self.of_disk(disk)
+            .run(
+                move |shard| async move { shard.inner.core.borrow_mut().change_disk(disk, change) },
+            )
+            .await
+    }
+
     /// Lets a disk merge one of its [`DiskStore::origins`]. This affects only how data is shared.
     pub async fn release_origin(&self, disk: DiskId, origin: SnapshotId) -> Result<(), ShardGone> {
         self.of_disk(disk)

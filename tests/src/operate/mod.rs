@@ -29,6 +29,7 @@ mod site;
 mod snapshots;
 mod standby;
 mod tenant;
+mod trash;
 mod volume;
 mod world;
 

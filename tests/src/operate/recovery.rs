@@ -101,6 +101,7 @@ impl World<'_> {
             site.remove("delete_volume", &[text(&volume["id"])]).await
         }))
         .await?;
+        site.empty_trash().await?;
         self.each(tenants, async |tenant| {
             tenant.recover(site.index, &stored[&tenant.number]).await
         })

@@ -22,6 +22,7 @@ mod standby;
 mod stepped_schedules;
 mod stores;
 mod stripes;
+mod trash;
 
 use super::rig::{BYTES, CliCluster, MIB, nodes};
 use crate::support::assert_same;

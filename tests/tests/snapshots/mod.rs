@@ -8,4 +8,5 @@ mod healing;
 mod images;
 mod rig;
 mod space;
+mod trash;
 mod usage;

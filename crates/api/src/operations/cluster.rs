@@ -48,22 +48,38 @@ operations! {
     fn wrapping_keys() -> Json<WrappingKeys>
         = Route::get("/v1/wrapping-keys").id("test_wrapping_keys");
 
-    /// Returns the defaults for new volumes.
+    /// Returns the defaults for creating and deleting volumes.
     fn defaults() -> Json<VolumeDefaults>
         = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]);
 
-    /// Sets the defaults for new volumes. Existing volumes do not change.
-    fn set_defaults(body defaults: VolumeDefaults) -> Json<VolumeDefaults>
+    /// Sets the defaults for creating and deleting volumes. Existing volumes do not change.
+    fn set_defaults(body defaults: SetDefaults) -> Json<VolumeDefaults>
         = Route::post("/v1/cluster/defaults");
 }
 
-/// The settings of a new volume that its creator leaves out.
+/// The settings that apply where the creation or the deletion of a volume leaves them out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct VolumeDefaults {
     /// The `min_replicas` of a volume with three or more replicas: 1 or 2. It starts as 2, or as 1
     /// if the cluster was formed before release 0.7.
     pub min_replicas: u8,
+    /// How long a deleted volume stays in the trash. Volumes are deleted for good if it is zero, or
+    /// absent because it was never set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_s: Option<u64>,
+}
+
+/// The defaults to change. At least one field is required, and the others stay as they are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct SetDefaults {
+    /// The `min_replicas` of a new volume with three or more replicas: 1 or 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_replicas: Option<u8>,
+    /// How long a deleted volume stays in the trash, up to a year. Zero deletes volumes for good.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_s: Option<u64>,
 }
 
 /// The caller of a request, as the responding node has authenticated it.

@@ -33,7 +33,7 @@ operations! {
         = Route::get("/v1/volumes/{name}").id("show_volume").roles(&[User, Viewer, Operator]);
 
     /// Deletes a volume. Its snapshots and clones stay. Refused while it is attached or has
-    /// deletion protection.
+    /// deletion protection. It goes to the trash if the cluster's defaults have a `trash_s`.
     fn delete_volume(path name, context expect: Expect) -> Null
         = Route::delete("/v1/volumes/{name}").roles(&[Operator]);
 

@@ -33,7 +33,8 @@ pub struct Status {
     pub disks: Vec<DiskStatus>,
     /// The users' volumes by name, including deleted ones that still hold snapshots.
     pub volumes: Vec<VolumeStatus>,
-    /// The temporary volumes through which the cluster reads snapshots, such as for a backup.
+    /// The temporary volumes through which the cluster reads snapshots, such as for a backup,
+    /// and the volumes in the trash.
     #[serde(default)]
     pub internal_volumes: Vec<VolumeStatus>,
     /// The conditions, as in `GET /v1/health`. Releases before 0.6 do not report them.

@@ -122,12 +122,15 @@ pub enum VolumeState {
     Attaching(Option<String>),
     /// It only holds the snapshots of the deleted volume with this name.
     Retained(String),
+    /// It is in the trash, and had this name.
+    InTrash(String),
     /// Another state of its engine, with the reason, or a state that only another release knows.
     Other(String),
 }
 
 impl VolumeState {
     const ATTACHING_PREFIX: &str = "attaching: ";
+    const TRASH_PREFIX: &str = "in the trash: was ";
     const RETAINED_PREFIX: &str = "retained: holds the snapshots of ";
 }
 
@@ -135,6 +138,9 @@ impl From<String> for VolumeState {
     fn from(text: String) -> Self {
         if let Some(reason) = text.strip_prefix(Self::ATTACHING_PREFIX) {
             return Self::Attaching(Some(reason.to_owned()));
+        }
+        if let Some(name) = text.strip_prefix(Self::TRASH_PREFIX) {
+            return Self::InTrash(name.to_owned());
         }
         if let Some(name) = text.strip_prefix(Self::RETAINED_PREFIX) {
             return Self::Retained(name.to_owned());
@@ -165,6 +171,7 @@ impl fmt::Display for VolumeState {
             Self::Unreachable => f.write_str("unreachable"),
             Self::Attaching(None) => f.write_str("attaching"),
             Self::Attaching(Some(reason)) => write!(f, "{}{reason}", Self::ATTACHING_PREFIX),
+            Self::InTrash(name) => write!(f, "{}{name}", Self::TRASH_PREFIX),
             Self::Retained(name) => write!(f, "{}{name}", Self::RETAINED_PREFIX),
             Self::Other(text) => f.write_str(text),
         }

@@ -33,7 +33,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         call: CallArgs,
     },
-    /// Show or set the defaults for new volumes.
+    /// Show or set the defaults for creating and deleting volumes.
     ///
     /// Existing volumes do not change. Use `holdfast volume replicas` for them.
     Defaults {
@@ -41,6 +41,10 @@ pub(crate) enum ClusterCommand {
         /// three or more replicas: 1 or 2.
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=2))]
         min_replicas: Option<u8>,
+        /// Keep deleted volumes in the trash for this long, such as 24h. With none, they are deleted
+        /// for good.
+        #[arg(long, value_name = "TIME", value_parser = super::values::trash_time)]
+        trash: Option<u64>,
         #[command(flatten)]
         call: CallArgs,
     },

@@ -102,6 +102,13 @@ pub(crate) enum KubernetesCommand {
     /// the old cluster's attachments. It leaves volumes alone that have a PersistentVolume, so it can
     /// be repeated.
     Rebind(Box<RebindArgs>),
+    /// Take the volumes of deleted claims out of the trash, and print their objects.
+    ///
+    /// `kubectl holdfast undelete` runs this command as it runs `rebind`, and creates the printed
+    /// Namespace, PersistentVolumes and claims. Run it before you apply the application again. It can
+    /// be repeated.
+    #[command(group = clap::ArgGroup::new("claims").args(["namespace", "volume"]).multiple(true).required(true))]
+    Undelete(Box<RebindArgs>),
     /// Exit with 0 if a condition holds, and otherwise print why it does not.
     Check {
         /// The condition to check.
@@ -211,6 +218,10 @@ pub(crate) struct ControlArgs {
     /// The DaemonSet of the nodes.
     #[arg(long, value_name = "NAME")]
     pub(crate) nodes: Option<String>,
+    /// Keep deleted volumes in the trash for this long, or with none do not [default: 24h in a cluster
+    /// that was formed with this release or a later one, unless its default has been set]
+    #[arg(long, value_name = "TIME", value_parser = super::values::trash_time)]
+    pub(crate) trash: Option<u64>,
     /// Assign ReadWriteMany file systems to the pods that serve them.
     #[arg(long)]
     pub(crate) shares: bool,

@@ -67,6 +67,18 @@ impl FromStr for DurationArg {
     }
 }
 
+/// A time in the trash, in seconds. It is zero for `none`.
+pub(crate) fn trash_time(text: &str) -> Result<u64, String> {
+    let is_zero = humantime::parse_duration(text).is_ok_and(|it| it.is_zero());
+    if is_zero || ["none", "off", "0"].contains(&&*text.trim().to_lowercase()) {
+        return Ok(0);
+    }
+    let seconds = text.parse().ok().and_then(DurationArg::finite).map(|it| it.as_secs());
+    seconds.filter(|it| *it <= holdfast_meta::TrashTerm::KEEP_S_MAX).ok_or_else(|| {
+        format!("{text:?} is not a time of up to a year; write 30m, 24h or 7d, or none to delete for good")
+    })
+}
+
 /// A TCP address to listen on, or `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Listen(pub(crate) Option<SocketAddr>);

@@ -6,7 +6,7 @@ use crate::{
     failure::Failure,
     print::{print, remark},
 };
-use holdfast_api::types::{FeatureLevelStatus, RaiseLevel, VolumeDefaults};
+use holdfast_api::types::{FeatureLevelStatus, RaiseLevel, SetDefaults, VolumeDefaults};
 use holdfast_io::crashsafe;
 use std::{path::Path, process::ExitCode};
 
@@ -40,19 +40,35 @@ pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows the defaults for new volumes, after setting `min_replicas` if it is given.
+/// Shows the defaults for volumes, after setting those that are given.
 pub(crate) async fn defaults(
     min_replicas: Option<u8>,
+    trash_s: Option<u64>,
     api: &ApiArgs,
     output: Output,
 ) -> Result<ExitCode, Failure> {
     let client = api.client().await?;
-    let defaults = match min_replicas {
-        Some(min_replicas) => client.set_defaults(&VolumeDefaults { min_replicas }).await?,
-        None => client.defaults().await?,
+    if trash_s.is_some() {
+        // A node of an earlier release would ignore the field.
+        client.deleted_volumes().await.map_err(super::deletion::needs_trash)?;
+    }
+    let set = SetDefaults { min_replicas, trash_s };
+    let defaults = match set == SetDefaults::default() {
+        true => client.defaults().await?,
+        false => client.set_defaults(&set).await?,
     };
     show(&defaults, output, |it: &VolumeDefaults| {
-        format!("new volumes with three or more replicas get a minimum of {}\n", it.min_replicas)
+        let trash = match it.trash_s {
+            None => String::new(),
+            Some(0) => "deleted volumes do not go to the trash\n".to_owned(),
+            Some(keep_s) => {
+                format!("deleted volumes stay in the trash for {}\n", super::duration(keep_s))
+            }
+        };
+        format!(
+            "new volumes with three or more replicas get a minimum of {}\n{trash}",
+            it.min_replicas
+        )
     })?;
     Ok(ExitCode::SUCCESS)
 }

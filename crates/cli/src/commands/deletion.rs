@@ -1,27 +1,57 @@
-//! `holdfast volume delete`, `lock` and `unlock`.
+//! `holdfast volume delete`, `undelete`, `purge`, `list --deleted`, `lock` and `unlock`.
 
-use super::{nothing_to_do, unless_gone, volume::changed};
+use super::{duration, nothing_to_do, show, unless_gone, volume::changed};
 use crate::{
-    args::{ApiArgs, CallArgs, ExpectArgs},
+    args::{ApiArgs, CallArgs, ExpectArgs, time, values::trash_time},
     failure::Failure,
+    print::remark,
+    table::Table,
 };
 use clap::{Args, Subcommand};
-use holdfast_api::types::{Expect, Reason, SetDeletionProtection};
+use holdfast_api::{
+    client::ClientError,
+    types::{DeletedVolume, Expect, Reason, SetDeletionProtection, TrashVolume, UndeleteVolume},
+};
 use holdfast_meta::VolumeName;
+use holdfast_types::size;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeletionCommand {
-    /// Delete a detached volume and its data.
+    /// Delete a detached volume and its data, or move it to the trash.
     ///
-    /// The volume's snapshots, clones and backups stay.
+    /// The volume's snapshots, clones and backups stay. Its name is free at once. A volume in
+    /// the trash can be undeleted until its time is over or its space is needed.
     Delete {
         /// Name of the volume to delete. It must be detached and unlocked.
         name: VolumeName,
+        /// Keep the volume in the trash for this long, such as 24h. With none, it is deleted for good
+        /// [default: as in `holdfast cluster defaults`, and otherwise none]
+        #[arg(long, value_name = "TIME", value_parser = trash_time)]
+        trash: Option<u64>,
         /// Has no effect. Release 0.6 asked for confirmation on a terminal without it.
         #[arg(short, long, hide = true)]
         yes: bool,
         #[command(flatten)]
         expect: ExpectArgs,
+        #[command(flatten)]
+        api: ApiArgs,
+    },
+    /// Bring a volume back from the trash, with its data, snapshots, settings and schedules.
+    Undelete {
+        /// Name or id of the deleted volume, as `holdfast volume list --deleted` prints it.
+        name: VolumeName,
+        /// Give the volume this name [default: the name that it had]
+        #[arg(long = "as", value_name = "NAME")]
+        new_name: Option<VolumeName>,
+        #[command(flatten)]
+        call: CallArgs,
+    },
+    /// Delete a volume that is in the trash for good.
+    ///
+    /// The volume's snapshots, clones and backups stay.
+    Purge {
+        /// Name or id of the deleted volume, as `holdfast volume list --deleted` prints it.
+        name: VolumeName,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -45,8 +75,17 @@ pub(crate) struct LockArgs {
 
 pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
     match command {
-        DeletionCommand::Delete { name, yes: _, expect, api } => {
-            delete(name.as_str(), expect.expect(), api).await
+        DeletionCommand::Delete { name, trash, yes: _, expect, api } => {
+            delete(name.as_str(), *trash, expect.expect(), api).await
+        }
+        DeletionCommand::Undelete { name, new_name, call } => {
+            let wanted = UndeleteVolume { name: new_name.as_ref().map(ToString::to_string) };
+            let undeleted = call.client().await?.undelete_volume(name.as_str(), &wanted).await;
+            changed(undeleted.map_err(needs_trash)?, call.output)
+        }
+        DeletionCommand::Purge { name, api } => {
+            let purged = api.client().await?.purge_deleted_volume(name.as_str()).await;
+            unless_gone(purged.map_err(needs_trash), &[Reason::NoVolume]).map(drop)
         }
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {
             let set =
@@ -60,16 +99,80 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
     }
 }
 
-async fn delete(name: &str, expect: Expect, api: &ApiArgs) -> Result<(), Failure> {
+async fn delete(
+    name: &str,
+    trash_s: Option<u64>,
+    expect: Expect,
+    api: &ApiArgs,
+) -> Result<(), Failure> {
     let client = api.client().await?;
     // With an id, the API succeeds silently if that volume is gone. Check first, to tell the user.
     let gone = match &expect.if_id {
         Some(id) => client.volumes().await?.iter().all(|it| it.id != *id).then(|| id.clone()),
         None => None,
     };
-    unless_gone(client.expecting(expect).delete_volume(name).await, &[Reason::NoVolume])?;
+    let client = client.expecting(expect);
+    let answer = match trash_s {
+        None => client.delete_volume(name).await,
+        Some(0) => client.delete_volume_for_good(name).await,
+        keep_s => client.trash_volume(name, &TrashVolume { keep_s }).await.map_err(needs_trash),
+    };
+    let is_deleted = unless_gone(answer, &[Reason::NoVolume])?.is_some();
     if let Some(id) = gone {
         nothing_to_do(&format!("there is no volume {name} with the id {id}"));
+    } else if is_deleted {
+        let keep_s = match trash_s {
+            None => client.defaults().await.ok().and_then(|it| it.trash_s),
+            given => given,
+        };
+        if let Some(keep_s @ 1..) = keep_s {
+            remark(&format!(
+                "volume {name} stays in the trash for {}, unless its space is needed; \
+                 `holdfast volume undelete {name}` brings it back",
+                duration(keep_s)
+            ));
+        }
     }
     Ok(())
+}
+
+/// Explains the answer of a node that does not know the trash's operations.
+pub(super) fn needs_trash(mut error: ClientError) -> ClientError {
+    if let ClientError::Refused(body) = &mut error
+        && body.reason == Reason::NoPath
+    {
+        body.message = "the node runs a release that has no trash, so nothing was changed".into();
+        (body.remedy, body.reason) = ("upgrade every node first".into(), Reason::OldRelease);
+    }
+    error
+}
+
+pub(super) async fn list(call: &CallArgs) -> Result<(), Failure> {
+    let deleted = call.client().await?.trash().await?;
+    show(&deleted, call.output, |it| table(it))?;
+    if deleted.iter().any(|it| it.expires_ms.is_none()) {
+        remark(
+            "after a cluster recovery, a held volume neither expires nor gives way; undelete it, \
+             purge it, or run `holdfast volume delete ID --trash TIME`",
+        );
+    }
+    Ok(())
+}
+
+fn table(deleted: &[DeletedVolume]) -> String {
+    let mut table =
+        Table::new(&["VOLUME", "SIZE", "USED", "DELETED", "EXPIRES", "ID", "CLAIM"], &[1, 2]);
+    for volume in deleted {
+        table.row([
+            volume.name.clone(),
+            size::show(volume.size_bytes),
+            volume.used_bytes.map(size::show).unwrap_or_default(),
+            volume.deleted_ms.map(time::show).unwrap_or_default(),
+            volume.expires_ms.map_or_else(|| "held".to_owned(), time::show),
+            volume.id.clone(),
+            holdfast_kubernetes::recorded_claim(&volume.labels).unwrap_or_default(),
+        ]);
+    }
+    table.drop_if_empty("CLAIM");
+    table.to_string()
 }

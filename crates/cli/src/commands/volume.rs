@@ -73,7 +73,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Labels(command) => super::labels::run(command).await?,
         VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
-        VolumeCommand::List { wide, call } => {
+        VolumeCommand::List { deleted: true, call, .. } => super::deletion::list(call).await?,
+        VolumeCommand::List { wide, call, .. } => {
             let client = call.client().await?;
             let found = client.volumes().await?;
             let transfers = summary::transfers(&client, &found, call.output).await;

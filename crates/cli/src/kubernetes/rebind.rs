@@ -1,4 +1,4 @@
-//! `holdfast kubernetes rebind`
+//! `holdfast kubernetes rebind` and `undelete`
 
 use crate::{
     args::RebindArgs,
@@ -12,18 +12,33 @@ use std::{
     process::ExitCode,
 };
 
+/// Which volumes get their claims back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Survivors,
+    Trash,
+}
+
 /// Prints one object on each line, and the outcomes on standard error. If there are no objects, as in
 /// a dry run, it prints the outcomes instead.
-pub(super) async fn run(args: RebindArgs) -> Result<ExitCode, Failure> {
+pub(super) async fn run(args: RebindArgs, source: Source) -> Result<ExitCode, Failure> {
     let RebindArgs { namespace, claim, volume, dry_run, api } = args;
+    let (command, list) = match source {
+        Source::Survivors => ("rebind", "list"),
+        Source::Trash => ("undelete", "list --deleted"),
+    };
     let existing = read_objects().map_err(|error| {
         Failure::usage(format!(
             "standard input is not the output of `kubectl get pv,pvc -A -o json` ({error}); run \
-             `kubectl holdfast rebind`"
+             `kubectl holdfast {command}`"
         ))
     })?;
     let rebind = Rebind { namespace, claim, volume, dry_run };
-    let outcomes = rebind.run(&api.client().await?, &existing).await?;
+    let client = api.client().await?;
+    let outcomes = match source {
+        Source::Survivors => rebind.run(&client, &existing).await?,
+        Source::Trash => rebind.undelete(&client, &existing).await?,
+    };
     let is_empty = outcomes.iter().all(|(_, it)| matches!(it, Ok(Rebound::NoClaim)));
     let (mut lines, mut missing, mut code) = (Vec::new(), Vec::new(), ExitCode::SUCCESS);
     let verb = if dry_run { "would be" } else { "is being" };
@@ -32,6 +47,7 @@ pub(super) async fn run(args: RebindArgs) -> Result<ExitCode, Failure> {
             Ok(Rebound::Bind { objects, detached }) => {
                 missing.extend(objects);
                 match detached.is_empty() {
+                    true if source == Source::Trash => format!("{verb} undeleted and bound again"),
                     true => format!("{verb} bound again"),
                     false => {
                         format!("{verb} detached from {} and bound again", detached.join(", "))
@@ -56,8 +72,8 @@ pub(super) async fn run(args: RebindArgs) -> Result<ExitCode, Failure> {
         print(|out| missing.iter().try_for_each(|object| writeln!(out, "{object}")))?;
     }
     if is_empty {
-        let cause = "no volume has a matching claim; see `kubectl holdfast volume list`";
-        return Err(cause.to_owned().into());
+        let cause = format!("no volume has a matching claim; see `kubectl holdfast volume {list}`");
+        return Err(cause.into());
     }
     Ok(code)
 }

@@ -141,10 +141,25 @@ impl ControllerService {
             Err(ClientError::Refused(body)) if body.reason == Reason::NoPath => return Ok(()),
             all => all.map_err(|error| of_api(&error))?,
         };
-        for snapshot in all.iter().filter(|it| it.volume_id == id) {
-            if snapshot.schedule.as_ref().is_some_and(|it| it.starts_with(SNAPSHOT_PREFIX)) {
-                self.remove_snapshot(&snapshot.id).await?;
-            }
+        let is_of_class = |it: &&SnapshotStatus| {
+            it.volume_id == id
+                && it.schedule.as_ref().is_some_and(|it| it.starts_with(SNAPSHOT_PREFIX))
+        };
+        let own: Vec<_> = all.iter().filter(is_of_class).filter(|it| it.volume_deleted).collect();
+        // A volume in the trash keeps them until it is purged.
+        if own.is_empty()
+            || self
+                .client
+                .trash()
+                .await
+                .map_err(|error| of_api(&error))?
+                .iter()
+                .any(|it| it.id == id)
+        {
+            return Ok(());
+        }
+        for snapshot in own {
+            self.remove_snapshot(&snapshot.id).await?;
         }
         Ok(())
     }

@@ -43,6 +43,7 @@ impl Catalogue {
             }
             Command::CreateStriped(new) => self.create_striped(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
+            Command::Trash(change) => self.change_trash(change),
             Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
             Command::ReplicaGone { volume, replica } => self.replica_gone(*volume, *replica),
             Command::Attach { volume, node, access } => self.attach(*volume, *node, *access),

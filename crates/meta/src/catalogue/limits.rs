@@ -39,6 +39,13 @@ impl Catalogue {
         self.nodes.stored_bytes() + self.disks.stored_bytes() + volumes
     }
 
+    /// Whether the catalogue has used fifteen sixteenths of its room for volumes.
+    #[must_use]
+    pub fn is_nearly_full(&self) -> bool {
+        self.volume_count() > VOLUMES_MAX / 16 * 15
+            || self.stored_bytes() > STORED_BYTES_MAX / 16 * 15
+    }
+
     /// Refuses a user's `command` if its result, `next`, has grown beyond [`STORED_BYTES_MAX`].
     pub(super) fn check_growth(&self, command: &Command, next: &Self) -> Result<(), Rejected> {
         if let Command::If { command, .. } = command {

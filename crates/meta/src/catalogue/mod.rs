@@ -32,6 +32,7 @@ mod set;
 mod snapshots;
 mod stripes;
 mod table;
+mod trash;
 mod unconfirmed;
 mod usage;
 mod volume_table;
@@ -57,6 +58,7 @@ pub use model::{
 pub use model::{
     BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
 };
+pub use model::{TrashEntry, TrashTerm};
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };
@@ -76,6 +78,7 @@ pub use snapshots::{
     SnapshotChange, SnapshotPart, SnapshotRejection,
 };
 pub use stripes::NewStripedVolume;
+pub use trash::TrashChange;
 pub use unconfirmed::UnconfirmedVolume;
 pub use volume_table::VolumeTotals;
 

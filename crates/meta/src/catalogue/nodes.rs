@@ -169,7 +169,7 @@ impl Catalogue {
                 volume.phase == LifecyclePhase::Active && volume.set.members.iter().any(&on);
             has_voter || (!voters_only && volume.set.all().any(&on))
         });
-        let names: Vec<_> = held.map(|volume| volume.name.as_str()).take(NAMED_MAX + 1).collect();
+        let names: Vec<_> = held.map(crate::Volume::described_name).take(NAMED_MAX + 1).collect();
         match names.as_slice() {
             [] => Ok(()),
             few if few.len() <= NAMED_MAX => Err(Rejected::HoldsReplicas(few.join(", "))),

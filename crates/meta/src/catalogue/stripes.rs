@@ -42,10 +42,11 @@ impl Volume {
     /// and intents stay with the first stripe alone.
     fn follow(&mut self, first: &Self) {
         self.name.clone_from(&first.name);
-        self.role = if first.is_retained() {
-            VolumeRole::Retained
-        } else {
-            VolumeRole::initial(&first.name)
+        let own = VolumeRole::initial(&first.name);
+        self.role = match first.trash_entry() {
+            Some(entry) => VolumeRole::Trashed(Box::new(entry.of_stripe()), Box::new(own)),
+            None if first.is_retained() => VolumeRole::Retained,
+            None => own,
         };
         if !active(Mutant::StripeKeepsSize) {
             self.size_bytes = first.size_bytes;

@@ -60,6 +60,7 @@ impl Catalogue {
             volume.unconfirmed.get_or_insert(new).reported.clear();
             self.mark_snapshots_unchecked(&mut volume);
             self.mark_inflow_unchecked(&mut volume);
+            volume.hold_in_trash();
             self.volumes.put(volume);
         }
     }

@@ -53,6 +53,8 @@ pub(super) enum IndexKey {
     DrillRequested,
     /// The volume is the view that a restore drill of this volume reads.
     DrillOf(VolumeId),
+    /// The volume is in the trash, and its entry has this number.
+    Trash(u64),
 }
 
 impl Volume {
@@ -73,9 +75,12 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
         let is_unconfirmed_view = volume.view_origin().is_some() && volume.unconfirmed.is_some();
         keys.extend(is_unconfirmed_view.then_some(IndexKey::UnconfirmedSnapshotView));
     }
-    if volume.id.is_whole() && volume.is_retained() && !volume.snapshots_unchecked {
+    if volume.id.is_whole() && volume.keeps_only_snapshots() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
+    keys.extend(
+        volume.trash_entry().filter(|_| volume.id.is_whole()).map(|it| IndexKey::Trash(it.number)),
+    );
     for copy in volume.set.all() {
         keys.insert(IndexKey::Replica(copy.replica));
         keys.insert(IndexKey::Disk(copy.disk));
@@ -89,7 +94,7 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     );
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
-    keys.extend(volume.inflow().and_then(crate::Inflow::snapshot).map(IndexKey::Copies));
+    keys.extend(volume.unfinished_inflow().and_then(crate::Inflow::snapshot).map(IndexKey::Copies));
     let has_backups = volume.targets_in_use().next().is_some()
         || volume.inflow().is_some()
         || !volume.backups.targets.is_empty()

@@ -97,15 +97,17 @@ impl Catalogue {
 
     pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
         let volume = self.volume(id).ok_or(Rejected::NoVolume(id))?;
-        if volume.deletion_protection {
-            return Err(Rejected::DeletionProtected(volume.name.clone()));
+        // This is a retry, or has lost a race with another deletion. Only a purge ends the stay.
+        if volume.is_in_trash() {
+            return Ok(CommandOutcome::Volume(volume.summary()));
         }
-        if let Some(attached) = volume.attached {
-            return Err(Rejected::Attached(attached.node));
-        }
-        if !volume.jobs.backups.is_empty() {
-            return Err(crate::BackupRejection::Uploading(volume.name.clone()).into());
-        }
+        volume.check_unused()?;
+        self.give_up_data(id)
+    }
+
+    /// Deletes a volume's current data, and its replicas unless its snapshots need them.
+    pub(super) fn give_up_data(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
+        let volume = self.volume(id).ok_or(Rejected::NoVolume(id))?;
         if self.snapshots_of(id).next().is_none() && !volume.snapshots_unchecked
             || self.is_forgettable(volume)
         {
@@ -260,6 +262,20 @@ impl Catalogue {
 }
 
 impl Volume {
+    /// Checks that nothing forbids the volume's deletion.
+    pub(super) fn check_unused(&self) -> Result<(), Rejected> {
+        if self.deletion_protection {
+            return Err(Rejected::DeletionProtected(self.name.clone()));
+        }
+        if let Some(attached) = self.attached {
+            return Err(Rejected::Attached(attached.node));
+        }
+        if !self.jobs.backups.is_empty() {
+            return Err(crate::BackupRejection::Uploading(self.name.clone()).into());
+        }
+        Ok(())
+    }
+
     /// Sets or clears the attachment, and ends everything that depended on the previous one.
     pub(super) fn replace_attachment(&mut self, attachment: Option<Attachment>) {
         self.attached = attachment;

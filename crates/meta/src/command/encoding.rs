@@ -97,6 +97,7 @@ tags! {
     57 => ForgetNode { node },
     58 => CreateStriped(new),
     59 => Progress(change),
+    67 => Trash(change),
 }
 
 tags! {

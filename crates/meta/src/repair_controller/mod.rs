@@ -23,10 +23,11 @@ mod sharing;
 mod space;
 #[cfg(test)]
 mod tests;
+pub mod trash;
 
 pub use moves::{MoveReason, ProposedMove};
 pub use sharing::{Footprint, Sharing};
-pub use space::DiskUtilization;
+pub use space::{DiskUtilization, shortfall_bytes};
 
 use crate::{
     Catalogue, Command, Disk, DroppedReplica, FillLimits, Fullness, LifecyclePhase,
@@ -150,7 +151,12 @@ fn plan_for(
     let mut cases: Vec<VolumePlanner<'_>> =
         active().map(|volume| VolumePlanner { catalogue, observed, rules, volume }).collect();
     cases.sort_by_cached_key(|case| {
-        (case.present().count(), clone_depth(catalogue, case.volume), case.volume.id)
+        (
+            case.volume.is_in_trash(),
+            case.present().count(),
+            clone_depth(catalogue, case.volume),
+            case.volume.id,
+        )
     });
     let mut transit = LayersInTransit::new();
     for case in &cases {

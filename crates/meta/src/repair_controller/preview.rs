@@ -57,6 +57,21 @@ pub fn drain(
     rules: RepairPolicy,
     target: TagOwner,
 ) -> DrainPreview {
+    let preview = drain_as_observed(catalogue, observed, rules, target);
+    if preview.stuck.is_empty() || catalogue.trash().next().is_none() {
+        return preview;
+    }
+    let (catalogue, observed) =
+        super::trash::emptied(catalogue, observed, rules, super::trash::Estimate::Measured);
+    drain_as_observed(&catalogue, &observed, rules, target)
+}
+
+fn drain_as_observed(
+    catalogue: &Catalogue,
+    observed: &ObservedState,
+    rules: RepairPolicy,
+    target: TagOwner,
+) -> DrainPreview {
     let (command, why) = match target {
         TagOwner::Node(node) => (
             Command::SetSchedulingState { node, state: SchedulingState::Draining },

@@ -72,6 +72,19 @@ pub(super) fn has_free_space(
     space.is_none_or(|space| limit == 100 || !space.with(bytes).reaches(below))
 }
 
+/// The bytes that a disk must free before it can get a new replica with `bytes` of data.
+#[must_use]
+pub fn shortfall_bytes(space: DiskUtilization, limits: FillLimits, bytes: u64) -> u64 {
+    let below = if limits.nearly_full == 100 {
+        100
+    } else {
+        limits.nearly_full.saturating_sub(SLACK_PERCENT)
+    };
+    let allowed = space.used_bytes.saturating_add(space.free_bytes) / 100 * u64::from(below);
+    let beyond = space.used_bytes.saturating_add(bytes).saturating_add(1).saturating_sub(allowed);
+    beyond.max(super::SPARE_BYTES.saturating_sub(space.free_bytes))
+}
+
 /// Classifies a disk's utilisation, with hysteresis relative to its previous class `before`.
 pub(super) fn fullness(space: DiskUtilization, limits: FillLimits, before: Fullness) -> Fullness {
     let above = |slack: u8| {

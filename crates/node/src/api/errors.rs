@@ -102,6 +102,9 @@ fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Rea
         Why::ReadOnly(_) | Why::Retained(_) => {
             (Conflict, Reason::Other, "clone the snapshot instead (holdfast volume clone)")
         }
+        Why::InTrash(_) => {
+            (Conflict, Reason::Deleting, "undelete it first (holdfast volume undelete)")
+        }
         Why::TooSmall(_) => (Invalid, Reason::SmallerThanSource, ""),
     }
 }

@@ -333,7 +333,7 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
     {
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
-            format!("the disk holds a replica of volume {}", volume.name),
+            format!("the disk holds a replica of volume {}", volume.described_name()),
             format!("move its replicas away first (holdfast disk drain {})", disk.id),
         ));
     }

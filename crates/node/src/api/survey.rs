@@ -111,22 +111,18 @@ impl ApiService {
             events.into_iter().for_each(|event| context.cluster.events.record(event));
             let used: BTreeMap<_, _> =
                 spaces.into_iter().flat_map(|space| space.replicas).collect();
+            let used_bytes = |it| super::trash::used_bytes(&view.catalogue, it, &used);
             let volumes =
                 view.catalogue.volumes().filter(|it| has_health(it)).map(|it| SurveyedVolume {
                     id: it.id,
                     name: shown_name(it),
                     size_bytes: it.size_bytes,
-                    used_bytes: view
-                        .catalogue
-                        .stripes(it.id)
-                        .map(|it| {
-                            it.set.all().filter_map(|it| used.get(&it.replica).copied()).max()
-                        })
-                        .sum(),
+                    used_bytes: used_bytes(it),
                 });
             self.metrics.publish(Some(Survey::new(
                 view.active_nodes(),
                 volumes.collect(),
+                view.catalogue.trash().map(|it| used_bytes(it).unwrap_or(0)).collect(),
                 conditions,
             )));
         }

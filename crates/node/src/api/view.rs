@@ -368,6 +368,9 @@ impl ClusterView {
     fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> VolumeState {
         let Some(attached) = volume.attached else {
             return match volume.phase {
+                LifecyclePhase::Active if volume.is_in_trash() => {
+                    VolumeState::InTrash(volume.name.to_string())
+                }
                 LifecyclePhase::Active if volume.is_retained() => {
                     VolumeState::Retained(volume.name.to_string())
                 }
@@ -459,7 +462,10 @@ impl ClusterView {
 
 /// Whether a volume counts in the reports of health.
 pub(super) fn has_health(volume: &Volume) -> bool {
-    volume.phase == LifecyclePhase::Active && !volume.is_internal() && volume.id.is_whole()
+    volume.phase == LifecyclePhase::Active
+        && !volume.is_internal()
+        && !volume.is_in_trash()
+        && volume.id.is_whole()
 }
 
 /// A retained volume is shown by its id, because another volume may have taken its name.

@@ -66,7 +66,9 @@ impl VolumeApi for ApiService {
     }
 
     fn delete_volume(&self, name: String, expect: Expect) -> ServiceFuture<'_, ()> {
-        Box::pin(async move { volumes::delete(&self.context.cluster, &name, &expect).await })
+        Box::pin(
+            async move { super::trash::delete(&self.context.cluster, &name, &expect, None).await },
+        )
     }
 
     fn set_deletion_protection(

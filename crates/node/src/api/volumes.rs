@@ -60,16 +60,7 @@ pub(super) async fn create_from(
         }
         return wait_ready(&context.cluster, held.id).await;
     }
-    let is_schedulable = |disk: &&Disk| {
-        catalogue.scheduling_state(disk.node) == SchedulingState::Full
-            && !catalogue.is_draining(disk.id)
-    };
-    let open = |disk: &Disk| {
-        placement::accepts(&catalogue, disk, false)
-            && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
-    };
     let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(context, &catalogue));
-
     let request = |replicas| placement::PlacementRequest {
         replicas,
         size_bytes: create.size_bytes.div_ceil(count.into()),
@@ -80,6 +71,16 @@ pub(super) async fn create_from(
     let may_degrade = create.allow_degraded
         && (1..=wanted).contains(&least)
         && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
+    let fewest = if may_degrade || create.replicas.is_none() { least } else { wanted };
+    let catalogue = super::trash::room::for_volume(context, &name, request(wanted), fewest).await;
+    let is_schedulable = |disk: &&Disk| {
+        catalogue.scheduling_state(disk.node) == SchedulingState::Full
+            && !catalogue.is_draining(disk.id)
+    };
+    let open = |disk: &Disk| {
+        placement::accepts(&catalogue, disk, false)
+            && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
+    };
     let replicas = if may_degrade {
         let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
         let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
@@ -380,34 +381,6 @@ pub(crate) async fn set_replicas(
         }
     };
     preconditions::propose(cluster, &volume, expect, command).await?;
-    Ok(())
-}
-
-/// Deletes a volume that is not attached.
-pub(super) async fn delete(
-    cluster: &Cluster,
-    name: &str,
-    expect: &Expect,
-) -> Result<(), ErrorBody> {
-    let volume = match preconditions::volume(cluster, name, expect).await {
-        // A deletion by id is idempotent: the caller's volume is already gone.
-        Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
-        found => found?,
-    };
-    if volume.name.is_snapshot_view()
-        || volume.is_retained() && !cluster.catalogue().is_forgettable(&volume)
-    {
-        let message = format!("{name} is not a volume that can be deleted");
-        let remedy = "delete the snapshots instead (holdfast snapshot delete)";
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
-    }
-    let command = Command::DeleteVolume { volume: volume.id };
-    preconditions::propose(cluster, &volume, expect, command).await?;
-    if cluster.volume(volume.id).is_some_and(|it| it.is_retained()) {
-        cluster
-            .events
-            .record(format!("volume {name}: deleted; its snapshots stay, and keep using space"));
-    }
     Ok(())
 }
 

@@ -8,7 +8,10 @@ mod finding;
 mod observer;
 pub(crate) mod sharing;
 
-use super::changes::{ChangeTracker, Pass};
+use super::{
+    changes::{ChangeTracker, Pass},
+    trash::RoomForRebuilds,
+};
 use crate::{
     Config,
     cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
@@ -19,7 +22,10 @@ use finding::Answers;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, ProposeError, RebalanceRequest, SnapshotChange,
     Volume,
-    repair_controller::{ObservedState, RepairPolicy, is_settled, plan, plan_maintenance},
+    repair_controller::{
+        ObservedState, RepairPolicy, is_settled, plan, plan_maintenance,
+        trash::{self, Estimate},
+    },
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use observer::Observer;
@@ -75,6 +81,7 @@ pub(crate) struct RepairController {
     /// Whether the warning that repairs need a higher feature level has been logged.
     warned_level: bool,
     key_holders: KeyHolders,
+    room: RoomForRebuilds,
     changes: ChangeTracker,
     /// The volumes that were not settled when they were last examined.
     unsettled: BTreeSet<VolumeId>,
@@ -97,6 +104,7 @@ impl RepairController {
             working_disks: BTreeSet::new(),
             in_progress: BTreeSet::new(),
             key_holders: KeyHolders::default(),
+            room: RoomForRebuilds::default(),
         }
     }
 
@@ -148,6 +156,9 @@ impl RepairController {
         self.note_unsettled(&catalogue, &observed, &volumes);
         self.in_progress = in_progress(&catalogue, &observed, &volumes);
         let commands = self.plan(&catalogue, &mut observed).await;
+        let demands =
+            trash::demands(&catalogue, &observed, self.rules, &volumes, Estimate::Measured);
+        self.room.request(&self.cluster, demands).await;
         if commands.is_empty() {
             self.changes.resynced(volumes.len(), now);
             return false;
@@ -245,6 +256,8 @@ impl RepairController {
         self.note_unsettled(catalogue, &observed, &volumes);
         let is_same = self.answered == Some(answered)
             && self.working_disks.iter().eq(observed.disks.keys())
+            && trash::demands(catalogue, &observed, self.rules, &volumes, Estimate::UpperBound)
+                .is_empty()
             && self.in_progress == in_progress(catalogue, &observed, &volumes);
         plan_maintenance(catalogue, &observed, self.rules, &volumes).filter(|_| is_same)
     }
@@ -334,7 +347,7 @@ impl RepairController {
     fn describe(&self, catalogue: &Catalogue, command: &Command) -> String {
         let name = |volume| {
             let known = catalogue.volume(volume);
-            known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
+            known.map_or_else(|| volume.to_string(), Volume::described_name)
         };
         let node = |node| name_of(&self.cluster, node);
         match command {

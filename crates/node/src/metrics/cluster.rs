@@ -15,6 +15,8 @@ pub(crate) struct Survey {
     taken: Instant,
     nodes: Vec<NodeStatus>,
     volumes: Vec<SurveyedVolume>,
+    /// The used bytes of each volume in the trash.
+    trash: Vec<u64>,
     conditions: Conditions,
 }
 
@@ -30,9 +32,10 @@ impl Survey {
     pub(crate) fn new(
         nodes: Vec<NodeStatus>,
         volumes: Vec<SurveyedVolume>,
+        trash: Vec<u64>,
         conditions: Conditions,
     ) -> Self {
-        Self { taken: Instant::now(), nodes, volumes, conditions }
+        Self { taken: Instant::now(), nodes, volumes, trash, conditions }
     }
 
     pub(super) fn write(&self, page: &mut MetricsPage) {
@@ -52,6 +55,12 @@ impl Survey {
         let help = "Total size of the cluster's volumes, without replication.";
         page.family("holdfast_cluster_provisioned_bytes", MetricKind::Gauge, help)
             .add(&[], self.volumes.iter().map(|it| u128::from(it.size_bytes)).sum::<u128>());
+        let help = "Deleted volumes that can be undeleted.";
+        page.family("holdfast_cluster_trash_volumes", MetricKind::Gauge, help)
+            .add(&[], self.trash.len());
+        let help = "Data of the volumes in the trash, with snapshots and without replication.";
+        page.family("holdfast_cluster_trash_bytes", MetricKind::Gauge, help)
+            .add(&[], self.trash.iter().sum::<u64>());
         let help = "Age of the series about the whole cluster.";
         page.family("holdfast_cluster_survey_age_seconds", MetricKind::Gauge, help)
             .add(&[], self.taken.elapsed().as_secs());

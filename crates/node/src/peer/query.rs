@@ -141,6 +141,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::MapCaches,
             ) => FeatureLevel::V6,
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
+            Self::SharedSpace(super::SpaceQuery::MakeRoom(..)) => FeatureLevel::V8,
             Self::AddDisk { .. } | Self::SharedSpace(_) | Self::Portals => FeatureLevel::V6,
         }
     }

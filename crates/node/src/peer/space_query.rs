@@ -14,6 +14,9 @@ pub(crate) enum SpaceQuery {
     Freed(DiskId, #[serde(with = "EncodedDeletion")] Deletion),
     /// Reports the data that is new in a snapshot.
     Written(DiskId, SnapshotId),
+    /// Asks the trash to make room for a replica with this many bytes, of the named volume. It needs
+    /// feature level 8.
+    MakeRoom(DiskId, u64, holdfast_meta::VolumeName),
 }
 
 /// The response to a [`SpaceQuery`].

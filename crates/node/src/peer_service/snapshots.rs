@@ -55,6 +55,15 @@ pub(super) async fn space(
         SpaceQuery::Freed(disk, deletion) => {
             SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))
         }
+        SpaceQuery::MakeRoom(disk, bytes, volume) => {
+            if cluster.catalogue().disk(disk).is_some() {
+                cluster
+                    .room_requests
+                    .lock()
+                    .insert(disk, (bytes, volume, std::time::Instant::now()));
+            }
+            SpaceResponse::Bytes(None)
+        }
         SpaceQuery::Written(disk, snapshot) => {
             let disks = shard.read_disks(move |it| it.written_bytes(snapshot)).await?;
             SpaceResponse::Bytes(disks.into_iter().find(|it| it.0 == disk).and_then(|it| it.1))

@@ -11,7 +11,7 @@ use crate::{
         disk_monitor::DiskMonitor,
         reconcile::Reconciler,
         repair::RepairController,
-        scrub, snapshots, voter_events,
+        scrub, snapshots, trash, voter_events,
     },
     security::expiry,
     storage::catalogue_backups,
@@ -65,6 +65,8 @@ pub(super) fn spawn(
     tasks.spawn(RepairController::new(cluster(), node.rules).run());
     tasks.spawn(voter_events::run(cluster()));
     tasks.spawn(snapshots::leader::run(cluster()));
+    tasks.spawn(trash::expiry::run(cluster()));
+    tasks.spawn(trash::space::run(cluster(), node.rules.fill_limits));
     tasks.spawn(backups::detached::run(node.backups.clone()));
     tasks.spawn(backups::relink::run(node.backups.clone()));
     tasks.spawn(backups::drills::run(node.backups.clone()));

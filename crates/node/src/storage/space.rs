@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 use tokio::time::timeout;
 
 /// The timeout for `statvfs`. A file system that hangs counts as having no free space.
-const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
+pub(crate) const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
 
 /// A disk's space usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

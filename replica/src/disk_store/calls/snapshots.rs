@@ -41,7 +41,22 @@ impl DiskStore {
         let pages = self.storage.store.page_count(volume);
         self.replicas.find_trusted(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
-            && self.storage.has_space_to_share(pages)
+            && (self.storage.has_space_to_share(pages) || self.admits_revert_of_deleted(volume))
+    }
+
+    /// A deleted volume frees its data by a revert, which must also work on a full disk. It has no
+    /// clients that a rejected record could block, so it needs no margin beyond that of admission.
+    fn admits_revert_of_deleted(&self, volume: VolumeId) -> bool {
+        let (store, space) = (&self.storage.store, &self.storage.space);
+        let frozen = self
+            .snapshots(volume)
+            .into_iter()
+            .map(|it| store.page_count(crate::store::MapId::Frozen(it.id)));
+        // The revert of a stripe begins with a marker, which is a snapshot of the head.
+        let pages = frozen.chain(volume.is_striped().then(|| store.page_count(volume))).max();
+        self.storage.deleted.contains(&volume.whole())
+            && store.can_add_map()
+            && store.may_share_pages(space.pages() + pages.unwrap_or(0) + 1, space.reserved())
     }
 
     /// Serves a request about a replica's snapshots, once they are applied. Answered by

@@ -86,6 +86,27 @@ impl DiskStore {
         }
     }
 
+    /// While the drive has `deleted` volumes, a write that lacks space waits for the node to purge one,
+    /// up to a deadline. `is_surplus_awaited` returns free space to the drive without the usual delay.
+    pub fn set_trash(&mut self, deleted: Vec<VolumeId>, is_surplus_awaited: bool) {
+        self.storage.deleted = deleted;
+        self.storage.is_surplus_awaited = is_surplus_awaited;
+    }
+
+    /// Returns a counter that rises while writes wait for the trash.
+    #[must_use]
+    pub fn shortages(&self) -> u64 {
+        self.storage.reserves.shortages
+    }
+
+    /// Whether the space of a deleted replica or snapshot has yet to become free.
+    #[must_use]
+    pub fn is_freeing(&self) -> bool {
+        self.controls.has_deletions()
+            || self.storage.store.is_removing()
+            || self.storage.store.has_collected()
+    }
+
     /// Returns the bytes that only snapshots hold. Where there are clones, this is an estimate.
     #[must_use]
     pub fn snapshot_bytes(&self) -> u64 {

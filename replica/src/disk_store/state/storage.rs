@@ -16,7 +16,7 @@ use crate::disk_store::{
 };
 use crate::store::{MapId, MapLookup, SlotStore, StoreEvent};
 use holdfast_io::{Completion, IoQueue};
-use holdfast_types::SlotNo;
+use holdfast_types::{SlotNo, VolumeId};
 
 /// The interval at which a full data area retries growing.
 const RETRY_GROWTH_MS: u64 = 5000;
@@ -33,6 +33,10 @@ pub(crate) struct Storage {
     pub(crate) waiters: Waiters,
     /// The available slots that remote engines hold as credits.
     pub(crate) lent: u64,
+    /// Whether writes may be waiting for the underlying storage to get the surplus space back.
+    pub(crate) is_surplus_awaited: bool,
+    /// The volumes that are in the trash, or are being purged from it.
+    pub(crate) deleted: Vec<VolumeId>,
     reclaim_timer: ReclaimTimer,
     /// A reusable list for the store's events.
     events: Vec<StoreEvent>,
@@ -47,6 +51,8 @@ impl Storage {
             reserves: ReserveCalls::default(),
             waiters: Waiters::default(),
             lent: 0,
+            deleted: Vec::new(),
+            is_surplus_awaited: false,
             reclaim_timer: ReclaimTimer::new(spare),
             events: Vec::new(),
             growth_tried_ms: 0,
@@ -193,7 +199,9 @@ impl Storage {
     pub(crate) fn turn_reclaim(&mut self, now_ms: u64, is_unused: bool, out: &mut OutputQueues) {
         let reserved_slots = self.reserved_slots();
         let has_surplus = self.store.surplus(reserved_slots) > 0;
-        if self.reclaim_timer.claim_run(has_surplus, now_ms, is_unused) {
+        if self.reclaim_timer.claim_run(has_surplus, now_ms, is_unused)
+            || has_surplus && self.is_surplus_awaited
+        {
             self.store.reclaim(&mut out.ops, reserved_slots);
         }
     }
@@ -207,6 +215,7 @@ impl Storage {
     /// Advances the timers for returning space and retrying growth.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.reclaim_timer.tick();
+        self.reserves.tick(now_ms);
         self.store.tick(now_ms);
         if now_ms.saturating_sub(self.growth_tried_ms) >= RETRY_GROWTH_MS {
             self.growth_tried_ms = now_ms;

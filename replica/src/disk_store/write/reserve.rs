@@ -25,7 +25,8 @@ impl ReserveHandler<'_> {
         let Ok(replica_no) = self.replicas.serving(volume) else {
             return self.out.emit(Event::Reserved { tag, granted: false });
         };
-        let call = ReserveCall { tag, replica_no, range, granted: 0, checkpoints: 0 };
+        let call =
+            ReserveCall { tag, replica_no, range, granted: 0, checkpoints: 0, parked_ms: None };
         let call = self.storage.reserves.calls.insert(call);
         self.resolve_reserve(call);
     }
@@ -38,7 +39,7 @@ impl ReserveHandler<'_> {
         if self.health.full.is_starved(self.replicas.totals().unapplied) {
             // The underlying storage is nearly full, and even overwriting a mapped slot would
             // consume space.
-            return self.deny_reserve(number);
+            return self.park_or_deny(number);
         }
         for (granted, (slot, _)) in range.slots().enumerate().skip(before) {
             let Some(replica) = self.replicas.get(replica_no) else {
@@ -68,7 +69,7 @@ impl ReserveHandler<'_> {
                 }
                 self.storage.review_reserved(self.replicas);
                 if self.storage.unclaimed() == 0 {
-                    return self.deny_reserve(number);
+                    return self.park_or_deny(number);
                 }
             }
             let Some(replica) = self.replicas.get_mut(replica_no) else {
@@ -97,6 +98,15 @@ impl ReserveHandler<'_> {
         self.storage.may_free_space(self.health, applying, checkpoints)
     }
 
+    fn park_or_deny(&mut self, number: usize) {
+        if self.health.is_dead()
+            || self.storage.deleted.is_empty()
+            || !self.storage.reserves.park(number)
+        {
+            self.deny_reserve(number);
+        }
+    }
+
     pub(crate) fn deny_reserve(&mut self, number: usize) {
         let Some(call) = self.storage.reserves.calls.try_remove(number) else { return };
         let granted = call.range.slots().take(call.granted);
@@ -117,6 +127,7 @@ impl ReserveHandler<'_> {
             // far.
             Some(number) => {
                 self.storage.reserves.short.retain(|short| *short != number);
+                self.storage.reserves.parked.retain(|parked| *parked != number);
                 self.storage.waiters.forget(Waiter::Reserve(number));
                 self.deny_reserve(number);
             }
@@ -139,7 +150,7 @@ impl ReserveHandler<'_> {
         }
         for number in std::mem::take(&mut self.storage.reserves.short) {
             if let Some(call) = self.storage.reserves.calls.get_mut(number) {
-                call.checkpoints += u8::from(checkpointed);
+                call.checkpoints = call.checkpoints.saturating_add(checkpointed.into());
             }
             self.resolve_reserve(number);
         }

@@ -82,6 +82,7 @@ forward! {
         cancel_disk_drain(disk: String) -> DiskStatus;
         remove_disk(disk: String) -> ();
     }
+    TrashApi {}
     SnapshotApi {}
     BackupApi {}
     ScheduleApi {}

@@ -103,7 +103,7 @@ pub(crate) async fn import(args: &ImportArgs) -> Result<(), Failure> {
     if imported.is_err() {
         // The deletion reports the cause if the volume stays attached.
         let _ = own.detach_volume(name).await;
-        if let Err(error) = own.delete_volume(name).await {
+        if let Err(error) = own.delete_volume_for_good(name).await {
             remark(&format!("volume {name} is incomplete, and could not be deleted: {error}"));
         }
     }

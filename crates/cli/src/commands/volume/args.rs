@@ -80,6 +80,9 @@ pub(crate) enum VolumeCommand {
         /// Also show epochs and log sequence numbers (LSNs).
         #[arg(long)]
         wide: bool,
+        /// List the volumes in the trash instead, oldest first.
+        #[arg(long)]
+        deleted: bool,
         #[command(flatten)]
         call: CallArgs,
     },

@@ -85,7 +85,8 @@ impl Catalogue {
     /// Releases the views and snapshots of the copies that have ended or were deleted since `earlier`.
     pub(in crate::catalogue) fn release_copied(&mut self, earlier: &Self) {
         let changed = self.volumes.by_id().differences(earlier.volumes.by_id());
-        let copied = changed.iter().filter_map(|it| earlier.volume(it.id)?.inflow()?.snapshot());
+        let copied =
+            changed.iter().filter_map(|it| earlier.volume(it.id)?.unfinished_inflow()?.snapshot());
         let unneeded: BTreeSet<_> = copied.filter(|id| self.running_copy(*id).is_none()).collect();
         for id in unneeded {
             if let Some(mut view) = self.copied_view(id).cloned() {

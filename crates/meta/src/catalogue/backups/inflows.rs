@@ -18,7 +18,10 @@ impl Volume {
         match self.role {
             VolumeRole::Standby(..) => Err(BackupRejection::Standby(self.name.clone())),
             VolumeRole::Restoring(..) => Err(BackupRejection::Restoring(self.name.clone())),
-            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => Ok(()),
+            VolumeRole::Primary
+            | VolumeRole::SnapshotView
+            | VolumeRole::Retained
+            | VolumeRole::Trashed(..) => Ok(()),
         }
     }
 

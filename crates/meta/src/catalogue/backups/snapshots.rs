@@ -55,7 +55,7 @@ impl Catalogue {
         is_complete: bool,
     ) -> Result<(), Rejected> {
         let (source, target) = (snapshot.volume, &job.target);
-        if self.active(source)?.is_retained() {
+        if self.active(source)?.keeps_only_snapshots() {
             // A deleted volume makes no further backup.
             self.delete_backup_snapshots(source, |_| true)
         } else if is_complete && is_taken_by_backup(snapshot) {

@@ -22,6 +22,8 @@ pub(crate) struct Cluster {
     pub(crate) schedules: BTreeMap<crate::ScheduleKey, crate::ScheduleSpec>,
     /// See [`crate::Catalogue::defaults_to_two_copies`].
     pub(crate) defaults_to_two_copies: bool,
+    /// See [`crate::Catalogue::default_trash_s`].
+    pub(crate) default_trash_s: Option<u64>,
 }
 
 fields!(Cluster {
@@ -37,5 +39,6 @@ fields!(Cluster {
         11 => schedules,
         16 => defaults_to_two_copies,
         17 => forgotten,
+        57 => default_trash_s,
     }
 });

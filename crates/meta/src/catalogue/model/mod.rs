@@ -8,6 +8,7 @@ mod marker;
 mod node;
 mod role;
 mod snapshot;
+mod trash;
 mod volume;
 mod volume_record;
 
@@ -22,4 +23,5 @@ pub use node::{Disk, Node};
 pub(crate) use role::RoleChange;
 pub use role::VolumeRole;
 pub use snapshot::{CloneOrigin, Lineage, Schedule, Snapshot, SnapshotLabel, SnapshotStage};
+pub use trash::{TrashEntry, TrashTerm};
 pub use volume::{Attachment, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};

@@ -1,8 +1,8 @@
 //! The role of a volume record, and its legal transitions (ADR 0064).
 
 use crate::{
-    BackupRejection, Inflow, InflowGuard, InflowStage, Rejected, SnapshotRejection, Volume,
-    VolumeName,
+    BackupRejection, Inflow, InflowGuard, InflowStage, Rejected, SnapshotRejection, TrashEntry,
+    Volume, VolumeName,
 };
 
 /// The role of a volume. The deletion of its replicas can end any role.
@@ -20,6 +20,9 @@ pub enum VolumeRole {
     Restoring(Box<Inflow>, InflowGuard),
     /// A volume that replicates a stored volume from a backup target, and cannot be attached.
     Standby(Box<Inflow>, InflowGuard),
+    /// A retained volume that also keeps its current data, and the role that an undelete gives
+    /// back. A restore or a standby pauses meanwhile.
+    Trashed(Box<TrashEntry>, Box<VolumeRole>),
 }
 
 /// An event that changes a volume's role.
@@ -33,12 +36,25 @@ pub(crate) enum RoleChange {
     EndInflow,
     /// A user deletes a volume that has snapshots.
     Retain,
+    /// A user deletes the volume in a way that can be undone.
+    Trash(Box<TrashEntry>),
+    /// A user takes the volume out of the trash.
+    Undelete,
 }
 
 impl VolumeRole {
     /// The role with which a volume of this name is created.
     pub(crate) fn initial(name: &VolumeName) -> Self {
         if name.is_snapshot_view() { Self::SnapshotView } else { Self::Primary }
+    }
+
+    /// This role, or the one that a volume in the trash would get back.
+    fn undeleted(&self) -> &Self {
+        if let Self::Trashed(_, former) = self { former } else { self }
+    }
+
+    fn undeleted_mut(&mut self) -> &mut Self {
+        if let Self::Trashed(_, former) = self { former } else { self }
     }
 
     /// The role of a volume that has this inflow.
@@ -54,8 +70,8 @@ impl Volume {
     /// Applies a role transition, or rejects an illegal one. Nothing else changes the role of an
     /// active volume.
     pub(crate) fn change_role(&mut self, change: RoleChange) -> Result<(), Rejected> {
-        use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain};
-        use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby};
+        use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain, Trash, Undelete};
+        use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby, Trashed};
         let name = self.name.clone();
         self.role = match (&self.role, change) {
             (Primary, BeginInflow(inflow)) => VolumeRole::with(inflow, InflowGuard::Unmarked),
@@ -64,6 +80,16 @@ impl Volume {
             }
             (Restoring(..) | Standby(..), EndInflow) => Primary,
             (_, Retain) => Retained,
+            (role @ (Primary | Restoring(..) | Standby(..) | Trashed(..)), Trash(entry)) => {
+                Trashed(entry, Box::new(role.undeleted().clone()))
+            }
+            (role @ (Primary | Restoring(..) | Standby(..) | Trashed(..)), Undelete) => {
+                role.undeleted().clone()
+            }
+            (Trashed(entry, _), FindInflow(inflow)) => {
+                Trashed(entry.clone(), Box::new(VolumeRole::with(inflow, InflowGuard::Marked)))
+            }
+            (Trashed(..), _) => return Err(SnapshotRejection::InTrash(name).into()),
             // Accept this as a retry by an engine that missed the first response.
             (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
             (Restoring(..), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),
@@ -74,10 +100,33 @@ impl Volume {
         Ok(())
     }
 
-    /// Whether the user has deleted the volume, and only its snapshots keep it in the catalogue.
+    /// Whether the user has deleted the volume, and its snapshots or the trash keep it in the
+    /// catalogue.
     #[must_use]
     pub fn is_retained(&self) -> bool {
+        matches!(self.role, VolumeRole::Retained | VolumeRole::Trashed(..))
+    }
+
+    /// Whether the volume is retained, and its current data has been given up.
+    #[must_use]
+    pub fn keeps_only_snapshots(&self) -> bool {
         self.role == VolumeRole::Retained
+    }
+
+    /// The volume's stay in the trash, if it is there.
+    #[must_use]
+    pub fn trash_entry(&self) -> Option<&TrashEntry> {
+        if let VolumeRole::Trashed(entry, _) = &self.role { Some(entry) } else { None }
+    }
+
+    pub(crate) fn trash_entry_mut(&mut self) -> Option<&mut TrashEntry> {
+        if let VolumeRole::Trashed(entry, _) = &mut self.role { Some(entry) } else { None }
+    }
+
+    /// Whether the volume is deleted and can be undeleted.
+    #[must_use]
+    pub fn is_in_trash(&self) -> bool {
+        self.trash_entry().is_some()
     }
 
     /// Whether the volume is a standby, which replicates a stored volume from a backup target.
@@ -102,37 +151,52 @@ impl Volume {
     /// The source and the progress of a restore or a standby.
     #[must_use]
     pub fn inflow(&self) -> Option<&Inflow> {
-        match &self.role {
+        self.unfinished_inflow().filter(|_| !self.is_in_trash())
+    }
+
+    /// Like [`Self::inflow`], also if it pauses in the trash.
+    #[must_use]
+    pub fn unfinished_inflow(&self) -> Option<&Inflow> {
+        match self.role.undeleted() {
             VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => Some(inflow),
-            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
+            VolumeRole::Primary
+            | VolumeRole::SnapshotView
+            | VolumeRole::Retained
+            | VolumeRole::Trashed(..) => None,
         }
     }
 
     /// What is known about the marker of the inflow. A volume without an inflow is unmarked.
     #[must_use]
     pub fn inflow_guard(&self) -> InflowGuard {
-        match self.role {
+        match *self.role.undeleted() {
             VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) => guard,
-            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => {
-                InflowGuard::Unmarked
-            }
+            VolumeRole::Primary
+            | VolumeRole::SnapshotView
+            | VolumeRole::Retained
+            | VolumeRole::Trashed(..) => InflowGuard::Unmarked,
         }
     }
 
     /// Replaces the guard of the inflow, if there is one.
     pub(crate) fn set_inflow_guard(&mut self, new: InflowGuard) {
-        if let VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) = &mut self.role {
+        if let VolumeRole::Restoring(_, guard) | VolumeRole::Standby(_, guard) =
+            self.role.undeleted_mut()
+        {
             *guard = new;
         }
     }
 
     /// The progress of the inflow. The caller must keep its variant.
     pub(crate) fn inflow_stage_mut(&mut self) -> Option<&mut InflowStage> {
-        match &mut self.role {
+        match self.role.undeleted_mut() {
             VolumeRole::Restoring(inflow, _) | VolumeRole::Standby(inflow, _) => {
                 Some(&mut inflow.stage)
             }
-            VolumeRole::Primary | VolumeRole::SnapshotView | VolumeRole::Retained => None,
+            VolumeRole::Primary
+            | VolumeRole::SnapshotView
+            | VolumeRole::Retained
+            | VolumeRole::Trashed(..) => None,
         }
     }
 }

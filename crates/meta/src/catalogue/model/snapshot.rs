@@ -168,4 +168,8 @@ pub struct Lineage {
     pub key_owner: Option<VolumeId>,
     /// See [`VolumeRole::Retained`](crate::VolumeRole::Retained).
     pub retained: bool,
+    /// See [`Volume::trash_version`](crate::Volume::trash_version). Labels store it, but the
+    /// released commands cannot carry it.
+    #[serde(skip)]
+    pub trash_version: u32,
 }

@@ -93,6 +93,9 @@ pub struct Volume {
     pub qos: Qos,
     /// Whether the catalogue rejects the volume's deletion.
     pub deletion_protection: bool,
+    /// Rises whenever the volume enters or leaves the trash, or gets a new term, and is odd while
+    /// it is there. It identifies a stay in the trash, and orders replica labels.
+    pub trash_version: u32,
     /// The nodes that began to serve the volume because an NVMe host connected. Even if such a node
     /// runs the engine, it refuses clients without an attachment number, because they may belong to
     /// an earlier attachment.
@@ -144,6 +147,7 @@ impl From<VolumeSummary> for Volume {
             jobs: ViewJobs::default(),
             qos: Qos::default(),
             deletion_protection: false,
+            trash_version: 0,
             nvme_paths: BTreeSet::new(),
             nvme_ids_from: None,
         }

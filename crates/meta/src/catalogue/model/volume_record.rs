@@ -63,14 +63,16 @@ impl Fields for Volume {
         write_optional(out, 51, &self.jobs.drill);
         write_optional(out, 56, &self.deletion_protection);
         write_optional(out, 57, &self.nvme_paths);
+        write_optional(out, 58, &self.trash_entry());
+        write_optional(out, 59, &self.trash_version);
         write_optional(out, 60, &column(targets, |it| it.listing));
         write_optional(out, 64, &self.has_default_minimum);
         write_optional(out, 65, &self.backups.is_protection_confirmed);
         write_optional(out, 66, &self.nvme_ids_from);
         write_optional(out, 67, &self.backups.copy_origin);
         write_optional(out, 68, &self.jobs.is_copied);
-        write_optional(out, 26, &self.is_retained());
-        write_optional(out, 36, &self.inflow());
+        write_optional(out, 26, &self.keeps_only_snapshots());
+        write_optional(out, 36, &self.unfinished_inflow());
     }
 
     fn read(payload: &[u8]) -> Result<Self, DecodeError> {
@@ -110,6 +112,7 @@ impl Fields for Volume {
             labels: records.optional(31)?,
             qos: records.optional(39)?,
             deletion_protection: records.optional(56)?,
+            trash_version: records.optional(59)?,
             nvme_paths: records.optional(57)?,
             nvme_ids_from: records.optional(66)?,
             has_default_minimum: records.optional(64)?,
@@ -165,9 +168,13 @@ fn read_role(name: &VolumeName, records: &mut Records<'_>) -> Result<VolumeRole,
     let is_retained: bool = records.optional(26)?;
     let inflow: Option<Inflow> = records.optional(36)?;
     let guard = records.optional(40)?;
-    Ok(match inflow {
+    let role = match inflow {
         _ if is_retained => VolumeRole::Retained,
         Some(inflow) => VolumeRole::with(inflow, guard),
         None => VolumeRole::initial(name),
+    };
+    Ok(match records.optional(58)? {
+        Some(entry) => VolumeRole::Trashed(entry, Box::new(role)),
+        None => role,
     })
 }

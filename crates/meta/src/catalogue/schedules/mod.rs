@@ -186,7 +186,7 @@ impl Catalogue {
             it.schedules = Schedules::default();
             it.backups.targets.values_mut().for_each(|record| record.drill = None);
         })?;
-        if self.feature_level() >= crate::FeatureLevel::V6 {
+        if self.feature_level() >= crate::FeatureLevel::V6 && !self.active(id)?.is_in_trash() {
             self.update(id, |it| _ = it.labels.remove(RECOVERED_LABEL))?;
         }
         if let Some(view) = self.drill_view(id).cloned() {

@@ -68,7 +68,7 @@ impl ScheduleOptions {
 }
 
 /// A volume's schedules. [`Volume::all_schedules`] gives them one form.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedules {
     /// The schedules that take snapshots.
     pub snapshots: BTreeMap<SnapshotName, Schedule>,

@@ -47,7 +47,9 @@ impl Volume {
     }
 
     pub(in crate::catalogue) fn mark_recovered(&mut self, incarnation: Incarnation) {
-        let at_ms = incarnation.recovered_ms().filter(|_| self.check_writable().is_ok());
+        let at_ms = incarnation
+            .recovered_ms()
+            .filter(|_| self.check_writable().is_ok() || self.is_in_trash());
         self.labels.extend(at_ms.map(|ms| (RECOVERED_LABEL.to_owned(), ms.to_string())));
         self.backups.is_protection_confirmed = false;
     }

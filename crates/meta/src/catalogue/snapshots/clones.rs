@@ -43,7 +43,8 @@ impl Volume {
         Lineage {
             origin: self.origin.clone(),
             key_owner: self.key_owner,
-            retained: self.is_retained(),
+            retained: self.keeps_only_snapshots(),
+            trash_version: self.trash_version,
         }
     }
 }

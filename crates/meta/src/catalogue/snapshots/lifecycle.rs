@@ -20,6 +20,7 @@ impl Volume {
     pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
         match self.role {
             VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
+            VolumeRole::Trashed(..) => Err(SnapshotRejection::InTrash(self.name.clone())),
             VolumeRole::SnapshotView => Err(SnapshotRejection::ReadOnly(self.name.clone())),
             VolumeRole::Primary | VolumeRole::Restoring(..) | VolumeRole::Standby(..) => Ok(()),
         }
@@ -183,7 +184,9 @@ impl Catalogue {
             return Err(SnapshotRejection::Exported(view.name.clone()).into());
         }
         match self.volume(snapshot.volume) {
-            Some(volume) if volume.revert == Some(snapshot.id) && !volume.is_retained() => {
+            Some(volume)
+                if volume.revert == Some(snapshot.id) && !volume.keeps_only_snapshots() =>
+            {
                 Err(SnapshotRejection::Busy(volume.name.clone()).into())
             }
             _ => Ok(()),

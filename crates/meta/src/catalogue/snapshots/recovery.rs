@@ -3,7 +3,7 @@
 use super::{FoundSnapshot, SnapshotChange};
 use crate::{
     Catalogue, Command, LabelReport, Lineage, Rejected, Snapshot, SnapshotName, SnapshotStage,
-    Volume, VolumeName,
+    TrashChange, Volume, VolumeName,
 };
 use holdfast_types::{Epoch, SnapshotId, VolumeId};
 
@@ -14,15 +14,19 @@ impl Catalogue {
     pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
         let volume = self.volume(report.volume).filter(|it| it.unconfirmed.is_some())?;
         let label = report.replica_label.as_ref()?;
-        let is_missing = label.lineage.retained && !volume.is_retained()
+        let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
+        let version = lineage.trash_version;
+        if version > volume.trash_version && !lineage.retained && !volume.keeps_only_snapshots() {
+            let recover = TrashChange::Recover { volume: volume.id, name, lineage, version };
+            return Some(Command::Trash(recover));
+        }
+        let is_missing = label.lineage.retained && !volume.keeps_only_snapshots()
             || label.lineage.origin.is_some() && volume.origin.is_none();
-        is_missing.then(|| {
-            let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
-            Command::Snapshot(SnapshotChange::RestoreLineage { volume: volume.id, name, lineage })
-        })
+        let restore = SnapshotChange::RestoreLineage { volume: volume.id, name, lineage };
+        is_missing.then_some(Command::Snapshot(restore))
     }
 
-    pub(super) fn restore_lineage(
+    pub(in crate::catalogue) fn restore_lineage(
         &mut self,
         id: VolumeId,
         name: &VolumeName,

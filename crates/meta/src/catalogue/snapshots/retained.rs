@@ -11,10 +11,11 @@ impl Catalogue {
     /// replicas.
     pub(crate) fn retain_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
         let mut volume = self.active(id)?;
-        if !volume.is_retained() {
+        if !volume.keeps_only_snapshots() {
             // Request a snapshot check for a restore or standby, because the check deletes its
             // marker.
-            volume.snapshots_unchecked |= volume.inflow().is_some() && self.marks_inflows();
+            volume.snapshots_unchecked |=
+                volume.unfinished_inflow().is_some() && self.marks_inflows();
             volume.change_role(RoleChange::Retain)?;
             volume.replace_attachment(None);
             // A recovered catalogue may still protect a volume that has since been deleted.
@@ -33,7 +34,7 @@ impl Catalogue {
     #[must_use]
     pub fn is_forgettable(&self, volume: &Volume) -> bool {
         self.feature_level() >= crate::FeatureLevel::V6
-            && volume.is_retained()
+            && volume.keeps_only_snapshots()
             && volume.unconfirmed.is_some()
             && !self.snapshots_of(volume.id).any(Snapshot::is_listed)
     }
@@ -41,7 +42,8 @@ impl Catalogue {
     /// Deletes a retained volume with its last snapshot. Until then, its head is reverted to the
     /// newest snapshot, so that it holds no space of its own.
     pub(super) fn settle_retained(&mut self, id: VolumeId) {
-        let Some(mut volume) = self.volume(id).filter(|it| it.is_retained()).cloned() else {
+        let Some(mut volume) = self.volume(id).filter(|it| it.keeps_only_snapshots()).cloned()
+        else {
             return;
         };
         if volume.snapshots_unchecked {

@@ -9,6 +9,7 @@ mod recovery;
 mod released_backups;
 mod schedules;
 mod stripes;
+mod trash;
 
 use super::*;
 use crate::SnapshotRejection as Why;

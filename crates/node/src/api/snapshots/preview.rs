@@ -173,9 +173,10 @@ fn deletion(catalogue: &Catalogue, snapshots: &[&Snapshot], disk: DiskId) -> Del
     for volume in volumes.into_iter().filter_map(|id| catalogue.volume(id)) {
         let all = || catalogue.snapshots_of(volume.id);
         // A deleted volume is reverted to its newest snapshot, and removed with its last one.
-        deletion.heads.extend(volume.is_retained().then_some(volume.id));
+        deletion.heads.extend(volume.keeps_only_snapshots().then_some(volume.id));
         let stays = volume.set.all().any(|copy| copy.disk == disk)
-            && (!volume.is_retained() || all().any(|it| it.is_listed() && !ids.contains(&it.id)));
+            && (!volume.keeps_only_snapshots()
+                || all().any(|it| it.is_listed() && !ids.contains(&it.id)));
         for &Snapshot { id, stage, .. } in all() {
             if ids.contains(&id) {
                 deletion.snapshots.push((volume.id, id));

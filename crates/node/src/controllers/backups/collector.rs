@@ -114,13 +114,16 @@ async fn collection(
     };
     let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
     let reads = |volume: &&holdfast_meta::Volume| {
-        !volume.is_standby()
-            && volume.stored_inflow().is_some_and(|it| it.repository == repository.id())
+        volume.unfinished_inflow().is_some_and(|it| {
+            matches!(it.stage, holdfast_meta::InflowStage::Restore { .. })
+                && it.snapshot().is_none()
+                && it.repository == repository.id()
+        })
     };
-    if let Some(volume) = catalogue.volumes_with_backups().find(reads) {
+    if let Some(volume) = catalogue.volumes_with_backups().chain(catalogue.trash()).find(reads) {
         return Err(Error::Volume(format!(
             "it is skipped while volume {} is restored from it",
-            volume.name
+            volume.described_name()
         )));
     }
     let protection = catalogue.volume(owner.volume).and_then(|it| it.backups.protection.as_ref());

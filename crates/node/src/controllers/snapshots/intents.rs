@@ -114,13 +114,14 @@ impl Worker<'_> {
         let succeeded = match self.engine.take_steps(steps).await {
             // Once the stripes have the marker, some of them may have reverted, so the others must follow.
             Err(StepError::NoSpace)
-                if volume.is_retained() || self.engine.unfinished_revert().await?.is_empty() =>
+                if volume.keeps_only_snapshots()
+                    || self.engine.unfinished_revert().await?.is_empty() =>
             {
                 false
             }
             reverted => reverted.map(|()| true)?,
         };
-        if !volume.is_retained() {
+        if !volume.keeps_only_snapshots() {
             let target = name_of(catalogue, snapshot);
             cluster.events.record(match succeeded {
                 true => format!("volume {}: reverted to snapshot {target}", volume.name),

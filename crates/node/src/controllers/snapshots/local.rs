@@ -183,12 +183,13 @@ impl LocalEngine<'_> {
         snapshots: &HeldSnapshots,
     ) -> Result<bool, StepError> {
         let mut markers = markers(snapshots.whole());
-        if volume.is_retained() {
+        if volume.keeps_only_snapshots() {
             for (id, _) in markers.drain(..) {
                 self.delete(id).await?;
             }
         }
-        let is_unknown = |it: &Inflow| !volume.inflow().is_some_and(|own| own.has_same_source(it));
+        let is_unknown =
+            |it: &Inflow| !volume.unfinished_inflow().is_some_and(|own| own.has_same_source(it));
         let Some(inflow) = markers.pop().map(|(_, inflow)| inflow).filter(is_unknown) else {
             return Ok(false);
         };

@@ -1,0 +1,280 @@
+//! The trash: deleted volumes that keep their data for a time, and can be undeleted (ADR 0105).
+
+use super::{Catalogue, IndexKey, RoleChange, TrashEntry, TrashTerm};
+use crate::{
+    CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, Volume,
+    VolumeName,
+};
+use holdfast_types::{SnapshotId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A change of the trash. Log entries encode it by position, so variants are only appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrashChange {
+    /// Deletes a detached volume, and keeps it in the trash. One that is there gets the new term.
+    Put {
+        /// The volume to delete.
+        volume: VolumeId,
+        /// The proposer's Unix time.
+        now_s: u64,
+        /// The length of the term.
+        keep_s: u64,
+    },
+    /// Takes a volume out of the trash, and resumes its schedules and its protection.
+    Undelete {
+        /// The volume in the trash.
+        volume: VolumeId,
+        /// The name that it and its snapshots get.
+        name: VolumeName,
+    },
+    /// Deletes a volume in the trash for good. It is rejected if that stay has ended.
+    Purge {
+        /// The volume in the trash.
+        volume: VolumeId,
+        /// The [`Volume::trash_version`] that the proposer has seen.
+        version: u32,
+        /// The snapshots that are deleted with it, unless they are in use.
+        snapshots: Vec<SnapshotId>,
+    },
+    /// Raises [`TrashTerm::aged_s`] for each volume that still has the given trash version.
+    Age(Vec<(VolumeId, u32, u64)>),
+    /// Sets [`Catalogue::default_trash_s`].
+    SetDefault(u64),
+    /// Corrects an unconfirmed volume from a replica's label that has a later trash version.
+    Recover {
+        /// The unconfirmed volume.
+        volume: VolumeId,
+        /// The name in the label.
+        name: VolumeName,
+        /// The lineage in the label.
+        lineage: Box<Lineage>,
+        /// The trash version in the label.
+        version: u32,
+    },
+}
+
+impl Volume {
+    /// The term of a volume in the trash. Only a volume that has one expires or gives way.
+    #[must_use]
+    pub fn trash_term(&self) -> Option<TrashTerm> {
+        self.trash_entry()?.term
+    }
+
+    /// The name for a message, which must not be mistaken for that of a later volume.
+    #[must_use]
+    pub fn described_name(&self) -> String {
+        format!("{}{}", self.name, if self.is_in_trash() { " (in the trash)" } else { "" })
+    }
+
+    /// Keeps a volume of a recovered catalogue in the trash until an operator decides.
+    pub(super) fn hold_in_trash(&mut self) {
+        if let Some(entry) = self.trash_entry_mut() {
+            entry.term = None;
+        }
+    }
+}
+
+impl Catalogue {
+    /// The volumes in the trash, oldest first.
+    pub fn trash(&self) -> impl Iterator<Item = &Volume> {
+        self.volumes.find_between(IndexKey::Trash(0), IndexKey::Trash(u64::MAX)).map(|(_, it)| it)
+    }
+
+    /// The stripes of the volumes in the trash that give way when space is needed, oldest first.
+    pub fn expendable_stripes(&self) -> impl Iterator<Item = &Volume> {
+        self.trash().filter(|it| it.trash_term().is_some()).flat_map(|it| self.stripes(it.id))
+    }
+
+    /// The term of deletions that name none, once it has been chosen. Zero bypasses the trash.
+    #[must_use]
+    pub fn default_trash_s(&self) -> Option<u64> {
+        self.cluster.default_trash_s
+    }
+
+    pub(super) fn change_trash(
+        &mut self,
+        change: &TrashChange,
+    ) -> Result<CommandOutcome, Rejected> {
+        match change {
+            &TrashChange::Put { volume, now_s, keep_s } => {
+                check_term(keep_s)?;
+                self.active(volume)?.check_unused()?;
+                self.put_in_trash(volume, Some(TrashTerm { since_s: now_s, keep_s, aged_s: 0 }))?;
+            }
+            TrashChange::Undelete { volume, name } => self.undelete(*volume, name)?,
+            TrashChange::Purge { volume, version, snapshots } => {
+                self.purge_from_trash(*volume, *version, snapshots)?;
+            }
+            TrashChange::Age(ages) => {
+                ages.iter().for_each(|&(id, version, aged_s)| self.age(id, version, aged_s));
+            }
+            &TrashChange::SetDefault(keep_s) => {
+                check_term(keep_s)?;
+                self.cluster_mut().default_trash_s = Some(keep_s);
+            }
+            TrashChange::Recover { volume, name, lineage, version } => {
+                self.restore_lineage(*volume, name, lineage)?;
+                self.recover_trash(*volume, name, *version)?;
+            }
+        }
+        Ok(CommandOutcome::Done)
+    }
+
+    fn put_in_trash(&mut self, id: VolumeId, term: Option<TrashTerm>) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        let entry = match volume.trash_entry() {
+            Some(entry) => TrashEntry { term, ..entry.clone() },
+            None => TrashEntry {
+                number: self
+                    .trash()
+                    .last()
+                    .and_then(Volume::trash_entry)
+                    .map_or(0, |it| it.number + 1),
+                term,
+                schedules: volume.schedules.clone(),
+                protection: volume.backups.protection.take(),
+            },
+        };
+        volume.change_role(RoleChange::Trash(Box::new(entry)))?;
+        volume.trash_version = volume.trash_version.saturating_add(1) | 1;
+        self.volumes.put(volume);
+        self.unschedule_volume(id)
+    }
+
+    fn undelete(&mut self, id: VolumeId, name: &VolumeName) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        match self.by_name(name) {
+            Some(holder) if holder.id == id => return Ok(()),
+            Some(_) => return Err(Rejected::NameTaken(name.clone())),
+            None => {}
+        }
+        let entry = volume.trash_entry().cloned().ok_or(Rejected::NoVolume(id))?;
+        volume.change_role(RoleChange::Undelete)?;
+        volume.trash_version = volume.trash_version.saturating_add(1);
+        self.resume_settings(&mut volume, entry);
+        self.volumes.put(volume);
+        self.rename(id, name)?;
+        // The schedules with a selector may have changed. Their limits must not block the undelete.
+        let mut selected = self.clone();
+        if selected.select_schedules(id).is_ok() {
+            *self = selected;
+        }
+        Ok(())
+    }
+
+    /// Gives a volume its schedules and its protection back, except those whose target is gone.
+    fn resume_settings(&self, volume: &mut Volume, entry: TrashEntry) {
+        let TrashEntry { mut schedules, protection, .. } = entry;
+        schedules.backups.retain(|_, it| self.writable_target(&it.target).is_ok());
+        schedules.drills.retain(|_, it| self.backup_target(&it.target).is_ok());
+        schedules.options.retain(|(action, name), _| match action {
+            ScheduleAction::Snapshot => true,
+            ScheduleAction::Backup => schedules.backups.contains_key(name),
+            ScheduleAction::Drill => schedules.drills.contains_key(name),
+        });
+        volume.schedules = schedules;
+        volume.backups.protection =
+            protection.filter(|it| self.writable_target(&it.target).is_ok());
+        // The target may have expired the log meanwhile.
+        volume.break_protection();
+        if volume.has_backup_work() {
+            volume.ensure_engine();
+        }
+    }
+
+    /// Renames a volume, its snapshots and their views, and the origins of their clones.
+    fn rename(&mut self, id: VolumeId, name: &VolumeName) -> Result<(), Rejected> {
+        if name.is_snapshot_view() {
+            return Err(SnapshotRejection::ReadOnly(name.clone()).into());
+        }
+        let outdated = self.snapshots_of(id).filter(|it| it.volume_name != *name);
+        for old in outdated.cloned().collect::<Vec<_>>() {
+            let snapshot = Snapshot { volume_name: name.clone(), ..old };
+            if let Some(full_name) = snapshot.full_name().filter(|_| snapshot.is_listed()) {
+                if self.snapshot_by_name(&full_name).is_some() || self.by_name(&full_name).is_some()
+                {
+                    return Err(SnapshotRejection::NameTaken(full_name.into()).into());
+                }
+                if let Some(view) = self.snapshot_view_of(snapshot.id).cloned() {
+                    // Its clients reconnect by name.
+                    if view.attached.is_some() {
+                        return Err(SnapshotRejection::Exported(view.name).into());
+                    }
+                    self.volumes.put(Volume { name: full_name, ..view });
+                }
+            }
+            let clones = self.volumes.find(IndexKey::Origin(snapshot.id));
+            for mut clone in clones.cloned().collect::<Vec<_>>() {
+                clone.origin.iter_mut().for_each(|it| it.volume_name.clone_from(name));
+                self.volumes.put(clone);
+            }
+            self.snapshots.put(snapshot);
+        }
+        self.update(id, |it| it.name.clone_from(name)).map(drop)
+    }
+
+    fn purge_from_trash(
+        &mut self,
+        id: VolumeId,
+        version: u32,
+        snapshots: &[SnapshotId],
+    ) -> Result<(), Rejected> {
+        self.stay(id, version).ok_or(Rejected::NoVolume(id))?;
+        let own = snapshots.iter().filter_map(|it| self.snapshot(*it)).filter(|it| it.volume == id);
+        let unused: Vec<_> =
+            own.filter(|it| self.check_deletable(it).is_ok()).map(|it| it.id).collect();
+        self.delete_snapshots(&unused, |_| true)?;
+        self.give_up_data(id).map(drop)
+    }
+
+    fn age(&mut self, id: VolumeId, version: u32, aged_s: u64) {
+        if let Some(mut volume) = self.stay(id, version).cloned()
+            && let Some(term) = volume.trash_entry_mut().and_then(|it| it.term.as_mut())
+        {
+            term.aged_s = term.aged_s.max(aged_s);
+            self.volumes.put(volume);
+        }
+    }
+
+    /// The volume, if it is in the trash with this trash version.
+    fn stay(&self, id: VolumeId, version: u32) -> Option<&Volume> {
+        self.volume(id)
+            .filter(|it| id.is_whole() && it.is_in_trash() && it.trash_version == version)
+    }
+
+    fn recover_trash(
+        &mut self,
+        id: VolumeId,
+        name: &VolumeName,
+        version: u32,
+    ) -> Result<(), Rejected> {
+        let mut volume = self.active(id)?;
+        if volume.unconfirmed.is_none() || version <= volume.trash_version {
+            return Ok(());
+        }
+        // The volume has been deleted since the catalogue was saved, whatever happened afterwards.
+        volume.replace_attachment(None);
+        let (is_in_trash, known_name) = (version % 2 == 1, volume.name.clone());
+        let was_in_trash = volume.is_in_trash();
+        volume.deletion_protection &= !is_in_trash;
+        self.volumes.put(volume);
+        self.put_in_trash(id, None)?;
+        // If the label's name is in use, the volume keeps its place and its name.
+        for name in [name].into_iter().chain((!was_in_trash).then_some(&known_name)) {
+            let mut next = self.clone();
+            let correct = if is_in_trash { Self::rename } else { Self::undelete };
+            if correct(&mut next, id, name).is_ok() {
+                *self = next;
+                break;
+            }
+        }
+        self.update(id, |it| it.trash_version = version | u32::from(it.is_in_trash())).map(drop)
+    }
+}
+
+fn check_term(keep_s: u64) -> Result<(), Rejected> {
+    match keep_s {
+        ..=TrashTerm::KEEP_S_MAX => Ok(()),
+        _ => Err(Rejected::Text("a volume can stay in the trash for at most one year".to_owned())),
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds the disks on which only the trash is in the way of a new replica (ADR 0105).
+//!
+//! The planner runs a second time, on the cluster as it would be without the data in the trash. No
+//! volume is therefore purged for a replica that would not fit anyway, or that fits elsewhere.
+
+use super::{ObservedState, RepairPolicy, VolumePlanner, space::fullness_updates};
+use crate::{Catalogue, Command, LifecyclePhase, Volume};
+use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use std::collections::BTreeMap;
+
+/// How much of a drive's used space is attributed to the trash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Estimate {
+    /// The trash's share of the replicas' data. All replicas must have been observed.
+    Measured,
+    /// All of it, which shows whether a measurement is worthwhile.
+    UpperBound,
+}
+
+/// A new replica of `volume` that needs `bytes` on `disk`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Demand {
+    /// The volume that lacks a replica.
+    pub volume: VolumeId,
+    /// The disk that would take it.
+    pub disk: DiskId,
+    /// The replica's data.
+    pub bytes: u64,
+}
+
+/// The part of `used_bytes` that belongs to `held_bytes` out of `all_held_bytes` of data. Data uses
+/// more space than its size, because of maps and partly filled slots.
+#[must_use]
+pub fn share(used_bytes: u64, held_bytes: u64, all_held_bytes: u64) -> u64 {
+    let share =
+        (u128::from(used_bytes) * u128::from(held_bytes)).checked_div(all_held_bytes.into());
+    share.map_or(0, |bytes| bytes as u64)
+}
+
+/// The cluster as it would be if the trash used no space.
+#[must_use]
+pub fn emptied(
+    catalogue: &Catalogue,
+    observed: &ObservedState,
+    rules: RepairPolicy,
+    estimate: Estimate,
+) -> (Catalogue, ObservedState) {
+    let mut drives = BTreeMap::<DiskId, u64>::new();
+    for copy in catalogue.expendable_stripes().flat_map(|it| it.set.all()) {
+        *drives.entry(copy.disk.drive()).or_default() +=
+            observed.held_bytes.get(&copy.replica).unwrap_or(&0);
+    }
+    let (mut after, mut emptied) = (catalogue.clone(), observed.clone());
+    for (drive, held) in drives {
+        let used = observed.spaces.get(&drive).map_or(0, |it| it.used_bytes);
+        let freed = match estimate {
+            Estimate::Measured => {
+                share(used, held, used.saturating_sub(observed.unattributed_on_drive(drive)))
+            }
+            Estimate::UpperBound => used,
+        };
+        emptied.change_space(drive, |space| space.without(freed));
+        for part in drive.parts() {
+            // A disk that is closed although it has free space is slow, and stays closed.
+            if observed.spaces.get(&part).is_some_and(|it| it.free_bytes < super::SPARE_BYTES) {
+                emptied.disks.entry(part).and_modify(|free| *free += freed);
+            }
+        }
+    }
+    for command in fullness_updates(catalogue, &emptied, rules) {
+        // The command names a disk of this catalogue, so it cannot be rejected.
+        let _ = after.apply(&command);
+    }
+    (after, emptied)
+}
+
+/// The replicas that `volumes` would get if the trash made room. The trash makes none for itself.
+#[must_use]
+pub fn demands(
+    catalogue: &Catalogue,
+    observed: &ObservedState,
+    rules: RepairPolicy,
+    volumes: &[&Volume],
+    estimate: Estimate,
+) -> Vec<Demand> {
+    if volumes.is_empty() || catalogue.trash().next().is_none() {
+        return Vec::new();
+    }
+    let (after, emptied) = emptied(catalogue, observed, rules, estimate);
+    let next = |planner: &VolumePlanner<'_>| {
+        planner.next(&BTreeMap::new(), &BTreeMap::new(), &mut || ReplicaId::from_u128(0))
+    };
+    let demand = |volume: &Volume| {
+        if next(&VolumePlanner { catalogue, observed, rules, volume }).is_some() {
+            return None;
+        }
+        let planner = VolumePlanner { catalogue: &after, observed: &emptied, rules, volume };
+        let disk = match next(&planner)? {
+            Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. } => {
+                member.disk
+            }
+            Command::MoveReplica { to, .. } => to,
+            // A lost learner is dropped once its node has an open disk.
+            Command::DropReplica { replica, .. } => {
+                let node = volume.set.all().find(|it| it.replica == replica)?.node;
+                let fits = |disk| {
+                    super::has_free_space(
+                        &after,
+                        rules,
+                        disk,
+                        emptied.spaces.get(&disk),
+                        planner.needed_bytes(disk),
+                    )
+                };
+                after
+                    .disks()
+                    .find(|it| {
+                        it.node == node && emptied.is_open(&after, it, false) && fits(it.id)
+                    })?
+                    .id
+            }
+            _ => return None,
+        };
+        Some(Demand { volume: volume.id, disk, bytes: planner.needed_bytes(disk) })
+    };
+    let live = volumes.iter().filter(|it| it.phase == LifecyclePhase::Active && !it.is_in_trash());
+    live.copied().filter_map(demand).collect()
+}

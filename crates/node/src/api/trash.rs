@@ -1,0 +1,259 @@
+//! Deletes volumes, and lists, undeletes and purges those in the trash (ADR 0105).
+
+pub(super) mod room;
+
+use super::{ApiService, errors, preconditions, snapshots::latest};
+use crate::{
+    clock::format_time,
+    cluster::{Cluster, Scope},
+    context::NodeContext,
+    controllers::trash::purge,
+};
+use holdfast_api::{
+    ServiceFuture, TrashApi,
+    types::{
+        Changed, DeletedVolume, ErrorBody, ErrorCode, Expect, Reason, TRASH_S_DEFAULT, TrashVolume,
+        UndeleteVolume,
+    },
+};
+use holdfast_meta::{Catalogue, Command, LifecyclePhase, TrashChange, Volume, VolumeName};
+use holdfast_types::ReplicaId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most volumes of one name that an error lists.
+const NAMED_MAX: usize = 5;
+const ON_REQUEST: &str = "on request";
+
+#[deny(clippy::missing_trait_methods)]
+impl TrashApi for ApiService {
+    fn trash_volume(
+        &self,
+        name: String,
+        expect: Expect,
+        trash: TrashVolume,
+    ) -> ServiceFuture<'_, ()> {
+        Box::pin(async move { delete(&self.context.cluster, &name, &expect, Some(trash)).await })
+    }
+
+    fn deleted_volumes(&self) -> ServiceFuture<'_, Vec<DeletedVolume>> {
+        Box::pin(async { Ok(list(&self.context).await) })
+    }
+
+    fn undelete_volume(
+        &self,
+        volume: String,
+        wanted: UndeleteVolume,
+    ) -> ServiceFuture<'_, Changed> {
+        Box::pin(async move {
+            let (name, notice) = undelete(&self.context.cluster, &volume, wanted).await?;
+            self.changed(name.as_str(), notice).await
+        })
+    }
+
+    fn purge_deleted_volume(&self, volume: String) -> ServiceFuture<'_, ()> {
+        Box::pin(async move {
+            let cluster = &self.context.cluster;
+            errors::catch_up(cluster).await?;
+            let volume = find(&cluster.catalogue(), &volume)?;
+            purge(cluster, &volume, ON_REQUEST)
+                .await
+                .map_err(|error| errors::refused(cluster, error))
+        })
+    }
+}
+
+/// Deletes a volume that is not attached. Without `trash`, the cluster's default decides how.
+pub(super) async fn delete(
+    cluster: &Cluster,
+    name: &str,
+    expect: &Expect,
+    trash: Option<TrashVolume>,
+) -> Result<(), ErrorBody> {
+    let volume = match preconditions::volume(cluster, name, expect).await {
+        // A deletion by id is idempotent: the caller's volume is already gone.
+        Err(error) if error.reason == Reason::NoVolume && expect.if_id.is_some() => return Ok(()),
+        found => found?,
+    };
+    let catalogue = cluster.catalogue();
+    if volume.name.is_snapshot_view()
+        || volume.keeps_only_snapshots() && !catalogue.is_forgettable(&volume)
+    {
+        let message = format!("{name} is not a volume that can be deleted");
+        let remedy = "delete the snapshots instead (holdfast snapshot delete)";
+        return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
+    }
+    let default_s = catalogue.default_trash_s().filter(|it| *it > 0);
+    let keep_s = match trash {
+        Some(trash) => trash.keep_s.or(default_s).unwrap_or(TRASH_S_DEFAULT),
+        None if volume.is_in_trash() => {
+            let message = format!("volume {name} is in the trash already");
+            let remedy = "to delete it for good, run `holdfast volume purge`";
+            return Err(
+                ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::Deleting)
+            );
+        }
+        None => default_s.unwrap_or(0),
+    };
+    if keep_s > 0 && !volume.keeps_only_snapshots() {
+        let now_s = cluster.clock.read().now_s;
+        let put = TrashChange::Put { volume: volume.id, now_s, keep_s };
+        preconditions::propose(cluster, &volume, expect, Command::Trash(put)).await?;
+        let until = time(now_s.saturating_add(keep_s));
+        cluster.events.record(format!(
+            "volume {}: deleted; it stays in the trash until {until}, unless its space is needed",
+            volume.name
+        ));
+    } else if volume.is_in_trash() {
+        preconditions::compare(cluster, &volume, expect)?;
+        purge(cluster, &volume, ON_REQUEST)
+            .await
+            .map_err(|error| errors::refused(cluster, error))?;
+    } else {
+        let command = Command::DeleteVolume { volume: volume.id };
+        preconditions::propose(cluster, &volume, expect, command).await?;
+        if cluster.volume(volume.id).is_some_and(|it| it.keeps_only_snapshots()) {
+            cluster.events.record(format!(
+                "volume {name}: deleted; its snapshots stay, and keep using space"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
+    let catalogue = latest(context).await;
+    let nodes: BTreeSet<_> =
+        catalogue.trash().flat_map(|it| catalogue.stripes(it.id)).flat_map(Volume::nodes).collect();
+    let spaces = context.cluster.disk_space(&Scope::everything(nodes)).await;
+    let used = spaces.into_iter().flat_map(|it| it.replicas).collect();
+    let describe = |volume: &Volume| {
+        let (number, term) = (volume.trash_entry()?.number, volume.trash_term());
+        Some(DeletedVolume {
+            name: volume.name.to_string(),
+            id: volume.id.to_string(),
+            number,
+            size_bytes: volume.size_bytes,
+            used_bytes: used_bytes(&catalogue, volume, &used),
+            deleted_ms: term.map(|it| it.since_s.saturating_mul(1000)),
+            expires_ms: term.map(|it| it.since_s.saturating_add(it.keep_s).saturating_mul(1000)),
+            snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
+            labels: volume.labels.clone(),
+        })
+    };
+    catalogue.trash().filter_map(describe).collect()
+}
+
+/// The sum of each stripe's largest replica, if one of each is in `used`.
+pub(super) fn used_bytes(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    used: &BTreeMap<ReplicaId, u64>,
+) -> Option<u64> {
+    let largest = |it: &Volume| it.set.all().filter_map(|it| used.get(&it.replica).copied()).max();
+    catalogue.stripes(volume.id).map(largest).sum()
+}
+
+/// Returns the volume's name, and a notice for the caller.
+async fn undelete(
+    cluster: &Cluster,
+    text: &str,
+    wanted: UndeleteVolume,
+) -> Result<(VolumeName, Option<String>), ErrorBody> {
+    let new_name: Option<VolumeName> = wanted.name.as_deref().map(errors::parse).transpose()?;
+    errors::catch_up(cluster).await?;
+    let catalogue = cluster.catalogue();
+    // Only an id shows that a request is a retry. A name may have meant a volume that has expired.
+    if let Some(live) = text.parse().ok().and_then(|id| catalogue.volume(id))
+        && live.phase == LifecyclePhase::Active
+        && live.is_listed()
+        && new_name.as_ref().is_none_or(|it| *it == live.name)
+    {
+        return Ok((
+            live.name.clone(),
+            Some("the volume is not deleted; nothing to do".to_owned()),
+        ));
+    }
+    let volume = find(&catalogue, text)?;
+    let name = new_name.unwrap_or_else(|| volume.name.clone());
+    if catalogue.by_name(&name).is_some() {
+        let remedy = format!("choose another name (holdfast volume undelete {text} --as NAME)");
+        return Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            format!("a volume named {name} exists"),
+            remedy,
+        )
+        .because(Reason::Exists));
+    }
+    let command = Command::Trash(TrashChange::Undelete { volume: volume.id, name: name.clone() });
+    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    let renamed = if name == volume.name { String::new() } else { format!(" as {name}") };
+    let notice = lost_targets(&catalogue, &volume);
+    let lost = notice.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+    cluster
+        .events
+        .record(format!("volume {}: undeleted from the trash{renamed}{lost}", volume.name));
+    Ok((name, notice))
+}
+
+/// Names the targets to which an undeleted volume can no longer make its backups.
+fn lost_targets(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
+    let entry = volume.trash_entry()?;
+    let targets = entry
+        .schedules
+        .backups
+        .values()
+        .map(|it| &it.target)
+        .chain(entry.protection.iter().map(|it| &it.target));
+    let lost: BTreeSet<_> = targets
+        .filter(|it| catalogue.writable_target(it).is_err())
+        .map(ToString::to_string)
+        .collect();
+    let names = Vec::from_iter(lost).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "its backups to {names} do not resume, because the target was removed or is read-only"
+        )
+    })
+}
+
+/// The one volume in the trash that has this id or name.
+fn find(catalogue: &Catalogue, text: &str) -> Result<Volume, ErrorBody> {
+    let name: VolumeName = errors::parse(text)?;
+    let by_id = text.parse().ok().and_then(|id| catalogue.trash().find(|it| it.id == id));
+    let found: Vec<_> = by_id
+        .map_or_else(|| catalogue.trash().filter(|it| it.name == name).collect(), |it| vec![it]);
+    let describe = |it: &&Volume| match it.trash_term() {
+        Some(term) => format!("{} (deleted at {})", it.id, time(term.since_s)),
+        None => it.id.to_string(),
+    };
+    match found[..] {
+        [only] => Ok(only.clone()),
+        [] => {
+            let remedy =
+                "see `holdfast volume list --deleted`, and `holdfast events` for purged volumes";
+            Err(ErrorBody::new(
+                ErrorCode::NotFound,
+                format!("there is no volume {text} in the trash"),
+                remedy,
+            )
+            .because(Reason::NoVolume))
+        }
+        _ => {
+            let newest: Vec<_> = found.iter().rev().take(NAMED_MAX).map(describe).collect();
+            let message = format!(
+                "the trash has {} volumes named {text}, newest first: {}",
+                found.len(),
+                newest.join(", ")
+            );
+            Err(ErrorBody::new(
+                ErrorCode::Conflict,
+                message,
+                "name one by its id; see `holdfast volume list --deleted`",
+            ))
+        }
+    }
+}
+
+fn time(at_s: u64) -> String {
+    format_time(at_s.saturating_mul(1000)).replace(".000Z", "Z")
+}

@@ -1,0 +1,121 @@
+//! Watches the local drives that hold a part of the trash, and purges what [`DriveTrash`] chooses.
+//! Only a drive's own node decides, because only it knows when a deletion has freed its space.
+
+use super::{
+    drive::{DriveTrash, Measurement, Need},
+    purge,
+};
+use crate::{cluster::Cluster, storage::space};
+use holdfast_engine::runtime::ShardGone;
+use holdfast_meta::{Catalogue, FillLimits};
+use holdfast_types::{DiskId, VolumeId};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// How often drives with trash are measured, which is about how long a write waits for a decision.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A request for room lapses after this long. The repair controller repeats its own sooner.
+const REQUEST_MAX: Duration = Duration::from_secs(3);
+
+/// Runs until it is dropped, or the shards have stopped.
+pub(crate) async fn run(cluster: Cluster, limits: FillLimits) {
+    let mut catalogues = cluster.meta.catalogue();
+    let mut watcher = Watcher { cluster, limits, drives: BTreeMap::new() };
+    loop {
+        let catalogue = catalogues.borrow_and_update().clone();
+        watcher.follow(&catalogue);
+        if watcher.drives.is_empty() {
+            drop(catalogue);
+            if catalogues.changed().await.is_err() {
+                return;
+            }
+        } else if watcher.check(&catalogue).await.is_ok() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        } else {
+            return;
+        }
+    }
+}
+
+struct Watcher {
+    cluster: Cluster,
+    limits: FillLimits,
+    drives: BTreeMap<DiskId, DriveTrash>,
+}
+
+impl Watcher {
+    fn follow(&mut self, catalogue: &Catalogue) {
+        let mut found: BTreeMap<_, Vec<VolumeId>> =
+            self.drives.keys().map(|it| (*it, Vec::new())).collect();
+        for stripe in catalogue.expendable_stripes() {
+            for copy in stripe.set.all().filter(|it| it.node == self.cluster.me.id) {
+                found.entry(copy.disk.drive()).or_default().push(stripe.id.whole());
+            }
+        }
+        for (drive, mut volumes) in found {
+            volumes.dedup();
+            self.drives.entry(drive).or_default().set_volumes(volumes, Instant::now());
+        }
+        self.drives.retain(|drive, _| catalogue.disk(*drive).is_some());
+    }
+
+    async fn check(&mut self, catalogue: &Catalogue) -> Result<(), ShardGone> {
+        let (cluster, shard) = (&self.cluster, &self.cluster.shard);
+        // Read the activity first, so that the space is never older than the end of a deletion.
+        let activity = shard.read_disks(|it| (it.shortages(), it.is_freeing())).await?;
+        let mut requests = cluster.room_requests.lock().clone();
+        requests.retain(|_, (.., at)| at.elapsed() < REQUEST_MAX);
+        let asked = Instant::now();
+        let spaces = space::of_drives(shard).await?;
+        let is_timely = asked.elapsed() < space::FILE_SYSTEM_MAX;
+        for space in spaces {
+            let drive = space.disk;
+            let Some(trash) = self.drives.get_mut(&drive) else { continue };
+            let parts: Vec<_> = activity.iter().filter(|(part, _)| part.drive() == drive).collect();
+            let measured = Measurement {
+                space,
+                is_timely,
+                limits: catalogue.fill_limits(drive).unwrap_or(self.limits),
+                shortages: parts.iter().map(|(_, (shortages, _))| shortages).sum(),
+                is_freeing: parts.iter().any(|(_, (_, is_freeing))| *is_freeing),
+            };
+            let need = trash.need(catalogue, &measured, &requests, Instant::now());
+            for (part, _) in parts {
+                let (deleted, is_awaited) = (trash.deleted(), trash.is_settling());
+                shard.change_disk(*part, move |it| it.set_trash(deleted, is_awaited)).await?;
+            }
+            if let Some(need) = need {
+                give_way(cluster, catalogue, drive, trash, need).await?;
+            }
+        }
+        self.drives.retain(|_, trash| !trash.is_empty());
+        Ok(())
+    }
+}
+
+async fn give_way(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    drive: DiskId,
+    trash: &DriveTrash,
+    need: Need,
+) -> Result<(), ShardGone> {
+    let spaces = space::by_drive(space::of_disks(&cluster.shard, None).await?);
+    let Some((space, disk)) = spaces.iter().find(|it| it.disk == drive).zip(catalogue.disk(drive))
+    else {
+        return Ok(());
+    };
+    let cause = format!("early, because {} on {} of {}", need.cause, disk.path, cluster.me.name);
+    for id in trash.choose(catalogue, space, need.bytes, Instant::now()) {
+        // A rejection shows that the choice is outdated. The next check makes a new one.
+        if let Some(volume) = catalogue.volume(id)
+            && let Err(error) = purge(cluster, volume, &cause).await
+        {
+            tracing::debug!(volume = %id, %error, "cannot purge a volume from the trash");
+            break;
+        }
+    }
+    Ok(())
+}

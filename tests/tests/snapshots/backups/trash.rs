@@ -1,0 +1,81 @@
+//! The trash together with backups, restores, standbys and recovered catalogues.
+
+use super::{
+    cluster_with_directory, cluster_with_store, is_empty, moment, recover_from_export,
+    second_cluster, standby::wait_for_standby,
+};
+use crate::snapshots::rig::{BYTES, MIB, WAIT, nodes};
+
+#[test]
+fn schedules_protection_and_a_standby_pause_in_the_trash() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let other = second_cluster(&store);
+    let mut model = rig.fill();
+    rig.run("backup schedule set demo weekly --keep 4");
+    rig.protect();
+    other.run("standby create demo");
+    wait_for_standby(&other, moment());
+    other.run("volume delete demo --trash 1h");
+    rig.trash("demo", "1h");
+    assert!(is_empty(&rig.show("backup schedule list")) && is_empty(&other.show("standby list")));
+
+    rig.run("volume undelete demo");
+    assert_eq!(rig.show("backup schedule list demo")[0]["keep"], 4);
+    rig.run("volume attach demo");
+    rig.change(0, "demo", &mut model, 1);
+    other.run("volume undelete demo");
+    other.refuses("volume attach demo", "promote it first");
+    wait_for_standby(&other, moment());
+    other.run("standby promote demo --accept-data-loss");
+    other.check_attached("demo", &model);
+
+    other.trash("demo", "1h");
+    other.until("backup status", is_empty);
+    other.run("backup target remove vault");
+    assert!(other.try_run("volume undelete demo").err.contains("vault do not resume"));
+    assert!(is_empty(&other.show("backup schedule list")));
+}
+
+#[test]
+fn an_unfinished_restore_continues_after_an_undelete() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let model = rig.fill();
+    rig.run("backup create demo");
+    store.set(|faults| faults.hold_from_bytes = Some(MIB / 2));
+    rig.run("volume restore demo --as new");
+    WAIT.until("the download", || store.counts().held > 0);
+    rig.run("volume delete new --trash 1h");
+    rig.kill(0).unwrap();
+    store.set(|faults| faults.hold_from_bytes = None);
+    rig.start_with(0, &[]).unwrap();
+    rig.wait_formed().unwrap();
+    assert!(is_empty(&rig.show("backup status")));
+    rig.run("volume undelete new --as back");
+    rig.check_attached("back", &model);
+}
+
+#[test]
+fn a_recovered_catalogue_learns_of_later_deletions_and_undeletes() {
+    let (rig, _) = cluster_with_directory();
+    let mut model = rig.fill();
+    for name in ["held", "later"] {
+        rig.run(&format!("volume clone demo {name}"));
+    }
+    let cloned = model.clone();
+    let held = rig.trash("held", "1h");
+    rig.trash("demo", "1h");
+    rig.run("cluster export export");
+    rig.trash("later", "1h");
+    rig.run("volume undelete demo --as back");
+    rig.run("volume attach back");
+    rig.change(0, "back", &mut model, 1);
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    let deleted = rig.until("volume list --deleted", |all| all[1]["name"] == "later");
+    assert!(deleted[0]["expires_ms"].is_null() && deleted[1]["expires_ms"].is_null(), "{deleted}");
+    rig.check_attached("back", &model);
+    rig.run("volume undelete later");
+    rig.check_attached("later", &cloned);
+    rig.run(&format!("volume delete {held} --trash 1s"));
+    rig.until("volume list --deleted", is_empty);
+}

@@ -1,0 +1,214 @@
+//! Deleted volumes in the trash: undeletes, expiry, and giving way.
+
+use super::rig::{CliCluster, MIB, WAIT, nodes};
+use holdfast_testkit::nbd::ENOSPC;
+use holdfast_tests::cluster::Setup;
+use serde_json::{Value, json};
+use std::{ops::Range, thread::sleep, time::Duration};
+
+const DELETED: &str = "volume list --deleted";
+
+impl CliCluster {
+    /// Detaches and deletes a volume, and returns its id.
+    pub(super) fn trash(&self, name: &str, time: &str) -> String {
+        let id = self.show(&format!("volume detach {name}"))["id"].as_str().unwrap().to_owned();
+        self.run(&format!("volume delete {name} --trash {time}"));
+        id
+    }
+
+    #[track_caller]
+    fn write_sevens(&self, name: &str, mibs: Range<usize>) {
+        let mut client = self.connect(0, name);
+        for mib in mibs {
+            assert_eq!(
+                client.write((mib * MIB) as u64, &vec![7; MIB]),
+                0,
+                "MiB {mib}\n{}",
+                self.logs()
+            );
+        }
+    }
+
+    fn create_with_sevens(&self, name: &str, mib: usize, flags: &str) {
+        self.run(&format!("volume create {name} --size 1GiB {flags}"));
+        self.run(&format!("volume attach {name}"));
+        self.write_sevens(name, 0..mib);
+    }
+
+    #[track_caller]
+    fn undelete_sevens(&self, name: &str, mib: usize) {
+        self.run(&format!("volume undelete {name}"));
+        self.run(&format!("volume attach {name}"));
+        self.check(0, name, &vec![7; mib * MIB]);
+    }
+
+    #[track_caller]
+    fn await_event(&self, words: &str) {
+        WAIT.until(words, || self.run("events").contains(words));
+    }
+}
+
+fn formed(setup: Setup) -> CliCluster {
+    let rig = CliCluster::prepare(setup);
+    rig.bootstrap(|node| rig.start_with(node, &[])).unwrap();
+    rig
+}
+
+fn with_small_disks(nodes: usize) -> CliCluster {
+    formed(Setup { nodes, ..Setup::three() }.with(["--capacity", "128MiB"]))
+}
+
+#[test]
+fn a_deleted_volume_returns_with_its_data_and_snapshots() {
+    let rig = CliCluster::start(Setup::three().striped(2));
+    let snapshot = rig.history(1).remove(0);
+    let mut model = snapshot.clone();
+    rig.change(0, "demo", &mut model, 1);
+    rig.refuses("volume delete demo --trash 24h", "attached");
+    rig.run("volume lock demo");
+    rig.refuses("volume delete demo --trash 24h", "locked");
+    rig.run("volume unlock demo");
+    let id = rig.trash("demo", "24h");
+    assert_eq!(rig.show("status")["volumes"], json!([]));
+    rig.refuses(&format!("volume attach {id}"), "in the trash");
+    rig.check_snapshot(1, "demo@s0", &snapshot);
+
+    rig.run("volume create demo --size 1MiB");
+    rig.refuses("volume undelete demo", "--as");
+    rig.trash("demo", "1h");
+    rig.refuses("volume undelete demo", &id);
+    rig.refuses("volume purge demo", &id);
+    for _ in 0..2 {
+        rig.run(&format!("volume undelete {id} --as back"));
+    }
+    rig.run("volume attach back");
+    rig.check(0, "back", &model);
+    rig.check_snapshot(2, "back@s0", &snapshot);
+    rig.run("volume purge demo");
+    rig.refuses("volume undelete demo", "no volume demo in the trash");
+
+    // The data outlives the last snapshot.
+    rig.trash("back", "1h");
+    rig.run("snapshot delete back@s0");
+    rig.run("volume undelete back");
+    rig.run("volume attach back");
+    rig.check(0, "back", &model);
+}
+
+#[test]
+fn a_plain_deletion_uses_the_trash_only_once_that_is_the_default() {
+    let rig = formed(nodes(1));
+    for name in ["before", "kept", "bypassed", "after"] {
+        rig.run(&format!("volume create {name} --size 1MiB"));
+    }
+    rig.run("volume delete before");
+    rig.refuses("cluster defaults --trash 400d", "up to a year");
+    rig.run("cluster defaults --trash 2h");
+    assert_eq!(rig.show("cluster defaults --min-replicas 1")["trash_s"], 7200);
+    rig.run("volume delete kept");
+    rig.run("volume delete kept");
+    rig.run("volume delete bypassed --trash none");
+    rig.run("cluster defaults --trash none");
+    rig.run("volume delete after");
+    assert_eq!(rig.names(DELETED), ["kept"]);
+}
+
+#[test]
+fn a_term_ends_by_elapsed_time_even_after_a_restart_with_a_wrong_clock() {
+    let rig = CliCluster::prepare(Setup { jumping_clocks: true, ..nodes(1) });
+    rig.bootstrap(|node| rig.start_with_clock(node)).unwrap();
+    for (name, time) in [("long", "1h"), ("short", "5s")] {
+        rig.create_with_sevens(name, 1, "");
+        rig.trash(name, time);
+    }
+    rig.set_clock(0, 400 * 86_400).unwrap();
+    rig.stop(0).unwrap();
+    rig.start_with_clock(0).unwrap();
+    rig.wait_formed().unwrap();
+    rig.until(DELETED, |all| all[1].is_null());
+    sleep(Duration::from_secs(3));
+    assert_eq!(rig.names(DELETED), ["long"]);
+    rig.undelete_sevens("long", 1);
+}
+
+#[test]
+fn the_oldest_volume_gives_way_and_no_write_fails_until_the_trash_is_empty() {
+    let rig = with_small_disks(3);
+    for (name, time) in [("older", "2h"), ("newer", "1h")] {
+        rig.create_with_sevens(name, 40, "");
+        rig.trash(name, time);
+    }
+    rig.create_with_sevens("live", 60, "");
+    rig.await_event("volume older: purged from the trash early, because writes need its space");
+    sleep(Duration::from_secs(3));
+    rig.undelete_sevens("newer", 40);
+    rig.trash("newer", "1h");
+    rig.write_sevens("live", 60..110);
+    let mut client = rig.connect(0, "live");
+    let mut errors = (110..200).map(|mib| client.write((mib * MIB) as u64, &vec![9; MIB]));
+    assert_eq!(errors.find(|error| *error != 0), Some(ENOSPC));
+    rig.check(0, "live", &vec![7; 110 * MIB]);
+}
+
+#[test]
+fn a_volume_with_a_snapshot_gives_way_and_the_snapshot_stays() {
+    let rig = with_small_disks(1);
+    rig.create_with_sevens("old", 4, "");
+    rig.run("snapshot create old kept");
+    rig.write_sevens("old", 4..80);
+    rig.trash("old", "1h");
+    rig.create_with_sevens("live", 100, "");
+    rig.check_snapshot(0, "old@kept", &vec![7; 4 * MIB]);
+}
+
+#[test]
+fn the_trash_gives_way_to_writes_on_another_part_of_its_drive() {
+    let setup = Setup { nodes: 1, disk_shards: Some(3), ..Setup::three() };
+    let rig = formed(setup.with(["--shards", "3", "--capacity", "640MiB", "--rebalance", "asked"]));
+    for (name, mib) in [("older", 384), ("newer", 8)] {
+        rig.create_with_sevens(name, mib, "");
+        rig.trash(name, "1h");
+    }
+    rig.create_with_sevens("live", 320, "");
+    assert_eq!(rig.names(DELETED), ["newer"]);
+}
+
+#[test]
+fn the_trash_gives_way_only_to_a_volume_that_then_fits() {
+    let rig = with_small_disks(1);
+    rig.create_with_sevens("older", 56, "");
+    rig.create_with_sevens("newer", 56, "");
+    rig.until("disk list", |disks| disks[0]["fullness"] != "room");
+    rig.trash("older", "1h");
+    rig.trash("newer", "1h");
+    rig.refuses("volume create new --size 1MiB --tags absent", "tagged");
+    rig.refuses("volume create new --size 1MiB --replicas 2", "2 replicas");
+    sleep(Duration::from_secs(2));
+    assert_eq!(rig.names(DELETED), ["older", "newer"]);
+    rig.run("volume create new --size 1MiB");
+    rig.await_event("volume older: purged from the trash early, because a new replica of new");
+    rig.undelete_sevens("newer", 56);
+}
+
+#[test]
+fn the_trash_gives_way_to_a_rebuild_and_moves_off_a_drained_node() {
+    let rig = with_small_disks(2);
+    rig.run(&format!("node cordon {}", rig.name(1)));
+    for name in ["older", "newer"] {
+        rig.create_with_sevens(name, 40, "--replicas 1");
+        rig.trash(name, "1h");
+    }
+    rig.run(&format!("node uncordon {}", rig.name(1)));
+    rig.run(&format!("node cordon {}", rig.name(0)));
+    rig.create_with_sevens("live", 40, "--replicas 1");
+    rig.create_with_sevens("small", 2, "--replicas 1");
+    rig.trash("small", "1h");
+    rig.until("volume show live", |it| it["replicas"][0]["used_bytes"] == 40 * MIB);
+    rig.run(&format!("node uncordon {}", rig.name(0)));
+    rig.run(&format!("node drain {}", rig.name(1)));
+    let is_empty = |disk: &Value| disk["replicas"] == 0;
+    rig.until("disk list", |disks| disks.as_array().unwrap().iter().any(is_empty));
+    rig.await_event("volume older: purged from the trash early, because a new replica of live");
+    assert_eq!(rig.names(DELETED), ["newer", "small"]);
+    rig.undelete_sevens("small", 2);
+}
