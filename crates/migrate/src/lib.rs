@@ -1,27 +1,30 @@
 //! Moves a claim from another storage class to Holdfast (ADR 0083).
 //!
-//! The state machine in `phases` reaches Kubernetes only through the requests of `cluster`. `kubectl`
-//! sends those with the user's own permissions, and the tests send them to a model.
+//! The state machine in `phases` reaches Kubernetes only through the trait in `cluster`. `connection`
+//! implements that with the user's own permissions, and the tests implement it with a model.
 
 mod checks;
 mod cluster;
+mod connection;
 mod copier;
+mod error;
+mod fence;
 mod kubectl;
 mod manifests;
 mod migration;
+mod objects;
 mod phases;
 mod quantity;
+mod report;
+mod source;
+mod state;
 #[cfg(test)]
 mod tests;
 
-use cluster::Result;
-use kubectl::Kubectl;
+use connection::Connection;
+use error::{Error, Result};
 use migration::Migration;
-use std::{
-    process::ExitCode,
-    sync::{Arc, atomic::Ordering},
-};
-use tokio::signal::unix::{SignalKind, signal};
+use std::process::ExitCode;
 
 /// Move a claim from another storage class to Holdfast, and keep its name and the old volume.
 #[derive(Clone, Debug, Default, clap::Parser)]
@@ -38,7 +41,7 @@ pub struct Options {
     /// The size of the new volume, such as 20Gi [default: that of the old one]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     size: Option<String>,
-    /// The node that has the data of a host path whose pods are stopped.
+    /// The node that has the data of a host path whose pods are stopped, or that is empty.
     #[arg(long, value_name = "NAME", value_parser = object_name)]
     node: Option<String>,
     /// Stop the pods before the first copy, as a ReadWriteOncePod claim requires.
@@ -60,7 +63,7 @@ fn object_name(text: &str) -> Result<String> {
     let is_plain = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
     let is_valid =
         text.starts_with(is_plain) && text.chars().all(|it| is_plain(it) || ".-".contains(it));
-    is_valid.then(|| text.to_owned()).ok_or_else(|| "this is not a Kubernetes name".to_owned())
+    is_valid.then(|| text.to_owned()).ok_or(Error::Name)
 }
 
 fn size(text: &str) -> Result<String> {
@@ -69,29 +72,23 @@ fn size(text: &str) -> Result<String> {
 
 /// Begins, resumes or aborts a migration, and reports on standard output and standard error.
 pub async fn run(options: Options) -> ExitCode {
-    match migrate(options).await {
+    let outcome = tokio::task::spawn_blocking(move || migrate(&options)).await;
+    match outcome.unwrap_or_else(|error| Err(Error::Io(error.into()))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(cause) => {
-            kubectl::say(&format!("kubectl-holdfast: {cause}"));
+            connection::say(&format!("kubectl-holdfast: {cause}"));
             ExitCode::FAILURE
         }
     }
 }
 
-async fn migrate(options: Options) -> Result<()> {
-    let kubectl = Kubectl::new(options.namespace.clone())?;
-    let (is_interrupted, namespace) =
-        (Arc::clone(&kubectl.is_interrupted), kubectl.namespace.clone());
+fn migrate(options: &Options) -> Result<()> {
+    let connection = Connection::open(options.namespace.clone())?;
+    let namespace = object_name(connection.namespace())?;
     // A signal still ends the process during the checks and the question.
-    let Some(mut migration) = Migration::open(kubectl, namespace, &options)? else { return Ok(()) };
-    for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-        let mut signals = signal(kind).map_err(|error| error.to_string())?;
-        let is_interrupted = Arc::clone(&is_interrupted);
-        tokio::spawn(async move {
-            signals.recv().await;
-            is_interrupted.store(true, Ordering::Relaxed);
-        });
-    }
-    let run = tokio::task::spawn_blocking(move || migration.run(options.abort));
-    run.await.map_err(|error| error.to_string())?
+    let Some(mut migration) = Migration::open(connection, namespace, options)? else {
+        return Ok(());
+    };
+    migration.cluster.catch_signals()?;
+    migration.run(options.abort)
 }

@@ -1,11 +1,24 @@
 //! The objects that a migration creates.
 
 use crate::{
-    checks::{DRIVER, Users},
-    cluster::{Cluster, Fields as _, Request, Result},
+    cluster::Cluster,
+    error::Result,
     migration::Migration,
+    objects::{Claim, DRIVER, Object as _},
+    source::Source,
 };
-use serde_json::{Value, json};
+use k8s_openapi::{
+    api::core::v1::{
+        Affinity, Capabilities, Container, NodeAffinity, NodeSelector, NodeSelectorRequirement,
+        NodeSelectorTerm, PersistentVolumeClaimSpec, PersistentVolumeClaimVolumeSource, Pod,
+        PodSecurityContext, PodSpec, ResourceRequirements, SeccompProfile, SecurityContext,
+        ServiceAccount, Toleration, Volume, VolumeDevice, VolumeMount, VolumeResourceRequirements,
+    },
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{ManagedFieldsEntry, ObjectMeta, OwnerReference},
+    },
+};
 
 /// The script in Holdfast's image that copies and verifies.
 pub(crate) const COPY: &str = "/usr/libexec/holdfast/copy";
@@ -19,13 +32,31 @@ const DEPARTURE_TAINTS: [&str; 3] =
 /// The prefixes of the annotations that tie a claim to its volume and provisioner.
 const BINDING: [&str; 3] =
     ["pv.kubernetes.io/", "volume.kubernetes.io/", "volume.beta.kubernetes.io/"];
+/// The field managers that create a claim once and never replace it: `kubectl create`, and the
+/// StatefulSet controller in Kubernetes, k3s and MicroK8s.
+const ONE_TIME_CREATORS: [&str; 4] =
+    ["kubectl-create", "kube-controller-manager", "k3s", "kubelite"];
 
-/// Whether a manifest somewhere declares the claim. A tool that forces that manifest's old class
-/// would delete the new claim.
-pub(crate) fn is_declared(claim: &Value) -> bool {
+/// Whether a tool may declare the claim, and would delete the new one to force the old class. Terraform
+/// and operators leave no mark but their field manager, so every unknown creator counts.
+pub(crate) fn is_declared(claim: &Claim) -> bool {
     let marks = ["meta.helm.sh/release-name", "kubectl.kubernetes.io/last-applied-configuration"];
-    marks.iter().any(|key| claim.at("/metadata/annotations").get(key).is_some())
-        || claim.items("/metadata/managedFields").any(|it| it["operation"] == "Apply")
+    let managers = claim.metadata.managed_fields.as_deref().unwrap_or_default();
+    let has_created_once = |it: &ManagedFieldsEntry| {
+        it.manager.as_deref().is_some_and(|name| ONE_TIME_CREATORS.contains(&name))
+            && it.fields_v1.as_ref().is_some_and(|it| it.0["f:spec"].get("f:accessModes").is_some())
+    };
+    marks.iter().any(|key| claim.has_annotation(key))
+        || managers.iter().any(|it| it.operation.as_deref() == Some("Apply"))
+        || !managers.iter().any(has_created_once)
+}
+
+pub(crate) fn named(name: &str) -> ObjectMeta {
+    ObjectMeta { name: Some(name.to_owned()), ..ObjectMeta::default() }
+}
+
+pub(crate) fn texts(all: &[&str]) -> Vec<String> {
+    all.iter().copied().map(String::from).collect()
 }
 
 impl<C: Cluster> Migration<C> {
@@ -34,185 +65,203 @@ impl<C: Cluster> Migration<C> {
         format!("kubectl holdfast migrate {} -n {}", self.claim, self.namespace)
     }
 
-    pub(crate) fn fence_name(&self) -> String {
-        format!("holdfast-migrate.{}.{}", self.namespace, self.claim)
-    }
-
-    fn claim_like(&self, source: &Value, metadata: &Value, resources: &Value) -> Value {
-        let spec = json!({
-            "accessModes": source.at("/spec/accessModes"),
-            "volumeMode": source.at("/spec/volumeMode"),
-            "storageClassName": self.state.class,
-            "resources": resources,
-        });
-        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})
+    fn spec_like(&self, old: &Claim) -> PersistentVolumeClaimSpec {
+        let PersistentVolumeClaimSpec { access_modes, volume_mode, resources, .. } =
+            old.spec.clone().unwrap_or_default();
+        let storage_class_name = Some(self.state.class.clone());
+        PersistentVolumeClaimSpec {
+            access_modes,
+            volume_mode,
+            resources,
+            storage_class_name,
+            ..Default::default()
+        }
     }
 
     /// The claim under its old name and with its old field managers, bound to `volume`.
-    pub(crate) fn new_claim(&self, source: &Value, volume: &str) -> Value {
-        let old = &source["metadata"];
-        let mut annotations = old["annotations"].as_object().cloned().unwrap_or_default();
+    pub(crate) fn new_claim(&self, old: &Claim, volume: &str) -> Claim {
+        let ObjectMeta { labels, annotations, owner_references, mut managed_fields, .. } =
+            old.metadata.clone();
+        let mut annotations = annotations.unwrap_or_default();
         annotations.retain(|key, _| !BINDING.iter().any(|prefix| key.starts_with(prefix)));
-        annotations.insert(ORIGIN.into(), json!(self.state.old));
-        if old["labels"].get("kustomize.toolkit.fluxcd.io/name").is_some() {
-            annotations.insert(FLUX_RECONCILE.into(), json!("disabled"));
+        annotations.insert(ORIGIN.into(), self.state.old.clone());
+        if labels.as_ref().is_some_and(|it| it.contains_key("kustomize.toolkit.fluxcd.io/name")) {
+            annotations.insert(FLUX_RECONCILE.into(), "disabled".into());
         }
-        let mut managers: Vec<Value> = old.items("/managedFields").cloned().collect();
         // A manifest can then drop the old volume's name without unbinding the claim.
-        for spec in
-            managers.iter_mut().filter_map(|it| it.pointer_mut("/fieldsV1/f:spec")?.as_object_mut())
-        {
+        let fields = managed_fields.iter_mut().flatten().filter_map(|it| it.fields_v1.as_mut());
+        for spec in fields.filter_map(|it| it.0.get_mut("f:spec")?.as_object_mut()) {
             spec.remove("f:volumeName");
         }
-        let metadata = json!({
-            "name": self.claim,
-            "labels": old["labels"],
-            "annotations": annotations,
-            "ownerReferences": old["ownerReferences"],
-            "managedFields": managers,
-        });
-        let mut claim = self.claim_like(source, &metadata, source.at("/spec/resources"));
-        claim["spec"]["volumeName"] = json!(volume);
-        claim
+        Claim {
+            metadata: ObjectMeta {
+                labels,
+                annotations: Some(annotations),
+                owner_references,
+                managed_fields,
+                ..named(&self.claim)
+            },
+            spec: Some(PersistentVolumeClaimSpec {
+                volume_name: Some(volume.to_owned()),
+                ..self.spec_like(old)
+            }),
+            status: None,
+        }
     }
 
     /// Kubernetes deletes the temporary claim and the pod if someone deletes the state.
-    fn metadata(&self) -> Value {
-        let owner =
-            |uid| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": self.name, "uid": uid});
-        json!({
-            "name": self.name,
-            "labels": {"app.kubernetes.io/name": "holdfast-migrate"},
-            "ownerReferences": Vec::from_iter(self.state_uid.as_ref().map(owner)),
-        })
-    }
-
-    pub(crate) fn temporary_claim(&self, source: &Value) -> Value {
-        self.claim_like(
-            source,
-            &self.metadata(),
-            &json!({"requests": {"storage": self.state.size}}),
-        )
-    }
-
-    /// The pod has no `fsGroup`, with which the kubelet would change the files. It is placed by
-    /// affinity, because only the scheduler triggers the provisioning of its claim.
-    pub(crate) fn copy_pod(
-        &self,
-        source: &Value,
-        users: &Users,
-        node: Option<&str>,
-    ) -> Result<Value> {
-        let node_pods = self.send(Request::GetNodePods)?;
-        let template = node_pods.at("/spec/template/spec");
-        let image =
-            template.items("/containers").find(|it| it["name"] == "node").map(|it| &it["image"]);
-        // A pod that names pull secrets no longer inherits those of its service account.
-        let account = self.get("serviceaccount", "default").unwrap_or_default();
-        let mut secrets: Vec<&Value> =
-            template.items("/imagePullSecrets").chain(account.items("/imagePullSecrets")).collect();
-        secrets.sort_by_key(|it| it.text("/name"));
-        secrets.dedup();
-        let (term, tolerations) = match node {
-            Some(node) => (
-                json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}),
-                json!([{"operator": "Exists"}]),
-            ),
-            None => (
-                json!({"matchExpressions": [{"key": format!("{DRIVER}/serves"), "operator": "Exists"}]}),
-                template
-                    .items("/tolerations")
-                    .filter(|it| !DEPARTURE_TAINTS.contains(&it.text("/key")))
-                    .cloned()
-                    .collect(),
-            ),
+    fn metadata(&self) -> ObjectMeta {
+        let owner = |uid| OwnerReference {
+            api_version: "v1".into(),
+            kind: "ConfigMap".into(),
+            name: self.name.clone(),
+            uid,
+            ..Default::default()
         };
-        let (mut mounts, mut devices) =
-            (vec![json!({"name": "work", "mountPath": "/work"})], Vec::new());
-        for name in ["source", "target"] {
-            if source.at("/spec/volumeMode") == "Block" {
-                devices.push(json!({"name": name, "devicePath": format!("/dev/{name}")}));
-            } else {
-                let path = format!("/{name}");
-                mounts.push(json!({"name": name, "mountPath": path, "readOnly": name == "source"}));
-            }
+        ObjectMeta {
+            labels: Some([("app.kubernetes.io/name".into(), "holdfast-migrate".into())].into()),
+            owner_references: self.state_uid.clone().map(|uid| vec![owner(uid)]),
+            ..named(&self.name)
         }
-        let capabilities = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "MKNOD", "SETFCAP"];
-        let container = json!({
-            "name": "copy",
-            "image": image,
-            "imagePullPolicy": "IfNotPresent",
-            "command": [COPY, "serve"],
-            "resources": {"requests": {"cpu": "100m", "memory": "128Mi"}},
-            "securityContext": {
-                "allowPrivilegeEscalation": false,
-                "readOnlyRootFilesystem": true,
-                "capabilities": {"drop": ["ALL"], "add": capabilities},
-            },
-            "volumeMounts": mounts,
-            "volumeDevices": devices,
-        });
-        let spec = json!({
-            "restartPolicy": "Never",
-            "terminationGracePeriodSeconds": 1,
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "imagePullSecrets": secrets,
-            "tolerations": tolerations,
-            "affinity": {"nodeAffinity": {
-                "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]},
-            }},
-            "securityContext": {
-                "runAsUser": 0,
-                "seccompProfile": {"type": "RuntimeDefault"},
-                "seLinuxOptions": users.se_linux,
-            },
-            "containers": [container],
-            "volumes": [
-                {"name": "source", "persistentVolumeClaim": {"claimName": self.claim}},
-                {"name": "target", "persistentVolumeClaim": {"claimName": self.name}},
-                {"name": "work", "emptyDir": {}},
-            ],
-        });
-        let mut metadata = self.metadata();
-        metadata["labels"]["sidecar.istio.io/inject"] = json!("false");
-        metadata["annotations"] = json!({"linkerd.io/inject": "disabled"});
-        Ok(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
     }
 
-    /// The binding and the policy that refuse the claim's pods, and any claim of its name but the new one.
-    pub(crate) fn fence(&self) -> [Value; 2] {
-        let (name, claim, old, command) =
-            (&self.name, &self.claim, &self.state.old, self.command());
-        let expression = format!(
-            "request.kind.kind == 'Pod' \
-             ? object.metadata.name == '{name}' || !has(dyn(object).spec.volumes) || \
-               !dyn(object).spec.volumes.exists(it, has(it.persistentVolumeClaim) && \
-               it.persistentVolumeClaim.claimName == '{claim}') \
-             : object.metadata.name != '{claim}' || has(object.metadata.annotations) && \
-               '{ORIGIN}' in object.metadata.annotations && \
-               object.metadata.annotations['{ORIGIN}'] == '{old}'"
-        );
-        let message = format!(
-            "the claim {claim} is moving to Holdfast; if that was interrupted, run: {command}"
-        );
-        let policy = json!({
-            "matchConstraints": {
-                "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": self.namespace}},
-                "resourceRules": [{
-                    "apiGroups": [""],
-                    "apiVersions": ["v1"],
-                    "operations": ["CREATE"],
-                    "resources": ["pods", "persistentvolumeclaims"],
-                }],
-            },
-            "validations": [{"message": message, "expression": expression}],
-        });
-        let binding = json!({"policyName": self.fence_name(), "validationActions": ["Deny"]});
-        let (version, metadata) =
-            ("admissionregistration.k8s.io/v1", json!({"name": self.fence_name()}));
-        [("ValidatingAdmissionPolicyBinding", binding), ("ValidatingAdmissionPolicy", policy)].map(|(kind, spec)| {
-            json!({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
-        })
+    pub(crate) fn temporary_claim(&self, old: &Claim) -> Claim {
+        let requests = Some([("storage".into(), Quantity(self.state.size.clone()))].into());
+        let resources = Some(VolumeResourceRequirements { requests, limits: None });
+        let spec = Some(PersistentVolumeClaimSpec { resources, ..self.spec_like(old) });
+        Claim { metadata: self.metadata(), spec, status: None }
+    }
+
+    /// The pod has no `fsGroup`, with which the kubelet would change the files.
+    pub(crate) fn copy_pod(&self, source: &Source) -> Result<Pod> {
+        let template = self.api()?.node_pods()?.spec.template.spec.unwrap_or_default();
+        let image =
+            template.containers.into_iter().find(|it| it.name == "node").and_then(|it| it.image);
+        // A pod that names pull secrets no longer inherits those of its service account.
+        let account = self.get::<ServiceAccount>("default").unwrap_or_default();
+        let mut secrets: Vec<_> = template
+            .image_pull_secrets
+            .into_iter()
+            .chain(account.image_pull_secrets)
+            .flatten()
+            .collect();
+        secrets.sort_by(|a, b| a.name.cmp(&b.name));
+        secrets.dedup();
+        let (affinity, tolerations) =
+            placement(source.node_name(), template.tolerations.unwrap_or_default());
+        let is_block =
+            source.claim.spec.as_ref().is_some_and(|it| it.volume_mode.as_deref() == Some("Block"));
+        // The kubelet gives a file system the pod's SELinux label unless the pod's volume is read-only,
+        // whatever its mount says. That would lock a running application out of its files. An offline
+        // copy needs that label, and the application's next start restores its own.
+        let keeps_labels = !is_block && !self.state.offline;
+        let volume = |name: &str, claim: &str, read_only| Volume {
+            name: name.into(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: claim.into(),
+                read_only: Some(read_only),
+            }),
+            ..Default::default()
+        };
+        let work = Volume {
+            name: "work".into(),
+            empty_dir: Some(Default::default()),
+            ..Default::default()
+        };
+        let spec = PodSpec {
+            restart_policy: Some("Never".into()),
+            termination_grace_period_seconds: Some(1),
+            automount_service_account_token: Some(false),
+            enable_service_links: Some(false),
+            image_pull_secrets: Some(secrets),
+            tolerations: Some(tolerations),
+            affinity: Some(affinity),
+            security_context: Some(PodSecurityContext {
+                run_as_user: Some(0),
+                seccomp_profile: Some(SeccompProfile {
+                    type_: "RuntimeDefault".into(),
+                    ..Default::default()
+                }),
+                se_linux_options: source.users.se_linux.clone(),
+                se_linux_change_policy: source.users.se_linux_change_policy.clone(),
+                ..Default::default()
+            }),
+            containers: vec![container(image, is_block)],
+            volumes: Some(vec![
+                volume("source", &self.claim, keeps_labels),
+                volume("target", &self.name, false),
+                work,
+            ]),
+            ..Default::default()
+        };
+        let mut metadata = self.metadata();
+        metadata
+            .labels
+            .get_or_insert_default()
+            .insert("sidecar.istio.io/inject".into(), "false".into());
+        metadata.annotations = Some([("linkerd.io/inject".into(), "disabled".into())].into());
+        Ok(Pod { metadata, spec: Some(spec), status: None })
+    }
+}
+
+/// The pod is placed by affinity, because only the scheduler triggers the provisioning of its claim.
+fn placement(node: Option<&str>, mut tolerations: Vec<Toleration>) -> (Affinity, Vec<Toleration>) {
+    let requires = |key, operator: &str, values| {
+        Some(vec![NodeSelectorRequirement { key, operator: operator.into(), values }])
+    };
+    let mut term = NodeSelectorTerm::default();
+    if let Some(node) = node {
+        term.match_fields = requires("metadata.name".into(), "In", Some(texts(&[node])));
+        tolerations = vec![Toleration { operator: Some("Exists".into()), ..Default::default() }];
+    } else {
+        term.match_expressions = requires(format!("{DRIVER}/serves"), "Exists", None);
+        tolerations
+            .retain(|it| it.key.as_deref().is_none_or(|key| !DEPARTURE_TAINTS.contains(&key)));
+    }
+    let required = Some(NodeSelector { node_selector_terms: vec![term] });
+    let node_affinity = Some(NodeAffinity {
+        required_during_scheduling_ignored_during_execution: required,
+        ..Default::default()
+    });
+    (Affinity { node_affinity, ..Default::default() }, tolerations)
+}
+
+fn container(image: Option<String>, is_block: bool) -> Container {
+    let mount = |name: &str| VolumeMount {
+        name: name.into(),
+        mount_path: format!("/{name}"),
+        read_only: Some(name == "source"),
+        ..Default::default()
+    };
+    let device =
+        |name: &str| VolumeDevice { name: name.into(), device_path: format!("/dev/{name}") };
+    let (mounts, devices) = match is_block {
+        true => (vec![mount("work")], vec![device("source"), device("target")]),
+        false => (vec![mount("work"), mount("source"), mount("target")], Vec::new()),
+    };
+    let requests =
+        [("cpu", "100m"), ("memory", "128Mi")].map(|(key, it)| (key.into(), Quantity(it.into())));
+    let capabilities = texts(&["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "MKNOD", "SETFCAP"]);
+    Container {
+        name: "copy".into(),
+        image,
+        image_pull_policy: Some("IfNotPresent".into()),
+        command: Some(texts(&[COPY, "serve"])),
+        resources: Some(ResourceRequirements {
+            requests: Some(requests.into()),
+            ..Default::default()
+        }),
+        security_context: Some(SecurityContext {
+            allow_privilege_escalation: Some(false),
+            read_only_root_filesystem: Some(true),
+            capabilities: Some(Capabilities {
+                drop: Some(texts(&["ALL"])),
+                add: Some(capabilities),
+            }),
+            ..Default::default()
+        }),
+        volume_mounts: Some(mounts),
+        volume_devices: Some(devices),
+        ..Default::default()
     }
 }

@@ -1,68 +1,20 @@
-//! The state of a migration, and how a run begins it or takes it over.
+//! How a run begins a migration or takes it over, and the requests that all phases share.
 
 use crate::{
     Options,
-    cluster::{Cluster, FENCE, Fields as _, Request, Result, STATE},
+    cluster::{Cluster, Mode},
+    error::{Error, Result, require},
+    manifests::named,
+    objects::Object,
+    state::{Phase, State},
 };
-use serde::{Deserialize, Serialize};
+use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::{Value, json};
 use std::{cell::Cell, time::Duration};
 
-/// The longest wait for Kubernetes, which allows for slow shutdowns and attachments. Copies have no limit.
+/// The longest wait for Kubernetes, which allows for slow shutdowns and attachments. A copy is
+/// awaited for as long as its pod runs.
 const TIMEOUT: Duration = Duration::from_secs(600);
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Phase {
-    #[default]
-    Copying,
-    Pausing,
-    Switching,
-    Reverting,
-}
-
-/// The data of the ConfigMap, in which release 0.6 has the same keys. An empty text means none.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub(crate) struct State {
-    pub(crate) phase: Phase,
-    /// The run that may change this state.
-    runner: String,
-    pub(crate) class: String,
-    pub(crate) size: String,
-    pub(crate) offline: String,
-    /// The node that the user has named.
-    pub(crate) node: String,
-    /// The node on which the application was last seen to run.
-    pub(crate) seen_on: String,
-    /// The UID of the old claim.
-    pub(crate) uid: String,
-    /// The old PersistentVolume, and its reclaim policy before the switch.
-    pub(crate) old: String,
-    pub(crate) old_policy: String,
-    /// The new PersistentVolume, and its reclaim policy after the switch.
-    pub(crate) new: String,
-    pub(crate) policy: String,
-    /// The controllers of the claim's pods, as `KIND/NAME` with spaces between them.
-    pub(crate) owners: String,
-    /// The UIDs that the fence had when the copy was verified.
-    pub(crate) fence: String,
-    /// The manifest of the new claim.
-    pub(crate) claim: String,
-}
-
-impl State {
-    /// Anyone in the namespace can write the ConfigMap, and its names become arguments of kubectl.
-    fn read(data: &Value) -> Result<Self> {
-        let state = Self::deserialize(data).map_err(|error| error.to_string())?;
-        let owners = state.owners.to_lowercase();
-        let names = [&state.old, &state.new, &state.node, &state.seen_on].map(String::as_str);
-        for name in owners.split([' ', '/']).chain(names).filter(|it| !it.is_empty()) {
-            crate::object_name(name)?;
-        }
-        Ok(state)
-    }
-}
 
 pub(crate) struct Migration<C> {
     pub(crate) cluster: C,
@@ -84,14 +36,13 @@ impl<C: Cluster> Migration<C> {
     pub(crate) fn open(cluster: C, namespace: String, options: &Options) -> Result<Option<Self>> {
         let state = State {
             runner: uuid::Uuid::new_v4().to_string(),
-            class: options.class.clone().unwrap_or_default(),
+            class: options.class.clone().unwrap_or_else(|| "holdfast".to_owned()),
             size: options.size.clone().unwrap_or_default(),
-            offline: if options.offline { "yes" } else { "" }.to_owned(),
+            offline: options.offline,
             node: options.node.clone().unwrap_or_default(),
             ..State::default()
         };
         let (claim, name) = (options.claim.clone(), format!("holdfast-migrate-{}", options.claim));
-        let lines_shown = Cell::new(0);
         let mut it = Self {
             cluster,
             namespace,
@@ -100,10 +51,10 @@ impl<C: Cluster> Migration<C> {
             state,
             state_uid: None,
             is_recovering: false,
-            lines_shown,
+            lines_shown: Cell::new(0),
         };
-        let stored = match it.get(STATE, &it.name)? {
-            Value::Null if options.abort => {
+        let stored = match it.find::<ConfigMap>(&it.name)? {
+            None if options.abort => {
                 // The fence outlives a state that was deleted by hand.
                 if !options.dry_run {
                     it.delete_fence()?;
@@ -111,66 +62,101 @@ impl<C: Cluster> Migration<C> {
                 it.cluster.print(&format!("No migration of the claim {it} is under way."));
                 None
             }
-            Value::Null => it.begin(options)?,
-            stored => it.take_over(&stored, options)?,
+            None => it.begin(options)?,
+            Some(stored) => it.take_over(&State::read(&stored)?, options)?,
         };
         let Some(stored) = stored else { return Ok(None) };
-        it.state = State::read(&stored["data"])
-            .map_err(|error| format!("the ConfigMap {} is not valid: {error}", it.name))?;
-        it.state_uid = Some(stored.uid().to_owned());
+        (it.state, it.state_uid) = (State::read(&stored)?, stored.metadata.uid);
         Ok(Some(it))
     }
 
-    fn begin(&mut self, options: &Options) -> Result<Option<Value>> {
+    fn begin(&mut self, options: &Options) -> Result<Option<ConfigMap>> {
         if !self.plan()? || options.dry_run {
             return Ok(None);
         }
-        if !options.yes && !self.cluster.confirm() {
-            return Err("nothing was changed".to_owned());
-        }
-        let metadata = json!({"name": self.name});
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": self.state});
-        self.send(Request::Create(&map)).map(Some)
+        require(options.yes || self.cluster.confirm(), Error::Declined)?;
+        let map = ConfigMap {
+            metadata: named(&self.name),
+            data: Some(self.state.data()?),
+            ..ConfigMap::default()
+        };
+        self.create(&map).map(Some)
     }
 
-    fn take_over(&self, stored: &Value, options: &Options) -> Result<Option<Value>> {
-        let State { class, size, offline, node, runner, .. } = &self.state;
-        for (option, given) in [("class", class), ("size", size), ("offline", offline)] {
-            if !options.abort && !given.is_empty() && stored["data"][option] != *given {
-                return Err(format!(
-                    "the migration began with another --{option}. Omit the option, or run this \
-                     command with --abort first."
-                ));
-            }
+    fn take_over(&self, stored: &State, options: &Options) -> Result<Option<ConfigMap>> {
+        let fits =
+            |given: &Option<String>, stored: &str| given.as_ref().is_none_or(|it| it == stored);
+        // Release 0.7 may have copied from the named node without pinning it.
+        let keeps_node = stored.old_uid.get().is_none() && !stored.node.is_empty();
+        for (option, is_same) in [
+            ("class", fits(&options.class, &stored.class)),
+            ("size", fits(&options.size, &stored.size)),
+            ("offline", !options.offline || stored.offline),
+            ("node", !keeps_node || fits(&options.node, &stored.node)),
+            ("node", stored.source_node.get().is_none_or(|it| fits(&options.node, it))),
+        ] {
+            require(options.abort || is_same, Error::OtherOption(option))?;
         }
-        let phase = stored.text("/data/phase");
+        let phase = format!("{:?}", stored.phase).to_lowercase();
         self.cluster.say(&format!("A migration of the claim {self} is in the phase {phase}."));
-        let node = if node.is_empty() { stored.text("/data/node") } else { node };
-        let patch = json!({"data": {"runner": runner, "node": node}});
-        (!options.dry_run).then(|| self.send(Request::Patch(STATE, &self.name, &patch))).transpose()
-    }
-
-    pub(crate) fn send(&self, request: Request<'_>) -> Result<Value> {
-        match !self.is_recovering && self.cluster.is_interrupted() {
-            true => Err("the command was interrupted".to_owned()),
-            false => self.cluster.send(request),
-        }
-    }
-
-    pub(crate) fn get(&self, kind: &str, name: &str) -> Result<Value> {
-        self.send(Request::Get(kind, name))
+        let node = options.node.as_ref().unwrap_or(&stored.node);
+        let patch = json!({"data": {"runner": self.state.runner, "node": node}});
+        (!options.dry_run).then(|| self.patch(&self.name, &patch)).transpose()
     }
 
     /// Stores the state with this phase, unless another run has taken it over.
     pub(crate) fn save(&mut self, phase: Phase) -> Result<()> {
-        let (name, next) = (&self.name, State { phase, ..self.state.clone() });
-        self.send(Request::Save(name, &json!(next))).map_err(|cause| {
-            format!(
-                "cannot update the ConfigMap {name}, which another run may have taken over: {cause}"
-            )
-        })?;
+        let stored: ConfigMap = self.get(&self.name)?;
+        require(State::read(&stored)?.runner == self.state.runner, Error::TakenOver)?;
+        let (version, next) =
+            (stored.metadata.resource_version, State { phase, ..self.state.clone() });
+        self.patch::<ConfigMap>(
+            &self.name,
+            &json!({"metadata": {"resourceVersion": version}, "data": next}),
+        )?;
         self.state = next;
         Ok(())
+    }
+
+    /// The cluster, unless a signal has asked the run to stop.
+    pub(crate) fn api(&self) -> Result<&C> {
+        require(self.is_recovering || !self.cluster.is_interrupted(), Error::Interrupted)?;
+        Ok(&self.cluster)
+    }
+
+    pub(crate) fn find<K: Object>(&self, name: &str) -> Result<Option<K>> {
+        self.api()?.get(name)
+    }
+
+    pub(crate) fn get<K: Object>(&self, name: &str) -> Result<K> {
+        self.find(name)?.ok_or_else(|| Error::Missing(K::KIND, name.to_owned()))
+    }
+
+    pub(crate) fn create<K: Object>(&self, object: &K) -> Result<K> {
+        self.api()?.create(object, Mode::Real)
+    }
+
+    /// Asks whether the object would be admitted, even if it exists.
+    pub(crate) fn may_create<K: Object>(&self, object: &K) -> Result<()> {
+        match self.api()?.create(object, Mode::DryRun) {
+            Err(Error::Api(status)) if status.is_already_exists() => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
+    pub(crate) fn patch<K: Object>(&self, name: &str, patch: &Value) -> Result<K> {
+        self.api()?.patch(name, patch, Mode::Real)
+    }
+
+    pub(crate) fn delete<K: Object>(&self, name: &str) -> Result<()> {
+        self.api()?.delete::<K>(name, None)
+    }
+
+    pub(crate) fn delete_and_wait<K: Object>(&self, name: &str) -> Result<()> {
+        self.delete::<K>(name)?;
+        self.wait_for(&format!("the {} {name} to be deleted", K::KIND), |_| {
+            Ok(self.find::<K>(name)?.is_none())
+        })
     }
 
     /// Polls a condition, which gets the time for which it has been false.
@@ -183,24 +169,9 @@ impl<C: Cluster> Migration<C> {
         while !holds(waited)? {
             let now = self.cluster.pause();
             waited = now.saturating_sub(*began.get_or_insert(now));
-            if waited > TIMEOUT {
-                return Err(format!("timed out after {TIMEOUT:?} while waiting for {what}"));
-            }
+            require(waited <= TIMEOUT, Error::Timeout(TIMEOUT, what.to_owned()))?;
         }
         Ok(())
-    }
-
-    pub(crate) fn delete_and_wait(&self, kind: &str, name: &str) -> Result<()> {
-        self.send(Request::Delete(kind, name))?;
-        self.wait_for(&format!("the {kind} {name} to be deleted"), |_| {
-            Ok(self.get(kind, name)?.is_null())
-        })
-    }
-
-    pub(crate) fn delete_fence(&self) -> Result<()> {
-        FENCE
-            .iter()
-            .try_for_each(|kind| self.send(Request::Delete(kind, &self.fence_name())).map(drop))
     }
 }
 

@@ -7,15 +7,21 @@
 //! ```
 
 use crate::{
-    checks::Users,
-    cluster::{CLAIM, Cluster, FENCE, Fields as _, POD, Request, Result, STATE, VOLUME},
-    copier::Copier,
-    manifests::{FLUX_RECONCILE, ORIGIN, is_declared},
-    migration::{Migration, Phase, State},
+    cluster::Cluster,
+    error::{Error, Refusal, Result, require},
+    manifests::{FLUX_RECONCILE, is_declared},
+    migration::Migration,
+    objects::{Claim, Object as _, Volume, is_bound, reclaim_policy, volume_name},
+    source::depends_on_node,
+    state::{Phase, State},
 };
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use kube::api::Preconditions;
 use serde_json::{Value, json};
+use std::time::Duration;
 
-const POLICY: &str = "/spec/persistentVolumeReclaimPolicy";
+/// A ResourceQuota notices deleted claims at the latest with its full recount, every five minutes.
+const QUOTA_DELAY: Duration = Duration::from_secs(330);
 
 impl<C: Cluster> Migration<C> {
     /// Completes or aborts the migration. After a failure, the application goes back to the old
@@ -25,19 +31,20 @@ impl<C: Cluster> Migration<C> {
             return Ok(());
         };
         self.is_recovering = true;
-        let again = self.command();
+        if matches!(cause, Error::SourceChanged(_)) {
+            self.state.source_changed = true;
+            // The cause matters more to the user than a failure to note it.
+            let _ = self.save(self.state.phase);
+        }
+        let (cause, command) = (Box::new(cause), self.command());
         Err(match self.state.phase == Phase::Copying || self.turn_back().is_ok() {
-            true => format!(
-                "{cause}\nThe claim is unchanged, and its pods can run. Run `{again}` to continue, \
-                 or add --abort to delete the copy."
-            ),
-            false => {
-                format!("{cause}\nTHE CLAIM'S PODS MAY BE STOPPED. Run `{again}` to continue.")
-            }
+            true => Error::TurnedBack { cause, command },
+            false => Error::Stranded { cause, command },
         })
     }
 
     fn complete(&mut self) -> Result<()> {
+        self.adopt()?;
         loop {
             match self.state.phase {
                 Phase::Copying => self.copy()?,
@@ -48,141 +55,141 @@ impl<C: Cluster> Migration<C> {
         }
     }
 
-    /// Finds the claim's pods and the node with its data, and notes them for when the pods are gone.
-    fn observe(&mut self) -> Result<(Users, Option<String>)> {
-        let users = self.users()?;
-        let node = self.locate(&users)?;
-        if let Some(node) = &users.node {
-            self.state.seen_on.clone_from(node);
+    /// Continues a migration of an earlier release, which has pinned nothing. A new pod surveys the
+    /// source, and a verified copy of a host path is verified again.
+    fn adopt(&mut self) -> Result<()> {
+        if self.state.old_uid.get().is_some() || !self.has_old_claim()? {
+            return Ok(());
         }
-        let mut owners = users.owners.clone();
-        owners.extend(self.state.owners.split_whitespace().map(String::from));
-        self.state.owners = Vec::from_iter(owners).join(" ");
-        Ok((users, node))
+        if self.state.phase == Phase::Switching {
+            if !depends_on_node(&self.get(&self.state.old)?) {
+                return Ok(());
+            }
+            self.void_commit()?;
+            self.restore_policies()?;
+            self.save(Phase::Pausing)?;
+        }
+        self.delete_and_wait::<Pod>(&self.name)
     }
 
     fn copy(&mut self) -> Result<()> {
-        let (source, (users, node)) = (self.source()?, self.observe()?);
-        if matches!(self.copier(node.as_deref())?, Copier::Unusable | Copier::Verified(_)) {
-            self.delete_and_wait(POD, &self.name)?;
+        let source = self.source()?;
+        if self.copier(&source)?.is_spent() {
+            self.delete_and_wait::<Pod>(&self.name)?;
         }
-        if self.state.offline.is_empty() {
+        if !self.state.offline {
             self.cluster.say("Copying while the claim stays in use.");
-            self.start_copier(&source, &users, node.as_deref())?;
-            self.catch_up()?;
+            self.start_copier(&source)?;
+            self.catch_up(&source)?;
         }
         self.save(Phase::Pausing)
     }
 
     fn pause(&mut self) -> Result<()> {
-        let source = self.source()?;
         let fence = self.raise_fence()?;
-        let (users, node) = self.observe()?;
-        if !users.pods.is_empty() {
-            if matches!(self.copier(node.as_deref())?, Copier::Unusable | Copier::Verified(_)) {
-                return Err(format!(
-                    "the pod {} has ended, or the claim's pods have moved",
-                    self.name
-                ));
-            }
+        let source = self.source()?;
+        if !source.users.pods.is_empty() {
+            require(!self.copier(&source)?.is_spent(), Error::CopierLost)?;
             self.save(Phase::Pausing)?;
-            self.cluster.say(&format!("Stopping {}.", users.pods.join(" ")));
-            for pod in &users.pods {
-                self.send(Request::Delete(POD, pod))?;
+            self.cluster.say(&format!("Stopping {}.", source.users.pods.join(" ")));
+            for pod in &source.users.pods {
+                self.delete::<Pod>(pod)?;
             }
             self.wait_for("the claim's pods to stop", |_| Ok(self.users()?.pods.is_empty()))?;
         }
         self.cluster.say("Copying the rest, and verifying the copy.");
-        self.start_copier(&source, &users, node.as_deref())?;
-        self.verify(&fence, node.as_deref())?;
-        let old = self.get(VOLUME, &self.state.old)?;
-        self.check_contents(&old)?;
-        let new = self.get(VOLUME, self.get(CLAIM, &self.name)?.text("/spec/volumeName"))?;
+        self.start_copier(&source)?;
+        self.verify(&source, &fence)?;
+        let old: Volume = self.get(&self.state.old)?;
+        let new: Volume = self.get(volume_name(&self.get(&self.name)?).ok_or(Refusal::Unbound)?)?;
         // Whoever has protected the old volume from deletion wants the same for the new one.
-        let is_retained = old.at(POLICY) == "Retain" || is_declared(&source);
-        self.state.policy = if is_retained { "Retain" } else { new.text(POLICY) }.to_owned();
-        self.state.old_policy = old.text(POLICY).to_owned();
-        self.state.claim = self.new_claim(&source, new.name()).to_string();
+        let is_retained = reclaim_policy(&old) == "Retain" || is_declared(&source.claim);
+        self.state.policy = if is_retained { "Retain" } else { reclaim_policy(&new) }.to_owned();
+        self.state.old_policy = reclaim_policy(&old).to_owned();
+        self.state.claim = json!(self.new_claim(&source.claim, new.name())).to_string();
         (self.state.new, self.state.fence) = (new.name().to_owned(), fence);
         self.save(Phase::Switching)
     }
 
     /// Deleting the old claim commits the migration, because no pod can start on it afterwards.
     fn switch(&mut self) -> Result<()> {
-        let State { old, new, claim, uid, .. } = self.state.clone();
-        let claim: Value = serde_json::from_str(&claim).map_err(|error| error.to_string())?;
+        let State { old, new, claim, uid, policy, .. } = self.state.clone();
+        // The user's permissions apply, so the ConfigMap must not choose the claim's name or volume.
+        let claim = self.new_claim(&serde_json::from_str(&claim).map_err(Error::State)?, &new);
         self.cluster.say("Switching the claim to the new volume.");
-        let found = self.get(CLAIM, &self.claim)?;
-        if self.is_old(&found) {
+        let found = self.find::<Claim>(&self.claim)?;
+        if let Some(Claim { metadata, .. }) = found.clone().filter(|it| self.is_old(it)) {
             self.set_policy(&old, "Retain")?;
             self.set_policy(&new, "Retain")?;
-            if self.fence_id()? != self.state.fence || !self.users()?.pods.is_empty() {
-                return Err("a pod may have used the claim since the copy was verified".to_owned());
-            }
+            let has_held = self.fence_id()? == self.state.fence && self.users()?.pods.is_empty();
+            require(has_held, Error::FenceBroken)?;
             // This proves that no other run had taken over when the claim was read.
             self.save(Phase::Switching)?;
-            self.send(Request::DeleteUnchanged(&found))?;
+            let unchanged =
+                Preconditions { uid: metadata.uid, resource_version: metadata.resource_version };
+            self.api()?.delete::<Claim>(&self.claim, Some(unchanged))?;
         }
-        if found.text("/spec/volumeName") != new {
-            if !found.is_null() && found.uid() != uid {
-                return Err(format!(
-                    "someone has created another claim {self}. Your data is in the PersistentVolume \
-                     {new}. Delete that claim and its pods."
-                ));
-            }
+        if found.as_ref().and_then(volume_name) != Some(&new) {
+            require(
+                found.is_none_or(|it| uid.get() == Some(it.uid())),
+                Error::ClaimTaken(new.clone()),
+            )?;
             self.replace_claim(&claim)?;
         }
         self.lift_fence()?;
         // The creation has made this command the manager of every field. Helm and other tools that
         // apply on the server could then change none.
-        let managers = claim.items("/metadata/managedFields").as_slice();
-        let patch = json!({"metadata": {"managedFields": managers}});
-        self.send(Request::Patch(CLAIM, &self.claim, &patch))?;
-        let is_bound = |_| Ok(self.get(CLAIM, &self.claim)?.at("/status/phase") == "Bound");
-        self.wait_for("the new claim to be bound", is_bound)?;
-        self.set_policy(&new, &self.state.policy)?;
+        let managers = claim.metadata.managed_fields.as_deref().unwrap_or_default();
+        self.patch::<Claim>(&self.claim, &json!({"metadata": {"managedFields": managers}}))?;
+        self.wait_for("the new claim to be bound", |_| Ok(is_bound(&self.get(&self.claim)?)))?;
+        // An earlier release may have chosen the policy, and knew fewer tools.
+        self.set_policy(&new, if is_declared(&claim) { "Retain" } else { &policy })?;
         self.report(&claim);
-        self.send(Request::Delete(STATE, &self.name)).map(drop)
+        self.delete::<ConfigMap>(&self.name)
     }
 
-    fn replace_claim(&self, claim: &Value) -> Result<()> {
+    fn replace_claim(&self, claim: &Claim) -> Result<()> {
         // Someone else may have deleted the old claim before the new volume was retained.
         self.set_policy(&self.state.new, "Retain")?;
-        self.send(Request::Delete(POD, &self.name))?;
-        self.delete_and_wait(CLAIM, &self.name)?;
+        self.delete::<Pod>(&self.name)?;
+        self.delete_and_wait::<Claim>(&self.name)?;
         self.wait_for("the old claim to be deleted", |_| {
-            Ok(self.get(CLAIM, &self.claim)?.is_null())
+            Ok(self.find::<Claim>(&self.claim)?.is_none())
         })?;
         let reference = json!({"name": self.claim, "uid": null, "resourceVersion": null});
         self.patch_volume(&self.state.new, &json!({"claimRef": reference}))?;
-        // The user's permissions apply, so the ConfigMap must not choose the kind of object.
-        let claim = self.new_claim(claim, &self.state.new);
-        // A ResourceQuota notices the deleted claims only after a moment.
-        self.wait_for("the new claim to be admitted", |_| {
-            match self.send(Request::Create(&claim)) {
-                Err(cause) if cause.contains("exceeded quota") => Ok(false),
-                created => created
-                    .map(|_| true)
-                    .map_err(|cause| format!("cannot create the new claim: {cause}")),
+        let mut is_shown = false;
+        self.wait_for("the new claim to be admitted", |waited| match self.create(claim) {
+            Err(Error::Api(status)) if status.is_forbidden() && waited < QUOTA_DELAY => {
+                if !std::mem::replace(&mut is_shown, true) {
+                    self.cluster.say(&format!("Trying again: {}", status.message));
+                }
+                Ok(false)
             }
+            created => created.map(|_| true),
         })
     }
 
-    fn report(&self, claim: &Value) {
+    fn report(&self, claim: &Claim) {
         let State { old, new, class, .. } = &self.state;
         let deletes = r#"-p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#;
         self.cluster.print(&format!(
-            "The claim {self} now uses the Holdfast volume {new}, and its pods can start.\n\
-             The old volume is kept. When you have checked the application, let its provisioner \
-             delete it:\n  kubectl patch persistentvolume {old} {deletes}"
+            "The claim {self} now uses the Holdfast volume {new}, and its pods can start."
         ));
+        self.cluster.print(&match self.state.is_empty {
+            true => format!("THE CLAIM HAD NO DATA. Keep the old volume {old} if you expected some."),
+            false => format!(
+                "The old volume is kept. When you have checked the application, let its provisioner \
+                 delete it:\n  kubectl patch persistentvolume {old} {deletes}"
+            ),
+        });
         if is_declared(claim) {
             self.cluster.print(&format!(
-                "A manifest declares this claim, so set its storageClassName to {class}. The new \
+                "If a tool declares this claim, set its storageClassName there to {class}. The new \
                  volume has the reclaim policy Retain, in case a tool recreates the claim before that."
             ));
         }
-        if claim.at("/metadata/annotations").get(FLUX_RECONCILE).is_some() {
+        if claim.has_annotation(FLUX_RECONCILE) {
             self.cluster.print(&format!(
                 "Flux ignores the claim. When it has the new manifest, run:\n  kubectl annotate \
                  persistentvolumeclaim {} -n {} {FLUX_RECONCILE}-",
@@ -191,121 +198,66 @@ impl<C: Cluster> Migration<C> {
         }
     }
 
+    /// Touching the claim voids a deletion that is still on its way, from this run or from one that it
+    /// took over.
+    fn void_commit(&self) -> Result<()> {
+        require(self.has_old_claim()? && self.is_old(&self.touch(&self.claim)?), Error::Committed)
+    }
+
     fn turn_back(&mut self) -> Result<()> {
-        // Touching the claim voids a deletion that is still on its way, from this run or from one
-        // that it took over.
-        if self.state.phase == Phase::Switching
-            && !(self.has_old_claim()? && self.is_old(&self.touch(CLAIM, &self.claim)?))
-        {
-            return Err(
-                "the old claim is deleted already, so the migration can only be completed".into()
-            );
+        if self.state.phase == Phase::Switching {
+            self.void_commit()?;
         }
         self.save(Phase::Reverting)?;
         self.revert()
     }
 
     fn revert(&mut self) -> Result<()> {
-        self.send(Request::Delete(POD, &self.name))?;
+        self.delete::<Pod>(&self.name)?;
         self.lift_fence()?;
+        self.restore_policies()?;
+        self.save(Phase::Copying)
+    }
+
+    fn restore_policies(&mut self) -> Result<()> {
         if !self.state.new.is_empty() && self.has_old_claim()? {
             self.set_policy(&self.state.old, &self.state.old_policy)?;
             self.set_policy(&self.state.new, &self.state.policy)?;
         }
         self.state.new.clear();
-        self.save(Phase::Copying)
+        Ok(())
     }
 
     fn abort(&mut self) -> Result<()> {
         self.turn_back()?;
-        match self.get(CLAIM, &self.name)?.text("/spec/volumeName") {
-            "" => {}
-            new if self.has_old_claim()? => self.set_policy(new, "Delete")?,
-            new => {
+        match self.find(&self.name)?.as_ref().and_then(volume_name) {
+            None => {}
+            Some(new) if self.has_source()? => self.set_policy(new, "Delete")?,
+            Some(new) => {
                 self.set_policy(new, "Retain")?;
                 self.cluster.say(&format!(
-                    "The old claim is gone, so the copy is kept in the PersistentVolume {new}. It \
-                     may be incomplete."
+                    "The source is gone or has changed, so the copy is kept in the PersistentVolume \
+                     {new}. It may be incomplete."
                 ));
             }
         }
-        [POD, CLAIM, STATE].iter().try_for_each(|kind| self.delete_and_wait(kind, &self.name))?;
+        self.delete_and_wait::<Pod>(&self.name)?;
+        self.delete_and_wait::<Claim>(&self.name)?;
+        self.delete_and_wait::<ConfigMap>(&self.name)?;
         self.cluster.print(&format!("The migration of the claim {self} is aborted."));
         Ok(())
     }
 
-    fn is_old(&self, claim: &Value) -> bool {
-        claim.uid() == self.state.uid && !claim.is_deleted()
-    }
-
-    fn has_old_claim(&self) -> Result<bool> {
-        Ok(self.is_old(&self.get(CLAIM, &self.claim)?))
-    }
-
-    /// Gives an object a new resource version, and returns it.
-    fn touch(&self, kind: &str, name: &str) -> Result<Value> {
-        let annotate = |value: Option<&str>| {
-            self.send(Request::Patch(
-                kind,
-                name,
-                &json!({"metadata": {"annotations": {ORIGIN: value}}}),
-            ))
-        };
-        annotate(Some(&self.state.old)).and_then(|_| annotate(None))
-    }
-
     /// Changes a PersistentVolume, but only one that belongs to this migration.
     fn patch_volume(&self, name: &str, spec: &Value) -> Result<()> {
-        let volume = self.get(VOLUME, name)?;
-        let claim = volume.at("/spec/claimRef");
-        if claim["namespace"] != self.namespace
-            || claim["name"] != self.claim && claim["name"] != self.name
-        {
-            return Err(format!("the PersistentVolume {name} no longer belongs to the claim"));
-        }
-        self.send(Request::Patch(VOLUME, name, &json!({"spec": spec}))).map(drop)
+        let claim = self.get::<Volume>(name)?.spec.and_then(|it| it.claim_ref).unwrap_or_default();
+        let is_ours = claim.namespace.as_ref() == Some(&self.namespace)
+            && claim.name.is_some_and(|it| it == self.claim || it == self.name);
+        require(is_ours, Error::ForeignVolume(name.to_owned()))?;
+        self.patch::<Volume>(name, &json!({"spec": spec})).map(drop)
     }
 
     fn set_policy(&self, volume: &str, policy: &str) -> Result<()> {
         self.patch_volume(volume, &json!({"persistentVolumeReclaimPolicy": policy}))
-    }
-
-    /// The UIDs of the fence's objects. While they are unchanged, no pod has been admitted.
-    fn fence_id(&self) -> Result<String> {
-        let [binding, policy] = FENCE.map(|kind| self.get(kind, &self.fence_name()));
-        Ok(format!("{} {}", binding?.uid(), policy?.uid()))
-    }
-
-    /// The API server takes a moment to apply a policy.
-    fn is_fenced(&self) -> bool {
-        let mut claim = self.temporary_claim(&json!({"spec": {"accessModes": ["ReadWriteOnce"]}}));
-        claim["metadata"] = json!({"name": self.claim});
-        let by_fence = format!("'{}'", self.fence_name());
-        self.cluster.send(Request::MayCreate(&claim)).is_err_and(|cause| cause.contains(&by_fence))
-    }
-
-    fn raise_fence(&self) -> Result<String> {
-        for (kind, object) in FENCE.into_iter().zip(self.fence()) {
-            if self.get(kind, object.name())?.is_null() {
-                self.send(Request::Create(&object))?;
-            }
-        }
-        let mut id = String::new();
-        self.wait_for("the admission policy to take effect", |_| {
-            id = self.fence_id()?;
-            Ok(self.is_fenced())
-        })?;
-        Ok(id)
-    }
-
-    fn lift_fence(&self) -> Result<()> {
-        self.delete_fence()?;
-        self.wait_for("the admission policy to end", |_| Ok(!self.is_fenced()))?;
-        // A controller whose pods were refused backs off for minutes, but reacts to a change at once.
-        for (kind, name) in self.state.owners.split_whitespace().filter_map(|it| it.split_once('/'))
-        {
-            let _ = self.touch(kind, name);
-        }
-        Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Parses the sizes of Kubernetes, which stores 1.2Gi as 1288490188800m.
 
-use crate::cluster::Result;
+use crate::error::{Error, Result};
 
 /// The bytes in a quantity, rounded up.
 pub(crate) fn bytes(text: &str) -> Result<u128> {
@@ -22,7 +22,7 @@ pub(crate) fn bytes(text: &str) -> Result<u128> {
         let scale = 10_u128.checked_pow(exponent.unsigned_abs())?;
         if exponent < 0 { Some(number.div_ceil(scale)) } else { number.checked_mul(scale) }
     };
-    parse().ok_or_else(|| format!("{text:?} is not a size such as 20Gi"))
+    parse().ok_or_else(|| Error::Size(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
 //! Fails a migration at each of its requests. The model asserts at every step that the application
 //! finds all its writes.
 
+mod fields;
 mod model;
+mod source;
 
 use crate::{
-    Options,
-    cluster::{CLAIM, FENCE, Fields as _, POD, Result, STATE, VOLUME},
-    manifests::FLUX_RECONCILE,
-    migration::Migration,
+    Options, error::Result, manifests::FLUX_RECONCILE, migration::Migration, source::Source,
 };
 use clap::Parser as _;
+use fields::{CLAIM, FENCE, Fields as _, POD, STATE, VOLUME};
 use model::{COPIER, FENCE_NAME, Fault, Link, World};
 use serde_json::json;
 use std::cell::RefCell;
@@ -68,7 +68,7 @@ fn a_crash_at_any_step_is_resumed_or_aborted() {
             let aborted = world.clone();
             let outcome = run(&aborted, "--abort");
             match is_committed(&world) {
-                true => assert!(outcome.unwrap_err().contains("can only be completed")),
+                true => assert!(outcome.unwrap_err().to_string().contains("can only be completed")),
                 false => assert_eq!(policies(&aborted), "Delete"),
             }
             run(&world, flags).unwrap();
@@ -82,7 +82,10 @@ fn after_an_error_or_a_signal_the_application_runs_unless_its_claim_is_deleted()
     for fault in [Fault::LostRequest, Fault::LostReply, Fault::Signal] {
         at_every_request(&World::new().into(), "", fault, |world, outcome| {
             if world.borrow().get(POD, "app").is_null() {
-                assert!(is_committed(&world) && outcome.unwrap_err().contains("MAY BE STOPPED"));
+                assert!(
+                    is_committed(&world)
+                        && outcome.unwrap_err().to_string().contains("MAY BE STOPPED")
+                );
             }
             run(&world, "").unwrap();
             assert_eq!(policies(&world), "Delete Retain");
@@ -134,8 +137,8 @@ fn an_idle_path_is_read_only_on_the_node_that_has_its_data() {
         let world = World::new().into();
         stop_application(&world);
         world.borrow_mut().put(VOLUME, "old", &json!({"spec": source}));
-        assert!(run(&world, "").unwrap_err().contains("may be on any node"));
-        assert!(run(&world, "--node a").unwrap_err().contains("has no files"));
+        assert!(run(&world, "").unwrap_err().to_string().contains("may be on any node"));
+        assert!(run(&world, "--node a").unwrap_err().to_string().contains("has no files"));
         run(&world, "--node b").unwrap();
         assert_eq!(policies(&world), "Delete Retain");
     }
@@ -166,24 +169,51 @@ fn a_run_that_was_taken_over_stops_no_pod() {
     let world = World::new().into();
     let link = Link { world: &world, sent: 0.into(), fault: None };
     let (mut first, _second) = (open(&link), open(&link));
-    assert!(first.run(false).unwrap_err().contains("taken over"));
+    assert!(first.run(false).unwrap_err().to_string().contains("taken over"));
     assert!(world.borrow().list(FENCE[0]).is_empty());
 }
 
 #[test]
 fn the_pod_can_pull_its_image_and_avoids_dead_nodes() {
     let link = Link { world: &World::new().into(), sent: 0.into(), fault: None };
-    let migration = open(&link);
-    let pod = migration.copy_pod(&json!({}), &migration.users().unwrap(), None).unwrap();
+    let mut migration = open(&link);
+    let source = Source { node: None, ..migration.source().unwrap() };
+    let pod = json!(migration.copy_pod(&source).unwrap());
     assert_eq!(pod["spec"]["tolerations"], json!([{"key": "storage"}]));
     assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "registry"}]));
 }
 
 #[test]
 fn a_state_cannot_smuggle_options_into_kubectl() {
-    for key in ["old", "new", "node", "seenOn", "owners"] {
+    for key in ["old", "new", "node", "seenOn", "sourceNode", "owners"] {
         let world = Model::from(World::new());
         world.borrow_mut().put(STATE, COPIER, &json!({"data": {key: "--server=elsewhere/x"}}));
-        assert!(run(&world, "").unwrap_err().contains("is not valid"), "{key}");
+        assert!(run(&world, "").unwrap_err().to_string().contains("is not valid"), "{key}");
     }
+}
+
+#[test]
+fn a_claim_of_terraform_or_an_unknown_tool_cannot_take_the_new_volume_with_it() {
+    for (creator, policy) in
+        [("HashiCorp", "Retain"), ("operator", "Retain"), ("kubectl-create", "Delete")]
+    {
+        let world = Model::from(World::new());
+        world.borrow_mut().set_creator(creator);
+        run(&world, "").unwrap();
+        assert_eq!(policies(&world), format!("{policy} Retain"));
+    }
+}
+
+#[test]
+fn the_pod_reads_with_the_label_of_the_application_and_relabels_nothing() {
+    let link = Link { world: &World::new().into(), sent: 0.into(), fault: None };
+    let context = |level| json!({"seLinuxOptions": {"level": level}});
+    let container = json!({"securityContext": context("s0:c2"), "volumeMounts": [{"name": ""}]});
+    let spec = json!({"securityContext": context("s0:c1"), "containers": [container]});
+    link.world.borrow_mut().put(POD, "app", &json!({"spec": spec}));
+    let mut migration = open(&link);
+    let source = migration.source().unwrap();
+    let pod = json!(migration.copy_pod(&source).unwrap());
+    assert_eq!(pod.at("/spec/securityContext/seLinuxOptions/level"), "s0:c2");
+    assert_eq!(pod.at("/spec/volumes/0/persistentVolumeClaim/readOnly"), true);
 }

@@ -1,10 +1,17 @@
 //! A model of Kubernetes, with a StatefulSet that writes all the time and the pod that copies.
 //! Its controllers take one step after each request.
 
+use super::fields::{CLAIM, FENCE, Fields as _, POD, VOLUME};
 use crate::{
-    checks::DRIVER,
-    cluster::{CLAIM, Cluster, FENCE, Fields as _, POD, Request, Result, STATE, VOLUME},
+    cluster::{Cluster, Mode},
+    error::{Error, Result, require},
     manifests::ORIGIN,
+    objects::{DRIVER, Object},
+};
+use k8s_openapi::api::apps::v1::DaemonSet;
+use kube::{
+    api::{ListParams, Preconditions},
+    core::Status,
 };
 use serde_json::{Value, json};
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
@@ -24,12 +31,21 @@ pub(super) struct World {
     pub(super) is_stopped: bool,
     /// The fence takes effect a few steps after it exists.
     fenced_for: u32,
-    log: String,
+    /// The directory that the path on `b` leads to, unless it is the application's, and its files.
+    pub(super) other_directory: Option<(&'static str, u64)>,
+    /// The pod that copies has the image of release 0.7.
+    pub(super) has_old_image: bool,
 }
 
 fn merge(into: &mut Value, patch: &Value) {
     match patch.as_object() {
-        Some(fields) => fields.iter().for_each(|(key, value)| merge(&mut into[key], value)),
+        Some(fields) => {
+            if into.is_null() {
+                *into = json!({});
+            }
+            fields.iter().for_each(|(key, value)| merge(&mut into[key], value));
+            into.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        }
         None => into.clone_from(patch),
     }
 }
@@ -52,9 +68,17 @@ impl World {
             "data",
             &json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": requests}}),
         );
+        world.set_creator("kube-controller-manager");
         world.provision("data", "old", &json!({"hostPath": {"path": "/srv"}}));
         world.settle();
         world
+    }
+
+    pub(super) fn set_creator(&mut self, manager: &str) {
+        let entry = |manager: &str, field: &str| json!({"manager": manager, "fieldsV1": {"f:spec": {field: {}}}});
+        let managers =
+            [entry(manager, "f:accessModes"), entry("kube-controller-manager", "f:volumeName")];
+        self.put(CLAIM, "data", &json!({"metadata": {"managedFields": managers}}));
     }
 
     pub(super) fn get(&self, kind: &str, name: &str) -> Value {
@@ -70,7 +94,7 @@ impl World {
         let new = json!({"metadata": {"name": name, "uid": self.version.to_string()}});
         let object = self.objects.entry((kind.into(), name.into())).or_insert(new);
         merge(object, patch);
-        object["metadata"]["resourceVersion"] = json!(self.version);
+        object["metadata"]["resourceVersion"] = json!(self.version.to_string());
         object.clone()
     }
 
@@ -84,7 +108,7 @@ impl World {
             POD | CLAIM => drop(self.put(
                 kind,
                 name,
-                &json!({"metadata": {"deletionTimestamp": self.version}}),
+                &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "deletedAt": self.version}),
             )),
             _ => self.remove(kind, name),
         }
@@ -136,16 +160,12 @@ impl World {
             self.put(POD, "app", &json!({"metadata": {"ownerReferences": [owner]}, "spec": spec}));
         }
         for pod in self.list(POD) {
-            if pod
-                .at("/metadata/deletionTimestamp")
-                .as_u64()
-                .is_some_and(|at| self.version > at + 6)
-            {
+            if pod.at("/deletedAt").as_u64().is_some_and(|at| self.version > at + 6) {
                 self.remove(POD, pod.name());
             } else if pod.name() == COPIER && !pod.has("/status") {
                 let status = json!({
                     "conditions": [{"type": "Ready", "status": "True"}],
-                    "containerStatuses": [{"state": {"running": {}}}],
+                    "containerStatuses": [{"name": "copy", "state": {"running": {}}}],
                 });
                 let node = pod.at(PINNED).as_str().unwrap_or("a");
                 self.put(POD, COPIER, &json!({"spec": {"nodeName": node}, "status": status}));
@@ -190,68 +210,67 @@ impl World {
         }
     }
 
-    fn copy(&mut self, args: &[&str]) -> Result<Value> {
-        let pod = self.get(POD, COPIER);
-        if !pod.has("/status/containerStatuses/0/state/running") {
-            return Err("the pod does not run".into());
+    /// Unlike the real script, this one copies from any source, so only the command protects the copy.
+    fn copy(&mut self, args: &[&str]) -> Result<String> {
+        let (pod, target) = (self.get(POD, COPIER), self.volume_of(COPIER));
+        require(pod.has("/status/containerStatuses/0/state/running"), refusal("BadRequest"))?;
+        let (origin, found) = match pod.text("/spec/nodeName") {
+            "b" => self.other_directory.unwrap_or(("first", self.data["old"])),
+            _ => ("first", 0),
+        };
+        match args {
+            ["await", "--survey"] if !self.has_old_image => {
+                let contents = match (found, self.data[&target]) {
+                    (0, 0) => "empty",
+                    (0, _) => "lost",
+                    _ => "present",
+                };
+                return Ok(json!({"origin": origin, "contents": contents}).to_string());
+            }
+            ["await", ..] => return Ok("ready".into()),
+            ["finish", fence] => {
+                let report = json!({"verified": {"fence": fence, "totals": {"bytes": found}}});
+                let message = if self.has_old_image {
+                    format!("verified {fence}")
+                } else {
+                    report.to_string()
+                };
+                let state = json!({"terminated": {"exitCode": 0, "message": message}});
+                self.put(
+                    POD,
+                    COPIER,
+                    &json!({"status": {"containerStatuses": [{"name": "copy", "state": state}]}}),
+                );
+            }
+            _ => {}
         }
-        let found = if pod.at("/spec/nodeName") == "b" { self.data["old"] } else { 0 };
-        self.data.insert(self.volume_of(COPIER), found);
-        if let ["finish", token] = args {
-            self.log = format!("The copy is identical: {found} files");
-            let state =
-                json!({"terminated": {"exitCode": 0, "message": format!("verified {token}")}});
-            self.put(POD, COPIER, &json!({"status": {"containerStatuses": [{"state": state}]}}));
-        }
-        Ok(json!("ready"))
+        self.data.insert(target, found);
+        Ok(String::new())
     }
 
-    fn serve(&mut self, request: Request<'_>) -> Result<Value> {
-        Ok(match request {
-            Request::Create(it) | Request::MayCreate(it)
-                if self.is_fenced()
-                    && it.name() == "data"
-                    && it["metadata"]["annotations"][ORIGIN] != "old" =>
-            {
-                return Err(format!("'{FENCE_NAME}' denied the request"));
-            }
-            Request::Get(kind, name) => self.get(kind, name),
-            Request::List(kind) => json!({"items": self.list(kind)}),
-            Request::Create(it)
-                if self.get(&it.text("/kind").to_lowercase(), it.name()).is_null() =>
-            {
-                self.put(&it.text("/kind").to_lowercase(), it.name(), it)
-            }
-            Request::Patch(kind, name, patch) if !self.get(kind, name).is_null() => {
-                self.put(kind, name, patch)
-            }
-            Request::Save(name, data)
-                if self.get(STATE, name)["data"]["runner"] == data["runner"] =>
-            {
-                self.put(STATE, name, &json!({"data": data}))
-            }
-            Request::DeleteUnchanged(it) if self.get(CLAIM, it.name()) == *it => {
-                self.serve(Request::Delete(CLAIM, it.name()))?
-            }
-            Request::Create(_)
-            | Request::Patch(..)
-            | Request::Save(..)
-            | Request::DeleteUnchanged(_) => {
-                return Err("conflict".into());
-            }
-            Request::Delete(kind, name) => {
-                self.delete(kind, name);
-                Value::Null
-            }
-            Request::Copy(_, args) => self.copy(args)?,
-            Request::Log(_) => json!(self.log),
-            Request::GetNodePods => json!({"spec": {"template": {"spec": {
-                "imagePullSecrets": [{"name": "registry"}],
-                "tolerations": [{"key": "storage"}, {"key": "node.kubernetes.io/out-of-service"}],
-            }}}}),
-            Request::MayCreate(_) | Request::MayPatch(..) | Request::Warnings(_) => Value::Null,
-        })
+    fn write<K: Object>(&mut self, name: &str, patch: &Value, mode: Mode) -> K {
+        typed(if mode == Mode::Real { self.put(&kind::<K>(), name, patch) } else { patch.clone() })
     }
+
+    fn check_version<K: Object>(&self, name: &str, version: Option<&str>) -> Result<()> {
+        let found = self.get(&kind::<K>(), name);
+        require(
+            version.is_none_or(|it| found.at("/metadata/resourceVersion") == it),
+            refusal("Conflict"),
+        )
+    }
+}
+
+fn kind<K: Object>() -> String {
+    K::KIND.to_lowercase()
+}
+
+fn typed<T: serde::de::DeserializeOwned>(value: Value) -> T {
+    serde_json::from_value(value).unwrap()
+}
+
+fn refusal(reason: &str) -> Error {
+    Error::Api(Status::failure(reason, reason).boxed())
 }
 
 /// What happens at one request of a run.
@@ -271,18 +290,71 @@ pub(super) struct Link<'a> {
     pub(super) fault: Option<(Fault, u64)>,
 }
 
-impl Cluster for &Link<'_> {
-    fn send(&self, request: Request<'_>) -> Result<Value> {
+impl Link<'_> {
+    fn send<T>(&self, serve: impl FnOnce(&mut World) -> Result<T>) -> Result<T> {
         let (mut world, number) = (self.world.borrow_mut(), self.sent.replace(self.sent.get() + 1));
-        let lost = Err("the connection was lost".to_owned());
+        let lost = Err(Error::Io(std::io::ErrorKind::ConnectionReset.into()));
         let answer = match self.fault {
             Some((Fault::Crash, at)) if number >= at => lost,
             Some((Fault::LostRequest, at)) if number == at => lost,
-            Some((Fault::LostReply, at)) if number == at => world.serve(request).and(lost),
-            _ => world.serve(request),
+            Some((Fault::LostReply, at)) if number == at => serve(&mut world).and(lost),
+            _ => serve(&mut world),
         };
         world.step();
         answer
+    }
+}
+
+impl Cluster for &Link<'_> {
+    fn get<K: Object>(&self, name: &str) -> Result<Option<K>> {
+        self.send(|world| Ok(typed(world.get(&kind::<K>(), name))))
+    }
+
+    fn list<K: Object>(&self, _: &ListParams) -> Result<Vec<K>> {
+        self.send(|world| Ok(typed(world.list(&kind::<K>()).into())))
+    }
+
+    fn create<K: Object>(&self, object: &K, mode: Mode) -> Result<K> {
+        self.send(|world| {
+            let is_denied =
+                world.is_fenced() && object.name() == "data" && !object.has_annotation(ORIGIN);
+            require(!is_denied, Error::Api(Status::failure(FENCE_NAME, "Invalid").boxed()))?;
+            require(world.get(&kind::<K>(), object.name()).is_null(), refusal("AlreadyExists"))?;
+            Ok(world.write(object.name(), &json!(object), mode))
+        })
+    }
+
+    fn patch<K: Object>(&self, name: &str, patch: &Value, mode: Mode) -> Result<K> {
+        self.send(|world| {
+            require(!world.get(&kind::<K>(), name).is_null(), refusal("NotFound"))?;
+            world.check_version::<K>(name, patch.at("/metadata/resourceVersion").as_str())?;
+            Ok(world.write(name, patch, mode))
+        })
+    }
+
+    fn delete<K: Object>(&self, name: &str, only_if: Option<Preconditions>) -> Result<()> {
+        self.send(|world| {
+            world
+                .check_version::<K>(name, only_if.and_then(|it| it.resource_version).as_deref())?;
+            world.delete(&kind::<K>(), name);
+            Ok(())
+        })
+    }
+
+    fn node_pods(&self) -> Result<DaemonSet> {
+        let spec = json!({
+            "imagePullSecrets": [{"name": "registry"}],
+            "tolerations": [{"key": "storage"}, {"key": "node.kubernetes.io/out-of-service"}],
+        });
+        self.send(|_| Ok(typed(json!({"spec": {"template": {"spec": spec}}}))))
+    }
+
+    fn copy(&self, _: &str, args: &[&str]) -> Result<String> {
+        self.send(|world| world.copy(args))
+    }
+
+    fn log(&self, _: &str) -> Result<String> {
+        self.send(|_| Ok(String::new()))
     }
 
     fn pause(&self) -> Duration {
