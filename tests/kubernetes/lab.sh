@@ -30,11 +30,11 @@ eventually() {
 # start NAME COMMAND...
 start() { "${@:2}" &>>"$1.log" </dev/null & pids[$1]=$!; }
 stop() {
-    local name child
+    local name children
     for name; do
         [ -n "${pids[$name]-}" ] || continue
-        child=$(pgrep -P "${pids[$name]}" || true)
-        { kill -KILL "${pids[$name]}" ${child:+"$child"} && wait "${pids[$name]}"; } 2>/dev/null || true
+        mapfile -t children < <(pgrep -P "${pids[$name]}" || true)
+        { kill -KILL "${pids[$name]}" "${children[@]}" && wait "${pids[$name]}"; } 2>/dev/null || true
         unset "pids[$name]"
     done
 }

@@ -106,13 +106,14 @@ async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
     let at_ms = at.inspect(|(_, how)| remark(how)).map(|(at_ms, _)| at_ms);
     let (client, target) = connect_to_target(&args.api, args.from.from.as_deref()).await?;
     let cluster = args.cluster.map(|id| id.to_string());
-    let ClaimRestoreArgs { namespace, claim, dry_run, overrides, .. } = args;
+    let ClaimRestoreArgs { namespace, claim, volume, dry_run, overrides, .. } = args;
     let restore = Restore {
         target,
         cluster,
         at_ms,
         namespace,
         claim,
+        volume,
         dry_run,
         overrides: overrides.request(),
     };
@@ -130,6 +131,7 @@ async fn restore(args: ClaimRestoreArgs) -> Result<ExitCode, Failure> {
                 format!("cannot be restored: {cause}")
             }
         };
+        claim.warning.iter().for_each(|warning| remark(warning));
         let line = format!("{} {outcome}", claim.subject);
         if dry_run {
             print(|out| writeln!(out, "{}", printable_lines(&line)))?;

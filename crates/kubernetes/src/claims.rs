@@ -7,6 +7,7 @@
 use crate::{
     DRIVER, Error, persist,
     record::{self, Record},
+    succession,
     watch_cache::WatchCache,
 };
 use holdfast_api::{
@@ -27,17 +28,27 @@ const BINDING_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The volumes are listed again after this many rounds, in case someone else has changed a label.
 const ROUNDS_PER_LIST: usize = 20;
-const KEYS: [&str; 4] =
-    ["kubernetes-namespace", "kubernetes-claim", "kubernetes-pods", record::LABEL];
+const KEYS: [&str; 5] = [
+    "kubernetes-namespace",
+    "kubernetes-claim",
+    "kubernetes-pods",
+    record::LABEL,
+    succession::LABEL,
+];
 /// Further pods are only counted, so that the labels stay within their size limit.
 const PODS_BYTES_MAX: usize = 256;
 
 /// The values of [`KEYS`].
-type Labels = [Option<String>; 4];
+type Labels = [Option<String>; 5];
 
 /// The namespace and the name of the claim that a volume is bound to.
 pub(crate) fn of(volume: &VolumeStatus) -> Option<(&str, &str)> {
     Some((volume.labels.get(KEYS[0])?, volume.labels.get(KEYS[1])?))
+}
+
+/// Whether these are the labels of a volume that is bound to a claim.
+pub(crate) fn is_bound(labels: &BTreeMap<String, String>) -> bool {
+    labels.contains_key(KEYS[1])
 }
 
 pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
@@ -80,9 +91,13 @@ async fn await_round(bound: &WatchCache<()>, known: &mut Vec<String>, last_round
 async fn stored_labels(client: &Client) -> Result<BTreeMap<String, Labels>, Error> {
     let volumes = client.volumes().await?.into_iter();
     let labelled = volumes.map(|mut volume| {
+        if !is_bound(&volume.labels) {
+            // The record of a released volume never changes, so it is not compared.
+            volume.labels.remove(record::LABEL);
+        }
         (format!("{}.{}", volume.name, volume.id), KEYS.map(|key| volume.labels.remove(key)))
     });
-    Ok(labelled.filter(|(_, labels)| labels[1].is_some()).collect())
+    Ok(labelled.filter(|(_, labels)| labels[1].is_some() || labels[4].is_some()).collect())
 }
 
 async fn reconcile(
@@ -94,6 +109,9 @@ async fn reconcile(
     let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
     let claims: Vec<_> = volumes.iter().filter_map(|it| Some((bound_claim(it)?, it))).collect();
     let mut wanted = BTreeMap::new();
+    for (handle, successor) in succession::observe(&volumes.items) {
+        wanted.insert(handle, [None, None, None, None, serde_json::to_string(&successor).ok()]);
+    }
     for namespace in claims.iter().map(|(claim, _)| claim.namespace).collect::<BTreeSet<_>>() {
         let pods = match Api::<Pod>::namespaced(kube.clone(), namespace).list(&cached).await {
             // The chart withholds this permission if `controller.lostNodes` is `leave`.
@@ -111,7 +129,7 @@ async fn reconcile(
             let pods = users.get(claim.name).map(join);
             let object = objects.get(&volume.name_any()).filter(|it| it.name_any() == claim.name);
             let record = object.and_then(|it| Record::of(volume, it)?.to_label());
-            let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record];
+            let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record, None];
             wanted.insert(claim.handle, labels);
         }
     }
@@ -123,7 +141,8 @@ async fn reconcile(
     };
     for handle in handles.filter(|handle| !is_alias(handle)).collect::<BTreeSet<_>>() {
         let labels = wanted.get(&*handle);
-        if labels == stored.get(&handle) {
+        let needs_removal = |it: &&Labels| it[1].is_some();
+        if labels == stored.get(&handle).filter(|it| labels.is_some() || needs_removal(it)) {
             continue;
         }
         label(client, &handle, labels.cloned().unwrap_or_default()).await?;
@@ -138,10 +157,13 @@ async fn reconcile(
 async fn label(client: &Client, handle: &str, labels: Labels) -> Result<(), ClientError> {
     let (name, id) = handle.split_once('.').map_or((handle, None), |(name, id)| (name, Some(id)));
     let expect = Expect { if_id: id.map(str::to_owned), ..Expect::default() };
+    let is_bound = labels[1].is_some();
     let mut change =
         ChangeLabels { labels: KEYS.map(str::to_owned).into_iter().zip(labels).collect() };
     // Never remove the record: it is needed to restore a claim that was deleted by mistake.
     change.labels.retain(|key, value| key != record::LABEL || value.is_some());
+    // A volume stays replaced until it is bound again, even if its successor's claim is deleted.
+    change.labels.retain(|key, value| key != succession::LABEL || value.is_some() || is_bound);
     match client.expecting(expect).label_volume(name, &change).await {
         // The volume is gone or has too many labels, or the cluster is below feature level 5. The
         // other volumes must not wait, and this one is tried again after the next list.

@@ -38,6 +38,7 @@ mod seeds;
 mod shares;
 mod spread;
 mod standby;
+mod succession;
 mod targets;
 mod tokens;
 mod trash;

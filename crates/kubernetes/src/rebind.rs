@@ -5,7 +5,7 @@
 
 mod undelete;
 
-use crate::{DRIVER, record::Record};
+use crate::{DRIVER, record::Record, succession::Link};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{Expect, VolumePhase, VolumeStatus},
@@ -52,6 +52,8 @@ pub enum Rebound {
     Exists,
     /// The volume has no recorded claim.
     NoClaim,
+    /// The claim has moved on to this PersistentVolume.
+    Replaced(String),
 }
 
 /// Why a volume does not get its claim back.
@@ -75,9 +77,15 @@ pub enum RebindError {
     /// The PersistentVolume of this name belongs to another volume.
     #[error("the PersistentVolume {0} belongs to another volume; delete one of the two")]
     NameTaken(String),
-    /// Another volume, named here, has recorded the same claim.
-    #[error("volume {0} has had the same claim; choose one with --volume")]
+    /// Other volumes, named here, have recorded the same claim.
+    #[error("other volumes have had the same claim: {0}; choose one with --volume")]
     Ambiguous(String),
+    /// The claim has moved on to this PersistentVolume, which cannot take it.
+    #[error(
+        "the claim has since used the PersistentVolume {0}; restore that one, or choose this older \
+         volume with --volume"
+    )]
+    Outdated(String),
     /// The volume has clients, and is attached to these nodes.
     #[error(
         "it is still in use on {0}; reboot the machine, or fence its clients with \
@@ -143,7 +151,7 @@ impl Rebind {
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
         let (selected, mut all) = (self.select(client.volumes().await?), Vec::new());
         for recorded @ (volume, record) in &selected {
-            let mut outcome = plan(recorded, &selected, existing);
+            let mut outcome = plan(self, recorded, &selected, existing);
             // The attachment ends before the PersistentVolume exists. From then on, only Kubernetes
             // attaches and detaches the volume, so a repeated run disturbs no pod.
             if matches!(&outcome, Ok(Rebound::Bind { detached, .. }) if !detached.is_empty()) {
@@ -198,6 +206,7 @@ impl Rebind {
 }
 
 fn plan(
+    request: &Rebind,
     (volume, record): &Recorded,
     selected: &[Recorded],
     existing: &ExistingObjects,
@@ -209,6 +218,18 @@ fn plan(
         (Some(record), Some(own)) if awaits_claim(own, record) => record,
         (_, Some(_)) => return Ok(Rebound::Exists),
     };
+    let link = |volume: &VolumeStatus, record: &Record| Link::new(record, &volume.labels, None);
+    let has_same_claim = |it: &Record| it.is_of(Some(&record.namespace), Some(&record.claim));
+    let links = selected.iter().filter_map(|(other, its)| {
+        Some(link(other, its.as_ref().filter(|it| has_same_claim(it))?))
+    });
+    let (links, this) = (Vec::from_iter(links), link(volume, record));
+    if let Some(successor) = this.successor.clone().filter(|_| request.volume.is_none()) {
+        return match links.iter().any(|last| this.ends_in(last, &links)) {
+            true => Ok(Rebound::Replaced(successor)),
+            false => Err(RebindError::Outdated(successor)),
+        };
+    }
     if existing.is_claim_taken(record) {
         return Err(RebindError::ClaimTaken);
     }
@@ -222,14 +243,15 @@ fn plan(
     let is_rival = |(other, its): &&Recorded| {
         its.as_ref().is_some_and(|its| {
             other.id != volume.id
-                && (its.volume == record.volume
-                    || its.is_of(Some(&record.namespace), Some(&record.claim)))
+                && (its.volume == record.volume || has_same_claim(its))
+                && !link(other, its).ends_in(&this, &links)
                 && existing.persistent_volume(other).is_none_or(|it| awaits_claim(it, its))
         })
     };
-    match selected.iter().find(is_rival) {
-        Some((other, _)) => Err(RebindError::Ambiguous(other.name.clone())),
-        None => Ok(Rebound::Bind { objects, detached: users(volume) }),
+    let rivals: Vec<_> = selected.iter().filter(is_rival).map(|(it, _)| &*it.name).collect();
+    match rivals.is_empty() {
+        false => Err(RebindError::Ambiguous(rivals.join(", "))),
+        true => Ok(Rebound::Bind { objects, detached: users(volume) }),
     }
 }
 
@@ -257,21 +279,29 @@ mod tests {
     use serde_json::json;
 
     /// The outcome for the first of these volumes, which all had the claim `shop/data` on node `a`.
+    /// `old>new` is a volume with its successor.
     fn outcome(rebind: &Rebind, names: &[&str], items: &[Value]) -> String {
-        let volume = |name: &&str| {
+        let volume = |text: &&str| {
+            let (name, successor) =
+                text.split_once('>').map_or((*text, None), |(a, b)| (a, Some(b)));
+            let successor = successor
+                .map(|it| (crate::succession::LABEL.to_owned(), json!({"volume": it}).to_string()));
             let record = json!({"namespace": "shop", "claim": "data", "volume": name});
             let attached = json!({"node": "a", "read_only": false, "users": {"a": 1}});
             VolumeStatus {
-                name: (*name).to_owned(),
+                name: name.to_owned(),
                 id: format!("id-{name}"),
-                labels: [(LABEL.to_owned(), record.to_string())].into(),
+                labels: [(LABEL.to_owned(), record.to_string())]
+                    .into_iter()
+                    .chain(successor)
+                    .collect(),
                 attached: from_value(attached).unwrap(),
                 ..VolumeStatus::default()
             }
         };
         let existing = ExistingObjects::parse(&json!({"items": items}).to_string()).unwrap();
         let selected = rebind.select(names.iter().map(volume).collect());
-        match plan(&selected[0], &selected, &existing) {
+        match plan(rebind, &selected[0], &selected, &existing) {
             Ok(Rebound::Bind { detached, .. }) => format!("Bind({})", detached.concat()),
             Ok(other) => format!("{other:?}"),
             Err(error) => format!("{error:?}").replace('"', ""),
@@ -313,6 +343,18 @@ mod tests {
         assert_eq!(outcome(&all, &both, &[]), "Ambiguous(new)");
         assert_eq!(outcome(&all, &both, &[persistent("new", "new", Some("1"))]), "Bind(a)");
         assert_eq!(outcome(&Rebind { volume: Some("new".into()), ..all }, &both, &[]), "Bind(a)");
+    }
+
+    #[test]
+    fn a_replaced_volume_is_bound_only_on_request() {
+        let all = Rebind::default();
+        assert_eq!(outcome(&all, &["new", "old>new"], &[]), "Bind(a)");
+        assert_eq!(outcome(&all, &["old>new", "new"], &[]), r#"Replaced("new")"#);
+        assert_eq!(outcome(&all, &["old>new"], &[]), "Outdated(new)");
+        assert_eq!(
+            outcome(&Rebind { volume: Some("old".into()), ..all }, &["old>new"], &[]),
+            "Bind(a)"
+        );
     }
 
     #[test]

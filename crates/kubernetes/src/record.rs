@@ -21,6 +21,8 @@ const BYTES_MAX: usize = 3072;
 const PROVISIONER_IDENTITY: &str = "storage.kubernetes.io/csiProvisionerIdentity";
 /// Helm adopts an existing claim only if it has these annotations.
 const HELM_ANNOTATIONS: &str = "meta.helm.sh/";
+/// The annotation of a claim that a migration has created.
+const MIGRATED: &str = "holdfast.internal/migrated-from";
 
 /// A bound PersistentVolume and its claim.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -34,6 +36,8 @@ pub(crate) struct Record {
     claim_spec: PersistentVolumeClaimSpec,
     /// The name of the PersistentVolume.
     pub(crate) volume: String,
+    /// When a migration gave the claim this volume. Earlier states are unfinished copies.
+    pub(crate) migrated_ms: Option<u64>,
     access_modes: Option<Vec<String>>,
     reclaim_policy: Option<String>,
     mount_options: Option<Vec<String>>,
@@ -45,9 +49,12 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns `None` for the claim of an ephemeral volume, which ends with its pod.
+    /// Returns `None` for the claim of an ephemeral volume, which ends with its pod, and for the
+    /// temporary claim of a migration.
     pub(crate) fn of(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<Self> {
-        if claim.owner_references().iter().any(|owner| owner.kind == "Pod") {
+        let is_temporary =
+            claim.labels().get("app.kubernetes.io/name").is_some_and(|it| it == "holdfast-migrate");
+        if is_temporary || claim.owner_references().iter().any(|owner| owner.kind == "Pod") {
             return None;
         }
         let spec = volume.spec.clone()?;
@@ -58,6 +65,7 @@ impl Record {
             attributes.remove(minimums::PENDING);
         }
         let mut annotations = claim.annotations().clone();
+        let migrated = claim.creation_timestamp().filter(|_| annotations.contains_key(MIGRATED));
         annotations.retain(|key, _| key.starts_with(HELM_ANNOTATIONS));
         Some(Self {
             namespace: claim.namespace()?,
@@ -66,6 +74,7 @@ impl Record {
             annotations,
             claim_spec: PersistentVolumeClaimSpec { volume_name: None, ..claim.spec.clone()? },
             volume: volume.name_any(),
+            migrated_ms: migrated.and_then(|it| it.0.as_millisecond().try_into().ok()),
             access_modes: spec.access_modes,
             reclaim_policy: spec.persistent_volume_reclaim_policy,
             mount_options: spec.mount_options,
@@ -255,6 +264,9 @@ mod tests {
         claim.labels_mut().extend((0..50).map(|n| (n.to_string(), "x".repeat(63))));
         let label = Record::of(&volume, &claim).unwrap().to_label().unwrap();
         assert!(label.contains("luks") && !label.contains("xxx"), "{label}");
+        let mut temporary = claim.clone();
+        temporary.labels_mut().insert("app.kubernetes.io/name".into(), "holdfast-migrate".into());
+        assert_eq!(Record::of(&volume, &temporary), None);
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "job", "uid": "2"});
         claim.owner_references_mut().push(from_value(owner).unwrap());
         assert_eq!(Record::of(&volume, &claim), None);

@@ -4,7 +4,7 @@
 use super::{ErrorBody, ScheduleOptions, TimeSpan, VolumeQos, ZoneRule, snapshot::query};
 use crate::operation::{Call, Query, encode_query};
 use serde::{Deserialize, Serialize};
-use std::{cmp::Reverse, collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt};
 
 /// A backup target and its secrets. No operation returns the secrets.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -221,6 +221,33 @@ impl StoredVolume {
             && at_ms.is_none_or(covers)
     }
 
+    /// Whether the stored volume has a state from the given time or earlier. `None` matches anything.
+    #[must_use]
+    pub fn began_by(&self, at_ms: Option<u64>) -> bool {
+        let backups = self.backups.iter().map(|backup| backup.taken_ms);
+        let mut times = backups.chain(self.restorable.iter().map(|span| span.from_ms));
+        at_ms.is_none_or(|at_ms| times.any(|ms| ms <= at_ms))
+    }
+
+    /// Whether one cluster has stored this volume's settings after the last ones of `other`. A name
+    /// or claim that both have recorded has then passed to this volume (ADR 0103).
+    #[must_use]
+    pub fn outlasts(&self, other: &Self) -> bool {
+        self.owner == other.owner
+            && match (&self.settings.as_of, &other.settings.as_of) {
+                (Some(own), Some(its)) => own.sequence == its.sequence && own.index > its.index,
+                // An upgrade gives every live volume a position. The dates reveal a downgrade.
+                (Some(_), None) => self.begins_after(other),
+                (None, _) => false,
+            }
+    }
+
+    /// Whether all states of this volume are dated after those of `other`.
+    #[must_use]
+    pub fn begins_after(&self, other: &Self) -> bool {
+        !self.began_by(other.newest_ms(u64::MAX))
+    }
+
     /// Describes the stored volume by id and cluster, so that an error can distinguish volumes of
     /// the same name.
     #[must_use]
@@ -237,13 +264,8 @@ impl StoredVolume {
         backup: Option<&str>,
         at_ms: Option<u64>,
     ) -> Option<String> {
-        let is_meant = |it: &&Self| {
-            let backups = it.backups.iter().map(|backup| backup.taken_ms);
-            let mut times = backups.chain(it.restorable.iter().map(|span| span.from_ms));
-            !it.owner.is_empty()
-                && it.has(backup, None)
-                && at_ms.is_none_or(|at_ms| times.any(|ms| ms <= at_ms))
-        };
+        let is_meant =
+            |it: &&Self| !it.owner.is_empty() && it.has(backup, None) && it.began_by(at_ms);
         let meant: Vec<_> = namesakes.into_iter().filter(is_meant).collect();
         let first = meant.first().filter(|first| meant.iter().any(|it| it.owner != first.owner))?;
         let candidates: Vec<_> = meant.iter().map(|it| it.candidate()).collect();
@@ -259,26 +281,6 @@ impl StoredVolume {
     #[must_use]
     pub fn is_of(&self, cluster: Option<&str>) -> bool {
         cluster.is_none_or(|cluster| self.owner == cluster || self.owner.is_empty())
-    }
-
-    /// Selects the volumes for a restore of a whole target, sorted by name: for each name, the
-    /// newest volume that [`has`](Self::has) the backup or the time, or the newest if none does.
-    /// Entries with an [`error`](Self::error) have no name, and are all kept for the caller to
-    /// report.
-    #[must_use]
-    pub fn one_of_each_name(
-        mut all: Vec<Self>,
-        backup: Option<&str>,
-        at_ms: Option<u64>,
-        now_ms: u64,
-    ) -> Vec<Self> {
-        all.sort_by_cached_key(|it| {
-            (it.settings.name.clone(), Reverse((it.has(backup, at_ms), it.newest_ms(now_ms))))
-        });
-        all.dedup_by(|a, b| {
-            a.error.is_none() && b.error.is_none() && a.settings.name == b.settings.name
-        });
-        all
     }
 }
 
@@ -318,6 +320,20 @@ pub struct VolumeSettings {
     pub protection_keep_s: Option<u64>,
     /// The volume's labels, which include what Kubernetes needs to adopt the restored volume.
     pub labels: BTreeMap<String, String>,
+    /// When the volume was last known to have this name and these labels. Releases before 0.8 did
+    /// not store it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<CataloguePosition>,
+}
+
+/// A place in the sequence of a catalogue's changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct CataloguePosition {
+    /// Identifies the sequence. Each cluster has its own, and `cluster recover` starts a new one.
+    pub sequence: String,
+    /// A number that grows with each change.
+    pub index: u64,
 }
 
 /// A schedule among a volume's stored settings.

@@ -136,6 +136,9 @@ pub(crate) struct ClaimRestoreArgs {
     /// as after a rehearsal, is otherwise refused.
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<holdfast_types::ClusterId>,
+    /// Restore only the stored volume with this id or name, even if another one has replaced it.
+    #[arg(long, value_name = "ID")]
+    pub(crate) volume: Option<String>,
     /// Only list what would be restored.
     #[arg(long)]
     pub(crate) dry_run: bool,
@@ -154,7 +157,7 @@ pub(crate) struct RebindArgs {
     /// Bind only the claim of this name.
     #[arg(long, value_name = "NAME", requires = "namespace")]
     pub(crate) claim: Option<String>,
-    /// Bind only this volume. A claim that has had several volumes is otherwise refused.
+    /// Bind only this volume, even if another one has replaced it or has had the same claim.
     #[arg(long, value_name = "NAME")]
     pub(crate) volume: Option<String>,
     /// Only list what would be done.

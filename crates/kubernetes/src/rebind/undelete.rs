@@ -24,7 +24,7 @@ impl Rebind {
         volumes.extend(deleted.iter().map(undeleted));
         let (selected, mut all) = (self.select(volumes), Vec::new());
         for recorded @ (volume, record) in &selected {
-            let planned = plan(recorded, &selected, existing);
+            let planned = plan(self, recorded, &selected, existing);
             let outcome = match planned {
                 _ if is_deleted(volume) => self.take_out(client, recorded, planned, existing).await,
                 // An interrupted run has left this volume without its objects.

@@ -66,3 +66,29 @@ fn a_volume_name_that_two_clusters_have_stored_needs_the_cluster_flag() {
     rig.run(&format!("volume restore --all --cluster {cluster}"));
     rig.check_attached("demo", &model);
 }
+
+#[test]
+fn a_reused_name_is_refused_or_follows_the_order_of_the_catalogue() {
+    let (old, store) = cluster_with_store(nodes(1), BYTES);
+    old.run("volume create db --size 1MiB");
+    old.run("backup create db --name first");
+    old.run("volume delete db --trash 1h");
+    old.run("volume create db --size 2MiB");
+    old.run("backup create db --name second");
+    let rig = second_cluster(&store);
+    for line in ["backup restore db", "standby create db", "backup verify db"] {
+        rig.refuses(line, "several volumes");
+    }
+    let is_chosen = || {
+        let id = old.show("volume show db")["id"].take();
+        rig.until("backup restore --all --dry-run", |it| it[0]["id"] == id);
+    };
+    is_chosen();
+
+    // The first volume takes the name back, although the second has the newest backup.
+    old.run("volume delete db");
+    old.run("volume undelete db");
+    is_chosen();
+    rig.run("backup restore --all");
+    assert_eq!(rig.show("volume show db")["size_bytes"], 1 << 20);
+}

@@ -109,6 +109,12 @@ async fn choose(
         if let Some(error) = timeline.uncertainty() {
             remark(&format!("the target may have had a newer state: {error}"));
         }
+        for unread in all.iter().filter(|it| it.timeline.is_none()) {
+            remark(&format!(
+                "stored volume {} cannot be read, and may have the same name",
+                unread.id
+            ));
+        }
         return Ok((id, point));
     }
     let ids: Vec<_> = matching.iter().map(|(id, _)| id.to_string()).collect();

@@ -13,7 +13,7 @@ use holdfast_api::{
     types::{RestoreVolume, StoredVolume, Transfer, TransferKind, VolumeFilter},
 };
 use serde::Serialize;
-use std::process::ExitCode;
+use std::{cmp::Reverse, process::ExitCode};
 
 /// What `--all` did with one stored volume.
 #[derive(Serialize)]
@@ -90,19 +90,23 @@ async fn restore_all(
     }
     let existing = client.volumes().await?;
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
-    let all = stored.clone();
-    for stored in StoredVolume::one_of_each_name(stored, backup, at_ms, now_ms()) {
+    stored.sort_by_cached_key(|it| {
+        let index = it.settings.as_of.as_ref().map(|as_of| as_of.index);
+        (it.settings.name.clone(), Reverse((it.has(backup, at_ms), index)))
+    });
+    // An unreadable entry has no name, and is reported by itself.
+    let are_namesakes = |a: &StoredVolume, b: &StoredVolume| {
+        a.error.is_none() && b.error.is_none() && a.settings.name == b.settings.name
+    };
+    for namesakes in stored.chunk_by(are_namesakes) {
+        let (stored, ambiguity) = (&namesakes[0], ambiguity(namesakes, backup, at_ms));
         let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
-        let namesakes = all.iter().filter(|it| it.settings.name == *name);
-        let ambiguity = StoredVolume::ambiguity(namesakes, backup, at_ms);
         let (result, reason) = match backup {
             _ if stored.error.is_some() => ("failed", stored.error.clone()),
             _ if existing.iter().any(|it| it.name == *name) => {
                 ("skipped", Some("a volume of that name exists".to_owned()))
             }
-            _ if ambiguity.is_some() => {
-                ("failed", ambiguity.map(|it| it + "; choose a cluster with --cluster"))
-            }
+            _ if ambiguity.is_some() => ("failed", ambiguity),
             Some(backup) if !has_state => ("skipped", Some(format!("it has no backup {backup}"))),
             _ if args.dry_run && has_state => ("would restore", None),
             _ if args.dry_run => ("failed", Some("its log does not cover that time".to_owned())),
@@ -122,7 +126,13 @@ async fn restore_all(
         let taken = stored.backups.iter().find(|it| Some(&*it.name) == backup);
         let time_ms = at_ms.or(taken.map(|it| it.taken_ms)).or(stored.newest_ms(now_ms()));
         let time_ms = time_ms.filter(|_| reason.is_none());
-        outcomes.push(Outcome { volume: name.clone(), id: stored.id, result, time_ms, reason });
+        outcomes.push(Outcome {
+            volume: name.clone(),
+            id: stored.id.clone(),
+            result,
+            time_ms,
+            reason,
+        });
     }
     if args.wait {
         let started = outcomes.iter().filter(|it| it.result == "restoring");
@@ -134,6 +144,28 @@ async fn restore_all(
     }
     show(&outcomes, args.output.output, |it| table(it))?;
     Ok(report(&problems))
+}
+
+/// Lists the stored volumes of one name, unless the first is known to have had it last. Their dates
+/// are shown, but do not choose (ADR 0103).
+fn ambiguity(
+    namesakes: &[StoredVolume],
+    backup: Option<&str>,
+    at_ms: Option<u64>,
+) -> Option<String> {
+    if let Some(clusters) = StoredVolume::ambiguity(namesakes, backup, at_ms) {
+        return Some(clusters + "; choose a cluster with --cluster");
+    }
+    let describe = |it: &StoredVolume| match it.newest_ms(now_ms()) {
+        Some(time_ms) => format!("{} as of {}", it.id, time::show(time_ms)),
+        None => format!("{} without a complete backup", it.id),
+    };
+    let meant: Vec<_> = namesakes.iter().filter(|it| it.has(backup, at_ms)).collect();
+    let (first, others) = meant.split_first()?;
+    others.iter().any(|it| !first.outlasts(it)).then(|| {
+let meant: Vec<_> = meant.iter().copied().map(describe).collect();
+        format!("several volumes have had this name: {}; restore one with `holdfast backup restore ID --with-schedules`", meant.join(", "))
+    })
 }
 
 fn table(outcomes: &[Outcome]) -> String {

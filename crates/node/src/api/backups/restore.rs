@@ -141,7 +141,10 @@ pub(super) async fn restore(
         .timeline
         .uncertainty()
         .map(|it| format!("the target may have had a newer state: {it}"));
-    Ok((name, volumes::both(notice, damage)))
+    let unread = stored
+        .unread
+        .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
+    Ok((name, volumes::both(volumes::both(notice, damage), unread)))
 }
 
 /// Whether `held` is the result of the same request. This compares the restored state too, because

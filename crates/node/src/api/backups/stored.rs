@@ -18,6 +18,8 @@ const RECHECK_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 pub(super) struct Stored {
     pub(super) repository: Repository,
     pub(super) timeline: Timeline,
+    /// A repository that the search for a name could not read.
+    pub(super) unread: Option<VolumeId>,
 }
 
 impl Stored {
@@ -29,7 +31,7 @@ impl Stored {
 impl Opened<'_> {
     pub(super) async fn read(&self, id: VolumeId) -> Result<Stored, Error> {
         let repository = self.target.repository(id);
-        Ok(Stored { timeline: repository.timeline().await?, repository })
+        Ok(Stored { timeline: repository.timeline().await?, repository, unread: None })
     }
 
     /// Reads the repositories that have the name or id `volume`, or all. An unreadable repository
@@ -80,10 +82,10 @@ impl Opened<'_> {
             }
         }
         let (mut found, mut unreadable) = (Vec::new(), None);
-        for (_, stored) in self.read_all(Some(volume)).await? {
+        for (id, stored) in self.read_all(Some(volume)).await? {
             match stored {
                 Ok(stored) => found.push(stored),
-                Err(error) if error.is_data_loss() => unreadable = Some(error),
+                Err(error) if error.is_data_loss() => unreadable = Some((id, error)),
                 Err(error) => return Err(failed(error)),
             }
         }
@@ -102,6 +104,7 @@ impl Opened<'_> {
             let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
             return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
         }
+        let (unread, unreadable) = unreadable.unzip();
         let unreadable = others.iter().find_map(|it| it.timeline.uncertainty()).or(unreadable);
         if let (true, Some(error)) = (matching.is_empty(), unreadable) {
             return Err(failed(error));
@@ -110,6 +113,7 @@ impl Opened<'_> {
         matching
             .pop()
             .or_else(closest)
+            .map(|it| Stored { unread, ..it })
             .ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
     }
 

@@ -2,7 +2,7 @@
 
 use super::Backups;
 use crate::controllers::schedules;
-use holdfast_api::types::{StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
+use holdfast_api::types::{CataloguePosition, StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
 use holdfast_backup::{Result, Root};
 use holdfast_meta::{
     Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume, ZonePolicy,
@@ -20,9 +20,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PODS_LABEL: &str = "kubernetes-pods";
 /// The stored name of [`VolumeSettings::protection_keep_s`].
 const PROTECTION: &str = "protection_keep_s";
+/// The stored name of [`VolumeSettings::as_of`].
+const AS_OF: &str = "as_of";
 
-/// The settings that were last stored in each target, and the volume's recovery at that time.
-type Stored = BTreeMap<(VolumeId, TargetName), (serde_json::Value, Option<u64>)>;
+/// The settings that were last stored in each target, and the volume's recovery and trash version then.
+type Stored = BTreeMap<(VolumeId, TargetName), (serde_json::Value, Option<u64>, u32)>;
 
 /// On the leader, writes changed settings to the targets, until it is dropped. A restore would
 /// otherwise get those of the last backup, which for a protected volume can be from its creation.
@@ -30,19 +32,35 @@ pub(crate) async fn run(backups: Backups) {
     let (cluster, mut stored, mut done) = (&backups.cluster, Stored::new(), Weak::new());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let catalogue = cluster.catalogue();
+        let (as_of, catalogue) = (position(&backups), cluster.catalogue());
         if cluster.meta.status().leader != Some(cluster.me.id) {
             (stored, done) = Default::default();
         } else if !done.ptr_eq(&Arc::downgrade(&catalogue))
-            && store_changes(&backups, &catalogue, &mut stored).await
+            && store_changes(&backups, &catalogue, &as_of, &mut stored).await
         {
             done = Arc::downgrade(&catalogue);
         }
     }
 }
 
+/// This node's place in the catalogue's changes. Call it before reading the catalogue, so that a
+/// volume never gets a position after its deletion.
+pub(super) fn position(backups: &Backups) -> CataloguePosition {
+    let status = backups.cluster.meta.status();
+    let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
+    CataloguePosition {
+        sequence: format!("{cluster}/{}", status.incarnation.0),
+        index: status.last_applied,
+    }
+}
+
 /// Returns whether all targets were reachable.
-async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut Stored) -> bool {
+async fn store_changes(
+    backups: &Backups,
+    catalogue: &Catalogue,
+    as_of: &CataloguePosition,
+    stored: &mut Stored,
+) -> bool {
     let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
     let is_known = |it: &Volume| it.recovered_ms().is_none() || it.backups.is_protection_confirmed;
     for volume in catalogue.volumes_with_backups().filter(|it| is_live(it) && is_known(it)) {
@@ -55,17 +73,26 @@ async fn store_changes(backups: &Backups, catalogue: &Catalogue, stored: &mut St
                 continue;
             }
             let key = (volume.id, target.clone());
-            let wanted = (settings(volume, target), volume.recovered_ms());
+            let wanted = (settings(volume, target), volume.recovered_ms(), volume.trash_version);
             if before.remove(&key).as_ref() != Some(&wanted) {
                 if unreachable.contains(target) {
                     continue;
                 }
+                let change = |it: &mut serde_json::Value| {
+                    // A later position alone is worth a new root only if the volume has been in the
+                    // trash, because another one may have had its name meanwhile.
+                    let mut unchanged = wanted.0.clone();
+                    unchanged[AS_OF] = it[AS_OF].clone();
+                    let has_position =
+                        it[AS_OF]["sequence"] == as_of.sequence && volume.trash_version == 0;
+                    if !has_position || *it != unchanged {
+                        update(it, volume, target, as_of);
+                    }
+                };
                 let written = async {
                     let opened = backups.targets.open(target).await?;
                     let repository = opened.repository(volume.repository(target));
-                    repository
-                        .update_settings(backups.owner(volume.id), |it| update(it, volume, target))
-                        .await
+                    repository.update_settings(backups.owner(volume.id), change).await
                 };
                 if let Err(error) = written.await {
                     tracing::debug!(volume = %volume.id, %error, "cannot store the settings");
@@ -89,11 +116,20 @@ fn is_live(volume: &Volume) -> bool {
 /// Brings the settings that `target` has stored up to date. Those of a deleted volume stay as they
 /// were before the deletion. After a catalogue recovery, the stored settings may be newer than the
 /// catalogue's, so only a protection that an operator has changed since then replaces them.
-pub(super) fn update(stored: &mut serde_json::Value, volume: &Volume, target: &TargetName) {
+pub(super) fn update(
+    stored: &mut serde_json::Value,
+    volume: &Volume,
+    target: &TargetName,
+    as_of: &CataloguePosition,
+) {
     let mut current = settings(volume, target);
+    if is_live(volume) {
+        current[AS_OF] = serde_json::json!(as_of);
+    }
     match stored.as_object_mut() {
         Some(_) if !is_live(volume) => {}
         Some(stored) if volume.recovered_ms().is_some() => {
+            stored.insert(AS_OF.to_owned(), current[AS_OF].take());
             if volume.backups.is_protection_confirmed {
                 stored.insert(PROTECTION.to_owned(), current[PROTECTION].take());
             }
@@ -158,6 +194,7 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
         qos: Some(qos_to_api(volume.qos)),
         protection_keep_s: protection.map(|it| it.keep_s),
         labels,
+        as_of: None,
     })
 }
 

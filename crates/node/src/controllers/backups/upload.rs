@@ -195,8 +195,9 @@ impl Source for Upload<'_> {
     }
 
     fn update_settings(&self, stored: &mut serde_json::Value) {
+        let as_of = settings::position(&self.engine.backups);
         if let Some(volume) = self.engine.backups.cluster.volume(self.origin.volume) {
-            settings::update(stored, &volume, &self.job.target);
+            settings::update(stored, &volume, &self.job.target, &as_of);
         }
     }
 
