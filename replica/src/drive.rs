@@ -5,7 +5,10 @@
 
 use crate::{
     DiskStore, DiskStoreError, FormatOptions, StoreError,
-    store::{DriveShares, check_blank, check_reopen, prepare_for_parts, stored_capacity},
+    store::{
+        DriveShares, check_blank, check_reopen, drive_of_further_parts, part_sizes,
+        prepare_for_parts, stored_capacity,
+    },
 };
 use holdfast_io::{
     BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe, open_disk,
@@ -38,10 +41,12 @@ impl Drive {
     /// keeps the limit that it was formatted with. This call blocks.
     ///
     /// # Errors
-    /// A divided device is in use, or its extent tables cannot be read.
+    /// A divided device is in use, or its extent tables contradict each other.
     pub fn at(path: &Path, capacity_bytes: Option<u64>) -> io::Result<Self> {
         // Opening the only part reports why a superblock is unusable.
-        let Some((id, slots_max)) = stored_capacity(path).filter(|(id, _)| id.is_divided()) else {
+        let found =
+            stored_capacity(path).or_else(|| Some((drive_of_further_parts(path)?, u64::MAX)));
+        let Some((id, slots_max)) = found.filter(|(id, _)| id.is_divided()) else {
             return Ok(Self { path: path.to_owned(), divided: None });
         };
         if !id.is_drive() {
@@ -53,7 +58,7 @@ impl Drive {
         let slots_max = capacity_bytes
             .filter(|_| device.is_some())
             .map_or(slots_max, |it| it / SLOT_BYTES as u64);
-        Self::divided(path, id, slots_max, device)
+        Self::divided(path, id, slots_max, device, part_sizes)
     }
 
     fn divided(
@@ -61,10 +66,12 @@ impl Drive {
         id: DiskId,
         slots_max: u64,
         device: Option<DeviceClaim>,
+        sizes: fn(&mut dyn Disk, DiskId) -> io::Result<Vec<u64>>,
     ) -> io::Result<Self> {
         let load = |device: &DeviceClaim| {
-            ExtentPool::load(&mut *device.open(None, BackendChoice::Threads, &[])?, id)
-                .map(Arc::new)
+            let mut whole = device.open(None, BackendChoice::Threads, &[])?;
+            let sizes = sizes(&mut *whole, id)?;
+            ExtentPool::load(&mut *whole, id, &sizes).map(Arc::new)
         };
         let shares = Arc::new(DriveShares::new(
             id.parts().len(),
@@ -96,7 +103,8 @@ impl Drive {
         prepare_for_parts(&mut *whole.map_err(failed)?, id, options, consent)?;
         let further = id.parts().skip(1).filter(|_| device.is_none());
         let directories: Vec<_> = further.map(|part| directory(path, part)).collect();
-        let drive = Self::divided(path, id, u64::MAX, device).map_err(failed)?;
+        let drive =
+            Self::divided(path, id, u64::MAX, device, |_, _| Ok(Vec::new())).map_err(failed)?;
         let format = || {
             directories.iter().try_for_each(|it| crashsafe::create_dir(it)).map_err(failed)?;
             // The first part comes last, so the drive counts as unformatted until all parts are durable.
@@ -143,7 +151,7 @@ impl Drive {
     /// Opens one part for the calling thread, like [`open_disk_with_log`].
     ///
     /// # Errors
-    /// As for that function.
+    /// As for that function, or the part's extent table is damaged.
     ///
     /// # Panics
     /// If the part does not exist, or is on a device and has been opened before.
@@ -159,9 +167,11 @@ impl Drive {
         };
         let Some(part) = id.parts().nth(index) else { panic!("disk {id} has no part {index}") };
         match device.as_ref().zip(shares.extents.clone()) {
-            Some((device, extents)) => {
-                Ok(Box::new(DevicePart::new(device.open(log_disk, backend, pools)?, extents, part)))
-            }
+            Some((device, extents)) => Ok(Box::new(DevicePart::new(
+                device.open(log_disk, backend, pools)?,
+                extents,
+                part,
+            )?)),
             None => open_disk_with_log(&directory(&self.path, part), log_disk, backend, pools),
         }
     }

@@ -27,5 +27,5 @@ pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
     Deletion, FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,
-    VolumeSummary, disk_ids_at, fsck,
+    VolumeSummary, disk_ids_at, drive_of_further_parts, fsck,
 };

@@ -16,14 +16,21 @@ use std::{
 
 pub(crate) fn run(which: &OfflineDisk, deep: bool, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
-    let parts: Result<Vec<_>, _> =
-        stopped.parts.iter_mut().map(|part| inspect(&mut **part, deep)).collect();
-    let parts = parts.map_err(|error| error.to_string())?;
+    let (mut parts, mut unread) = (Vec::new(), Vec::new());
+    for part in stopped.read_parts(|part| inspect(part, deep)) {
+        parts.extend(part.map_err(|cause| unread.push(cause)));
+    }
     print(|out| match output {
+        _ if parts.is_empty() => Ok(()),
         Output::Table => parts.iter().try_for_each(|part| table(out, part)),
-        Output::Json => writeln!(out, "{:#}", as_json(&parts)),
+        Output::Json => writeln!(out, "{:#}", as_json(&parts, &unread)),
     })?;
-    Ok(if parts.iter().all(Inspection::is_sound) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_reported = matches!(output, Output::Json) && !parts.is_empty();
+    if !unread.is_empty() && !is_reported {
+        return Err(unread.join("; ").into());
+    }
+    let is_sound = unread.is_empty() && parts.iter().all(Inspection::is_sound);
+    Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn table(out: &mut dyn Write, found: &Inspection) -> io::Result<()> {
@@ -40,7 +47,7 @@ fn table(out: &mut dyn Write, found: &Inspection) -> io::Result<()> {
 }
 
 /// Describes the parts of a divided drive as one disk.
-fn as_json(parts: &[Inspection]) -> Value {
+fn as_json(parts: &[Inspection], unread: &[String]) -> Value {
     let (store, sum) =
         (&parts[0].store, |of: fn(&Inspection) -> u64| parts.iter().map(of).sum::<u64>());
     let worst = parts.iter().find(|it| it.suspect).unwrap_or(&parts[0]);
@@ -65,7 +72,7 @@ fn as_json(parts: &[Inspection]) -> Value {
         })
         .collect();
     json!({
-        "disk": store.disk,
+        "disk": store.disk.drive(),
         "checkpoint": store.generation,
         "slots": sum(|it| it.store.slots),
         "free_slots": sum(|it| it.store.free_slots),
@@ -75,7 +82,7 @@ fn as_json(parts: &[Inspection]) -> Value {
         "frozen_maps": sum(|it| it.store.frozen_maps),
         "blocks_checked": sum(|it| it.store.blocks_checked),
         "volumes": volumes,
-        "faults": parts.iter().flat_map(|it| &it.store.faults).map(ToString::to_string).collect::<Vec<_>>(),
+        "faults": parts.iter().flat_map(|it| &it.store.faults).map(ToString::to_string).chain(unread.to_vec()).collect::<Vec<_>>(),
         "log": {
             "frames": sum(|it| it.log_frames),
             "entries": sum(|it| it.log_entries),

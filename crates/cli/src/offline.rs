@@ -3,14 +3,35 @@
 use crate::{args::OfflineDisk, failure::Failure, layout::Layout};
 use holdfast_io::Disk;
 use holdfast_node::DataDir;
-use holdfast_replica::Drive;
-use std::path::Path;
+use holdfast_replica::{Drive, inspect::InspectError};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 /// A stopped node's disk, which stays locked until this value is dropped.
 pub(crate) struct StoppedDisk {
     /// An undivided disk has one part.
-    pub(crate) parts: Vec<Box<dyn Disk>>,
+    parts: Vec<io::Result<Box<dyn Disk>>>,
+    path: PathBuf,
     _dir: DataDir,
+}
+
+impl StoppedDisk {
+    /// Reads each part in turn, so that an unreadable one hides none of the others.
+    pub(crate) fn read_parts<T>(
+        &mut self,
+        read: impl Fn(&mut dyn Disk) -> Result<T, InspectError>,
+    ) -> impl Iterator<Item = Result<T, String>> {
+        let (is_divided, path) = (self.parts.len() > 1, self.path.display());
+        self.parts.iter_mut().enumerate().map(move |(index, part)| {
+            let found = match part {
+                Ok(part) => read(&mut **part).map_err(|error| error.to_string()),
+                Err(error) => Err(format!("cannot read the disk {path}: {error}")),
+            };
+            found.map_err(|cause| if is_divided { format!("part {index}: {cause}") } else { cause })
+        })
+    }
 }
 
 /// Locks the node's directory.
@@ -34,7 +55,7 @@ pub(crate) fn open(which: &OfflineDisk) -> Result<StoppedDisk, Failure> {
     }
     let log_disk = which.wal_disk.as_deref();
     let parts = Drive::at(&path, None)
-        .and_then(|drive| drive.open_each(log_disk).collect())
+        .map(|drive| drive.open_each(log_disk).collect())
         .map_err(|error| format!("cannot read the disk {}: {error}", path.display()))?;
-    Ok(StoppedDisk { parts, _dir: dir })
+    Ok(StoppedDisk { parts, path, _dir: dir })
 }

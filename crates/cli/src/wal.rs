@@ -16,9 +16,9 @@ use std::{
 
 pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Failure> {
     let mut stopped = offline::open(which)?;
-    let mut ends = Vec::new();
-    for (index, part) in stopped.parts.iter_mut().enumerate() {
-        let log = read_log(&mut **part).map_err(|error| error.to_string())?;
+    let (mut ends, mut unread) = (Vec::new(), Vec::new());
+    for (index, log) in stopped.read_parts(read_log).enumerate() {
+        let Ok(log) = log.map_err(|cause| unread.push(cause)) else { continue };
         print(|out| match output {
             Output::Table => print_table(out, &log),
             Output::Json => print_json(out, index, &log),
@@ -29,6 +29,9 @@ pub(crate) fn dump(which: &OfflineDisk, output: Output) -> Result<ExitCode, Fail
             "mark": log.mark.to_string(),
             "damaged": log.mark > log.end,
         }));
+    }
+    if !unread.is_empty() {
+        return Err(unread.join("; ").into());
     }
     // Scripts take the last record as the verdict on the disk, so it describes a damaged part if there is one.
     let worst = ends.iter().find(|end| end["damaged"] == true).or(ends.last());

@@ -38,7 +38,7 @@ pub enum Error {
     /// The volume holds data that is not a file system, so it is neither mounted nor formatted.
     #[error(
         "volume {volume} holds {found}, which cannot be mounted, and Holdfast never formats a \
-         volume that holds data; `blkdiscard {device}` erases it permanently"
+         volume that holds data; inspect or repair {device}, or use a new volume"
     )]
     NotEmpty {
         /// The name of the volume.

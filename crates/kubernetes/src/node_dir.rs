@@ -9,10 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The file beside the data directory that lists the ids of an erased node's disks.
+/// The file beside the data directory with which release 0.7 permits itself to format disks.
 const ERASED_DISKS: &str = "erased-disks";
-/// The name of a data directory while it is being deleted.
-const ERASED_DIR: &str = "erased";
+/// The disk within the data directory.
+const DEFAULT_DISK: &str = "disk";
 
 /// The contents of a data directory.
 #[derive(Clone, Debug, Default)]
@@ -35,31 +35,29 @@ impl NodeData {
         self.disks.keys().filter_map(of).collect()
     }
 
-    /// Moves the data directory `dir` out of the way, unless a node still runs there.
+    /// Moves the data directory `dir` out of the way, unless a node still runs there. This deletes
+    /// nothing, because only a running node can get the evidence for that (ADR 0101).
     pub(crate) fn dispose(&self, dir: &Path, disposal: Disposal) -> io::Result<()> {
         let _lock = DirLock::acquire(dir)?;
-        let name = match disposal {
-            Disposal::SetAside => format!("removed-{}", self.node.as_deref().unwrap_or_default()),
-            Disposal::Erase => {
-                // Only the node's own container may open raw devices.
-                let ids: Vec<&str> = self.disks.values().map(String::as_str).collect();
-                crashsafe::atomic_write(
-                    &dir.with_file_name(ERASED_DISKS),
-                    ids.join("\n").as_bytes(),
-                )?;
-                ERASED_DIR.to_owned()
-            }
-        };
-        fs::rename(dir, dir.with_file_name(name))?;
-        dir.parent().map_or(Ok(()), crashsafe::sync_dir)
+        let aside =
+            dir.with_file_name(format!("removed-{}", self.node.as_deref().unwrap_or_default()));
+        fs::rename(dir, &aside)?;
+        dir.parent().map_or(Ok(()), crashsafe::sync_dir)?;
+        // A crash from here on leaves the disk set aside. A new node with devices would not open it.
+        let has_devices = self.disks.keys().any(|path| !path.starts_with(dir));
+        if disposal == Disposal::ReuseDisks && !has_devices && aside.join(DEFAULT_DISK).exists() {
+            crashsafe::create_dir(dir)?;
+            fs::rename(aside.join(DEFAULT_DISK), dir.join(DEFAULT_DISK))?;
+            crashsafe::sync_dir(dir)?;
+            crashsafe::sync_dir(&aside)?;
+        }
+        Ok(())
     }
 }
 
-/// Deletes what is left of an erased node beside `dir`, and returns the ids of its disks.
-pub(crate) fn finish_erasure(dir: &Path) -> io::Result<Vec<String>> {
-    unless_missing(fs::remove_dir_all(dir.with_file_name(ERASED_DIR)))?;
-    let ids = unless_missing(fs::read_to_string(dir.with_file_name(ERASED_DISKS)))?;
-    Ok(ids.iter().flat_map(|it| it.lines()).map(String::from).collect())
+/// Deletes release 0.7's list of disks to format, which that release would obey after a rollback.
+pub(crate) fn revoke_erasure(dir: &Path) -> io::Result<()> {
+    unless_missing(fs::remove_file(dir.with_file_name(ERASED_DISKS))).map(drop)
 }
 
 pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -71,7 +69,7 @@ pub(crate) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> 
 
 /// The disk of a node that has no devices.
 pub(crate) fn default_disk(dir: &Path) -> Disks {
-    let path = dir.join("disk");
+    let path = dir.join(DEFAULT_DISK);
     [(path.clone(), path.display().to_string())].into()
 }
 

@@ -8,7 +8,7 @@ use crate::{
         STORAGE_LABEL,
         roster::{Admission, Applicant, Roster},
     },
-    node_dir::{NodeData, default_disk, devices, finish_erasure, unless_missing},
+    node_dir::{NodeData, default_disk, devices, revoke_erasure, unless_missing},
     persist,
     scheduling::{has_condition, node_of, running_on},
     seeds,
@@ -109,20 +109,20 @@ fn failed(file: &Path, error: io::Error) -> Error {
 async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Error> {
     let lot = lot(&asked.lot, &asked.name).map_err(|error| failed(&asked.lot, error))?;
     let peer = SocketAddr::new(asked.replication_address()?, asked.peer_port);
-    let (data, erased) = match &asked.data_dir {
-        Some(dir) => (
-            (asked.inspect)(dir).map_err(Error::Other)?,
-            finish_erasure(dir).map_err(|error| failed(dir, error))?,
-        ),
-        None => Default::default(),
+    let data = match &asked.data_dir {
+        Some(dir) => {
+            revoke_erasure(dir).map_err(|error| failed(dir, error))?;
+            (asked.inspect)(dir).map_err(Error::Other)?
+        }
+        None => NodeData::default(),
     };
     let has = |name: &str| asked.data_dir.as_ref().is_some_and(|dir| dir.join(name).exists());
     let is_member = has(CATALOGUE_DIR);
     let secure = if is_member { has(KEYS_FILE) } else { asked.secure };
     if is_member && asked.compute.is_some() {
         return Err(Error::Other(format!(
-            "this machine has the data of a storage node; label it {STORAGE_LABEL}=true, or empty \
-             its node.dir if that node was removed"
+            "this machine has the data of a storage node; label it {STORAGE_LABEL}=true, or rename \
+             the directory `node` in its node.dir if that node was removed"
         )));
     }
     let machine = async || Ok(Api::<Node>::all(kube.clone()).get(&asked.name).await?);
@@ -138,7 +138,8 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
     let (began, ticket) = (Instant::now(), uuid::Uuid::new_v4().to_string());
     let learn = async || {
         let beat = began.elapsed().as_secs() / BEAT_S;
-        let pod = Applicant { ticket: ticket.clone(), beat, ..Applicant::default() };
+        let has_devices = disks.as_ref().is_ok_and(|paths| !paths.is_empty());
+        let pod = Applicant { ticket: ticket.clone(), beat, has_devices, ..Applicant::default() };
         let membership = asked.membership(kube, me, &data, pod).await?;
         let Some(membership) = membership else { return Ok(None) };
         // The founder has an address before it writes its lot, so this later list includes it.
@@ -186,7 +187,6 @@ async fn settings(asked: &Prepare, kube: &Client) -> Result<Option<Settings>, Er
     settings.extend((!pool.tags.is_empty()).then(|| ("tag", json!(pool.tags))));
     settings.extend(pool.zone(node.labels()).map(|zone| ("zone", json!(zone))));
     settings.extend((!disks.is_empty()).then(|| ("disk", json!(disks))));
-    settings.extend((!is_member && !erased.is_empty()).then(|| ("overwrite_disk", json!(erased))));
     Ok(Some(settings))
 }
 

@@ -43,6 +43,7 @@ pub use catalogue::{
     BackupListing, BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs,
     VolumeRole,
 };
+pub use catalogue::{Destruction, DiskClaim, FoundReplica, REINSTALLED_TAG};
 pub use catalogue::{Doubt, ProgressChange};
 pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,

@@ -67,7 +67,8 @@ pub enum Rejected {
     NoNode(NodeId),
     /// Another node, at another address, has the name.
     #[error(
-        "node {holder} already has the name {name}; give this node another name, or remove the other one"
+        "node {holder} already has the name {name}; give this node another name, or, if this machine was \
+         reinstalled, run `holdfast node tag {holder} machine-reinstalled`"
     )]
     NodeNameTaken {
         /// The requested name.
@@ -145,7 +146,7 @@ pub enum Rejected {
     },
     /// The node was taken out of the cluster.
     #[error(
-        "node {0} was removed from the cluster; to rejoin, it needs an empty data directory, \
+        "node {0} was removed from the cluster; to rejoin, it needs a new data directory, \
          which gives it a new id"
     )]
     Removed(NodeId),

@@ -20,7 +20,7 @@ use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, ComputeChange, MetaGroup, NodeSpec, ProposeError, Volume,
+    Catalogue, Command, CommandOutcome, MetaGroup, NodeSpec, ProposeError, Volume,
 };
 use holdfast_types::{DiskId, NodeId, VolumeId};
 use std::{
@@ -98,16 +98,18 @@ impl Cluster {
         self.catalogue().volume(id).cloned()
     }
 
-    /// Forgets an idle compute node that has the name of the `new` node and does not answer, as after
-    /// its machine was reinstalled. If that fails, the registration of the new node reports the conflict.
+    /// Frees the name of the `new` node after its machine was reinstalled, unless the node of that name
+    /// answers. If that fails, the registration of the new node reports the conflict.
     pub(crate) async fn release_name(&self, new: &NodeSpec) {
         let catalogue = self.catalogue();
-        if let Some(old) = catalogue.node_by_name(&new.name)
-            && old.id != new.id
-            && catalogue.is_idle(old)
-            && self.summary(old.id).await.is_err()
-        {
-            let _ = self.propose(Command::Compute(ComputeChange::Forget(old.id))).await;
+        let Some(old) = catalogue.node_by_name(&new.name).filter(|old| old.id != new.id) else {
+            return;
+        };
+        let commands = catalogue.name_release(old, new.id);
+        if !commands.is_empty() && self.summary(old.id).await.is_err() {
+            for command in commands {
+                let _ = self.propose(command).await;
+            }
         }
     }
 

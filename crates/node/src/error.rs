@@ -148,8 +148,8 @@ pub enum NodeError {
     },
     /// The node was removed from the cluster.
     #[error(
-        "node {node} was removed from its cluster; to rejoin as a new node, start it with an \
-         empty data directory and empty disks"
+        "node {node} was removed from its cluster; to rejoin as a new node, start it with a \
+         new data directory, keep the old one, and add its disks with `holdfast disk add --take-over`"
     )]
     Removed {
         /// This node's id.

@@ -248,7 +248,7 @@ impl TrustStore {
         if self.key(node).is_some() || self.owner(key).is_some() {
             return Err(TrustError(format!(
                 "node {node} is registered with a different key; if it has lost its key, remove \
-                 it and let it rejoin with an empty data directory"
+                 it and let it rejoin with a new data directory"
             )));
         }
         self.nodes.insert(node, key);

@@ -8,7 +8,7 @@ use crate::{
 use holdfast_types::BLOCK_BYTES;
 
 /// First bytes of every frame.
-const MAGIC: [u8; 8] = *b"HFwalfrm";
+pub const MAGIC: [u8; 8] = *b"HFwalfrm";
 /// The newest frame format that this release reads. Each frame is written in the oldest format that
 /// can hold its entries.
 pub const VERSION: u32 = 2;

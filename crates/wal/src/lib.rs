@@ -37,7 +37,7 @@ mod writer;
 pub use decide::{Finding, RecoveryVerdict, decide};
 pub use dump::{Dump, DumpEntry, DumpFrame, dump};
 pub use entry::{CRCS_MAX, Entry, EntryId, EntryLocation, META_BYTES_MAX, RecoveredEntry};
-pub use frame::{FrameKind, VERSION};
+pub use frame::{FrameKind, MAGIC as FRAME_MAGIC, VERSION};
 pub use layout::{
     ConfigError, Position, RecoveryStart, Ring, RingConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
     SEGMENTS_MIN, StreamId,

@@ -157,9 +157,14 @@ impl ShardHandle {
     }
 
     /// Deletes a replica that no local engine is using. Durable on return.
-    pub async fn delete_replica(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    pub async fn delete_replica(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
-            .run(move |shard| async move { shard.delete_replica(disk, volume).await })
+            .run(move |shard| async move { shard.delete_replica(disk, volume, replica).await })
             .await?
     }
 

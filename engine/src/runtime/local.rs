@@ -26,9 +26,23 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub async fn delete_replica(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    pub async fn delete_replica(
+        &self,
+        disk: DiskId,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Result<(), ReplicaError> {
         let now_ms = self.inner.clock.now_ms();
-        self.change(|core| core.delete_replica(disk, volume, now_ms)).await
+        self.change(|core| {
+            let disk_store = core.disk_stores().find(|(_, it)| it.disk_id() == disk);
+            let held = disk_store.and_then(|(_, it)| it.volume_report(volume));
+            // A new replica may have taken the place of the one that the caller has examined.
+            if held.is_some_and(|held| held.replica != replica) {
+                return Err(holdfast_replica::DiskStoreError::VolumeExists(volume).into());
+            }
+            core.delete_replica(disk, volume, now_ms)
+        })
+        .await
     }
 
     /// See [`super::ShardHandle::set_floor`].
@@ -76,7 +90,7 @@ impl Shard {
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.change(|core| core.abandon_replica(disk, volume, replica)).await?;
-        self.delete_replica(disk, volume).await
+        self.delete_replica(disk, volume, replica).await
     }
 
     /// See [`super::ShardHandle::reset_replica`].

@@ -185,7 +185,7 @@ async fn a_failed_attach_reports_its_cause() {
     shard.attach(attach(disk, 1, 5)).await.unwrap();
     assert!(matches!(shard.attach(attach(disk, 1, 6)).await, Err(AttachError::Attached(_))));
     assert!(
-        shard.delete_replica(disk, volume(1)).await.is_err(),
+        shard.delete_replica(disk, volume(1), replica(1).replica).await.is_err(),
         "deleting an attached replica must fail"
     );
     shard.detach(volume(1)).await.unwrap();
@@ -197,7 +197,8 @@ async fn a_failed_attach_reports_its_cause() {
     shard.attach(attach(disk, 1, 6)).await.unwrap();
     shard.detach(volume(1)).await.unwrap();
     assert!(shard.detach(volume(1)).await.is_err(), "detaching twice must fail");
-    shard.delete_replica(disk, volume(1)).await.unwrap();
+    shard.delete_replica(disk, volume(1), replica(2).replica).await.unwrap_err();
+    shard.delete_replica(disk, volume(1), replica(1).replica).await.unwrap();
     assert!(shard.status().await.unwrap().disks[0].replicas.is_empty());
     shard.shutdown().await.unwrap();
 }

@@ -6,17 +6,17 @@ use holdfast_io::{DiskError, signature::Fingerprint};
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The disk has no superblock, or its format was interrupted.
-    #[error("no Holdfast superblock here; format the disk, or check the path")]
+    #[error("no Holdfast superblock here; check the path, and that the disk is mounted")]
     NotFormatted,
     /// The disk is already formatted.
     #[error("the disk already holds a Holdfast store; give an empty one")]
     AlreadyFormatted,
     /// The directory contains unrelated files, which a format must not destroy.
-    #[error("{0}; give an empty directory")]
+    #[error("{0}; choose another, empty directory")]
     Foreign(String),
     /// The device contains data, which a format must not destroy.
     #[error(
-        "it holds {held}; give an empty disk, or destroy what it holds with --overwrite {fingerprint}"
+        "it holds {held}; choose another disk. That may be the only copy of its data, so it is destroyed only with --overwrite {fingerprint}"
     )]
     Occupied {
         /// A description of the existing contents.

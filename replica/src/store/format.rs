@@ -18,10 +18,10 @@
 use super::{
     StoreError, StoreOptions, blank_check,
     growth::{EXTENT_SLOTS, first_slots},
-    image::{DATA_FILE, SUPERBLOCK_FILE, read_copies},
+    image::{DATA_FILE, SUPERBLOCK_FILE},
     log_location::{LogLocation, WAL_FILES},
     page::PAGE_BYTES,
-    superblock::{FORMAT_VERSION, SUPERBLOCK_BYTES, Superblock, SuperblockCopy, TreeRoot},
+    superblock::{SUPERBLOCK_BYTES, Superblock, TreeRoot},
 };
 use crate::FormatOptions;
 use holdfast_io::{
@@ -54,20 +54,13 @@ pub(super) fn format(
     let config = RingConfig { segment_bytes: options.segment_bytes, segments: options.segments };
     let config = config.validate().map_err(|error| StoreError::Options(error.to_string()))?;
     let pool = BufPool::new(0);
-    let superblock_file = open_superblock(disk, &pool)?;
+    let superblock_file = open_superblock(disk)?;
     let is_whole_device = disk.is_device() && !disk.is_thin();
-    let held = match is_whole_device {
-        true => blank_check::inspect_device(disk, superblock_file, consent)?,
-        false => None,
-    };
+    let permit = blank_check::inspect(disk, superblock_file, consent)?;
     let plan = plan(disk, superblock_file, config, options)?;
 
     // Step 1: clear the superblock area.
-    if disk.is_device() {
-        blank_check::clear(disk, superblock_file, held)?;
-    } else {
-        write(disk, superblock_file, 0, Buf::zeroes(SUPERBLOCK_BYTES as usize))?;
-    }
+    blank_check::clear(disk, permit).map_err(too_small_if_full)?;
     // Step 2: allocate the WAL ring.
     let wal = create(disk, WAL_FILES[0])?;
     let stream = StreamId::from_bytes(DiskId::random().to_bytes());
@@ -113,9 +106,8 @@ pub(super) fn format(
     Ok(superblock.disk)
 }
 
-/// Opens or creates the superblock's file. A device is accepted here regardless of its contents. In
-/// a directory, the file must be new or left over from an interrupted format.
-fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreError> {
+/// Opens or creates the superblock's file.
+fn open_superblock(disk: &mut dyn Disk) -> Result<FileId, StoreError> {
     let existing = match disk.open(SUPERBLOCK_FILE, OpenMode::Existing) {
         Ok(file) => Some(file),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -134,23 +126,7 @@ fn open_superblock(disk: &mut dyn Disk, pool: &BufPool) -> Result<FileId, StoreE
             .open(SUPERBLOCK_FILE, OpenMode::CreateNew)
             .map_err(StoreError::io("cannot create the superblock"));
     };
-    if disk.is_device() {
-        return Ok(file);
-    }
-    match read_copies(disk, pool, file)? {
-        (SuperblockCopy::Blank | SuperblockCopy::Damaged(_), SuperblockCopy::Blank) => Ok(file),
-        (SuperblockCopy::Newer(found), _) | (_, SuperblockCopy::Newer(found)) => {
-            Err(StoreError::NewerFormat { found, supported: FORMAT_VERSION })
-        }
-        (SuperblockCopy::Valid(_) | SuperblockCopy::Damaged(_), _)
-        | (_, SuperblockCopy::Valid(_) | SuperblockCopy::Damaged(_)) => {
-            Err(StoreError::AlreadyFormatted)
-        }
-        (SuperblockCopy::Foreign | SuperblockCopy::Erased(_), _)
-        | (_, SuperblockCopy::Foreign | SuperblockCopy::Erased(_)) => {
-            Err(StoreError::Foreign("the superblock's file is not Holdfast's".to_owned()))
-        }
-    }
+    Ok(file)
 }
 
 fn plan(
@@ -207,8 +183,8 @@ fn thin_plan(config: RingConfig) -> FormatPlan {
 
 /// Checks that a device is empty, or that `consent` permits overwriting it. Changes nothing.
 pub(crate) fn check_blank(device: &mut dyn Disk, consent: &WipeConsent) -> Result<(), StoreError> {
-    let file = open_superblock(device, &BufPool::new(0))?;
-    blank_check::inspect_device(device, file, consent).map(drop)
+    let file = open_superblock(device)?;
+    blank_check::inspect(device, file, consent).map(drop)
 }
 
 /// Checks that a whole disk may be formatted as the divided drive `id`, and erases a device.
@@ -218,11 +194,11 @@ pub(crate) fn prepare_for_parts(
     options: &FormatOptions,
     consent: &WipeConsent,
 ) -> Result<(), StoreError> {
-    let file = open_superblock(disk, &BufPool::new(0))?;
+    let file = open_superblock(disk)?;
+    let permit = blank_check::inspect(disk, file, consent)?;
     if !disk.is_device() {
         return Ok(());
     }
-    let held = blank_check::inspect_device(disk, file, consent)?;
     let part =
         thin_plan(RingConfig { segment_bytes: options.segment_bytes, segments: options.segments });
     let of_parts = (part.data_base + EXTENT_BYTES) * id.parts().len() as u64;
@@ -232,7 +208,7 @@ pub(crate) fn prepare_for_parts(
     if available < needed {
         return Err(StoreError::TooSmall { available, needed });
     }
-    blank_check::clear(disk, file, held)
+    blank_check::clear(disk, permit)
 }
 
 /// Returns how many slots fit on a device whose data area starts at `data_base`.
@@ -256,12 +232,16 @@ fn create(disk: &mut dyn Disk, name: &str) -> Result<FileId, StoreError> {
 }
 
 fn write(disk: &mut dyn Disk, file: FileId, offset: u64, buf: Buf) -> Result<(), StoreError> {
-    match disk.run(Op::Write { file, offset, bufs: vec![buf], durable: true }) {
-        Ok(_) => Ok(()),
-        Err(error) if error.kind == DiskErrorKind::NoSpace => {
+    let written = disk.run(Op::Write { file, offset, bufs: vec![buf], durable: true });
+    written.map(drop).map_err(|error| too_small_if_full(error.into()))
+}
+
+fn too_small_if_full(error: StoreError) -> StoreError {
+    match error {
+        StoreError::Disk(error) if error.kind == DiskErrorKind::NoSpace => {
             let needed = SUPERBLOCK_BYTES + SLOTS_MIN * SLOT_BYTES as u64;
-            Err(StoreError::TooSmall { available: 0, needed })
+            StoreError::TooSmall { available: 0, needed }
         }
-        Err(error) => Err(error.into()),
+        other => other,
     }
 }

@@ -158,7 +158,13 @@ impl CheckpointImage {
             Err(error) => return Err(StoreError::io("cannot open the superblock")(error)),
         };
         let (a, b) = read_copies(disk, pool, file)?;
-        let superblock = choose(a, b)?;
+        let superblock = choose(a, b).map_err(|error| match error {
+            // A part can be opened only after its whole drive has been formatted.
+            StoreError::NotFormatted if disk.is_thin() => {
+                StoreError::Damaged("a part has lost both of its superblocks".to_owned())
+            }
+            other => other,
+        })?;
         if superblock.device != disk.is_device() || superblock.is_thin() != disk.is_thin() {
             return Err(StoreError::Damaged(
                 "it was formatted as a raw device and is opened as a directory, or the reverse"

@@ -21,6 +21,7 @@ mod node_failures;
 mod placement;
 mod qos;
 mod recover;
+mod reinstalled;
 mod relays;
 mod returned_replica;
 mod rollback;

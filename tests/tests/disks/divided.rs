@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 /// Starts one node with three shards on `disk`, or on its default disk.
-fn start(disk: Option<&Path>, args: &str) -> Cluster {
+pub(super) fn start(disk: Option<&Path>, args: &str) -> Cluster {
     let cluster = Cluster::temporary(
         Setup { nodes: 1, disk_shards: Some(3), ..Setup::three() }
             .with(["--shards", "3"])
@@ -29,7 +29,7 @@ fn serve(cluster: &Cluster, name: &str) -> String {
 }
 
 #[track_caller]
-fn only_disk(cluster: &Cluster) -> Value {
+pub(super) fn only_disk(cluster: &Cluster) -> Value {
     let disks = cluster.show_at(0, "disk list");
     assert_eq!(items(&disks).len(), 1, "{disks}");
     disks[0].clone()

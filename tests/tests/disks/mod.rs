@@ -3,6 +3,7 @@
 mod availability;
 mod btrfs;
 mod client;
+mod damaged;
 mod divided;
 mod limit;
 mod resized;

@@ -223,8 +223,8 @@ pub(crate) struct DiskArgs {
     #[arg(long, value_name = "FINGERPRINT,…", value_delimiter = ',', value_parser = typed::item::<Fingerprint>, env = "HOLDFAST_OVERWRITE")]
     pub(crate) overwrite: Vec<Fingerprint>,
 
-    /// Format those devices of --disk that hold the Holdfast disks with these ids, such as the disks
-    /// of a removed node.
+    /// Format those devices of --disk that hold the Holdfast disks with these ids, even if they have
+    /// the only copy of a volume. Do not leave it set.
     #[arg(long, value_name = "ID,…", value_delimiter = ',', value_parser = typed::item::<holdfast_types::DiskId>, env = "HOLDFAST_OVERWRITE_DISK")]
     pub(crate) overwrite_disk: Vec<holdfast_types::DiskId>,
 }

@@ -52,7 +52,8 @@ pub(crate) enum DiskCommand {
         #[arg(long, value_name = "FINGERPRINT")]
         overwrite: Option<Fingerprint>,
         /// Take over the disk of a permanently lost node, and put its replicas back into service.
-        /// If that node returns with a copy of the disk, the copy is not used.
+        /// If that node returns with a copy of the disk, the copy is not used. The disk of a removed
+        /// node is registered again, and loses only the replicas that no volume needs.
         #[arg(long, conflicts_with = "overwrite")]
         take_over: bool,
         #[command(flatten)]

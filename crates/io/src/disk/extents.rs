@@ -36,20 +36,27 @@ struct PoolState {
 impl ExtentPool {
     /// Reads the tables of all parts of `drive`. A new drive has none yet. This call blocks.
     ///
+    /// `reached_bytes` is the size to which each part is known to have grown. A zeroed page below that
+    /// size is lost, although it looks like one that was never written. A lost page may list any extent
+    /// that seems free, so the other parts then keep their extents and get no further ones.
+    ///
     /// # Errors
-    /// A table is unreadable or damaged, or the device has shrunk.
-    pub fn load(device: &mut dyn Disk, drive: DiskId) -> io::Result<Self> {
+    /// The tables contradict each other, or the device has shrunk.
+    pub fn load(device: &mut dyn Disk, drive: DiskId, reached_bytes: &[u64]) -> io::Result<Self> {
         let file = device.open("extents", OpenMode::ReadOnly)?;
         let pool = Self { drive, state: Mutex::default() };
         pool.enlarge(device.len(file)?);
         let mut state = pool.state.lock();
-        for table in table::load(device, file, drive, state.count)? {
+        for table in table::load(device, file, drive, state.count, reached_bytes) {
             if let Some(extent) = table.extents().find(|extent| !state.free.remove(extent)) {
                 let message =
                     format!("extent {extent} is beyond the end of the device, or has two owners");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             state.tables.push(Some(table));
+        }
+        if state.tables.iter().flatten().any(|table| table.lost_page.is_some()) {
+            state.free.clear();
         }
         drop(state);
         Ok(pool)

@@ -56,13 +56,13 @@ impl Handle {
 
     fn parts(&mut self) -> io::Result<(Arc<ExtentPool>, Vec<DevicePart>)> {
         let drive = DiskId::from_u128(7 << 64).divided_into(3);
-        let pool = Arc::new(ExtentPool::load(self, drive)?);
+        let pool = Arc::new(ExtentPool::load(self, drive, &[])?);
         Ok((
             pool.clone(),
             drive
                 .parts()
                 .map(|part| DevicePart::new(Box::new(self.clone()), pool.clone(), part))
-                .collect(),
+                .collect::<io::Result<_>>()?,
         ))
     }
 }
@@ -161,5 +161,29 @@ fn either_copy_of_a_table_suffices_and_the_loss_of_both_is_an_error() {
             .for_each(|copy| device.0.borrow_mut().flip("", (6 + copy) * EXTENT_BYTES / 2 + 32, 0));
         let found = device.parts().map(|(_, mut parts)| read(&mut parts[0], EXTENT_BYTES, 1));
         assert_eq!(found.ok(), (damaged.len() == 1).then(|| vec![5]));
+    }
+}
+
+#[test]
+fn a_zeroed_page_fails_its_part_and_frees_no_extent() {
+    for (position, table_extent) in [(1, 3), (1001, 1000)] {
+        let mut device = Handle::new(1100);
+        for part in &mut device.parts().unwrap().1 {
+            write(part, EXTENT_BYTES, &[&[5]]).unwrap();
+            write(part, position * EXTENT_BYTES, &[&[5]]).unwrap();
+        }
+        for copy in 0..2 {
+            let offset = (2 * table_extent + copy) * EXTENT_BYTES / 2;
+            let bufs = vec![holdfast_io::Buf::zeroes(BLOCK)];
+            device.run(Op::Write { file: FILE, offset, bufs, durable: true }).unwrap();
+        }
+        let drive = DiskId::from_u128(7 << 64).divided_into(3);
+        let reached = [(position + 1) * EXTENT_BYTES; 3];
+        let pool = Arc::new(ExtentPool::load(&mut device, drive, &reached).unwrap());
+        let open = |part| DevicePart::new(Box::new(device.clone()), pool.clone(), part).ok();
+        let found =
+            drive.parts().map(|it| Some(read(&mut open(it)?, position * EXTENT_BYTES, 1)[0]));
+        assert_eq!(Vec::from_iter(found), [None, Some(5), Some(5)]);
+        assert_eq!(pool.free_bytes(), 0);
     }
 }

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::events::Reason;
 use holdfast_api::types::{NodeStatus, VolumeStatus};
+use holdfast_meta::REINSTALLED_TAG;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// A waiting pod whose beat has not risen for this long is taken to be gone.
@@ -52,6 +53,13 @@ pub(super) enum Step {
         id: String,
         absence: Absence,
     },
+    /// Set or clear [`REINSTALLED_TAG`], with which the node yields its name and its disks.
+    SetReinstalled {
+        id: String,
+        is_set: bool,
+    },
+    /// End the attachments of a node that has been replaced, whose clients are gone.
+    Release,
     Event(Reason, String),
 }
 
@@ -85,8 +93,28 @@ impl Membership {
         roster.follow(storage, |name| machines.contains_key(name));
         self.follow_beats(now, machines, roster);
         let (before, mut steps) = (std::mem::take(&mut self.absent), Vec::new());
-        for node in storage.nodes.iter().filter(|node| roster.has(&node.id)) {
+        let members: Vec<_> = storage.nodes.iter().filter(|node| roster.has(&node.id)).collect();
+        for node in members {
             let is_listed = machines.contains_key(&node.name);
+            let newcomer =
+                self.applicant(&node.name).map(|(pod, _)| pod).filter(|pod| pod.node.is_none());
+            let set_reinstalled = |is_set| Step::SetReinstalled { id: node.id.clone(), is_set };
+            if node.tags.iter().any(|tag| tag == REINSTALLED_TAG) {
+                let is_used = || storage.volumes.iter().any(|it| is_used_on(it, &node.name));
+                // A node that has yielded its name matches no machine.
+                match (is_listed, node.online, newcomer) {
+                    (true, true, _) => steps.push((node.name.clone(), set_reinstalled(false))),
+                    (true, false, Some(pod)) => {
+                        roster.vacate(&node.id, pod);
+                        continue;
+                    }
+                    (false, false, _) if is_used() => {
+                        steps.push((node.name.clone(), Step::Release))
+                    }
+                    _ => {}
+                }
+            }
+            let has_devices = newcomer.is_some_and(|pod| pod.has_devices);
             let report = roster.report(&node.name).unwrap_or_default();
             let found = match self.applicant(&node.name) {
                 _ if !is_listed => Some((Absence::Deleted, now)),
@@ -101,7 +129,14 @@ impl Membership {
                     let since = since.map_or(now, |it| it.1);
                     self.absent.insert(node.id.clone(), (absence, since));
                     let is_due = seen == now && now.saturating_sub(since) >= after;
-                    is_due.then(|| departure(storage, node, absence))
+                    // The new node reads the devices, and the old one stays until no volume needs it.
+                    is_due.then(|| {
+                        if has_devices {
+                            set_reinstalled(true)
+                        } else {
+                            departure(storage, node, absence)
+                        }
+                    })
                 }
                 None => self.applicant(&node.name).map(|(pod, _)| misplaced(node, &report, pod)),
             };
@@ -162,10 +197,11 @@ impl Membership {
         if let Some((pod, id)) = pod.and_then(|pod| Some((pod, pod.node.as_ref()?)))
             && let Some(&is_forgotten) = storage.removed.get(id)
         {
-            // An operator's removal may have abandoned writes, and a volume without a quorum may
-            // need any copy that is left.
-            let (disposal, fate) = match is_forgotten && storage.volumes.iter().all(has_quorum) {
-                true => (Disposal::Erase, "erases that node's data".to_owned()),
+            // An operator's removal may have abandoned writes.
+            let (disposal, fate) = match is_forgotten {
+                true => {
+                    (Disposal::ReuseDisks, "keeps each replica that a volume may need".to_owned())
+                }
                 false => (
                     Disposal::SetAside,
                     format!("keeps that node's data in removed-{id} in its node.dir"),
@@ -185,7 +221,7 @@ impl Membership {
                 )),
                 None => missing(format!(
                     "node.dir has the data of node {id}, which this cluster does not know; correct \
-                     or empty node.dir, and delete the machine's holdfast-node pod"
+                     node.dir or rename the directory `node` in it, and delete the machine's holdfast-node pod"
                 )),
             });
         }
@@ -209,11 +245,15 @@ fn misplaced(node: &NodeStatus, report: &Report, pod: &Applicant) -> Step {
     };
     let message = format!(
         "the data of node {id} is not at {} in the file system of node.dir{expected}. Correct \
-         node.dir, or mount its file system and reboot. If the data is gone for good, run `kubectl \
-         holdfast node remove {id} --force`",
+         node.dir, or mount its file system and reboot. If the machine was reinstalled, run `kubectl \
+         holdfast node tag {id} {REINSTALLED_TAG}`, which keeps what its devices hold",
         pod.place
     );
     Step::Event(Reason::StorageNodeMissing, message)
+}
+
+pub(super) fn is_used_on(volume: &VolumeStatus, node: &str) -> bool {
+    volume.attached.as_ref().is_some_and(|it| it.users.contains_key(node))
 }
 
 fn in_sync(volume: &VolumeStatus) -> usize {

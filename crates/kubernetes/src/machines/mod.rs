@@ -25,8 +25,8 @@ use guards::Coverage;
 use holdfast_api::{
     client::{Client, ClientError},
     types::{
-        ChangeTags, NodeStatus, Reason as Refusal, RemovedNode, SetDuty, Status, VolumePhase,
-        VolumeStatus,
+        ChangeTags, Expect, NodeStatus, Reason as Refusal, RemovedNode, SetDuty, Status,
+        VolumePhase, VolumeStatus,
     },
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
@@ -269,6 +269,10 @@ impl Controller<'_> {
                             update_roster(&maps, map_name, |roster| roster.remove(&id)).await?;
                         }
                     }
+                    Step::SetReinstalled { id, is_set } => {
+                        self.set_reinstalled(&name, &id, is_set).await?
+                    }
+                    Step::Release => self.release_volumes(&name).await?,
                     Step::RestartPod => {
                         for pod in pods.iter().filter(|pod| runs_storage_node(pod, &name)) {
                             pod_api.delete(&pod.name_any(), &DeleteParams::default()).await?;
@@ -326,6 +330,33 @@ impl Controller<'_> {
                     tracing::info!(node = node.name, ?situation, state = ?duty, "changed the scheduling state");
                 }
             }
+        }
+        Ok(())
+    }
+
+    async fn set_reinstalled(&mut self, name: &str, id: &str, is_set: bool) -> Result<(), Error> {
+        let client = &self.config.client;
+        let (tag, none) = (vec![holdfast_meta::REINSTALLED_TAG.to_owned()], Vec::new());
+        if !is_set {
+            client.tag_node(id, &ChangeTags { add: none, remove: tag }).await?;
+        } else if client.unreachable_for(name).await? >= self.config.forget_after {
+            client.tag_node(id, &ChangeTags { add: tag, remove: none }).await?;
+            let message = format!(
+                "the machine has lost the data directory of node {id}, and joins as a new node that \
+                 takes over its devices with their replicas"
+            );
+            self.events.on_node(name, Reason::StorageNodeRejoins, &message).await;
+        }
+        Ok(())
+    }
+
+    async fn release_volumes(&self, node: &str) -> Result<(), Error> {
+        let client = &self.config.client;
+        for volume in
+            client.volumes().await?.into_iter().filter(|it| membership::is_used_on(it, node))
+        {
+            let expect = Expect { if_id: Some(volume.id), ..Expect::default() };
+            client.expecting(expect).release_volume(&volume.name, node).await?;
         }
         Ok(())
     }

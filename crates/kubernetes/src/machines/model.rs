@@ -2,6 +2,8 @@
 //! with random reboots, missing mounts, mistyped and rolled back directories, labels, deleted and
 //! restored objects, and restarts of the controller. Each tick is one second.
 
+mod drives;
+
 use super::{
     Storage, fixtures,
     membership::{Machine, Membership, Step},
@@ -75,7 +77,7 @@ struct World {
     has_lost_records: bool,
     forget_after: Option<Duration>,
     controller: Membership,
-    erased: usize,
+    reused: usize,
 }
 
 impl World {
@@ -149,8 +151,14 @@ impl World {
         let node = host.dirs.get(place).map(|data| data.node.clone());
         let ticket = host.ticket.get_or_insert(self.now).to_string();
         let was_refused = node.is_none() && host.refused.contains(&place);
-        let me =
-            Applicant { node, place: place.to_owned(), was_refused, ticket, beat: self.now / 2 };
+        let me = Applicant {
+            node,
+            place: place.to_owned(),
+            was_refused,
+            ticket,
+            beat: self.now / 2,
+            has_devices: false,
+        };
         let admission = self.roster.admit(NAMES[at], &me);
         if me.node.is_some() && me.node == self.members[at] {
             assert_eq!(admission, Admission::Start, "a member with its data was not taken back");
@@ -160,7 +168,7 @@ impl World {
             Admission::Clear(disposal) => {
                 let is_forgotten = self.removed[&host.dirs.remove(place).unwrap().node];
                 assert!(disposal == Disposal::SetAside || is_forgotten);
-                self.erased += usize::from(disposal == Disposal::Erase);
+                self.reused += usize::from(disposal == Disposal::ReuseDisks);
             }
             // The catalogue refuses a second node of the same name.
             Admission::Start if me.node.is_none() && self.members[at].is_some() => {
@@ -207,6 +215,7 @@ impl World {
             match step {
                 Step::SetTaint(is_tainted) => self.hosts[at].is_tainted = is_tainted,
                 Step::Event(reason, _) => self.hosts[at].last_event = Some((reason, self.now)),
+                Step::SetReinstalled { .. } | Step::Release => panic!("no machine has devices"),
                 Step::RestartPod => {
                     assert!(!self.is_online(at), "a working node was restarted");
                     self.hosts[at].running = None;
@@ -283,7 +292,7 @@ fn choose_disks(data: &mut Data, is_labelled: bool) {
 
 #[test]
 fn no_sequence_of_mistakes_removes_a_node_that_has_its_data() {
-    let (mut forgotten, mut erased) = (0, 0);
+    let (mut forgotten, mut reused) = (0, 0);
     for seed in 0..300 {
         println!("seed {seed}");
         let mut random = Rng::with_seed(seed);
@@ -298,7 +307,7 @@ fn no_sequence_of_mistakes_removes_a_node_that_has_its_data() {
         }
         world.settle();
         forgotten += world.removed.values().filter(|it| **it).count();
-        erased += world.erased;
+        reused += world.reused;
     }
-    assert!(forgotten > 50 && erased > 20, "{forgotten} forgotten and {erased} erased");
+    assert!(forgotten > 50 && reused > 20, "{forgotten} forgotten and {reused} reused");
 }

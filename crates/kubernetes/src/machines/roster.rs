@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 const MEMBER: &str = "member.";
 /// The prefix of the keys that name a removed node. The value is empty, or a [`Disposal`] and a ticket.
 const REMOVED: &str = "removed.";
+/// The prefix of the keys that name a member whose machine was reinstalled. The value is the ticket of
+/// the pod that may start its successor.
+const VACANT: &str = "vacant.";
 /// The prefix of the keys that map a machine's name to its [`Report`].
 const MACHINE: &str = "machine.";
 /// The prefix of release 0.6's reports, which could outlive their cause and are deleted.
@@ -42,6 +45,8 @@ pub(crate) struct Applicant {
     /// A node has started in this directory, but has never joined. The directory was therefore not
     /// erased, even if the controller has taken that node for the member of its name.
     pub(crate) was_refused: bool,
+    /// The pod sees raw devices, which may have outlived the data directory.
+    pub(crate) has_devices: bool,
     /// A random text, which ties the controller's answer to this pod.
     pub(crate) ticket: String,
     /// This rises while the pod waits, so that the report of a pod that is gone counts for nothing.
@@ -51,13 +56,24 @@ pub(crate) struct Applicant {
 /// What a machine does with the data of a removed node before it joins again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disposal {
-    Erase,
+    /// Set the data directory aside, and give the disks to the new node as they are.
+    ReuseDisks,
+    /// Set the data directory aside with the disk in it.
     SetAside,
 }
 
 impl Disposal {
     fn answer(self, to: &Applicant) -> String {
         format!("{self:?} {}", to.ticket)
+    }
+
+    fn of_answer(answer: &str, to: &Applicant) -> Option<Self> {
+        match answer.split_once(' ').filter(|(_, ticket)| *ticket == to.ticket)?.0 {
+            // A controller of release 0.7 answers `Erase`.
+            "ReuseDisks" | "Erase" => Some(Self::ReuseDisks),
+            "SetAside" => Some(Self::SetAside),
+            _ => None,
+        }
     }
 }
 
@@ -108,6 +124,8 @@ impl Roster {
             (REMOVED, id) => storage.removed.contains_key(id),
             (MACHINE, name) if storage.online_compute.contains(name) => false,
             (MACHINE, name) => is_machine(name) || storage.node(name).is_some(),
+            // Each pass decides this again.
+            (VACANT, _) => false,
             (prefix, _) => prefix != REINSTALLED,
         });
         for id in storage.removed.keys() {
@@ -137,13 +155,20 @@ impl Roster {
         self.0.insert(format!("{REMOVED}{removed}"), disposal.answer(to));
     }
 
+    /// Lets a pod start a new node under the name of the member `id`.
+    pub(super) fn vacate(&mut self, id: &str, to: &Applicant) {
+        self.0.insert(format!("{VACANT}{id}"), to.ticket.clone());
+    }
+
     /// Decides whether a pod on `machine` starts its node, and updates that machine's report.
     ///
     /// A node that has its data starts unless it is known to be removed. It never waits for the
     /// controller, which may need this node for its quorum.
     pub(crate) fn admit(&mut self, machine: &str, me: &Applicant) -> Admission {
         let removal = me.node.as_ref().and_then(|id| self.0.get(&format!("{REMOVED}{id}")));
-        let cause = match (&me.node, removal, self.member(machine)) {
+        let is_vacant = |id: &&str| self.0.get(&format!("{VACANT}{id}")) == Some(&me.ticket);
+        let member = self.member(machine).filter(|id| !is_vacant(id));
+        let cause = match (&me.node, removal, member) {
             (Some(_), None, _) | (None, _, None) => {
                 let (node, place) = (me.node.clone(), me.place.clone());
                 self.set_report(machine, &Report { node, place, waiting: None });
@@ -151,8 +176,7 @@ impl Roster {
             }
             (_, _, Some(member)) => format!("node.dir does not have the data of node {member}"),
             (Some(id), Some(answer), None) => {
-                let mut all = [Disposal::Erase, Disposal::SetAside].into_iter();
-                if let Some(disposal) = all.find(|it| it.answer(me) == *answer) {
+                if let Some(disposal) = Disposal::of_answer(answer, me) {
                     return Admission::Clear(disposal);
                 }
                 format!("node {id} was removed, and the controller has not readmitted its machine")

@@ -69,4 +69,4 @@ impl Catalogue {
 
 /// Why a storage node's data directory cannot serve a compute node.
 pub(crate) const STAYS_STORAGE: &str = "a storage node cannot become a compute node; drain and \
-    remove it, and then start it with an empty data directory";
+    remove it, and then start it with a new data directory";

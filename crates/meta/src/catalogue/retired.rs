@@ -4,7 +4,7 @@
 //! that superseded it may have been lost since. So the node first asks the volume's members what
 //! they hold.
 
-use super::{Catalogue, DroppedReplica, LifecyclePhase};
+use super::{Catalogue, DroppedReplica, LifecyclePhase, Volume};
 use holdfast_types::{
     DiskId, HistoryId, Lsn, ReplicaId, VolumeId,
     mutant::{self, Mutant},
@@ -45,6 +45,15 @@ pub enum RetainReason {
     /// The catalogue is wrong about which replicas are current.
     #[error("it holds committed writes that the volume's voting replicas lack")]
     Ahead,
+    /// Only a disk's owner decides about it.
+    #[error("its disk is not registered to this node")]
+    NotOwned,
+    /// The replica's label is from another cluster, or from a later recovery of this one.
+    #[error("another cluster or a newer metadata group has written it")]
+    Foreign,
+    /// The catalogue may predate the volume.
+    #[error("the catalogue does not know its volume; see `holdfast volume adopt`")]
+    Unknown,
 }
 
 impl Catalogue {
@@ -85,6 +94,16 @@ impl Catalogue {
         if volume.set.all().any(|copy| copy.replica == retired.replica) {
             return Err(RetainReason::Listed);
         }
+        self.check_successors(volume, retired, others)
+    }
+
+    /// Checks that the voters of `volume` hold all that `retired` knows to be committed.
+    pub(super) fn check_successors(
+        &self,
+        volume: &Volume,
+        retired: &ReplicaState,
+        others: &[ReplicaState],
+    ) -> Result<(), RetainReason> {
         if mutant::active(Mutant::DeletesWithoutEvidence) {
             return Ok(());
         }

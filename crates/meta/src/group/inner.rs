@@ -218,7 +218,7 @@ impl GroupInner {
     /// Why this node has stopped participating in the group, if it has.
     pub(crate) fn failed(&self) -> Option<String> {
         if *self.shared.removed.borrow() {
-            let text = "this node was removed from the cluster; to rejoin, it needs an empty data directory";
+            let text = "this node was removed from the cluster; to rejoin, it needs a new data directory; keep the old one";
             return Some(text.to_owned());
         }
         if let Some(address) = self.shared.first.borrow().clone() {

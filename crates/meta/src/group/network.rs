@@ -134,7 +134,7 @@ impl NetworkContext {
                 if refused == RefusalReason::Removed && !self.removed.send_replace(true) {
                     tracing::error!(
                         node = %self.config.node,
-                        "this node was removed from the cluster; to rejoin, it needs an empty data directory"
+                        "this node was removed from the cluster; to rejoin, it needs a new data directory; keep the old one"
                     );
                 }
                 Err(CallError(format!("{address}: {refused}"), Some(refused)))

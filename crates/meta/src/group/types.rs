@@ -127,7 +127,7 @@ pub enum MetaError {
     Config(String),
     /// The cluster knows this node, but its store is empty: it cannot know what it voted for.
     #[error(
-        "cluster {cluster} knows node {node}, whose metadata store is empty; empty the whole data directory, so that it joins under a new id"
+        "cluster {cluster} knows node {node}, whose metadata store is empty; start it with a new data directory and keep the old one, so that it joins under a new id"
     )]
     LostState {
         /// This node.
@@ -138,7 +138,7 @@ pub enum MetaError {
     /// The node's disks hold volumes, but it has lost its metadata and has no other seed to ask.
     #[error(
         "the disks of this node hold volumes that are unknown to its data directory; start with \
-         the --data-dir that they belong to, use empty disks or, if that metadata is permanently \
+         the --data-dir that they belong to, choose other disks or, if that metadata is permanently \
          lost, recover the volumes with `holdfast cluster recover`"
     )]
     Forgotten,

@@ -5,9 +5,10 @@ use crate::{
     DiskConfig,
     cluster::{Cluster, PROPOSE_MAX, name_of},
     context::NodeContext,
+    controllers::registration::disk_claim,
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
-use holdfast_meta::{Command, DiskSpec, ProposeError, Rejected};
+use holdfast_meta::{Command, DiskClaim, DiskSpec, ProposeError, Rejected};
 use holdfast_types::DiskId;
 use std::path::Path;
 
@@ -31,6 +32,13 @@ pub(super) async fn take_over(
         barrier.map_err(|error| errors::refused(&context.cluster, error))?;
     }
     let catalogue = context.cluster.catalogue();
+    let capacity_bytes =
+        context.disks.capacity_and_open_time(disk).map_or(0, |(capacity, _)| capacity);
+    let path = config.path.display().to_string();
+    let here = DiskSpec { id: disk, node: context.cluster.me.id, path, capacity_bytes };
+    if is_allowed && catalogue.disk(disk).is_none() {
+        return readmit(&context.cluster, here).await;
+    }
     let known = catalogue.disk(disk).filter(|known| known.node != context.cluster.me.id);
     let Some(from) = known.map(|known| known.node) else { return Ok(()) };
     let (path, owner) = (config.path.display(), name_of(&context.cluster, from));
@@ -51,10 +59,6 @@ pub(super) async fn take_over(
             "keep using the original, or stop that node permanently first",
         );
     }
-    let capacity_bytes =
-        context.disks.capacity_and_open_time(disk).map_or(0, |(capacity, _)| capacity);
-    let here =
-        DiskSpec { id: disk, node: context.cluster.me.id, path: path.to_string(), capacity_bytes };
     match context.cluster.propose(Command::MoveDisk { disk: here, from }).await {
         Ok(_) => {}
         // The cause already includes the remedy.
@@ -66,5 +70,18 @@ pub(super) async fn take_over(
         .events
         .record(format!("disk {path}: taken over from node {owner} with its replicas"));
     tracing::info!(%disk, %path, from = %owner, "disk taken over with its replicas");
+    Ok(())
+}
+
+/// Registers a removed disk again with its replicas. The reconciler decides about any other disk.
+async fn readmit(cluster: &Cluster, disk: DiskSpec) -> Result<(), ErrorBody> {
+    let status = cluster.shard.status().await.map_err(|error| {
+        ErrorBody::new(ErrorCode::Internal, error.to_string(), "restart the node")
+    })?;
+    let open = status.with_whole_drives().disks.into_iter().find(|it| it.disk == disk.id);
+    if open.is_some_and(|it| disk_claim(cluster, &cluster.catalogue(), &it) == DiskClaim::Removed) {
+        let registered = cluster.propose(Command::PutDisk(disk)).await;
+        registered.map_err(|error| errors::refused(cluster, error))?;
+    }
     Ok(())
 }

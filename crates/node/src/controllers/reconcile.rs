@@ -1,5 +1,6 @@
 //! Brings this node's replicas to the state in the catalogue. `passes` chooses the volumes to examine.
 
+mod gate;
 mod labels;
 mod passes;
 mod replicas;
@@ -13,7 +14,7 @@ use crate::{
 };
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, Incarnation, ProposeError, Volume};
+use holdfast_meta::{Catalogue, Command, ProposeError, Volume};
 use holdfast_reconcile::ReplicaFault;
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use labels::ReportedLabels;
@@ -143,7 +144,8 @@ impl Reconciler {
         for (disk, id, replica) in needing_floor {
             match self.cluster.volume(id) {
                 Some(now) => self.set_floor(disk, &now, replica),
-                None => self.discard_orphan(disk, id, replica),
+                // Damage to the log may have lost the replica's deletion.
+                None => self.discard(disk, id, replica),
             }
         }
         Ok(true)
@@ -158,26 +160,14 @@ impl Reconciler {
         });
     }
 
-    /// Discards a replica of a deleted volume that reappeared because log damage lost its deletion.
-    /// The catalogue must list the disk as this node's, and must never have been recovered: a
-    /// recovered catalogue may predate the volume.
-    fn discard_orphan(&mut self, disk: DiskId, id: VolumeId, replica: ReplicaId) {
-        let (me, incarnation) = (self.cluster.me.id, self.cluster.meta.status().incarnation);
-        let here = self.cluster.catalogue().disk(disk).is_some_and(|known| known.node == me);
-        if !here || incarnation != Incarnation::default() {
-            return;
-        }
-        self.discard(disk, id, replica);
-    }
-
-    fn discard(&mut self, disk: DiskId, id: VolumeId, replica: ReplicaId) {
-        let shard = self.cluster.shard.clone();
+    /// Deletes a replica in a task, if the gate allows it.
+    fn discard(&mut self, disk: DiskId, volume: VolumeId, replica: ReplicaId) {
+        let cluster = self.cluster.clone();
         self.heal(replica, async move {
-            match shard.discard_replica(disk, id, replica).await {
-                Ok(()) => tracing::info!(volume = %id, %replica, %disk, "damaged replica deleted: it is no longer needed"),
-                Err(error) => {
-                    tracing::warn!(volume = %id, %replica, %disk, %error, "cannot delete a damaged replica yet");
-                }
+            match gate::delete(&cluster, gate::Candidate { disk, volume, replica }, |_| true).await {
+                Ok(()) => tracing::info!(%volume, %replica, %disk, "replica deleted: it is no longer needed"),
+                Err(gate::Refusal::Retained(reason)) => tracing::debug!(%volume, %replica, %reason, "replica kept"),
+                Err(error) => tracing::warn!(%volume, %replica, %disk, %error, "cannot delete a replica yet"),
             }
         });
     }

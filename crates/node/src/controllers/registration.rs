@@ -2,15 +2,16 @@
 
 use crate::{
     NodeError, PlacementConfig,
-    cluster::Cluster,
+    cluster::{Cluster, PROPOSE_MAX},
     storage::{disk_format, disk_parts, disks::DiskInventory},
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
-    Catalogue, Command, ComputeChange, DiskSpec, Incarnation, MetaStatus, NodeSpec, ProposeError,
+    Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, MetaStatus, NodeSpec, ProposeError,
     Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
+use holdfast_types::NodeId;
 use std::{path::Path, time::Duration};
 
 /// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
@@ -77,6 +78,11 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
             Ok(_) => {}
             // The cluster has just forgotten this node, which now enrols again.
             Err(ProposeError::Rejected(Rejected::NoKey)) if is_compute => return Ok(false),
+            Err(ProposeError::Rejected(Rejected::NodeNameTaken { holder, .. }))
+                if may_yield_name(cluster, holder).await =>
+            {
+                return Ok(false);
+            }
             Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
             Err(error) => {
                 tracing::debug!(%error, "this node is not registered yet");
@@ -106,6 +112,17 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
     Ok(all)
 }
 
+/// Whether the node that has this node's name is expected to lose it at the next attempt. The
+/// catalogue of a node that has just started may have been too old to show that.
+async fn may_yield_name(cluster: &Cluster, holder: NodeId) -> bool {
+    if cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+        return true;
+    }
+    let catalogue = cluster.catalogue();
+    catalogue.node(holder).is_some_and(|old| !catalogue.name_release(old, cluster.me.id).is_empty())
+        && cluster.summary(holder).await.is_err()
+}
+
 async fn register_disk(
     cluster: &Cluster,
     catalogue: &Catalogue,
@@ -127,16 +144,41 @@ async fn register_disk(
     if disks.is_leaving(disk.disk) {
         return true;
     }
-    if let Some(reason) = refuse_foreign(cluster, catalogue, disk) {
-        return unregistered(disks, disk, reason);
-    }
-    match cluster.propose(Command::PutDisk(entry)).await {
+    let command = match disk_claim(cluster, catalogue, disk) {
+        DiskClaim::Inherit(from) if cluster.summary(from).await.is_err() => {
+            Command::MoveDisk { disk: entry, from }
+        }
+        DiskClaim::Inherit(_) | DiskClaim::Register => Command::PutDisk(entry),
+        DiskClaim::Removed => {
+            let reason = format!(
+                "it holds replicas from before it was removed; to use it again, and to delete those \
+                 of a removed node that no volume needs, run `holdfast disk add {} --take-over`",
+                disk.label
+            );
+            return unregistered(cluster, disks, disk, reason);
+        }
+        DiskClaim::Foreign => {
+            let or = disk_format::overwrite_hint(Path::new(&disk.label), disk.disk);
+            let reason = format!(
+                "it holds replicas that this cluster does not know; choose another disk{or}"
+            );
+            return unregistered(cluster, disks, disk, reason);
+        }
+    };
+    let is_inherited = matches!(command, Command::MoveDisk { .. });
+    match cluster.propose(command).await {
         Ok(_) => {
+            if is_inherited {
+                let path = &disk.label;
+                cluster.events.record(format!(
+                    "disk {path}: taken over with its replicas after a reinstallation"
+                ));
+            }
             disks.set_unregistered(disk.disk, None);
             true
         }
         Err(ProposeError::Rejected(rejected)) => {
-            unregistered(disks, disk, rejection(&rejected, &disk.label))
+            unregistered(cluster, disks, disk, rejection(&rejected, &disk.label))
         }
         Err(error) => {
             tracing::debug!(disk = %disk.disk, %error, "a disk is not registered yet");
@@ -167,34 +209,24 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
     }
 }
 
-/// Rejects an unknown disk that already holds replicas: it belongs to another cluster, or its node
-/// was removed from this one.
-fn refuse_foreign(cluster: &Cluster, catalogue: &Catalogue, disk: &DiskStatus) -> Option<String> {
-    if catalogue.disk(disk.disk).is_some() || disk.replicas.is_empty() {
-        return None;
+/// Decides about a whole drive from the replicas that it holds.
+pub(crate) fn disk_claim(cluster: &Cluster, catalogue: &Catalogue, disk: &DiskStatus) -> DiskClaim {
+    let label = |held: &VolumeReport| ReplicaLabel::from_bytes(&held.replica_label);
+    let labels: Vec<_> = disk.replicas.iter().map(label).collect();
+    let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_volume(held.volume).is_some();
+    match catalogue.disk_claim(cluster.meta.status().incarnation, disk.disk, &labels) {
+        // A recovered catalogue also waits for replicas that have no label.
+        DiskClaim::Foreign if disk.replicas.iter().any(is_awaited) => DiskClaim::Register,
+        claim => claim,
     }
-    // A recovered catalogue may lack some disks, whose replicas show that they belong to this
-    // cluster.
-    let is_ours = |held: &VolumeReport| {
-        let replica_label = ReplicaLabel::from_bytes(&held.replica_label);
-        catalogue.unconfirmed_volume(held.volume).is_some()
-            || replica_label
-                .is_some_and(|replica_label| Some(replica_label.cluster) == catalogue.cluster())
-    };
-    if cluster.meta.status().incarnation != Incarnation::FIRST && disk.replicas.iter().any(is_ours)
-    {
-        return None;
-    }
-    let or = disk_format::overwrite_hint(Path::new(&disk.label), disk.disk);
-    Some(format!("it holds replicas that this cluster does not know; give an empty disk{or}"))
 }
 
 fn rejection(rejected: &Rejected, path: &str) -> String {
     match rejected {
-        Rejected::DiskElsewhere { disk, node } => format!(
+        Rejected::DiskElsewhere { node, .. } => format!(
             "it belongs to node {node}, whose identity is not in this data directory; restore \
-             that data directory, or remove the disk (holdfast disk remove {disk}) and use an \
-             empty one; if that node is permanently lost, take over the disk with its data \
+             that data directory, or return the disk to that node; if that node no longer \
+             has the disk, take over the disk with its data \
              (holdfast disk add {path} --take-over)"
         ),
         other => other.to_string(),
@@ -202,9 +234,15 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
 }
 
 /// Records why a disk was rejected. The node keeps running, and the disk gets no replicas.
-fn unregistered(disks: &DiskInventory, disk: &DiskStatus, reason: String) -> bool {
+fn unregistered(
+    cluster: &Cluster,
+    disks: &DiskInventory,
+    disk: &DiskStatus,
+    reason: String,
+) -> bool {
     if disks.set_unregistered(disk.disk, Some(reason.clone())) {
         tracing::error!(disk = %disk.disk, path = %disk.label, reason, "the cluster rejected a disk");
+        cluster.events.record(format!("disk {}: is not used: {reason}", disk.label));
     }
     true
 }

@@ -245,7 +245,7 @@ async fn admit(
         return no(
             &who,
             format!(
-                "the node is a member of another cluster, {other}; start it with an empty data \
+                "the node is a member of another cluster, {other}; start it with a new data \
                  directory to join this one"
             ),
         );

@@ -67,7 +67,7 @@ fn announce(config: &DiskConfig, id: DiskId) {
     }
 }
 
-/// Returns an error message suffix that suggests `--overwrite` for another cluster's disk. It is
+/// Returns an error message suffix with the fingerprint of another cluster's disk. It is
 /// empty unless the disk is a block device.
 pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
     let device = device_instance(path);
@@ -75,7 +75,9 @@ pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
         return String::new();
     }
     let fingerprint = Fingerprint::of_id(disk.to_bytes(), device);
-    format!(", or destroy what it holds with --overwrite {fingerprint}")
+    format!(
+        ". It may hold the only copy of a volume, so it is destroyed only with --overwrite {fingerprint}"
+    )
 }
 
 fn device_instance(path: &Path) -> DeviceInstance {

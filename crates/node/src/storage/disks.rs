@@ -18,7 +18,9 @@ use crate::{
 use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault, limits};
 use holdfast_meta::{Catalogue, ReplicaMember};
-use holdfast_replica::{DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog};
+use holdfast_replica::{
+    DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, drive_of_further_parts,
+};
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
     collections::BTreeSet,
@@ -62,6 +64,10 @@ pub(crate) fn format_if_needed(
     parts: u8,
 ) -> Result<(), NodeError> {
     let path = &prepared.config.path;
+    // A new first part would cut off the parts in the subdirectories.
+    if path.is_dir() && drive_of_further_parts(path).is_some() {
+        return Ok(());
+    }
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     // The buffers that could be registered belong to the shard, so none are registered here.
     let backend = match store.backend {
@@ -201,6 +207,9 @@ pub(crate) fn open(
             disk_format::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;
             DiskStore::open(&mut *disk, pool.clone(), options())
         }
+        Err(DiskStoreError::NotFormatted) if parts > 1 => {
+            Err(DiskStoreError::Damaged("a part has lost both of its superblocks".to_owned()))
+        }
         other => other,
     };
     let (mut disk_store, recovery) = opened.map_err(unusable)?;
@@ -256,8 +265,12 @@ pub(crate) fn divide(
 ) -> Result<Arc<PreparedDrive>, NodeError> {
     let is_blank = candidate.id().is_none();
     let prepared = candidate.prepared?;
+    // The intact parts of a damaged drive are opened, unless it is meant as a new disk. The format
+    // then refuses it.
+    let is_damaged = is_blank && drive_of_further_parts(&prepared.config.path).is_some();
+    let is_new = if is_damaged { candidate.is_required } else { is_blank && parts > 1 };
     // Overwriting cannot wait for the open, which would accept another cluster's disk.
-    if prepared.may_format && (is_blank && parts > 1 || !store.overwrite.is_empty()) {
+    if prepared.may_format && (is_new || !store.overwrite.is_empty()) {
         format_if_needed(&prepared, store, parts)?;
     }
     prepared.find_parts()

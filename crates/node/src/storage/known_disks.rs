@@ -43,7 +43,11 @@ impl KnownDisks {
 
     /// Refuses a blank path if its file system is not mounted or it previously held a disk.
     pub(crate) fn check(&self, path: &Path) -> Result<(), NodeError> {
-        if !is_blank(path) {
+        let has_parts = || {
+            holdfast_replica::drive_of_further_parts(path)
+                .is_some_and(|it| self.at(path) == Some(it))
+        };
+        if !is_blank(path) || has_parts() {
             return Ok(());
         }
         let path = path.to_owned();

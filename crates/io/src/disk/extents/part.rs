@@ -63,14 +63,23 @@ struct Update {
 impl DevicePart {
     /// Opens `part` through a handle of the device that no other part uses.
     ///
+    /// # Errors
+    /// A page of the part's table is lost.
+    ///
     /// # Panics
     /// If the part has been opened before with this pool.
-    #[must_use]
-    pub fn new(device: Box<dyn Disk>, pool: Arc<ExtentPool>, part: DiskId) -> Self {
+    pub fn new(device: Box<dyn Disk>, pool: Arc<ExtentPool>, part: DiskId) -> io::Result<Self> {
         let Some(table) = pool.state.lock().tables[part.part_index()].take() else {
             panic!("part {part} was opened twice")
         };
-        Self {
+        if let Some(page) = table.lost_page {
+            let message = format!(
+                "both copies of page {page} of the extent table of part {} are damaged",
+                part.part_index()
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        Ok(Self {
             device,
             pool,
             table,
@@ -85,7 +94,7 @@ impl DevicePart {
             queue: IoQueue::new(),
             from_device: Vec::new(),
             done: Vec::new(),
-        }
+        })
     }
 
     fn locate(&self, offset: u64) -> Option<u64> {

@@ -14,7 +14,7 @@
 use super::EXTENT_BYTES;
 use crate::{BufPool, Disk, FileId, Op, OpResult};
 use holdfast_types::DiskId;
-use std::{collections::BTreeSet, io};
+use std::collections::BTreeSet;
 
 /// The entries of a page. The device has page *n* of every part in its *n*th group of this many extents,
 /// so the tables grow with it.
@@ -43,20 +43,25 @@ pub(super) struct ExtentTable {
     entries: Vec<u32>,
     /// The pages whose second copy is in force.
     on_second_copy: BTreeSet<u32>,
+    /// The first page that the part has written, and of which no copy is intact.
+    pub(super) lost_page: Option<u32>,
 }
 
-/// Reads the tables of all parts from a device of `count` extents.
+/// Reads the tables of all parts from a device of `count` extents. [`super::ExtentPool::load`]
+/// explains `reached_bytes`.
 pub(super) fn load(
     device: &mut dyn Disk,
     file: FileId,
     drive: DiskId,
     count: u32,
-) -> io::Result<Vec<ExtentTable>> {
+    reached_bytes: &[u64],
+) -> Vec<ExtentTable> {
     // A part's first extent is fixed, which puts the first part's superblocks at the start of the device.
     let new = |part: DiskId| ExtentTable {
         part,
         entries: vec![part.part_index() as u32],
         on_second_copy: BTreeSet::new(),
+        lost_page: None,
     };
     let (mut tables, pool) = (Vec::from_iter(drive.parts().map(new)), BufPool::new(0));
     for page in 0..count.div_ceil(GROUP_EXTENTS) {
@@ -70,10 +75,11 @@ pub(super) fn load(
                 Ok(OpResult::Read(pages)) => Some(&pages[index * PAGE_BYTES..][..PAGE_BYTES]),
                 _ => None,
             });
-            table.decode(page, copies)?;
+            let start = u64::from(page * GROUP_EXTENTS) * EXTENT_BYTES;
+            table.decode(page, copies, reached_bytes.get(index).is_some_and(|end| *end > start));
         }
     }
-    Ok(tables)
+    tables
 }
 
 impl ExtentTable {
@@ -100,7 +106,7 @@ impl ExtentTable {
     }
 
     /// A copy is `None` if it is unreadable.
-    fn decode(&mut self, page: u32, copies: [Option<&[u8]>; 2]) -> io::Result<()> {
+    fn decode(&mut self, page: u32, copies: [Option<&[u8]>; 2], was_written: bool) {
         let header = self.header(page);
         let is_intact = |it: &&[u8]| {
             it.starts_with(&header) && it[CRC_AT..] == crc32fast::hash(&it[..CRC_AT]).to_le_bytes()
@@ -112,12 +118,14 @@ impl ExtentTable {
                 second
             }
             // No update of this page has reached its first copy.
-            _ if copies[0].or(copies[1]).is_some_and(|it| !it.starts_with(&header)) => {
-                return Ok(());
+            _ if !was_written
+                && copies[0].or(copies[1]).is_some_and(|it| !it.starts_with(&header)) =>
+            {
+                return;
             }
             _ => {
-                let message = format!("both copies of page {page} of an extent table are damaged");
-                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+                self.lost_page.get_or_insert(page);
+                return;
             }
         };
         for (position, entry) in positions(page).zip(bytes[HEADER_BYTES..].as_chunks().0) {
@@ -126,7 +134,6 @@ impl ExtentTable {
                 self.set(position, Some(extent));
             }
         }
-        Ok(())
     }
 
     /// The writes that store the table with `changes`, which are sorted by position. Each must complete

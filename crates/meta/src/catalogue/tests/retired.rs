@@ -58,3 +58,43 @@ fn a_volume_is_recovered_from_a_dropped_or_unknown_replica() {
         assert!(catalogue.dropped().all(|dropped| dropped.copy.replica != replica(kept)));
     }
 }
+
+#[test]
+fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_for() {
+    use Destruction::{Delete, Reset};
+    let mut catalogue = in_first_epoch();
+    for command in
+        [Command::InitCluster { cluster: ClusterId::from_u128(1) }, change(1, 1, &[1, 2])]
+    {
+        catalogue.apply(&command).unwrap();
+    }
+    let (first, later, voters) = (Incarnation::FIRST, Incarnation(100), [state(1, 8), state(2, 8)]);
+    let label =
+        crate::ReplicaLabel::of(&catalogue, catalogue.volume(VOLUME).unwrap(), first).unwrap();
+    let found = |n| FoundReplica {
+        node: node_id(n),
+        disk: disk_id(n),
+        volume: VOLUME,
+        state: state(n, 5),
+        label: Some(label.clone()),
+        has_local_origin: false,
+    };
+    let verdict = |group, what, found| catalogue.may_destroy(group, what, &found, &voters).err();
+    assert_eq!(verdict(first, Delete, found(4)), None);
+    assert_eq!(verdict(first, Delete, found(3)), Some(RetainReason::Listed));
+    assert_eq!(verdict(first, Reset, found(3)), None);
+    assert_eq!(verdict(first, Reset, found(2)), Some(RetainReason::Listed));
+    assert!(catalogue.may_destroy(first, Reset, &found(3), &voters[..1]).is_err());
+    let moved = FoundReplica { node: node_id(1), ..found(4) };
+    assert_eq!(verdict(first, Delete, moved), Some(RetainReason::NotOwned));
+    for (cluster, incarnation) in [(ClusterId::from_u128(2), first), (label.cluster, later)] {
+        let label = Some(crate::ReplicaLabel { cluster, incarnation, ..label.clone() });
+        assert_eq!(
+            verdict(first, Delete, FoundReplica { label, ..found(4) }),
+            Some(RetainReason::Foreign)
+        );
+    }
+    let unknown = FoundReplica { volume: VolumeId::from_u128(2), ..found(4) };
+    assert_eq!(verdict(first, Delete, unknown.clone()), None);
+    assert_eq!(verdict(later, Delete, unknown), Some(RetainReason::Unknown));
+}

@@ -1,9 +1,12 @@
 //! Carries out the action that [`replica_action`] chooses for a local replica.
 
-use super::Reconciler;
-use crate::cluster::PROPOSE_MAX;
+use super::{
+    Reconciler,
+    gate::{self, Candidate, Refusal},
+};
+use crate::cluster::{Cluster, PROPOSE_MAX};
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, CommandOutcome, ProposeError, ReplicaMember, Volume};
+use holdfast_meta::{Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, Volume};
 use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
 };
@@ -54,6 +57,7 @@ impl Reconciler {
         let (id, name, replica, disk) =
             (volume.id, volume.name.clone(), member.replica, member.disk);
         let shard = self.cluster.shard.clone();
+        let candidate = Candidate { disk, volume: id, replica };
         match action {
             ReplicaAction::Create(new) => match shard.create_replica(disk, new).await {
                 Ok(()) => {
@@ -65,11 +69,12 @@ impl Reconciler {
             ReplicaAction::CreateClone { new, origin, read_only } => {
                 self.create_clone(disk, new, origin, read_only);
             }
-            ReplicaAction::Delete => match shard.delete_replica(disk, id).await {
+            ReplicaAction::Delete => match gate::delete(&self.cluster, candidate, |_| true).await {
                 Ok(()) => {
                     tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");
                     return self.propose(Command::ReplicaGone { volume: id, replica }).await;
                 }
+                Err(Refusal::Propose(_)) => return false,
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
             },
             ReplicaAction::Discard => self.discard(disk, id, replica),
@@ -80,23 +85,17 @@ impl Reconciler {
                     Err(error) => tracing::warn!(volume = %id, %name, %replica, %error, "the replica cannot begin a new history yet"),
                 }
             }),
-            ReplicaAction::Seal(command) => match self.cluster.propose(command).await {
-                Ok(CommandOutcome::Volume(sealed)) => {
-                    if held.is_some_and(|held| may_reset(sealed.epoch, &sealed.set, held)) {
-                        self.heal(replica, async move {
-                            match shard.reset_replica(disk, id, replica, sealed.epoch).await {
-                                Ok(()) => tracing::info!(volume = %id, %name, %replica, "the replica discarded its damaged log and is catching up"),
-                                Err(error) => tracing::warn!(volume = %id, %name, %replica, %error, "cannot reset the replica yet"),
-                            }
-                        });
+            ReplicaAction::Seal(seal) => {
+                let (cluster, held) = (self.cluster.clone(), held.cloned());
+                self.heal(replica, async move {
+                    match reset(&cluster, candidate, seal, held).await {
+                        Ok(true) => tracing::info!(volume = %id, %name, %replica, "the replica discarded its damaged log and is catching up"),
+                        Ok(false) => {}
+                        Err(Refusal::Replica(error)) => tracing::warn!(volume = %id, %name, %replica, %error, "cannot reset the replica yet"),
+                        Err(error) => tracing::debug!(volume = %id, %error, "cannot reset a damaged replica yet"),
                     }
-                }
-                Ok(other) => tracing::error!(?other, "unexpected response to a replica set change"),
-                Err(error) => {
-                    tracing::debug!(volume = %id, %error, "cannot reset a damaged replica yet");
-                    return matches!(error, ProposeError::Rejected(_));
-                }
-            },
+                });
+            }
         }
         true
     }
@@ -148,5 +147,24 @@ impl Reconciler {
                 }
             }
         }
+    }
+}
+
+/// Seals and resets a damaged replica. Returns `false` if its engine or its role has changed since `held`.
+async fn reset(
+    cluster: &Cluster,
+    candidate: Candidate,
+    seal: Command,
+    held: Option<VolumeReport>,
+) -> Result<bool, Refusal> {
+    // The permit comes first, because each seal voids the engine's pending set change.
+    let permit = gate::permit(cluster, Destruction::Reset, candidate, |_| true).await?;
+    match (cluster.propose(seal).await?, held) {
+        (CommandOutcome::Volume(sealed), Some(held))
+            if may_reset(sealed.epoch, &sealed.set, &held) =>
+        {
+            permit.reset(sealed.epoch).await.map(|()| true)
+        }
+        _ => Ok(false),
     }
 }

@@ -1,34 +1,20 @@
-//! Deletes the replicas on this node that their volumes no longer list, when
-//! [`Catalogue::may_delete`] allows it (ADR 0042).
+//! Offers the [gate] the replicas on this node that their volumes no longer list (ADR 0042).
 
-use super::Reconciler;
-use crate::{
-    cluster::{Cluster, PROPOSE_MAX},
-    peer::SurvivingState,
+use super::{
+    Reconciler,
+    gate::{self, Candidate, Refusal},
 };
+use crate::cluster::Cluster;
 use futures_util::FutureExt as _;
-use holdfast_engine::runtime::{DiskStatus, ReplicaError, ShardGone, ShardStatus};
-use holdfast_meta::{Catalogue, Command, DroppedReplica, ProposeError, ReplicaState, RetainReason};
-use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use holdfast_engine::runtime::{DiskStatus, ShardStatus};
+use holdfast_meta::{Catalogue, Command, Incarnation, ReplicaLabel, RetainReason};
+use holdfast_replica::VolumeReport;
+use holdfast_types::{NodeId, ReplicaId};
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc};
-use tokio::task::JoinSet;
 
 /// The retained replicas that an event has reported.
 pub(super) type ReportedReplicas = Arc<Mutex<BTreeSet<ReplicaId>>>;
-
-/// Why a retired replica was not deleted in this pass.
-#[derive(Debug, thiserror::Error)]
-enum RetireError {
-    #[error("its disk has failed or was removed")]
-    NoDisk,
-    #[error(transparent)]
-    Replica(#[from] ReplicaError),
-    #[error(transparent)]
-    Propose(#[from] ProposeError),
-    #[error(transparent)]
-    Shard(#[from] ShardGone),
-}
 
 impl Reconciler {
     /// Starts one task for each disk that has retired replicas. The task waits for other nodes and for
@@ -36,7 +22,7 @@ impl Reconciler {
     pub(super) fn retire(&mut self, catalogue: &Catalogue, status: &ShardStatus) {
         self.retiring.retain(|_, task| !task.is_finished());
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-            let retired = candidates(catalogue, disk, self.cluster.me.id);
+            let retired = candidates(catalogue, disk, &self.cluster);
             if !retired.is_empty() && !self.retiring.contains_key(&disk.disk) {
                 let task = retire_all(self.cluster.clone(), retired, self.reported.clone());
                 self.retiring.insert(disk.disk, self.tasks.spawn(task.boxed()));
@@ -47,99 +33,65 @@ impl Reconciler {
 
 /// Lists the disk's retired replicas. This includes dropped replicas that are already deleted,
 /// because the catalogue still needs the confirmation.
-fn candidates(catalogue: &Catalogue, disk: &DiskStatus, me: NodeId) -> Vec<DroppedReplica> {
-    let dropped = catalogue.dropped().filter(|dropped| dropped.copy.disk == disk.disk).copied();
-    let reappeared = disk.replicas.iter().filter_map(|held| {
-        catalogue.reappeared_replica(disk.disk, (held.volume, held.replica), held.suspect)
+fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> Vec<Candidate> {
+    let (disk, me) = (status.disk, cluster.me.id);
+    let is_mine = catalogue.disk(disk).is_some_and(|it| it.node == me);
+    let is_left_behind = |held: &VolumeReport| {
+        ReplicaLabel::from_bytes(&held.replica_label).is_some_and(|label| {
+            // After a cluster recovery, other volumes and histories may be newer than the catalogue.
+            catalogue.is_left_behind(disk, &label)
+                && (cluster.meta.status().incarnation == Incarnation::FIRST
+                    || catalogue.volume(held.volume).is_some_and(|it| it.history == held.history))
+        })
+    };
+    let unlisted = status.replicas.iter().filter(|held| {
+        let reappeared =
+            catalogue.reappeared_replica(disk, (held.volume, held.replica), held.suspect);
+        is_mine && (reappeared.is_some() || is_left_behind(held))
     });
-    dropped.chain(reappeared).filter(|retired| retired.copy.node == me).collect()
+    let dropped = catalogue.dropped().filter(|it| (it.copy.disk, it.copy.node) == (disk, me));
+    let dropped = dropped.map(|it| (it.volume, it.copy.replica));
+    let all = dropped.chain(unlisted.map(|held| (held.volume, held.replica)));
+    all.map(|(volume, replica)| Candidate { disk, volume, replica }).collect()
 }
 
-async fn retire_all(cluster: Cluster, retired: Vec<DroppedReplica>, reported: ReportedReplicas) {
+async fn retire_all(cluster: Cluster, retired: Vec<Candidate>, reported: ReportedReplicas) {
     // Checking reachability first makes a failed node cost one timeout, not one for each replica.
     let reachable: BTreeSet<NodeId> = cluster.summaries().await.into_keys().collect();
-    for retired in retired {
-        let DroppedReplica { volume, copy } = retired;
-        let others = query_members(&cluster, volume, &reachable).await;
-        let outcome = retire(&cluster, retired, &others).await;
+    for retired @ Candidate { volume, replica, .. } in retired {
+        let outcome = retire(&cluster, retired, &reachable).await;
         let mut reported = reported.lock();
         match outcome {
-            Ok(None) => drop(reported.remove(&copy.replica)),
-            Ok(Some(reason)) if reported.insert(copy.replica) => {
-                let name = cluster.volume(volume).map(|it| it.name.to_string()).unwrap_or_default();
-                tracing::info!(%volume, name, replica = %copy.replica, %reason, "superseded replica kept");
+            Ok(()) => drop(reported.remove(&replica)),
+            Err(Refusal::Retained(reason)) if reported.insert(replica) => {
+                let name =
+                    cluster.volume(volume).map_or(volume.to_string(), |it| it.name.to_string());
+                tracing::info!(%volume, name, %replica, %reason, "superseded replica kept");
                 cluster.events.record(format!(
                     "volume {name}: the superseded replica on {} is kept for now, because {reason}",
                     cluster.me.name
                 ));
             }
-            Ok(Some(_)) => {}
-            Err(error) => {
-                tracing::debug!(%volume, replica = %copy.replica, %error, "cannot delete a replica yet");
-            }
+            Err(error) => tracing::debug!(%volume, %replica, %error, "cannot delete a replica yet"),
         }
     }
 }
 
-async fn query_members(
-    cluster: &Cluster,
-    volume: VolumeId,
-    reachable: &BTreeSet<NodeId>,
-) -> Vec<ReplicaState> {
-    let members = cluster.volume(volume).map(|it| it.set.members).unwrap_or_default();
-    let ask = |copy: holdfast_meta::ReplicaMember| {
-        let cluster = cluster.clone();
-        async move {
-            let remains = cluster.surviving_state(copy.node, volume, copy.replica).await;
-            Some(state(copy.replica, &remains.ok()?))
-        }
-    };
-    let asked: JoinSet<_> =
-        members.into_iter().filter(|copy| reachable.contains(&copy.node)).map(ask).collect();
-    asked.join_all().await.into_iter().flatten().collect()
-}
-
-fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {
-    let SurvivingState { history, last, commit, damaged, mixed, .. } = *remains;
-    ReplicaState { replica, history, last: last.lsn, commit, intact: !damaged && !mixed }
-}
-
-/// Deletes one replica, or returns the reason to keep it. The next pass retries after an error.
+/// Deletes one replica, and confirms that to the catalogue. The next pass retries after an error.
 async fn retire(
     cluster: &Cluster,
-    DroppedReplica { volume, copy }: DroppedReplica,
-    others: &[ReplicaState],
-) -> Result<Option<RetainReason>, RetireError> {
-    // The local catalogue may be stale, and the volume may have been recovered from this very replica.
-    cluster.meta.read_barrier(PROPOSE_MAX).await?;
-    let status = cluster.shard.status_of(vec![volume]).await?;
-    let disk = status.disks.iter().find(|disk| disk.disk == copy.disk && disk.failure.is_none());
-    let disk = disk.ok_or(RetireError::NoDisk)?;
-    let (catalogue, replica) = (cluster.catalogue(), copy.replica);
-    if let Some(held) = disk.replicas.iter().find(|held| held.replica == replica) {
-        if catalogue.retired(copy.disk, (volume, replica), held.suspect).is_none() {
-            return Ok(None);
-        }
-        let own = state(replica, &SurvivingState::of(held));
-        match catalogue.may_delete(volume, &own, others) {
-            Ok(()) => {
-                let deleted = match held.suspect {
-                    true => cluster.shard.discard_replica(copy.disk, volume, replica).await,
-                    false => cluster.shard.delete_replica(copy.disk, volume).await,
-                };
-                // An engine on this node may not have released the replica yet.
-                deleted?;
-                tracing::info!(%volume, %replica, disk = %copy.disk, "superseded replica deleted");
-            }
-            // The volume still lists the replica, so only its entry among the dropped replicas is
-            // removed.
-            Err(RetainReason::Listed) => {}
-            Err(reason) => return Ok(Some(reason)),
-        }
+    retired: Candidate,
+    reachable: &BTreeSet<NodeId>,
+) -> Result<(), Refusal> {
+    let Candidate { disk, volume, replica } = retired;
+    match gate::delete(cluster, retired, |node| reachable.contains(&node)).await {
+        Ok(()) => tracing::info!(%volume, %replica, %disk, "superseded replica deleted"),
+        // Only the replica's entry among the dropped replicas is left to remove.
+        Err(Refusal::Absent | Refusal::Retained(RetainReason::Listed)) => {}
+        Err(refusal) => return Err(refusal),
     }
-    if catalogue.dropped().any(|dropped| dropped.copy.replica == replica) {
-        let gone = cluster.propose(Command::ReplicaGone { volume, replica }).await;
-        gone?;
+    if cluster.catalogue().dropped().any(|dropped| dropped.copy.replica == replica) {
+        cluster.propose(Command::ReplicaGone { volume, replica }).await?;
     }
-    Ok(None)
+    Ok(())
 }

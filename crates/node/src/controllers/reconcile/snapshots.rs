@@ -50,31 +50,15 @@ impl Reconciler {
     }
 
     /// Deletes the replica `held` of a volume that the catalogue lacks, if it is the view of a
-    /// snapshot that a recovery has forgotten. A snapshot view has no data of its own, but it stays
-    /// while it may be the last copy of its snapshot.
+    /// snapshot that a recovery has forgotten.
     pub(super) fn delete_forgotten_view(&mut self, disk: DiskId, held: &VolumeReport) {
-        let (cluster, volume) = (self.cluster.clone(), held.volume);
-        let is_forgotten = |label: &ReplicaLabel| {
+        let is_forgotten = |label: ReplicaLabel| {
             label.name.is_snapshot_view()
-                && label.incarnation < cluster.meta.status().incarnation
-                && Some(label.cluster) == cluster.catalogue().cluster()
+                && label.incarnation < self.cluster.meta.status().incarnation
         };
-        let label = ReplicaLabel::from_bytes(&held.replica_label).filter(is_forgotten);
-        let Some(origin) = label.and_then(|it| it.lineage.origin) else { return };
-        self.heal(held.replica, async move {
-            let Ok(status) = cluster.shard.status_of(vec![origin.volume]).await else { return };
-            let mut local = status.disks.iter().flat_map(|it| &it.replicas);
-            let has_origin = local.any(|it| it.volume == origin.volume && !it.map_lost)
-                || cluster.volume(origin.volume).is_some_and(|it| it.unconfirmed.is_none());
-            // This node's catalogue may lag. After a failure, the next pass tries again.
-            if has_origin
-                && cluster.meta.read_barrier(crate::cluster::PROPOSE_MAX).await.is_ok()
-                && cluster.volume(volume).is_none()
-                && cluster.shard.delete_replica(disk, volume).await.is_ok()
-            {
-                tracing::info!(%volume, %disk, "the replica of a forgotten snapshot export is deleted");
-            }
-        });
+        if ReplicaLabel::from_bytes(&held.replica_label).is_some_and(is_forgotten) {
+            self.discard(disk, held.volume, held.replica);
+        }
     }
 
     /// Lets the disks merge the origins whose snapshots are deleted and that no other clone needs.

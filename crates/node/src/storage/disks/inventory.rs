@@ -124,7 +124,12 @@ impl DiskInventory {
     pub(crate) fn failure(&self, disk: DiskId) -> Option<String> {
         let of_another_part = || {
             let path = self.disks.lock().get(&disk.drive())?.drive.disk.config.path.clone();
-            self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| it.cause.clone())
+            self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| {
+                format!(
+                    "{}; keep the disk until the replicas on its other parts have moved",
+                    it.cause
+                )
+            })
         };
         self.fault(disk).or_else(|| self.unregistered(disk)).or_else(of_another_part)
     }

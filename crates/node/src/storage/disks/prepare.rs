@@ -12,7 +12,7 @@ use crate::{
     storage::mounts,
 };
 use holdfast_io::{DirLock, LOG_DISK_PREFIX, crashsafe, dirlock::LOCK_FILE};
-use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at};
+use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at, drive_of_further_parts};
 use holdfast_types::DiskId;
 use std::{
     io,
@@ -82,7 +82,13 @@ pub(crate) fn prepare_all(
             true => opened.check(&disk.path).and_then(|()| prepare_known(&disk, &config.store)),
             false => prepare(disk.clone()),
         };
-        let is_required = is_first_start && !is_known;
+        // A machine that joins again needs its other disks and parts all the more if one is damaged.
+        let has_returned = || {
+            config.bootstrap == holdfast_meta::BootstrapMode::Never
+                && (disk_ids_at(&disk.path).is_ok_and(|ids| !ids.is_empty())
+                    || drive_of_further_parts(&disk.path).is_some())
+        };
+        let is_required = is_first_start && !is_known && !has_returned();
         let prepared = if is_required { Ok(prepared?) } else { prepared };
         candidates.push(CandidateDisk { config: disk, prepared, is_required });
     }
@@ -97,7 +103,7 @@ pub(crate) fn prepare_known(
     let path = &config.path;
     let may_overwrite = !store.overwrite.is_empty() && path.exists() && !path.is_dir();
     let ids = disk_ids_at(path).map_err(|source| cannot_open(path, source))?;
-    if ids.is_empty() && !may_overwrite {
+    if ids.is_empty() && !may_overwrite && drive_of_further_parts(path).is_none() {
         return Err(NodeError::DiskMissing { path: path.clone() });
     }
     lock(config.clone(), may_overwrite)

@@ -1,0 +1,84 @@
+//! The rule by which a node destroys a replica that it has found on a disk (ADR 0101).
+
+use super::{Catalogue, LifecyclePhase, ReplicaState, RetainReason};
+use crate::{Incarnation, ReplicaLabel};
+use holdfast_types::{DiskId, NodeId, VolumeId};
+
+/// A replica, as a node has just read it from a working disk.
+#[derive(Clone, Debug)]
+pub struct FoundReplica {
+    /// The node that has the disk open.
+    pub node: NodeId,
+    /// The id in the disk's superblock.
+    pub disk: DiskId,
+    /// The replica's volume, which the catalogue may not know.
+    pub volume: VolumeId,
+    /// The replica's id and progress.
+    pub state: ReplicaState,
+    /// The stored label, unless it is missing or unreadable.
+    pub label: Option<ReplicaLabel>,
+    /// The node also has a usable replica of the volume from which this one was cloned.
+    pub has_local_origin: bool,
+}
+
+/// What a node wants to do to a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destruction {
+    /// Delete it with its snapshots.
+    Delete,
+    /// Discard the damaged log of a learner, which then catches up.
+    Reset,
+}
+
+impl Catalogue {
+    /// Whether `found` may be destroyed, given the states that the volume's `voters` have just reported.
+    /// The caller has passed a read barrier of the group `incarnation` since then.
+    ///
+    /// # Errors
+    /// The reason to keep the replica.
+    pub fn may_destroy(
+        &self,
+        incarnation: Incarnation,
+        what: Destruction,
+        found: &FoundReplica,
+        voters: &[ReplicaState],
+    ) -> Result<(), RetainReason> {
+        let (replica, label) = (found.state.replica, found.label.as_ref());
+        if self.disk(found.disk).is_none_or(|disk| disk.node != found.node) {
+            return Err(RetainReason::NotOwned);
+        }
+        let is_deleted =
+            self.volume(found.volume).is_some_and(|it| it.phase == LifecyclePhase::Deleting);
+        if !is_deleted && label.is_some_and(|it| !self.has_written(incarnation, it)) {
+            return Err(RetainReason::Foreign);
+        }
+        let is_dropped = self.dropped.get(replica).is_some();
+        let Some(volume) = self.volume(found.volume) else {
+            // A catalogue that was never recovered has known every volume of its cluster.
+            let was_deleted = is_dropped || incarnation == Incarnation::FIRST;
+            let is_spare = was_deleted || self.is_spare_view(found);
+            return if is_spare { Ok(()) } else { Err(RetainReason::Unknown) };
+        };
+        match what {
+            Destruction::Delete => self.may_delete(volume.id, &found.state, voters),
+            Destruction::Reset if volume.set.learners.iter().any(|it| it.replica == replica) => {
+                self.check_successors(volume, &found.state, voters)
+            }
+            Destruction::Reset => Err(RetainReason::Listed),
+        }
+    }
+
+    /// Whether a label comes from this cluster's group `incarnation`, or from one that it has replaced.
+    fn has_written(&self, incarnation: Incarnation, label: &ReplicaLabel) -> bool {
+        Some(label.cluster) == self.cluster() && label.incarnation <= incarnation
+    }
+
+    /// A snapshot view has no data of its own, but it stays while it may be its snapshot's last copy.
+    fn is_spare_view(&self, found: &FoundReplica) -> bool {
+        let view = found.label.as_ref().filter(|label| label.name.is_snapshot_view());
+        view.and_then(|label| label.lineage.origin.as_ref()).is_some_and(|origin| {
+            found.has_local_origin
+                || self.volume(origin.volume).is_some_and(|it| it.unconfirmed.is_none())
+        })
+    }
+}
