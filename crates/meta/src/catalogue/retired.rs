@@ -6,7 +6,7 @@
 
 use super::{Catalogue, DroppedReplica, LifecyclePhase, Volume};
 use holdfast_types::{
-    DiskId, HistoryId, Lsn, ReplicaId, VolumeId,
+    DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
     mutant::{self, Mutant},
 };
 
@@ -19,6 +19,8 @@ pub struct ReplicaState {
     pub history: HistoryId,
     /// The last record in its log.
     pub last: Lsn,
+    /// The epoch of that record.
+    pub last_epoch: Epoch,
     /// The last record that it knows to be committed.
     pub commit: Lsn,
     /// The replica's log and map are undamaged, and it is not in the middle of a rebuild.
@@ -115,6 +117,7 @@ impl Catalogue {
             .iter()
             .filter_map(|member| others.iter().find(|state| state.replica == member.replica))
             .filter(|state| state.intact && state.history == volume.history)
+            .filter(|state| !volume.doubts.contains_key(&state.replica))
             .collect();
         if 2 * intact.len() <= members.len() {
             return Err(RetainReason::NoQuorum { intact: intact.len(), members: members.len() });
@@ -122,7 +125,9 @@ impl Catalogue {
         // Compare LSNs only within the current history. By recovering the volume, the user accepted
         // the loss of an earlier history's writes.
         let is_ahead = retired.history == volume.history
-            && intact.iter().all(|state| state.last < retired.commit);
+            && (intact.iter().all(|state| state.last < retired.commit)
+                || volume.doubts.get(&retired.replica) == Some(&super::Doubt::Diverged)
+                || self.was_overwritten(volume, retired.last_epoch, retired.commit));
         if is_ahead { Err(RetainReason::Ahead) } else { Ok(()) }
     }
 }

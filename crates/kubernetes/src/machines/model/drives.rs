@@ -104,8 +104,14 @@ impl World {
             self.catalogue.volume(volume).unwrap(),
             self.incarnation,
         );
-        let state =
-            ReplicaState { replica, history: HISTORY, last: lsn, commit: lsn, intact: true };
+        let state = ReplicaState {
+            replica,
+            history: HISTORY,
+            last: lsn,
+            last_epoch: holdfast_types::Epoch::new(1),
+            commit: lsn,
+            intact: true,
+        };
         self.drives.get_mut(&member.disk).unwrap().replicas.insert(volume, (state, label.unwrap()));
         self.apply(Command::ReplicaReady { volume, replica });
     }

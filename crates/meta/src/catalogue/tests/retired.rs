@@ -1,7 +1,7 @@
 //! Replicas that their volume no longer lists: when they are deleted, and recovery from them.
 
 use super::*;
-use crate::Incarnation;
+use crate::{Incarnation, ProgressChange};
 
 const NEW: HistoryId = HistoryId::from_u128(10);
 
@@ -18,7 +18,14 @@ fn superseded() -> Catalogue {
 
 fn state(n: u128, lsn: u64) -> ReplicaState {
     let (history, lsn) = (HistoryId::from_u128(9), holdfast_types::Lsn::new(lsn));
-    ReplicaState { replica: replica(n), history, last: lsn, commit: lsn, intact: true }
+    ReplicaState {
+        replica: replica(n),
+        history,
+        last: lsn,
+        last_epoch: holdfast_types::Epoch::new(1),
+        commit: lsn,
+        intact: true,
+    }
 }
 
 #[test]
@@ -97,4 +104,34 @@ fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_fo
     let unknown = FoundReplica { volume: VolumeId::from_u128(2), ..found(4) };
     assert_eq!(verdict(first, Delete, unknown.clone()), None);
     assert_eq!(verdict(later, Delete, unknown), Some(RetainReason::Unknown));
+}
+
+#[test]
+fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() {
+    use holdfast_types::{EpochSpan, Lsn, ProgressReport};
+    let mut catalogue = superseded();
+    catalogue.apply(&grant(1, 1)).unwrap();
+    let report = ProgressReport {
+        volume: VOLUME,
+        history: HistoryId::from_u128(9),
+        generation: Generation::new(3),
+        span: EpochSpan { epoch: Epoch::new(2), first: Lsn::new(5) },
+        commit: Lsn::new(8),
+        held: Vec::new(),
+    };
+    let record =
+        ProgressChange::Record { node: node_id(1), log_index: 0, reports: vec![report.clone()] };
+    assert!(catalogue.is_news(&report));
+    catalogue.apply(&Command::Progress(record.clone())).unwrap();
+    assert!(!catalogue.is_news(&report), "an idle volume must cause no log entries");
+    let members = [state(1, 8), state(2, 8)];
+    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 4), &members), Ok(()));
+    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 5), &members), Err(RetainReason::Ahead));
+
+    // A member that was rolled back proves nothing, and a report from before that does not clear it.
+    for change in [ProgressChange::RolledBack(vec![(VOLUME, replica(1))]), record] {
+        catalogue.apply(&Command::Progress(change)).unwrap();
+    }
+    let kept = RetainReason::NoQuorum { intact: 1, members: 2 };
+    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 4), &members), Err(kept));
 }

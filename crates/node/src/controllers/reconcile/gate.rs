@@ -137,5 +137,12 @@ async fn holds(cluster: &Cluster, volume: VolumeId) -> Result<bool, ShardGone> {
 
 fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {
     let SurvivingState { history, last, commit, damaged, mixed, .. } = *remains;
-    ReplicaState { replica, history, last: last.lsn, commit, intact: !damaged && !mixed }
+    ReplicaState {
+        replica,
+        history,
+        last: last.lsn,
+        last_epoch: last.epoch,
+        commit,
+        intact: !damaged && !mixed,
+    }
 }

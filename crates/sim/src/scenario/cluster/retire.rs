@@ -124,6 +124,7 @@ fn state(held: &VolumeReport) -> ReplicaState {
         replica: held.replica,
         history: held.history,
         last: held.last_lsn,
+        last_epoch: super::checker::end_of(held, held.last_lsn).epoch,
         commit: held.commit_lsn,
         intact: !held.suspect && !held.map_lost && held.fetched_lsn <= held.last_lsn,
     }
