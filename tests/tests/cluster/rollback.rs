@@ -30,9 +30,10 @@ fn until_event(cluster: &Cluster, words: &str) {
     soon(words, || cluster.ask(0, "events").out.contains(words));
 }
 
-fn until_recovery(cluster: &Cluster, node: &str, flag: &str) -> Value {
+fn until_recovery(cluster: &Cluster, node: &str) -> Value {
     cluster.until_at(0, "volume recover demo", |it| {
-        it["needed"] == true && replicas(it).iter().any(|it| it["node"] == node && it[flag] == true)
+        it["needed"] == true
+            && replicas(it).iter().any(|it| it["node"] == node && it["rolled_back"] == true)
     })
 }
 
@@ -43,7 +44,7 @@ fn waits_for_the_only_other_holder(setup: Setup, whole_node: bool) {
     soon("a quorum", || cluster.ask(2, "node tag node3 back").code == 0);
     cluster.stop(1).unwrap();
     cluster.start(0).unwrap();
-    until_recovery(cluster, "node1", "rolled_back");
+    until_recovery(cluster, "node1");
     cluster.until_volume(0, |it| it["state"].to_string().contains("rolled back"));
     cluster.start(1).unwrap();
     cluster.wait_served(0).unwrap();
@@ -88,7 +89,7 @@ fn a_detached_volume_heals_by_itself_unless_all_its_disks_went_back() {
 
     restart(&mut || images.iter().for_each(|image| image.restore().unwrap()));
     cluster.until_volume(0, |it| it["health"]["reason"].to_string().contains("volume recover"));
-    until_recovery(cluster, "node3", "rolled_back");
+    until_recovery(cluster, "node3");
     accept_loss(cluster, 0, "node3").exits(0, "continues from the replica on node3");
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..8), [OLD; 8]);
@@ -103,9 +104,9 @@ fn diverges_until_the_operator_chooses(from: &str, expected: [u8; 2]) {
     image.restore().unwrap();
     [0, 2].into_iter().for_each(|node| cluster.start(node).unwrap());
     cluster.wait_served(0).unwrap();
-    write(cluster, 0, 8..9, 3);
+    // The second history gets longer than the first, so that only its epoch tells them apart.
+    write(cluster, 0, 8..40, 3);
     cluster.start(1).unwrap();
-    until_recovery(cluster, "node2", "diverged");
     cluster.until_volume(1, |it| it["health"]["reason"].to_string().contains("have diverged"));
     until_event(cluster, "had lost changes");
     let shown = cluster.run_at(0, "volume recover demo");

@@ -68,12 +68,12 @@ fn table(recovery: &Recovery) -> String {
     if recovery.replicas.iter().any(|replica| replica.diverged) {
         out +=
             "\nNothing was changed. Choose the history to keep; the other one is then discarded.\n";
-        for (diverged, history) in [(true, "before"), (false, "since")] {
+        for diverged in [true, false] {
             let usable = recovery.replicas.iter().filter(|it| it.loss.is_some());
             let side = usable.filter(|it| it.diverged == diverged);
             if let Some(best) = side.max_by_key(|it| (it.last_epoch, it.last_lsn)) {
                 let command = command(recovery, best);
-                let _ = writeln!(out, "\nTo keep the writes {history} the rollback:\n  {command}");
+                let _ = writeln!(out, "\nTo keep the history on {}:\n  {command}", best.node);
             }
         }
     }

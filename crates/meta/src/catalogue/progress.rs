@@ -47,6 +47,15 @@ pub enum ProgressChange {
         /// The replica whose history differs from that engine's.
         replica: ReplicaId,
     },
+    /// Leaves out the epochs that a metadata group may have granted before it was rolled back.
+    SkipEpochs {
+        /// The volume.
+        volume: VolumeId,
+        /// The proposer, which must be the node that is to run the engine.
+        node: NodeId,
+        /// The next epoch exceeds this one.
+        last: Epoch,
+    },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -200,6 +209,11 @@ impl Catalogue {
             }
             ProgressChange::RolledBack(replicas) => {
                 replicas.iter().for_each(|(id, replica)| self.mark_rolled_back(*id, *replica));
+            }
+            ProgressChange::SkipEpochs { volume, node, last } => {
+                if self.engine_node(&self.active(*volume)?) == Some(*node) {
+                    self.update(*volume, |it| it.epoch = it.epoch.max(*last))?;
+                }
             }
             ProgressChange::Diverged { volume, epoch, replica } => {
                 let mut volume = self.active(*volume)?;

@@ -41,6 +41,8 @@ pub(crate) struct GroupInner {
     pub(crate) lost_log_id: Option<LogId>,
     /// The last entry in the log when this process started.
     pub(crate) opened_at: Option<LogId>,
+    /// See `MetaGroup::was_silent_at_start`.
+    pub(crate) silent_at_start: BTreeSet<NodeId>,
     /// See `MetaGroup::has_left_fork`.
     pub(crate) has_left_fork: bool,
     pub(crate) levels: LevelState,
@@ -106,7 +108,7 @@ impl GroupInner {
         level::check_supported(&stored.machine.catalogue().borrow())?;
         // Skip the rollback check on an observer, which neither votes nor acknowledges entries.
         let witnesses = if shared.config.is_compute { &BTreeMap::new() } else { &stored.members };
-        let said = shared.fetch_own_history(witnesses).await;
+        let (said, silent_at_start) = shared.fetch_own_history(witnesses).await;
         let lost = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
         shared.check_copy(lost.is_some())?;
         stored.step_down(node).await?;
@@ -130,6 +132,7 @@ impl GroupInner {
             contacts: Mutex::new(contacts),
             lost_log_id: lost,
             opened_at,
+            silent_at_start,
             has_left_fork,
             levels: LevelState::default(),
             stop: watch::Sender::new(false),

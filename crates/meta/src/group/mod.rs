@@ -207,6 +207,12 @@ impl MetaGroup {
         self.inner.opened_at.is_some_and(|at| at.index < bound || self.inner.lost_log_id.is_some())
     }
 
+    /// Whether `node` did not answer at this node's start, and so could not report a rollback.
+    #[must_use]
+    pub fn was_silent_at_start(&self, node: NodeId) -> bool {
+        self.inner.silent_at_start.contains(&node)
+    }
+
     /// Whether this node has discarded its log at this start, because the group had continued
     /// without some of its committed entries.
     #[must_use]

@@ -14,7 +14,7 @@ use crate::store::LogStore;
 use holdfast_types::NodeId;
 use openraft::storage::RaftLogStorage as _;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -66,27 +66,30 @@ pub(crate) fn answer(reported: ReportedRaftState) -> GroupResponse {
 }
 
 impl NetworkContext {
-    /// Asks `members` what this node has reported to them, and merges the responses.
+    /// Asks `members` what this node has reported to them, and merges the responses. Also returns
+    /// the members that did not answer.
     pub(crate) async fn fetch_own_history(
         self: &Arc<Self>,
         members: &BTreeMap<NodeId, String>,
-    ) -> ReportedRaftState {
-        let mut asked = JoinSet::new();
+    ) -> (ReportedRaftState, BTreeSet<NodeId>) {
+        let (mut asked, mut silent) = (JoinSet::new(), BTreeSet::new());
         for (id, at) in members.iter().filter(|(id, _)| **id != self.config.node) {
             let (shared, id, at) = (self.clone(), *id, at.clone());
+            silent.insert(id);
             asked.spawn(async move {
-                shared.ask(Some(id), &at, GroupRequest::Recall, QUERY_TIMEOUT).await
+                (id, shared.ask(Some(id), &at, GroupRequest::Recall, QUERY_TIMEOUT).await)
             });
         }
         let mut reported = ReportedRaftState::default();
         while let Some(answered) = asked.join_next().await {
             // A peer of an earlier release keeps no history.
-            if let Ok(Ok(GroupResponse::Recalled { last, vote })) = answered {
+            if let Ok((id, Ok(GroupResponse::Recalled { last, vote }))) = answered {
+                silent.remove(&id);
                 let (last, vote) = (last.map(LogIdRepr::into), vote.map(VoteRepr::into));
                 reported = reported.merge(ReportedRaftState { last, vote });
             }
         }
-        reported
+        (reported, silent)
     }
 }
 

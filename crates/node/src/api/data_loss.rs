@@ -99,7 +99,7 @@ pub(super) fn rollback(
     if copies.iter().any(SurvivingReplica::has_diverged) {
         return Some(format!(
             "its histories have diverged after a rollback: the replica on {} has acknowledged \
-             writes without which the others have continued",
+             writes that the others lack",
             nodes_with(Doubt::Diverged)
         ));
     }
@@ -145,11 +145,7 @@ pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Opti
     let other_history = copies.iter().filter(|other| other.has_diverged() != copy.has_diverged());
     let others: Vec<_> = other_history.map(|other| other.node.as_str()).collect();
     if !others.is_empty() {
-        let when = if copy.has_diverged() { "since" } else { "before" };
-        return Some(format!(
-            "the writes {when} the rollback that are only on {}",
-            others.join(", ")
-        ));
+        return Some(format!("the acknowledged writes that are only on {}", others.join(", ")));
     }
     let after = |lsn: Lsn| format!("records {} to {lsn}", recovered_end.lsn.next());
     // An unlisted replica may belong to an abandoned history, whose LSNs are not comparable.

@@ -28,7 +28,7 @@ use failure::AttachFailure;
 use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::QosConfig,
-    runtime::{DetachError, ReplicaList, Shard, ShardGone},
+    runtime::{AttachError, DetachError, ReplicaList, Shard, ShardGone},
 };
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
@@ -60,6 +60,8 @@ struct AttachmentTask {
     key: CachedVolumeKey,
     /// An engine has stopped by itself, and the catalogue may not have its findings yet.
     has_findings: bool,
+    /// The highest epoch with which a replica has refused an engine.
+    promised: Epoch,
 }
 
 /// The configuration of a running engine.
@@ -280,7 +282,9 @@ impl AttachmentTask {
                 }
             }
         };
-        self.has_findings = attached.is_err();
+        if let Err(AttachError::Stopped { reason, .. }) = &attached {
+            self.note_stop(reason);
+        }
         attached?;
         cluster.record_progress_soon();
         // After a recovery, the replicas may hold an unfinished restore that the catalogue does not
@@ -428,7 +432,8 @@ impl AttachmentTask {
                 },
                 stopped = &mut stopped => {
                     if stopped.is_ok() {
-                        self.has_findings = true;
+                        let status = shard.status_of(volume.stripes().collect()).await.unwrap_or_default();
+                        status.volumes.iter().flat_map(|it| &it.stopped).for_each(|it| self.note_stop(it));
                         self.record_event("its engine stopped and is restarting");
                         tracing::warn!(volume = %self.volume, "engine stopped; restarting it with a new epoch");
                     }

@@ -1,9 +1,20 @@
 //! Obtains the right to start an engine.
 
 use super::{AttachFailure, AttachmentTask, RETRY_FIRST};
-use holdfast_meta::{Catalogue, Command, CommandOutcome, Doubt, ProposeError, Rejected, Volume};
+use holdfast_engine::core::StopReason;
+use holdfast_meta::{
+    Catalogue, Command, CommandOutcome, Doubt, FeatureLevel, ProgressChange, ProposeError,
+    Rejected, Volume,
+};
 use holdfast_types::Epoch;
-use std::sync::Arc;
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
+
+/// The most epochs that are skipped at random. Two histories then choose the same one about once in
+/// this many rollbacks.
+const SKIPPED_MAX: u64 = 1 << 16;
 
 impl AttachmentTask {
     /// Gives the catalogue what this node knows about the volume's logs, and fails if an operator
@@ -21,6 +32,39 @@ impl AttachmentTask {
         }
     }
 
+    /// Remembers why an engine has stopped by itself.
+    pub(super) fn note_stop(&mut self, reason: &StopReason) {
+        self.has_findings = true;
+        if let StopReason::Fenced { promised } = reason {
+            self.promised = self.promised.max(*promised);
+        }
+    }
+
+    /// Keeps the next epoch apart from those that a rolled-back metadata group has forgotten. Logs with
+    /// different records could not be told apart if they had the same epochs (ADR 0102).
+    async fn skip_epochs(&self, volume: &Volume) -> Result<(), AttachFailure> {
+        let cluster = &self.cluster;
+        let catalogue = cluster.catalogue();
+        let holders = catalogue.stripes(volume.id).flat_map(|it| it.set.all()).map(|it| it.node);
+        let mut unheard: Vec<_> =
+            holders.filter(|it| cluster.meta.was_silent_at_start(*it)).collect();
+        if !unheard.is_empty() {
+            let peers = cluster.shard.status_of(Vec::new()).await?.peers;
+            unheard.retain(|node| !peers.iter().any(|peer| peer.node == *node && peer.alive));
+        }
+        let mut last = self.promised.max(volume.epoch);
+        // A pending snapshot names the next epoch.
+        if !unheard.is_empty() && volume.attached.is_some() && !catalogue.has_snapshot_work(volume)
+        {
+            last = Epoch::new(last.get() + RandomState::new().hash_one(volume.id) % SKIPPED_MAX);
+        }
+        if last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8 {
+            let skip = ProgressChange::SkipEpochs { volume: volume.id, node: cluster.me.id, last };
+            cluster.propose(Command::Progress(skip)).await?;
+        }
+        Ok(())
+    }
+
     /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
     pub(super) async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
         // Wait for a clone's first replicas before acquiring an epoch, because the repair
@@ -33,6 +77,7 @@ impl AttachmentTask {
             _ = self.desired.changed() => return Ok(None),
         }
         let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
+        self.skip_epochs(&volume).await?;
         let mut expected: Epoch = volume.epoch;
         loop {
             let node = self.cluster.me.id;

@@ -13,7 +13,7 @@ use crate::{
 };
 use holdfast_meta::Catalogue;
 use holdfast_reconcile::DesiredAttachment;
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{Epoch, NodeId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -145,6 +145,7 @@ impl AttachmentSupervisor {
                 touched,
                 key,
                 has_findings: false,
+                promised: Epoch::ZERO,
             };
             self.tasks.spawn(async move {
                 task.run().await;
