@@ -1,7 +1,7 @@
-//! A deleted replica reappears on a disk on which its volume needs a new replica.
+//! A replica returns after it was deleted, or with a damaged log.
 
 use super::volume::{read, wait_healthy, write};
-use crate::support::demo_cluster;
+use crate::support::{demo_cluster, soon};
 use holdfast_tests::cluster::Setup;
 use serde_json::Value;
 use std::path::Path;
@@ -41,4 +41,20 @@ fn a_deleted_replica_that_reappears_is_replaced() {
     cluster.attach(2).unwrap();
     assert_eq!(read(cluster, 2, 0..40), [8; 40]);
     cluster.identical(2).unwrap();
+}
+
+#[test]
+fn a_replica_that_returns_with_a_damaged_log_is_reset_and_catches_up() {
+    let cluster = &demo_cluster(Setup::three());
+    (0..16).for_each(|block| write(cluster, 0, block..block + 1, 11 + block as u8));
+    cluster.kill(2).unwrap();
+    let log = cluster.dir(2).join("disk/wal");
+    let mut bytes = std::fs::read(&log).unwrap();
+    let at = bytes.chunks(4096).position(|block| block == [19; 4096]).unwrap();
+    bytes[at * 4096] ^= 1;
+    std::fs::write(&log, bytes).unwrap();
+    cluster.start(2).unwrap();
+    soon("the reset", || cluster.log(2).contains("discarded its damaged log"));
+    wait_healthy(cluster, 0, 3);
+    cluster.identical(0).unwrap();
 }
