@@ -105,6 +105,7 @@ impl LogRecovery<'_> {
             .filter_map(|member| member.promise.as_ref().map(|promise| (member.id, promise)))
             .filter(|(_, promise)| {
                 bounds.is_reached_by(promise.last_epoch, promise.last_lsn)
+                    && !contradicts(promise, bounds.commit)
                     || active(Mutant::RecordedCommitIgnored)
             })
             .max_by_key(|(_, promise)| match active(Mutant::LongestLogChosen) {
@@ -278,6 +279,12 @@ impl LogRecovery<'_> {
             }
         }
     }
+}
+
+/// Returns whether a log has a record of another epoch in the place of a committed record. Such a log
+/// belongs to a history that a rollback has abandoned, however high its last epoch is.
+fn contradicts(promise: &Promise, (epoch, lsn): (Epoch, Lsn)) -> bool {
+    promise.epochs.iter().rfind(|span| span.first <= lsn).is_some_and(|span| span.epoch != epoch)
 }
 
 /// Returns whether a promise is internally consistent. If it is not, the member's log is treated as
