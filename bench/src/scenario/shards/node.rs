@@ -39,6 +39,7 @@ pub(super) async fn start(dir: &Path, layout: Layout) -> Result<ShardHandle> {
         shards.assign(volume, Some(disks[at ^ usize::from(layout.cross_shard)].disk)).await;
         let members = vec![MemberSpec { replica, node: NODE, disk, voter: true, leaving: false }];
         let attach = AttachVolume {
+            bounds: holdfast_types::ProgressBounds::NONE,
             volume,
             history,
             epoch: Epoch::new(1),

@@ -216,6 +216,7 @@ fn a_joint_set_commits_with_both_majorities() {
     rig = TestEngine { members: 4, ..rig };
     rig.core = crate::core::EngineCore::new(super::rig::config(&rig.pool));
     rig.core.handle(EngineEvent::Attach(crate::core::Attach {
+        bounds: holdfast_types::ProgressBounds::NONE,
         epoch: Epoch::new(5),
         generation: holdfast_types::Generation::new(2),
         members: ids,

@@ -46,6 +46,7 @@ fn a_minimum_of_three_is_announced_and_applies_only_when_the_level_rises() {
 #[test]
 #[ignore = "needs releases 0.6 and 0.7: run tests/upgrade"]
 fn a_cron_expression_keeps_the_meaning_of_the_release_that_stored_it() {
+    #[expect(clippy::disallowed_methods, reason = "a cron expression names a weekday")]
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
     // The epoch was a Thursday, so this weekday is three days away.
     let cron = format!("0 0 */1 * {}", now_ms / DAY_MS % 7);
