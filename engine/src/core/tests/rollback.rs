@@ -97,3 +97,12 @@ fn a_report_has_only_committed_records() {
     let held: Vec<_> = report(&rig).unwrap().held.iter().map(|(_, lsn)| lsn.get()).collect();
     assert_eq!(held, [12, 12, 11]);
 }
+
+#[test]
+fn an_abandoned_history_does_not_win_by_its_higher_epoch() {
+    let mut rig = with_bounds(&[10, 10, 10]);
+    rig.core.volume.bounds.commit.0 = Epoch::new(2);
+    rig.promise(2, &[(1, 1), (4, 15)], 20);
+    rig.promise(0, &[(1, 1), (2, 6)], 10);
+    assert_eq!(rig.core.last_lsn().get(), 10);
+}
