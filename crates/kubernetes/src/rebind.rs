@@ -25,7 +25,7 @@ pub struct Rebind {
     pub namespace: Option<String>,
     /// Selects only the claims of this name.
     pub claim: Option<String>,
-    /// Selects only this volume.
+    /// Selects only the volume with this name or id.
     pub volume: Option<String>,
     /// Only reports what would be done.
     pub dry_run: bool,
@@ -151,7 +151,7 @@ impl Rebind {
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
         let (selected, mut all) = (self.select(client.volumes().await?), Vec::new());
         for recorded @ (volume, record) in &selected {
-            let mut outcome = plan(self, recorded, &selected, existing);
+            let mut outcome = plan(self, recorded, &selected, existing, false);
             // The attachment ends before the PersistentVolume exists. From then on, only Kubernetes
             // attaches and detaches the volume, so a repeated run disturbs no pod.
             if matches!(&outcome, Ok(Rebound::Bind { detached, .. }) if !detached.is_empty()) {
@@ -175,7 +175,7 @@ impl Rebind {
             (volume, record)
         });
         let is_selected = |(volume, record): &Recorded| {
-            fits(&self.volume, Some(&*volume.name))
+            (fits(&self.volume, Some(&*volume.name)) || fits(&self.volume, Some(&*volume.id)))
                 && fits(&self.namespace, record.as_ref().map(|it| &*it.namespace))
                 && fits(&self.claim, record.as_ref().map(|it| &*it.claim))
         };
@@ -210,6 +210,7 @@ fn plan(
     (volume, record): &Recorded,
     selected: &[Recorded],
     existing: &ExistingObjects,
+    is_in_trash: bool,
 ) -> Result<Rebound, RebindError> {
     let own = existing.persistent_volume(volume);
     let record = match (record, own) {
@@ -240,12 +241,14 @@ fn plan(
     if existing.volumes.iter().any(|it| it.metadata.name.as_ref() == Some(&record.volume)) {
         return Err(RebindError::NameTaken(record.volume.clone()));
     }
+    // A released volume may be the latest of a deleted claim, so it rivals those in the trash.
     let is_rival = |(other, its): &&Recorded| {
         its.as_ref().is_some_and(|its| {
             other.id != volume.id
                 && (its.volume == record.volume || has_same_claim(its))
                 && !link(other, its).ends_in(&this, &links)
-                && existing.persistent_volume(other).is_none_or(|it| awaits_claim(it, its))
+                && (existing.persistent_volume(other).is_none_or(|it| awaits_claim(it, its))
+                    || is_in_trash && !undelete::is_bound(existing, other))
         })
     };
     let rivals: Vec<_> = selected.iter().filter(is_rival).map(|(it, _)| &*it.name).collect();
@@ -281,6 +284,10 @@ mod tests {
     /// The outcome for the first of these volumes, which all had the claim `shop/data` on node `a`.
     /// `old>new` is a volume with its successor.
     fn outcome(rebind: &Rebind, names: &[&str], items: &[Value]) -> String {
+        planned(rebind, names, items, false)
+    }
+
+    fn planned(rebind: &Rebind, names: &[&str], items: &[Value], is_in_trash: bool) -> String {
         let volume = |text: &&str| {
             let (name, successor) =
                 text.split_once('>').map_or((*text, None), |(a, b)| (a, Some(b)));
@@ -301,7 +308,7 @@ mod tests {
         };
         let existing = ExistingObjects::parse(&json!({"items": items}).to_string()).unwrap();
         let selected = rebind.select(names.iter().map(volume).collect());
-        match plan(rebind, &selected[0], &selected, &existing) {
+        match plan(rebind, &selected[0], &selected, &existing, is_in_trash) {
             Ok(Rebound::Bind { detached, .. }) => format!("Bind({})", detached.concat()),
             Ok(other) => format!("{other:?}"),
             Err(error) => format!("{error:?}").replace('"', ""),
@@ -343,6 +350,14 @@ mod tests {
         assert_eq!(outcome(&all, &both, &[]), "Ambiguous(new)");
         assert_eq!(outcome(&all, &both, &[persistent("new", "new", Some("1"))]), "Bind(a)");
         assert_eq!(outcome(&Rebind { volume: Some("new".into()), ..all }, &both, &[]), "Bind(a)");
+    }
+
+    #[test]
+    fn a_released_volume_rivals_one_in_the_trash_until_that_is_chosen() {
+        let (both, released) = (["old", "new"], [persistent("new", "new", Some("1"))]);
+        assert_eq!(planned(&Rebind::default(), &both, &released, true), "Ambiguous(new)");
+        let by_id = Rebind { volume: Some("id-old".into()), ..Rebind::default() };
+        assert_eq!(planned(&by_id, &both, &released, true), "Bind(a)");
     }
 
     #[test]

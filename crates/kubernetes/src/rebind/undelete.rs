@@ -24,7 +24,7 @@ impl Rebind {
         volumes.extend(deleted.iter().map(undeleted));
         let (selected, mut all) = (self.select(volumes), Vec::new());
         for recorded @ (volume, record) in &selected {
-            let planned = plan(self, recorded, &selected, existing);
+            let planned = plan(self, recorded, &selected, existing, is_deleted(volume));
             let outcome = match planned {
                 _ if is_deleted(volume) => self.take_out(client, recorded, planned, existing).await,
                 // An interrupted run has left this volume without its objects.
@@ -63,7 +63,7 @@ impl Rebind {
 }
 
 /// Whether the volume's PersistentVolume has a claim that is not being deleted.
-fn is_bound(existing: &ExistingObjects, volume: &VolumeStatus) -> bool {
+pub(super) fn is_bound(existing: &ExistingObjects, volume: &VolumeStatus) -> bool {
     let claim =
         existing.persistent_volume(volume).and_then(|it| it.spec.as_ref()?.claim_ref.as_ref());
     let mut live = existing.claims.iter().filter(|it| it.metadata.deletion_timestamp.is_none());
