@@ -129,7 +129,10 @@ pub(super) fn update(
     match stored.as_object_mut() {
         Some(_) if !is_live(volume) => {}
         Some(stored) if volume.recovered_ms().is_some() => {
-            stored.insert(AS_OF.to_owned(), current[AS_OF].take());
+            // The position vouches for the stored name, which a renamed volume no longer has.
+            if stored.get("name") == current.get("name") {
+                stored.insert(AS_OF.to_owned(), current[AS_OF].take());
+            }
             if volume.backups.is_protection_confirmed {
                 stored.insert(PROTECTION.to_owned(), current[PROTECTION].take());
             }
