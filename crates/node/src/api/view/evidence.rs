@@ -134,7 +134,7 @@ impl ClusterView {
             name: shown_name(volume),
             engine: volume.attached.map(|attached| attached.node),
             relays: volume.relays.iter().copied().collect(),
-            is_shown: !volume.is_internal(),
+            is_shown: !volume.is_internal() && !volume.is_in_trash(),
             is_writable: volume.attached.is_some_and(|attached| !attached.read_only),
             awaits_revert: volume.revert.is_some(),
             not_serving: self.why_not_serving(volume),
