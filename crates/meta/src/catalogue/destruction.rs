@@ -59,6 +59,13 @@ impl Catalogue {
             let is_spare = was_deleted || self.is_spare_view(found);
             return if is_spare { Ok(()) } else { Err(RetainReason::Unknown) };
         };
+        // A catalogue that was rolled back can purge a volume that has since left the trash.
+        let is_newer = |it: &ReplicaLabel| {
+            it.incarnation >= incarnation && it.lineage.trash_version > volume.trash_version
+        };
+        if is_deleted && label.is_some_and(is_newer) {
+            return Err(RetainReason::NewerLabel);
+        }
         match what {
             Destruction::Delete => self.may_delete(volume.id, &found.state, voters),
             Destruction::Reset if volume.set.learners.iter().any(|it| it.replica == replica) => {

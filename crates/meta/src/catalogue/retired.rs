@@ -53,6 +53,9 @@ pub enum RetainReason {
     /// The replica's label is from another cluster, or from a later recovery of this one.
     #[error("another cluster or a newer metadata group has written it")]
     Foreign,
+    /// The volume was deleted by a catalogue that had lost a move into or out of the trash.
+    #[error("its label is newer than the catalogue's record of the deleted volume")]
+    NewerLabel,
     /// The catalogue may predate the volume.
     #[error("the catalogue does not know its volume; see `holdfast volume adopt`")]
     Unknown,

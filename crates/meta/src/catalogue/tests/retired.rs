@@ -135,3 +135,25 @@ fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() 
     let kept = RetainReason::NoQuorum { intact: 1, members: 2 };
     assert_eq!(catalogue.may_delete(VOLUME, &state(3, 4), &members), Err(kept));
 }
+
+#[test]
+fn a_replica_of_a_deleted_volume_is_kept_if_its_label_is_newer_than_the_record() {
+    let (mut catalogue, first) = (superseded(), Incarnation::FIRST);
+    catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
+    catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
+    for (ahead, expected) in [(0, None), (1, Some(RetainReason::NewerLabel))] {
+        let volume = catalogue.volume(VOLUME).unwrap();
+        let mut label = crate::ReplicaLabel::of(&catalogue, volume, first).unwrap();
+        label.lineage.trash_version += ahead;
+        let found = FoundReplica {
+            node: node_id(1),
+            disk: disk_id(1),
+            volume: VOLUME,
+            state: state(1, 5),
+            label: Some(label),
+            has_local_origin: false,
+        };
+        assert_eq!(catalogue.may_destroy(first, Destruction::Delete, &found, &[]).err(), expected);
+    }
+}
