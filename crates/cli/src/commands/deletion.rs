@@ -106,8 +106,14 @@ async fn delete(
     api: &ApiArgs,
 ) -> Result<(), Failure> {
     let client = api.client().await?;
+    // The trash only affects the messages, so a failure to list it does not stop the deletion.
+    let trashed = match trash_s {
+        Some(_) => client.trash().await.unwrap_or_default(),
+        None => Vec::new(),
+    };
     // With an id, the API succeeds silently if that volume is gone. Check first, to tell the user.
     let gone = match &expect.if_id {
+        Some(id) if id == name && trashed.iter().any(|it| it.id == *id) => None,
         Some(id) => client.volumes().await?.iter().all(|it| it.id != *id).then(|| id.clone()),
         None => None,
     };
@@ -118,6 +124,14 @@ async fn delete(
         keep_s => client.trash_volume(name, &TrashVolume { keep_s }).await.map_err(needs_trash),
     };
     let is_deleted = unless_gone(answer, &[Reason::NoVolume])?.is_some();
+    if !is_deleted || gone.is_some() {
+        for DeletedVolume { id, .. } in trashed.iter().filter(|it| it.name == name) {
+            remark(&format!(
+                "a volume {name} is in the trash, and is left as it is; to change that, run \
+                 `holdfast volume purge {id}` or `holdfast volume delete {id} --trash TIME`"
+            ));
+        }
+    }
     if let Some(id) = gone {
         nothing_to_do(&format!("there is no volume {name} with the id {id}"));
     } else if is_deleted {
