@@ -203,7 +203,9 @@ impl ClusterView {
             wal_free_bytes: live.map(|live| live.wal_free_bytes),
             failure: match live {
                 Some(live) => live.failure.clone(),
-                None if missing => Some(self.why_missing(disk)),
+                None if missing => report
+                    .and_then(|report| report.failure_of_open_part(disk.id))
+                    .or_else(|| Some(self.why_missing(disk))),
                 None => None,
             },
             recovery: live.map(|live| live.recovery.clone().into()),

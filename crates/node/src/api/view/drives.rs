@@ -4,6 +4,11 @@ use crate::peer::{DiskReport, NodeReport};
 use holdfast_types::DiskId;
 
 impl NodeReport {
+    /// The failure that an open part of a drive reports. It explains why another part is missing.
+    pub(super) fn failure_of_open_part(&self, id: DiskId) -> Option<String> {
+        self.disks.iter().filter(|it| it.disk.drive() == id).find_map(|it| it.failure.clone())
+    }
+
     /// The report of a drive, if all its parts are open.
     pub(super) fn drive(&self, id: DiskId) -> Option<DiskReport> {
         let mut parts = id.parts().map(|part| self.disks.iter().find(|it| it.disk == part));
