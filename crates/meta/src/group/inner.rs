@@ -110,7 +110,9 @@ impl GroupInner {
         let witnesses = if shared.config.is_compute { &BTreeMap::new() } else { &stored.members };
         let (said, silent_at_start) = shared.fetch_own_history(witnesses).await;
         let lost = peer_history::take_over(said, &mut stored.log, node).await.map_err(stopped)?;
-        shared.check_copy(lost.is_some())?;
+        // Peers that have restarted remember nothing, which does not show that a copy is current.
+        let is_current = lost.is_none() && said.last.is_some() && silent_at_start.is_empty();
+        shared.check_copy(is_current || shared.config.is_compute)?;
         stored.step_down(node).await?;
         let StartupState { log, machine, bootstrap, contacts, .. } = stored;
         let (id, network) = (RaftId(node), Network(shared.clone()));

@@ -88,11 +88,11 @@ impl NetworkContext {
         self.duplicate_instance_error(address)
     }
 
-    /// Keeps a marked copy that `is_outdated` from taking over while the original restarts.
-    pub(crate) fn check_copy(&self, is_outdated: bool) -> Result<(), MetaError> {
+    /// Keeps a marked copy from taking over while the original restarts, unless it `is_current`.
+    pub(crate) fn check_copy(&self, is_current: bool) -> Result<(), MetaError> {
         let marker = self.config.dir.join(COPY_FILE);
         let Ok(address) = std::fs::read_to_string(&marker) else { return Ok(()) };
-        if is_outdated {
+        if !is_current {
             return Err(MetaError::OutdatedCopy { node: self.config.node, address, marker });
         }
         crashsafe::remove(&marker)

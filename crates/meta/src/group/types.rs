@@ -169,7 +169,7 @@ pub enum MetaError {
         /// The address of the other process.
         address: String,
     },
-    /// This data directory was refused as a copy before, and lacks what the node has stored since.
+    /// This data directory was refused as a copy before, and the peers cannot confirm it is current.
     #[error(
         "this data directory is an outdated copy of node {node}, which was running at {address} and \
          may only be restarting; if this machine is to replace that one, delete {marker} and start \
