@@ -37,7 +37,18 @@ pub fn share(used_bytes: u64, held_bytes: u64, all_held_bytes: u64) -> u64 {
     share.map_or(0, |bytes| bytes as u64)
 }
 
-/// The cluster as it would be if the trash used no space.
+/// Whether a manual snapshot or a clone may keep all of the volume's data after a purge.
+#[must_use]
+pub fn may_free_nothing(catalogue: &Catalogue, volume: VolumeId) -> bool {
+    catalogue.snapshots_of(volume.whole()).any(|it| {
+        it.is_listed() && it.label.schedule.is_none()
+            || catalogue
+                .clones_of(it.id)
+                .any(|clone| !clone.name.is_snapshot_view() && clone.is_listed())
+    })
+}
+
+/// The cluster as it would be without the trash, except for the volumes that may free nothing.
 #[must_use]
 pub fn emptied(
     catalogue: &Catalogue,
@@ -46,7 +57,8 @@ pub fn emptied(
     estimate: Estimate,
 ) -> (Catalogue, ObservedState) {
     let mut drives = BTreeMap::<DiskId, u64>::new();
-    for copy in catalogue.expendable_stripes().flat_map(|it| it.set.all()) {
+    let freeing = catalogue.expendable_stripes().filter(|it| !may_free_nothing(catalogue, it.id));
+    for copy in freeing.flat_map(|it| it.set.all()) {
         *drives.entry(copy.disk.drive()).or_default() +=
             observed.held_bytes.get(&copy.replica).unwrap_or(&0);
     }

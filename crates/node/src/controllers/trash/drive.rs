@@ -3,7 +3,10 @@
 use crate::{cluster::RoomRequests, storage::space::SpaceReport};
 use holdfast_meta::{
     Catalogue, FillLimits, LifecyclePhase, Volume,
-    repair_controller::{shortfall_bytes, trash::share},
+    repair_controller::{
+        shortfall_bytes,
+        trash::{may_free_nothing, share},
+    },
 };
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
 use holdfast_types::{STRIPES_MAX, VolumeId};
@@ -140,6 +143,7 @@ impl DriveTrash {
     }
 
     /// The oldest volumes that together hold `bytes`, and at least one. `space` lists all replicas.
+    /// Volumes that may free nothing come last.
     pub(super) fn choose(
         &self,
         catalogue: &Catalogue,
@@ -149,7 +153,9 @@ impl DriveTrash {
     ) -> Vec<VolumeId> {
         let held: BTreeMap<_, _> = space.replicas.iter().copied().collect();
         let (all_bytes, mut chosen, mut chosen_bytes) = (held.values().sum(), Vec::new(), 0);
-        for &(id, since) in &self.volumes {
+        let mut volumes = self.volumes.clone();
+        volumes.sort_by_cached_key(|(id, _)| may_free_nothing(catalogue, *id));
+        for (id, since) in volumes {
             chosen.push(id);
             let replicas = catalogue.stripes(id).flat_map(|it| it.set.all());
             chosen_bytes += replicas.filter_map(|it| held.get(&it.replica)).sum::<u64>();
