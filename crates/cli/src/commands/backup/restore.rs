@@ -162,8 +162,10 @@ fn ambiguity(
     };
     let meant: Vec<_> = namesakes.iter().filter(|it| it.has(backup, at_ms)).collect();
     let (first, others) = meant.split_first()?;
-    others.iter().any(|it| !first.outlasts(it)).then(|| {
-let meant: Vec<_> = meant.iter().copied().map(describe).collect();
+    // If the volumes have existed together, the last holder need not be that of an earlier time.
+    let is_past = backup.is_some() || at_ms.is_some();
+    others.iter().any(|it| !first.outlasts(it) || is_past && !first.begins_after(it)).then(|| {
+        let meant: Vec<_> = meant.iter().copied().map(describe).collect();
         format!("several volumes have had this name: {}; restore one with `holdfast backup restore ID --with-schedules`", meant.join(", "))
     })
 }
