@@ -45,6 +45,8 @@ pub fn label_action(
     volume.set.all().find(|member| member.replica == held.replica)?;
     let label = ReplicaLabel::of(catalogue, volume, incarnation)?;
     let stored = ReplicaLabel::from_bytes(&held.replica_label);
-    let is_current = stored.is_some_and(|stored| stored == label || stored.rank() > label.rank());
+    // A move into or out of the trash does not change the rank.
+    let order = |it: &ReplicaLabel| (it.rank(), it.lineage.trash_version);
+    let is_current = stored.is_some_and(|stored| stored == label || order(&stored) > order(&label));
     (!is_current).then_some(LabelAction::Write(label))
 }
