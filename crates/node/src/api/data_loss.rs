@@ -97,9 +97,15 @@ pub(super) fn rollback(
         doubted.map(|copy| copy.node.as_str()).collect::<Vec<_>>().join(", ")
     };
     if copies.iter().any(SurvivingReplica::has_diverged) {
+        let stripes = match volume.id.is_striped() {
+            true => {
+                "; a stripe that has not diverged keeps its latest writes, whichever you choose"
+            }
+            false => "",
+        };
         return Some(format!(
             "its histories have diverged after a rollback: the replica on {} has acknowledged \
-             writes that the others lack",
+             writes that the others lack{stripes}",
             nodes_with(Doubt::Diverged)
         ));
     }
