@@ -89,6 +89,6 @@ pub const CONFIGURATIONS: &[Configuration] = &[
     // A set shrinks below the minimum while a write is in flight, and grows again.
     small("minimum", 162_668, Bounds { minimum: 2, changes: 2, collapses: true, ..BASE }),
     // A replica is restored from an image, also after the set has shrunk to two.
-    small("rollback", 1, Bounds { changes: 1, rolls_back: true, ..BASE }),
+    small("rollback", 1_026_053, Bounds { changes: 1, rolls_back: true, ..BASE }),
     large("full", 54_197_364, Bounds { writes: 3, crashes: 2, changes: 1, lease_ticks: 1, ..BASE }),
 ];
