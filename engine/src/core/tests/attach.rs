@@ -233,3 +233,9 @@ fn a_joint_set_commits_with_both_majorities() {
     rig.ack(3, 12);
     assert_eq!(rig.turn()[0], "reply 1 1 done");
 }
+
+#[test]
+fn the_mutant_that_counts_a_suspect_log_is_caught() {
+    use holdfast_types::mutant::{Mutant, assert_caught};
+    assert_caught(Mutant::SuspectLogCounted, a_suspect_log_does_not_vote_but_its_promise_counts);
+}

@@ -173,6 +173,7 @@ fn a_learner_is_never_the_best_log() {
     rig.promise(2, &[(4, 1)], 90);
     assert_eq!(rig.core.state(), StateName::Fencing);
     rig.promise(0, &[(4, 1)], 10);
+    rig.promise(1, &[(4, 1)], 10);
     assert_eq!(rig.turn()[0], "truncate 2 to 10");
 }
 

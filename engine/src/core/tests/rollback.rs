@@ -106,3 +106,9 @@ fn an_abandoned_history_does_not_win_by_its_higher_epoch() {
     rig.promise(0, &[(1, 1), (2, 6)], 10);
     assert_eq!(rig.core.last_lsn().get(), 10);
 }
+
+#[test]
+fn the_mutant_that_ignores_the_recorded_commit_is_caught() {
+    use holdfast_types::mutant::{Mutant, assert_caught};
+    assert_caught(Mutant::RecordedCommitIgnored, with_all_promises_the_recorded_commit_decides);
+}

@@ -300,9 +300,10 @@ fn a_set_is_changed_before_serving_but_not_before_earlier_leases_are_over() {
     let result = Ok(promise);
     rig.core.handle(crate::core::EngineEvent::Promised { member: MemberId(0), result });
     rig.turn();
-    assert_eq!(rig.core.state(), StateName::Recovering);
+    assert_eq!(rig.core.state(), StateName::Fencing, "the other voter is not overdue yet");
     rig.tick(Duration::from_millis(8999));
     assert_eq!(rig.turn(), [""; 0]);
+    assert_eq!(rig.core.state(), StateName::Recovering);
     rig.tick(ONE);
     assert_eq!(rig.turn(), ["propose 0 after generation 1"]);
     rig.decided(2, &[0], true);

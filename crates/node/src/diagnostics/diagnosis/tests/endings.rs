@@ -108,6 +108,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| db(it).keys = vec![(node(1), text())], |it| db(it).keys[0].1 = None),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
     (|it| db(it).share_error = text(), |it| db(it).share_error = None),
+    (|it| db(it).replicas[1].doubt = Some(holdfast_meta::Doubt::Diverged), heal_replicas),
     (add_change, |it| it.changes.clear()),
     (|it| drain(it, None), |it| it.drains.clear()),
     (|it| drain(it, text()), |it| it.drains.clear()),
