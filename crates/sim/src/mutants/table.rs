@@ -12,6 +12,7 @@ pub const UNIT_TESTED: &[(Mutant, &str)] = &[
     (PrevEpochIgnored, "replica/src/disk_store/tests/basics.rs"),
     (SuspectLogCounted, "engine/src/core/tests/attach.rs"),
     (RecordedCommitIgnored, "engine/src/core/tests/rollback.rs"),
+    (ProposedIncomplete, "engine/src/core/tests/sets.rs"),
 ];
 
 /// The mutants that the scenarios catch.
@@ -54,7 +55,6 @@ pub const CASES: &[MutantCase] = &[
     (LongestLogChosen, Epochs, I3CommitIsForever, 84),
     (RecoversFromOne, Epochs, I3CommitIsForever, 1),
     (JointAsksNewSet, Epochs, I4AckedMeansCommitted, 5),
-    (ProposedIncomplete, Epochs, I3CommitIsForever, 17),
     (PromiseRegresses, Epochs, I8PersistBeforePromise, 0),
     (EpochGrantedTwice, Cluster, I1OneWriter, 0),
     (StaleProposalAccepted, Epochs, I4AckedMeansCommitted, 6),

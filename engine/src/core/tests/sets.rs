@@ -352,3 +352,10 @@ fn a_slow_member_is_demoted_and_promoted_again_when_it_keeps_up() {
     rig.decided(3, &[0, 1, 2], true);
     assert_eq!(voters(&rig), [0, 1, 2]);
 }
+
+#[test]
+fn the_mutant_that_proposes_an_incomplete_set_is_caught() {
+    use holdfast_types::mutant::{Mutant, assert_caught};
+    let test = a_new_member_is_proposed_once_it_has_all_committed_records;
+    assert_caught(Mutant::ProposedIncomplete, test);
+}
