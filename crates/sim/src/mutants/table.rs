@@ -66,7 +66,7 @@ pub const CASES: &[MutantCase] = &[
     (ChangedBlocksForgotten, Cluster, I7AppliedIsCommitted, 0),
     (SharedSlotPatched, Cluster, I14SnapshotsAreExact, 4),
     (PatchedBeforeMarked, Cluster, I7AppliedIsCommitted, 0),
-    (RelayAnswersForEngine, Cluster, I6ReadsAreLinearizable, 130),
+    (RelayAnswersForEngine, Cluster, I6ReadsAreLinearizable, 88),
     (OlderGenerationServed, Cluster, I6ReadsAreLinearizable, 6),
     (ClaimUnconfirmed, Nvme, I6ReadsAreLinearizable, 1),
     (ClaimOutlivesSession, Nvme, I6ReadsAreLinearizable, 0),

@@ -302,7 +302,7 @@ fn a_set_is_changed_before_serving_but_not_before_earlier_leases_are_over() {
     rig.turn();
     assert_eq!(rig.core.state(), StateName::Fencing, "the other voter is not overdue yet");
     rig.tick(Duration::from_millis(8999));
-    assert_eq!(rig.turn(), [""; 0]);
+    assert_eq!(rig.turn(), ["append 0 after 4/10 commit 0: "], "the member only joins");
     assert_eq!(rig.core.state(), StateName::Recovering);
     rig.tick(ONE);
     assert_eq!(rig.turn(), ["propose 0 after generation 1"]);
