@@ -58,7 +58,7 @@ pub const CASES: &[MutantCase] = &[
     (PromiseRegresses, Epochs, I8PersistBeforePromise, 0),
     (EpochGrantedTwice, Cluster, I1OneWriter, 0),
     (StaleProposalAccepted, Epochs, I4AckedMeansCommitted, 6),
-    (MendedBlind, Cluster, I9NoSilentCorruption, 235),
+    (MendedBlind, Cluster, I9NoSilentCorruption, 137),
     (DropsWhatCounts, Cluster, I4AckedMeansCommitted, 4),
     (CountedBeforeWhole, Cluster, I4AckedMeansCommitted, 17),
     (DeltaBaseTooHigh, Cluster, I7AppliedIsCommitted, 24),
