@@ -14,6 +14,7 @@ mod protection;
 mod providers;
 mod purge;
 mod remedies;
+mod renames;
 mod reports;
 mod restores;
 mod schedules;

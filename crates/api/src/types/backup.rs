@@ -248,6 +248,40 @@ impl StoredVolume {
         !self.began_by(other.newest_ms(u64::MAX))
     }
 
+    /// Whether some states of the stored volume date from when it had another name.
+    #[must_use]
+    pub fn is_renamed(&self) -> bool {
+        !self.settings.former_names_ms.is_empty()
+    }
+
+    /// For a volume that was renamed to `name`, lists the candidates if another one of `all` may have
+    /// had that name at the backup or the time. The newest state is never in doubt.
+    #[must_use]
+    pub fn earlier_holders<'a>(
+        &self,
+        name: &str,
+        all: impl IntoIterator<Item = &'a Self>,
+        backup: Option<&str>,
+        at_ms: Option<u64>,
+    ) -> Option<String> {
+        let is_rival = |it: &&Self| {
+            let taken = it.backups.iter().find(|it| Some(&*it.name) == backup);
+            let until_ms = it.settings.former_names_ms.get(name).copied();
+            let had_name = |time_ms: u64| it.settings.name == name || until_ms >= Some(time_ms);
+            it.id != self.id
+                && it.has(backup, at_ms)
+                && at_ms.or(taken.map(|it| it.taken_ms)).is_some_and(had_name)
+        };
+        let ids: Vec<_> = all.into_iter().filter(is_rival).map(|it| it.id.as_str()).collect();
+        (!ids.is_empty()).then(|| {
+            format!(
+                "several volumes have had the name {name}: {}, and {}, which was renamed to it",
+                ids.join(", "),
+                self.id
+            )
+        })
+    }
+
     /// Describes the stored volume by id and cluster, so that an error can distinguish volumes of
     /// the same name.
     #[must_use]
@@ -324,6 +358,9 @@ pub struct VolumeSettings {
     /// not store it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub as_of: Option<CataloguePosition>,
+    /// Each name that the volume had before an undelete renamed it, and when the target learnt that.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_names_ms: BTreeMap<String, u64>,
 }
 
 /// A place in the sequence of a catalogue's changes.

@@ -164,7 +164,8 @@ fn ambiguity(
     let (first, others) = meant.split_first()?;
     // If the volumes have existed together, the last holder need not be that of an earlier time.
     let is_past = backup.is_some() || at_ms.is_some();
-    others.iter().any(|it| !first.outlasts(it) || is_past && !first.begins_after(it)).then(|| {
+    let may_overlap = |it: &StoredVolume| first.is_renamed() || !first.begins_after(it);
+    others.iter().any(|it| !first.outlasts(it) || is_past && may_overlap(it)).then(|| {
         let meant: Vec<_> = meant.iter().copied().map(describe).collect();
         format!("several volumes have had this name: {}; restore one with `holdfast backup restore ID --with-schedules`", meant.join(", "))
     })

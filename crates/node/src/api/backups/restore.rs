@@ -61,6 +61,7 @@ pub(super) async fn restore(
         _ => true,
     };
     let stored = opened.find(&request.source, has).await?;
+    opened.check_rename(&request.source, &stored, backup.as_deref(), *at_ms).await?;
     if at_ms.is_some() {
         check_cluster(opened, &stored, &request).await?;
     }

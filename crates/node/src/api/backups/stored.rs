@@ -117,6 +117,36 @@ impl Opened<'_> {
             .ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
     }
 
+    /// Refuses a past state of `stored` if a rename has given it the name `volume`, and another
+    /// volume has such a state under that name.
+    pub(super) async fn check_rename(
+        &self,
+        volume: &str,
+        stored: &Stored,
+        backup: Option<&str>,
+        at_ms: Option<u64>,
+    ) -> Result<(), ErrorBody> {
+        let chosen = stored_volume("", stored.repository.id(), Ok(&stored.timeline));
+        let is_undeleted = self
+            .context
+            .cluster
+            .catalogue()
+            .find_volume(volume)
+            .is_some_and(|it| it.trash_version > 0);
+        // The target learns of a rename a few seconds late.
+        let is_renamed = chosen.is_renamed() || is_undeleted && chosen.settings.name != volume;
+        let is_past = backup.is_some() || at_ms.is_some();
+        if !is_renamed || !is_past || chosen.id == volume {
+            return Ok(());
+        }
+        let all = list(self, None).await?;
+        let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
+        match chosen.earlier_holders(volume, &all, backup, at_ms) {
+            Some(message) => Err(ErrorBody::new(ErrorCode::Conflict, message, remedy)),
+            None => Ok(()),
+        }
+    }
+
     /// Finds the complete backup `VOLUME@NAME`.
     pub(super) async fn find_backup(&self, text: &str) -> Result<(Stored, Backup), ErrorBody> {
         let (volume, name) = split(text)?;
@@ -310,6 +340,7 @@ async fn cancel(
 async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     opened.writable()?;
     let (stored, backup) = opened.find_backup(text).await?;
+    opened.check_rename(split(text)?.0, &stored, Some(&backup.name), None).await?;
     let (backups, id) = (&opened.context.backups, stored.repository.id());
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;

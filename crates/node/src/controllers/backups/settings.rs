@@ -1,7 +1,7 @@
 //! The settings that are stored with a volume's backups.
 
 use super::Backups;
-use crate::controllers::schedules;
+use crate::{clock::now_ms, controllers::schedules};
 use holdfast_api::types::{CataloguePosition, StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
 use holdfast_backup::{Result, Root};
 use holdfast_meta::{
@@ -22,6 +22,12 @@ const PODS_LABEL: &str = "kubernetes-pods";
 const PROTECTION: &str = "protection_keep_s";
 /// The stored name of [`VolumeSettings::as_of`].
 const AS_OF: &str = "as_of";
+/// The stored name of [`VolumeSettings::former_names_ms`].
+const FORMER_NAMES: &str = "former_names_ms";
+/// The label of a volume that is bound to a Kubernetes claim.
+const CLAIM_LABEL: &str = "kubernetes-claim";
+/// The label of a volume whose claim has moved to another one.
+const SUCCESSOR_LABEL: &str = "kubernetes-replaced-by";
 
 /// The settings that were last stored in each target, and the volume's recovery and trash version then.
 type Stored = BTreeMap<(VolumeId, TargetName), (serde_json::Value, Option<u64>, u32)>;
@@ -62,7 +68,12 @@ async fn store_changes(
     stored: &mut Stored,
 ) -> bool {
     let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
-    let is_known = |it: &Volume| it.recovered_ms().is_none() || it.backups.is_protection_confirmed;
+    let is_known = |it: &Volume| {
+        it.recovered_ms().is_none()
+            || it.backups.is_protection_confirmed
+            || it.trash_version > 0
+            || it.labels.contains_key(SUCCESSOR_LABEL)
+    };
     for volume in catalogue.volumes_with_backups().filter(|it| is_live(it) && is_known(it)) {
         for target in volume.backups.targets.keys() {
             // A running backup stores the settings when it commits. Its node's catalogue may lag,
@@ -115,7 +126,8 @@ fn is_live(volume: &Volume) -> bool {
 
 /// Brings the settings that `target` has stored up to date. Those of a deleted volume stay as they
 /// were before the deletion. After a catalogue recovery, the stored settings may be newer than the
-/// catalogue's, so only a protection that an operator has changed since then replaces them.
+/// catalogue's, so only a protection that an operator has changed since then replaces them, and
+/// the name and the successor, by which a restore chooses the volume.
 pub(super) fn update(
     stored: &mut serde_json::Value,
     volume: &Volume,
@@ -126,12 +138,26 @@ pub(super) fn update(
     if is_live(volume) {
         current[AS_OF] = serde_json::json!(as_of);
     }
+    if let Some(names) = stored.get(FORMER_NAMES).filter(|it| it.is_object()) {
+        current[FORMER_NAMES] = names.clone();
+    }
+    let former = stored["name"].as_str().filter(|it| current["name"] != *it);
+    if let Some(name) = former.filter(|_| volume.trash_version > 0) {
+        current[FORMER_NAMES][name] = now_ms().into();
+    }
     match stored.as_object_mut() {
         Some(_) if !is_live(volume) => {}
         Some(stored) if volume.recovered_ms().is_some() => {
-            // The position vouches for the stored name, which a renamed volume no longer has.
-            if stored.get("name") == current.get("name") {
-                stored.insert(AS_OF.to_owned(), current[AS_OF].take());
+            for key in ["name", FORMER_NAMES, AS_OF] {
+                stored.extend(current.get(key).map(|it| (key.to_owned(), it.clone())));
+            }
+            // The catalogue may predate a migration, so a stored successor is never removed.
+            if let Some(successor) = volume.labels.get(SUCCESSOR_LABEL)
+                && !volume.labels.contains_key(CLAIM_LABEL)
+                && let Some(labels) = stored.get_mut("labels").and_then(|it| it.as_object_mut())
+            {
+                labels.remove(CLAIM_LABEL);
+                labels.insert(SUCCESSOR_LABEL.to_owned(), successor.as_str().into());
             }
             if volume.backups.is_protection_confirmed {
                 stored.insert(PROTECTION.to_owned(), current[PROTECTION].take());
@@ -198,6 +224,7 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
         protection_keep_s: protection.map(|it| it.keep_s),
         labels,
         as_of: None,
+        former_names_ms: BTreeMap::new(),
     })
 }
 

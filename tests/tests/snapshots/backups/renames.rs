@@ -1,0 +1,67 @@
+//! A name that has passed to another volume never selects the wrong backups. Sizes tell the volumes apart.
+
+use super::{access, cluster_with_store, recover_from_export, second_cluster};
+use crate::snapshots::rig::{BYTES, CliCluster, MIB, nodes};
+
+/// Creates a volume with the backup `v1`, and returns its id.
+fn backed_up(rig: &CliCluster, name: &str, mib: usize) -> String {
+    rig.run(&format!("volume create {name} --size {mib}MiB"));
+    rig.run(&format!("backup create {name} --name v1"));
+    rig.show(&format!("volume show {name}"))["id"].as_str().unwrap().to_owned()
+}
+
+fn await_name(rig: &CliCluster, id: &str, name: &str) {
+    rig.until(&format!("backup list {id}"), |all| all[0]["settings"]["name"] == name);
+}
+
+#[test]
+fn a_backup_from_before_a_rename_needs_an_id() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let (first, second) = (backed_up(&rig, "db", 1), backed_up(&rig, "next", 2));
+    rig.run("volume delete db --trash 1h");
+    rig.run("volume delete next --trash 1h");
+    rig.run("volume undelete next --as db");
+    rig.refuses("backup restore db@v1 --as copy", &first);
+    await_name(&rig, &second, "db");
+    let other = second_cluster(&store);
+    other.refuses("backup restore --all --backup v1", "several volumes");
+
+    // The first volume stays a candidate under its new name.
+    rig.run(&format!("volume undelete {first} --as old"));
+    await_name(&rig, &first, "old");
+    rig.refuses("backup delete db@v1", &first);
+    other.refuses("backup restore db@v1", &first);
+    other.refuses(&format!("backup export db@v1 image --url {}", access(&store)), &first);
+
+    rig.run("backup create db,old --name v2");
+    let by_id = format!("{first}@v1");
+    let sources = [(&*by_id, MIB), ("old@v1", MIB), ("db@v2", 2 * MIB), ("db", 2 * MIB)];
+    for (index, (source, bytes)) in sources.into_iter().enumerate() {
+        let restored = rig.show(&format!("backup restore {source} --as copy{index} --wait"));
+        assert_eq!(restored["size_bytes"], bytes, "{source}");
+    }
+}
+
+#[test]
+fn unconfirmed_settings_hide_neither_a_rename_nor_a_successor() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let first = backed_up(&rig, "db", 1);
+    rig.run("volume label demo kubernetes-claim=data");
+    rig.run("backup create demo");
+    rig.run("cluster export export");
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    rig.run("volume label demo kubernetes-claim- kubernetes-replaced-by=new");
+    let labels = serde_json::json!({"kubernetes-replaced-by": "new"});
+    rig.until("backup list demo", |all| all[0]["settings"]["labels"] == labels);
+
+    rig.run("volume delete db --trash 1h");
+    backed_up(&rig, "db", 2);
+    rig.run(&format!("volume undelete {first} --as old"));
+    await_name(&rig, &first, "old");
+    rig.run("backup create old --name v2");
+    let other = second_cluster(&store);
+    other.run("backup restore --all");
+    assert_eq!(other.show("volume show old")["size_bytes"], MIB);
+    assert_eq!(other.show("volume show db")["size_bytes"], 2 * MIB);
+}
