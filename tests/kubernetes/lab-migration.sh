@@ -158,7 +158,8 @@ part_migration_restore() {
     data_claim narrow
     eventually has_stored old '."kubernetes-claim"'
     migrate &>migrate.log
-    eventually has_stored old '."kubernetes-claim" | not'
+    has_stored old '."kubernetes-replaced-by" and (."kubernetes-claim" | not)' >/dev/null
+    grep -q 'patch persistentvolume old' migrate.log
     # Only the old volume has backups, and later it has the newest one.
     eventually says 'replaced by new.*--volume' elsewhere kubernetes restore --dry-run
     for name in new old; do hf backup create $name --name later &>/dev/null; done

@@ -38,6 +38,7 @@ mod seeds;
 mod shares;
 mod spread;
 mod standby;
+mod stored_succession;
 mod succession;
 mod targets;
 mod tokens;
@@ -132,6 +133,7 @@ pub async fn control(
         Some(never) = async { Some(shares?.run(&kube).await) } => Ok(never),
         never = attachments::run(&kube, client) => Ok(never),
         never = claims::run(&kube, client) => Ok(never),
+        never = stored_succession::run(&kube, client) => Ok(never),
         never = trash.run(&kube, client) => Ok(never),
         never = minimums::run(&kube, client) => Ok(never),
     }

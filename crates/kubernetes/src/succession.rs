@@ -50,6 +50,11 @@ pub(crate) fn observe(volumes: &[PersistentVolume]) -> BTreeMap<&str, Successor>
     replaced.collect()
 }
 
+/// Whether these labels say that the PersistentVolume `successor` has replaced their volume.
+pub(crate) fn is_replaced_by(labels: &BTreeMap<String, String>, successor: &str) -> bool {
+    Link::new(&Record::default(), labels, None).successor.as_deref() == Some(successor)
+}
+
 /// A volume's place among those of its claim, in names of PersistentVolumes.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {

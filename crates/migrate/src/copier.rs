@@ -5,7 +5,7 @@ use crate::{
     error::{Error, Result, require},
     migration::Migration,
     objects::{Claim, Object as _, has_finished, node_name},
-    report::Report,
+    report::{Report, Survey},
     source::{Admitted, Source},
 };
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -16,6 +16,8 @@ use std::time::Duration;
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The time that a kubelet may take to report that a container has ended.
 const STATUS_DELAY: Duration = Duration::from_secs(3);
+/// The longest wait of an abort for a pod. It is short, because the application may be stopped.
+const ABORT_DELAY: Duration = Duration::from_secs(120);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Copier {
@@ -80,6 +82,26 @@ impl<C: Cluster> Migration<C> {
                     .filter_map(|it| it.message)
                     .for_each(|it| self.cluster.say(&it));
             }
+            Ok(self.copier(source)? != Copier::Starting)
+        })
+    }
+
+    pub(crate) fn survey(&self) -> Result<Option<Survey>> {
+        Survey::parse(&self.ask(&["await", "--survey"])?)
+    }
+
+    /// Replaces the pod, whose mount may show a directory that the path no longer leads to.
+    pub(crate) fn restart_copier(&mut self, source: &Source) -> Result<()> {
+        self.delete::<Pod>(&self.name)?;
+        self.wait_up_to(ABORT_DELAY, "the pod that copies to stop", |_| {
+            Ok(self.copier(source)? == Copier::Absent)
+        })?;
+        // The application may be running, and the pod of an offline copy would relabel its files.
+        let offline = std::mem::take(&mut self.state.offline);
+        let pod = self.copy_pod(source);
+        self.state.offline = offline;
+        self.create(&pod?)?;
+        self.wait_up_to(ABORT_DELAY, "a pod to mount the old volume", |_| {
             Ok(self.copier(source)? != Copier::Starting)
         })
     }

@@ -52,6 +52,8 @@ pub(crate) enum Error {
     Copy(Box<Self>),
     #[error("cannot read the answer of the pod that copies: {0}")]
     Survey(serde_json::Error),
+    #[error("the old volume cannot be checked, because {0}")]
+    Unsurveyed(&'static str),
     #[error("the pod that copies has ended, or the claim's pods have moved")]
     CopierLost,
     #[error("the copy could not be verified")]

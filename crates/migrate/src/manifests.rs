@@ -24,6 +24,9 @@ use k8s_openapi::{
 pub(crate) const COPY: &str = "/usr/libexec/holdfast/copy";
 /// The annotation of the new claim, whose value is the old PersistentVolume.
 pub(crate) const ORIGIN: &str = "holdfast.internal/migrated-from";
+/// The annotation of the old PersistentVolume, whose value is the new one. Holdfast's controller
+/// removes it when the old volume's backup targets name that successor.
+pub(crate) const UNSTORED_SUCCESSOR: &str = "csi.holdfast.internal/unstored-successor";
 /// The annotation that makes Flux leave an object alone.
 pub(crate) const FLUX_RECONCILE: &str = "kustomize.toolkit.fluxcd.io/reconcile";
 /// The taints that the node pods tolerate although the machine is dead or leaving.

@@ -25,7 +25,7 @@ pub(crate) struct Migration<C> {
     pub(crate) state: State,
     /// The UID of the ConfigMap, once it exists.
     pub(crate) state_uid: Option<String>,
-    /// The run has failed and is returning to the old volume, which a signal must not stop.
+    /// The run is cleaning up or returning to the old volume, which a signal must not stop.
     pub(crate) is_recovering: bool,
     /// How many lines of the pod's log the user has seen.
     pub(crate) lines_shown: Cell<usize>,
@@ -163,13 +163,22 @@ impl<C: Cluster> Migration<C> {
     pub(crate) fn wait_for(
         &self,
         what: &str,
+        holds: impl FnMut(Duration) -> Result<bool>,
+    ) -> Result<()> {
+        self.wait_up_to(TIMEOUT, what, holds)
+    }
+
+    pub(crate) fn wait_up_to(
+        &self,
+        limit: Duration,
+        what: &str,
         mut holds: impl FnMut(Duration) -> Result<bool>,
     ) -> Result<()> {
         let (mut began, mut waited) = (None, Duration::ZERO);
         while !holds(waited)? {
             let now = self.cluster.pause();
             waited = now.saturating_sub(*began.get_or_insert(now));
-            require(waited <= TIMEOUT, Error::Timeout(TIMEOUT, what.to_owned()))?;
+            require(waited <= limit, Error::Timeout(limit, what.to_owned()))?;
         }
         Ok(())
     }

@@ -9,9 +9,9 @@
 use crate::{
     cluster::Cluster,
     error::{Error, Refusal, Result, require},
-    manifests::{FLUX_RECONCILE, is_declared},
+    manifests::{FLUX_RECONCILE, UNSTORED_SUCCESSOR, is_declared},
     migration::Migration,
-    objects::{Claim, Object as _, Volume, is_bound, reclaim_policy, volume_name},
+    objects::{Claim, DRIVER, Object as _, Volume, is_bound, reclaim_policy, volume_name},
     source::depends_on_node,
     state::{Phase, State},
 };
@@ -22,6 +22,10 @@ use std::time::Duration;
 
 /// A ResourceQuota notices deleted claims at the latest with its full recount, every five minutes.
 const QUOTA_DELAY: Duration = Duration::from_secs(330);
+/// Holdfast's controller labels volumes every 30 s, and a label reaches a backup target 5 s later.
+const SUCCESSION_DELAY: Duration = Duration::from_secs(90);
+/// The arguments of `kubectl patch` that make a provisioner delete a released volume.
+const DELETES: &str = r#"-p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#;
 
 impl<C: Cluster> Migration<C> {
     /// Completes or aborts the migration. After a failure, the application goes back to the old
@@ -144,7 +148,9 @@ impl<C: Cluster> Migration<C> {
         self.wait_for("the new claim to be bound", |_| Ok(is_bound(&self.get(&self.claim)?)))?;
         // An earlier release may have chosen the policy, and knew fewer tools.
         self.set_policy(&new, if is_declared(&claim) { "Retain" } else { &policy })?;
-        self.report(&claim);
+        let succession = self.await_succession();
+        self.is_recovering = true;
+        self.report(&claim, succession);
         self.delete::<ConfigMap>(&self.name)
     }
 
@@ -157,7 +163,7 @@ impl<C: Cluster> Migration<C> {
             Ok(self.find::<Claim>(&self.claim)?.is_none())
         })?;
         let reference = json!({"name": self.claim, "uid": null, "resourceVersion": null});
-        self.patch_volume(&self.state.new, &json!({"claimRef": reference}))?;
+        self.patch_volume(&self.state.new, &json!({"spec": {"claimRef": reference}}))?;
         let mut is_shown = false;
         self.wait_for("the new claim to be admitted", |waited| match self.create(claim) {
             Err(Error::Api(status)) if status.is_forbidden() && waited < QUOTA_DELAY => {
@@ -170,19 +176,40 @@ impl<C: Cluster> Migration<C> {
         })
     }
 
-    fn report(&self, claim: &Claim) {
+    /// Waits until the backup targets of an old Holdfast volume name its successor (ADR 0103).
+    fn await_succession(&self) -> Result<()> {
+        let State { old, new, .. } = &self.state;
+        let csi = self.find::<Volume>(old)?.and_then(|it| it.spec?.csi);
+        if csi.is_none_or(|it| it.driver != DRIVER) {
+            return Ok(());
+        }
+        self.cluster.say("The pods can start. Recording the switch in the old volume's backups.");
+        self.patch_volume(old, &json!({"metadata": {"annotations": {UNSTORED_SUCCESSOR: new}}}))?;
+        self.wait_up_to(SUCCESSION_DELAY, "Holdfast's controller and the backup targets", |_| {
+            Ok(!self.get::<Volume>(old)?.has_annotation(UNSTORED_SUCCESSOR))
+        })
+    }
+
+    fn report(&self, claim: &Claim, succession: Result<()>) {
         let State { old, new, class, .. } = &self.state;
-        let deletes = r#"-p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'"#;
         self.cluster.print(&format!(
             "The claim {self} now uses the Holdfast volume {new}, and its pods can start."
         ));
-        self.cluster.print(&match self.state.is_empty {
-            true => format!("THE CLAIM HAD NO DATA. Keep the old volume {old} if you expected some."),
-            false => format!(
+        self.cluster.print(&match &succession {
+            _ if self.state.is_empty => format!("THE CLAIM HAD NO DATA. Keep the old volume {old} if you expected some."),
+            Err(_) => format!("The old volume {old} is kept."),
+            Ok(()) => format!(
                 "The old volume is kept. When you have checked the application, let its provisioner \
-                 delete it:\n  kubectl patch persistentvolume {old} {deletes}"
+                 delete it:\n  kubectl patch persistentvolume {old} {DELETES}"
             ),
         });
+        if let Err(cause) = succession {
+            self.cluster.say(&format!(
+                "WARNING: a restore of the claim from backups may still return the old volume: \
+                 {cause}. Back up the new volume, and keep the old one until `kubectl holdfast \
+                 backup list -o json` shows its label kubernetes-replaced-by."
+            ));
+        }
         if is_declared(claim) {
             self.cluster.print(&format!(
                 "If a tool declares this claim, set its storageClassName there to {class}. The new \
@@ -205,11 +232,15 @@ impl<C: Cluster> Migration<C> {
     }
 
     fn turn_back(&mut self) -> Result<()> {
+        self.begin_revert()?;
+        self.revert()
+    }
+
+    fn begin_revert(&mut self) -> Result<()> {
         if self.state.phase == Phase::Switching {
             self.void_commit()?;
         }
-        self.save(Phase::Reverting)?;
-        self.revert()
+        self.save(Phase::Reverting)
     }
 
     fn revert(&mut self) -> Result<()> {
@@ -229,15 +260,26 @@ impl<C: Cluster> Migration<C> {
     }
 
     fn abort(&mut self) -> Result<()> {
-        self.turn_back()?;
-        match self.find(&self.name)?.as_ref().and_then(volume_name) {
+        self.begin_revert()?;
+        // The survey precedes the application's start, which would put new files into an emptied source.
+        let claim = self.find::<Claim>(&self.name)?;
+        let copy = claim.as_ref().and_then(volume_name).map(|it| (it, self.check_copy_is_spare()));
+        self.state.source_changed |= matches!(copy, Some((_, Err(Error::SourceChanged(_)))));
+        self.save(Phase::Reverting)?;
+        self.revert()?;
+        match copy {
             None => {}
-            Some(new) if self.has_source()? => self.set_policy(new, "Delete")?,
-            Some(new) => {
+            Some((new, Ok(()))) => self.set_policy(new, "Delete")?,
+            Some((new, Err(cause))) => {
                 self.set_policy(new, "Retain")?;
+                self.cluster.say(&match self.state.source_changed {
+                    true => "The source is gone or has changed.".to_owned(),
+                    false => format!("The source may be gone: {cause}"),
+                });
                 self.cluster.say(&format!(
-                    "The source is gone or has changed, so the copy is kept in the PersistentVolume \
-                     {new}. It may be incomplete."
+                    "The copy is kept in the PersistentVolume {new}. It may be incomplete. If the \
+                     application has all its data, delete the copy:\n  kubectl patch \
+                     persistentvolume {new} {DELETES}"
                 ));
             }
         }
@@ -249,15 +291,15 @@ impl<C: Cluster> Migration<C> {
     }
 
     /// Changes a PersistentVolume, but only one that belongs to this migration.
-    fn patch_volume(&self, name: &str, spec: &Value) -> Result<()> {
+    fn patch_volume(&self, name: &str, patch: &Value) -> Result<()> {
         let claim = self.get::<Volume>(name)?.spec.and_then(|it| it.claim_ref).unwrap_or_default();
         let is_ours = claim.namespace.as_ref() == Some(&self.namespace)
             && claim.name.is_some_and(|it| it == self.claim || it == self.name);
         require(is_ours, Error::ForeignVolume(name.to_owned()))?;
-        self.patch::<Volume>(name, &json!({"spec": spec})).map(drop)
+        self.patch::<Volume>(name, patch).map(drop)
     }
 
     fn set_policy(&self, volume: &str, policy: &str) -> Result<()> {
-        self.patch_volume(volume, &json!({"persistentVolumeReclaimPolicy": policy}))
+        self.patch_volume(volume, &json!({"spec": {"persistentVolumeReclaimPolicy": policy}}))
     }
 }

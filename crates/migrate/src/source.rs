@@ -4,9 +4,9 @@
 use crate::{
     checks::Users,
     cluster::Cluster,
-    error::{Change, Refusal, Result, require},
+    error::{Change, Error, Refusal, Result, require},
     migration::Migration,
-    objects::{Claim, Object, Volume},
+    objects::{Claim, Object, Volume, access_modes},
     report::{Contents, Survey},
 };
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement};
@@ -113,7 +113,7 @@ impl<C: Cluster> Migration<C> {
 
     /// Compares what the pod sees with the pins, and stores them before the pod copies anything.
     pub(crate) fn admit(&mut self, source: &Source) -> Result<Admitted> {
-        match Survey::parse(&self.ask(&["await", "--survey"])?)? {
+        match self.survey()? {
             Some(survey) => self.check_survey(source, &survey)?,
             None => self.check_unsurveyed(source)?,
         }
@@ -144,8 +144,24 @@ impl<C: Cluster> Migration<C> {
         require(is_located && self.state.origin.get().is_none(), Refusal::OldImage)
     }
 
-    /// Whether nothing suggests that the old data is gone, so that the copy may be deleted.
-    pub(crate) fn has_source(&self) -> Result<bool> {
+    /// Succeeds only if a new pod finds the pinned source with files, or the copy without any.
+    pub(crate) fn check_copy_is_spare(&mut self) -> Result<()> {
+        require(self.has_source()?, Error::Unsurveyed("it is gone or has changed"))?;
+        let source = self.source()?;
+        let is_taken =
+            access_modes(&source.claim) == ["ReadWriteOncePod"] && source.users.node.is_some();
+        require(!is_taken, Error::Unsurveyed("it is ReadWriteOncePod and in use"))?;
+        self.cluster.say("Checking the old volume before the copy is deleted.");
+        self.restart_copier(&source)?;
+        let survey = self.survey()?.ok_or(Error::Unsurveyed("the cluster's image is too old"))?;
+        match survey.contents {
+            Contents::Empty => Ok(()),
+            Contents::Present | Contents::Lost => self.check_survey(&source, &survey),
+        }
+    }
+
+    /// Whether the source's objects are the pinned ones, and no run has found other contents.
+    fn has_source(&self) -> Result<bool> {
         let state = &self.state;
         let has_node = match state.source_node.get().or(state.seen_on.get()) {
             Some(name) => self.has_pinned::<Node>(name, state.node_uid.get())?,

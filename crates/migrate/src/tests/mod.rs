@@ -217,3 +217,19 @@ fn the_pod_reads_with_the_label_of_the_application_and_relabels_nothing() {
     assert_eq!(pod.at("/spec/securityContext/seLinuxOptions/level"), "s0:c2");
     assert_eq!(pod.at("/spec/volumes/0/persistentVolumeClaim/readOnly"), true);
 }
+
+#[test]
+fn a_migration_from_holdfast_awaits_the_backup_targets_or_warns() {
+    for (steps, is_stored) in [(5, true), (u32::MAX, false)] {
+        let world = Model::from(World::new());
+        let spec = json!({"hostPath": null, "csi": {"driver": crate::objects::DRIVER}});
+        world.borrow_mut().put(VOLUME, "old", &json!({"spec": spec}));
+        world.borrow_mut().succession_steps = steps;
+        run(&world, "").unwrap();
+        assert_eq!(policies(&world), "Delete Retain");
+        let World { succession_steps, output, .. } = world.into_inner();
+        assert_eq!(succession_steps == 0, is_stored);
+        assert_eq!(output.contains("patch persistentvolume old"), is_stored, "{output}");
+        assert_eq!(output.contains("WARNING"), !is_stored, "{output}");
+    }
+}

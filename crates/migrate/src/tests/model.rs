@@ -5,7 +5,7 @@ use super::fields::{CLAIM, FENCE, Fields as _, POD, VOLUME};
 use crate::{
     cluster::{Cluster, Mode},
     error::{Error, Result, require},
-    manifests::ORIGIN,
+    manifests::{ORIGIN, UNSTORED_SUCCESSOR},
     objects::{DRIVER, Object},
 };
 use k8s_openapi::api::apps::v1::DaemonSet;
@@ -35,6 +35,10 @@ pub(super) struct World {
     pub(super) other_directory: Option<(&'static str, u64)>,
     /// The pod that copies has the image of release 0.7.
     pub(super) has_old_image: bool,
+    /// The steps that the backup targets still need to store the old volume's successor.
+    pub(super) succession_steps: u32,
+    /// Everything that the user has been shown.
+    pub(super) output: String,
 }
 
 fn merge(into: &mut Value, patch: &Value) {
@@ -137,7 +141,19 @@ impl World {
         self.fenced_for = if has_fence { self.fenced_for + 1 } else { 0 };
         self.run_pods();
         self.bind_volumes();
+        self.store_succession();
         assert!(self.data.values().any(|it| *it == self.written), "the only copy was deleted");
+    }
+
+    fn store_succession(&mut self) {
+        if self.succession_steps > 0
+            && self.get(VOLUME, "old")["metadata"]["annotations"][UNSTORED_SUCCESSOR].is_string()
+        {
+            self.succession_steps -= 1;
+            if self.succession_steps == 0 {
+                self.put(VOLUME, "old", &json!({"metadata": {"annotations": null}}));
+            }
+        }
     }
 
     fn is_fenced(&self) -> bool {
@@ -365,9 +381,13 @@ impl Cluster for &Link<'_> {
         matches!(self.fault, Some((Fault::Signal, at)) if self.sent.get() >= at)
     }
 
-    fn say(&self, _: &str) {}
+    fn say(&self, text: &str) {
+        self.print(text);
+    }
 
-    fn print(&self, _: &str) {}
+    fn print(&self, text: &str) {
+        self.world.borrow_mut().output.push_str(text);
+    }
 
     fn confirm(&self) -> bool {
         true

@@ -3,6 +3,7 @@
 use super::{
     Model, at_every_request,
     fields::{Fields as _, POD, STATE, VOLUME},
+    is_committed,
     model::{COPIER, Fault, World},
     policies, run, stop_application,
 };
@@ -92,4 +93,28 @@ fn an_image_without_surveys_does_not_copy_on_the_word_of_the_user() {
     stop_application(&world);
     world.borrow_mut().has_old_image = true;
     assert!(run(&world, "--node a").unwrap_err().to_string().contains("too old"));
+}
+
+#[test]
+fn an_abort_keeps_the_copy_unless_it_sees_the_source() {
+    let changes: [fn(&mut World); 5] = [
+        stray,
+        |it| it.other_directory = Some(("first", 0)),
+        |it| it.other_directory = Some(("second", 1)),
+        |it| it.has_old_image = true,
+        |it| _ = it.put("node", "b", &json!({"status": {"conditions": []}})),
+    ];
+    let mut cases = 0;
+    at_every_request(&World::new().into(), "", Fault::Crash, |world, _| {
+        let before = copied(&world);
+        for change in changes.iter().filter(|_| before > 0 && !is_committed(&world)) {
+            let world = world.clone();
+            change(&mut world.borrow_mut());
+            run(&world, "--abort").unwrap();
+            assert_eq!(copied(&world), before);
+            assert_eq!(policies(&world), "Retain Delete");
+            cases += 1;
+        }
+    });
+    assert!(cases > 100, "{cases}");
 }
