@@ -10,9 +10,6 @@ pub const UNIT_TESTED: &[(Mutant, &str)] = &[
     (FrameChainIgnored, "crates/wal/src/recovery/tests.rs"),
     (RecyclesOneTooMany, "crates/wal/src/recycle.rs"),
     (PrevEpochIgnored, "replica/src/disk_store/tests/basics.rs"),
-    (SuspectLogCounted, "engine/src/core/tests/attach.rs"),
-    (RecordedCommitIgnored, "engine/src/core/tests/rollback.rs"),
-    (ProposedIncomplete, "engine/src/core/tests/sets.rs"),
 ];
 
 /// The mutants that the scenarios catch.
@@ -101,6 +98,9 @@ pub const CASES: &[MutantCase] = &[
     (TailWaitsForSpace, Epochs, Liveness, 0),
     (AckBelowMinimum, Epochs, I4AckedMeansCommitted, 0),
     (RolledBackLogCounted, Epochs, I3CommitIsForever, 18),
+    (SuspectLogCounted, Epochs, I3CommitIsForever, 0),
+    (ProposedIncomplete, Epochs, I3CommitIsForever, 1),
+    (RecordedCommitIgnored, Epochs, I3CommitIsForever, 2),
     (RestCountsAsLag, Epochs, Liveness, 3),
     (StripesCutApart, Stripes, I19StripesAreOneVolume, 0),
     (StripeResumesEarly, Stripes, I16RestorableTimesAreExact, 0),

@@ -61,12 +61,7 @@ impl World {
         reached: impl Fn(&Self) -> bool,
     ) -> Result<(), Violation> {
         for _ in 0..QUIESCENCE_ROUNDS {
-            self.time_passes()?;
-            self.answer_proposal(0)?;
-            for member in members {
-                self.connect(0, *member)?;
-                self.deliver_all(0, *member)?;
-            }
+            self.run_round(0, members)?;
             if reached(self) {
                 return Ok(());
             }

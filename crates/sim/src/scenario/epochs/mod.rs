@@ -14,6 +14,7 @@
 
 mod engine;
 mod full;
+mod missing_write;
 mod network;
 mod replica;
 mod rests;
@@ -72,6 +73,8 @@ struct World {
     promised: Vec<Epoch>,
     /// A bit mask of the replicas that currently receive no messages.
     held: u32,
+    /// The replica whose promises report a damaged log.
+    damaged: Option<usize>,
     pool: BufPool,
     base: Instant,
     now_ms: u64,
@@ -107,6 +110,7 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         late: vec![BTreeMap::new(); members],
         promised: vec![Epoch::ZERO; members],
         held: 0,
+        damaged: None,
         pool: BufPool::new(POOL_BYTES),
         base: Instant::now(),
         now_ms: 1,
@@ -127,7 +131,8 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
             }
             2 => new_world(rng, members, 1).roll_back_replicas(members),
             _ => new_world(rng, members, 1).rest_between_writes(members),
-        }
+        }?;
+        new_world(SimRng::of(seed, "missing"), missing_write::MEMBERS, 1).miss_a_write(seed)
     });
     (world.counters, result)
 }
@@ -296,6 +301,17 @@ impl World {
             }
         }
         Err(liveness::overdue(&self.what_is_missing(last)))
+    }
+
+    /// Lets time pass, and then lets an engine talk to the metadata group and to these members.
+    fn run_round(&mut self, engine_no: usize, members: &[usize]) -> Result<(), Violation> {
+        self.time_passes()?;
+        self.answer_proposal(engine_no)?;
+        for member in members {
+            self.connect(engine_no, *member)?;
+            self.deliver_all(engine_no, *member)?;
+        }
+        Ok(())
     }
 
     /// Delivers the messages between an engine and a member until none is left.

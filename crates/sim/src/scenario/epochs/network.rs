@@ -101,7 +101,12 @@ impl World {
                 self.engines[number].members[at] = Default::default();
                 EngineEvent::MemberDown { member }
             }
-            Some(FromReplica::Promised(result)) => EngineEvent::Promised { member, result },
+            Some(FromReplica::Promised(mut result)) => {
+                if let Ok(promise) = &mut result {
+                    promise.suspect |= self.damaged == Some(at);
+                }
+                EngineEvent::Promised { member, result }
+            }
             Some(FromReplica::Truncated(result)) => EngineEvent::Truncated { member, result },
             Some(FromReplica::Ack(ack)) => {
                 self.keep_late(at, ack);

@@ -41,7 +41,7 @@ impl World {
         Ok(())
     }
 
-    fn record_progress(&mut self, number: usize) {
+    pub(super) fn record_progress(&mut self, number: usize) {
         let replica = |id: MemberId| Some(self.replicas[usize::from(id.0)].id);
         let engine = &self.engines[number];
         let (node, reports) = (engine.node, engine.core.progress(replica).into_iter().collect());
@@ -67,16 +67,24 @@ impl World {
             if !is_whole_node {
                 self.record_progress(number);
             }
-            (self.engines[number].over, self.engines[number].proposed) = (true, None);
-            (0..self.replicas.len()).try_for_each(|other| self.disconnect(number, other))?;
+            self.crash_engine(number)?;
         }
-        self.trace.note(&[26, member as u64], || format!("replica {member} is rolled back"));
-        (self.replicas[member].disk, self.promised[member]) = (image, Default::default());
-        self.lose_power(member)?;
+        self.restore_disk(member, image)?;
         if is_whole_node {
             let replicas = vec![(VOLUME, self.replicas[member].id)];
             self.accepted(&Command::Progress(ProgressChange::RolledBack(replicas)));
         }
         self.start_next_epoch()
+    }
+
+    pub(super) fn crash_engine(&mut self, number: usize) -> Result<(), Violation> {
+        (self.engines[number].over, self.engines[number].proposed) = (true, None);
+        (0..self.replicas.len()).try_for_each(|member| self.disconnect(number, member))
+    }
+
+    pub(super) fn restore_disk(&mut self, member: usize, image: SimDisk) -> Result<(), Violation> {
+        self.trace.note(&[26, member as u64], || format!("replica {member} is rolled back"));
+        (self.replicas[member].disk, self.promised[member]) = (image, Default::default());
+        self.lose_power(member)
     }
 }
