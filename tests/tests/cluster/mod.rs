@@ -30,6 +30,7 @@ mod shards;
 mod stale;
 mod successor;
 mod top;
+mod two_histories;
 mod upgrade;
 mod visible;
 mod volume;

@@ -56,6 +56,9 @@ pub struct RemainingReplica {
     /// The replica has acknowledged writes without which the volume has continued.
     #[serde(default)]
     pub diverged: bool,
+    /// The stripes that may keep another history if this replica's history is chosen.
+    #[serde(default)]
+    pub mixed_stripes: Vec<u32>,
 }
 
 /// The replica that a volume is recovered from.
@@ -69,4 +72,7 @@ pub struct RecoverVolume {
     /// The replica to recover from, by id or by the name of its node. All others are discarded.
     #[serde(default)]
     pub from: String,
+    /// The stripes that may keep another history. Must include the replica's `mixed_stripes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_mixed_stripes: Vec<u32>,
 }

@@ -62,7 +62,11 @@ async fn every_request_reaches_the_service_unchanged() {
     let set = SetReplicas { replicas: 2, min_replicas: None };
     client.set_replicas("pg", &set).await.unwrap();
     assert_eq!(code(client.recovery("pg").await), ErrorCode::NotFound);
-    let recover = RecoverVolume { accept_data_loss: true, from: "node2".to_owned() };
+    let recover = RecoverVolume {
+        accept_data_loss: true,
+        from: "node2".to_owned(),
+        ..RecoverVolume::default()
+    };
     client.recover_volume("pg", &recover).await.unwrap();
     assert!(client.orphans().await.unwrap().is_empty());
     assert_eq!(code(client.adopt_volume("p g").await), ErrorCode::NotFound);

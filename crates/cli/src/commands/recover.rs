@@ -10,7 +10,11 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> 
     let (client, name) = (args.call.client().await?, args.name.as_str());
     match (&args.from, args.accept_data_loss) {
         (Some(from), true) => {
-            let recover = RecoverVolume { accept_data_loss: true, from: from.clone() };
+            let recover = RecoverVolume {
+                accept_data_loss: true,
+                from: from.clone(),
+                accept_mixed_stripes: args.accept_mixed_stripes.clone(),
+            };
             Ok(Some(client.expecting(args.expect.expect()).recover_volume(name, &recover).await?))
         }
         _ => {
@@ -71,9 +75,17 @@ fn table(recovery: &Recovery) -> String {
         for diverged in [true, false] {
             let usable = recovery.replicas.iter().filter(|it| it.loss.is_some());
             let side = usable.filter(|it| it.diverged == diverged);
-            if let Some(best) = side.max_by_key(|it| (it.last_epoch, it.last_lsn)) {
+            // An unlisted replica that has not diverged may belong to an abandoned history.
+            if let Some(best) =
+                side.max_by_key(|it| (diverged || !it.unlisted, it.last_epoch, it.last_lsn))
+            {
                 let command = command(recovery, best);
-                let _ = writeln!(out, "\nTo keep the history on {}:\n  {command}", best.node);
+                let limit = match best.mixed_stripes.is_empty() {
+                    true => "",
+                    false => " on only some stripes, which can corrupt a file system",
+                };
+                let _ =
+                    writeln!(out, "\nTo keep the history on {}{limit}:\n  {command}", best.node);
             }
         }
     }
@@ -84,7 +96,13 @@ fn table(recovery: &Recovery) -> String {
 fn command(recovery: &Recovery, replica: &RemainingReplica) -> String {
     let on_node = recovery.replicas.iter().filter(|other| other.node == replica.node);
     let from = if on_node.count() == 1 { &replica.node } else { &replica.id };
-    format!("holdfast volume recover {} --accept-data-loss --from {from}", recovery.volume)
+    let command =
+        format!("holdfast volume recover {} --accept-data-loss --from {from}", recovery.volume);
+    let mixed: Vec<_> = replica.mixed_stripes.iter().map(u32::to_string).collect();
+    match mixed.is_empty() {
+        true => command,
+        false => format!("{command} --accept-mixed-stripes {}", mixed.join(",")),
+    }
 }
 
 /// Describes the outcome of recovering from this replica.
@@ -120,6 +138,7 @@ mod tests {
             loss: loss.map(str::to_owned),
             rolled_back: false,
             diverged: false,
+            mixed_stripes: Vec::new(),
         }
     }
 

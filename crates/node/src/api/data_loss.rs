@@ -97,15 +97,9 @@ pub(super) fn rollback(
         doubted.map(|copy| copy.node.as_str()).collect::<Vec<_>>().join(", ")
     };
     if copies.iter().any(SurvivingReplica::has_diverged) {
-        let stripes = match volume.id.is_striped() {
-            true => {
-                "; a stripe that has not diverged keeps its latest writes, whichever you choose"
-            }
-            false => "",
-        };
         return Some(format!(
             "its histories have diverged after a rollback: the replica on {} has acknowledged \
-             writes that the others lack{stripes}",
+             writes that the others lack",
             nodes_with(Doubt::Diverged)
         ));
     }
@@ -148,10 +142,8 @@ pub(super) fn best(copies: &[SurvivingReplica]) -> Option<&SurvivingReplica> {
 /// Describes in one sentence what a recovery from `copy` would lose, or `None` if it is unusable.
 pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Option<String> {
     let recovered_end = copy.recoverable()?;
-    let other_history = copies.iter().filter(|other| other.has_diverged() != copy.has_diverged());
-    let others: Vec<_> = other_history.map(|other| other.node.as_str()).collect();
-    if !others.is_empty() {
-        return Some(format!("the acknowledged writes that are only on {}", others.join(", ")));
+    if copies.iter().any(SurvivingReplica::has_diverged) {
+        return Some(loss_by_choice(copy, copies));
     }
     let after = |lsn: Lsn| format!("records {} to {lsn}", recovered_end.lsn.next());
     // An unlisted replica may belong to an abandoned history, whose LSNs are not comparable.
@@ -179,6 +171,22 @@ pub(super) fn loss(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Opti
         true => unknown.to_owned(),
         false => format!("{}; in addition, {unknown}", lost.join(", and ")),
     })
+}
+
+/// Describes what a recovery from `copy` would lose of both histories.
+fn loss_by_choice(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
+    let has_more = |other: &&SurvivingReplica| {
+        other.has_diverged() != copy.has_diverged() || other.recoverable() > copy.recoverable()
+    };
+    let (known, unknown): (Vec<_>, Vec<_>) =
+        copies.iter().partition(|other| other.found.is_ok() || other.has_diverged());
+    let known = known.into_iter().filter(has_more).map(|other| other.node.clone());
+    let unknown = unknown.into_iter().map(|other| format!("{} (unreachable)", other.node));
+    let nodes: Vec<_> = known.chain(unknown).collect();
+    match nodes.is_empty() {
+        true => "the acknowledged writes of the other history".to_owned(),
+        false => format!("the acknowledged writes that are only on {}", nodes.join(", ")),
+    }
 }
 
 /// A text that does not identify exactly one replica.
@@ -293,6 +301,18 @@ mod tests {
             summary.contains("on node1 holds up to record 50 of epoch 3; in addition, an unknown"),
             "{summary}"
         );
+    }
+
+    #[test]
+    fn a_choice_also_loses_what_the_replica_lacks_of_its_own_history() {
+        let mut all = [50, 40, 45]
+            .map(|lsn: u64| copy(lsn.into(), true, Some(remains(3, lsn, lsn))))
+            .to_vec();
+        all[2].doubt = Some(Doubt::Diverged);
+        assert!(loss(&all[0], &all).unwrap().ends_with("only on node45"));
+        assert!(loss(&all[1], &all).unwrap().ends_with("only on node50, node45"));
+        all.push(copy(4, true, None));
+        assert!(loss(&all[0], &all).unwrap().ends_with("only on node45, node4 (unreachable)"));
     }
 
     #[test]

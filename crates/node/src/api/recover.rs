@@ -1,5 +1,6 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 
+mod histories;
 mod survey;
 
 use super::{
@@ -12,15 +13,15 @@ use crate::{
     context::NodeContext,
     peer::{PeerQuery, PeerResponse},
 };
-use futures_util::future::join_all;
+use histories::Choice;
 use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
-use holdfast_meta::{Command, Doubt, ProposeError, Rejected, Volume};
+use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, Volume};
 use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, VolumeId};
 use std::time::{Duration, Instant};
-use survey::survey;
+use survey::{StripeSurvey, survey};
 use tokio::time::timeout_at;
 
 /// The maximum number of attempts if the volume changes between the survey and the proposal.
@@ -33,12 +34,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reports a volume's surviving replicas, and what a recovery from each would lose.
 pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
-    let volume = errors::volume(&context.cluster, name)?;
-    let lost = lost_stripes(context, &volume).await;
-    let volume = lost.first().map_or(volume, |(stripe, _)| stripe.clone());
-    let (verdict, copies) = survey(context, &volume).await;
+    let stripes = survey_stripes(context, name).await?;
+    let stripe = shown_stripe(&stripes);
+    let StripeSurvey { volume, verdict, copies, .. } = stripe;
     let shown = |copy: &SurvivingReplica| {
         let found = copy.found.as_ref().ok();
+        let loss = data_loss::loss(copy, copies).filter(|_| stripe.is_lost());
+        let is_choice = loss.is_some() && stripe.has_diverged();
+        let choice = is_choice.then(|| Choice::of(&stripes, stripe, copy));
         RemainingReplica {
             id: copy.at.replica.to_string(),
             node: copy.node.clone(),
@@ -52,16 +55,17 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
             log_whole: found.map(|found| !found.damaged && copy.doubt != Some(Doubt::RolledBack)),
             rolled_back: copy.doubt == Some(Doubt::RolledBack),
             diverged: copy.has_diverged(),
-            loss: match &verdict {
-                LossVerdict::Intact(_) => None,
-                LossVerdict::Lost(_) => data_loss::loss(copy, &copies),
-            },
+            loss: loss.map(|loss| match choice.as_ref().and_then(Choice::describe_mix) {
+                Some(mix) => format!("{loss}, and the volume's consistency, because {mix}"),
+                None => loss,
+            }),
+            mixed_stripes: choice.as_ref().map(Choice::mixed_stripes).unwrap_or_default(),
         }
     };
     Ok(Recovery {
         volume: name.to_owned(),
-        needed: matches!(verdict, LossVerdict::Lost(_)),
-        reason: match lost.len() {
+        needed: stripe.is_lost(),
+        reason: match stripes.iter().filter(|it| it.is_lost() && volume.id.is_striped()).count() {
             0 => verdict.reason().to_owned(),
             count => format!(
                 "a recovery is needed on {count} of its {} stripes, and these are the replicas of stripe {}: {}",
@@ -71,29 +75,31 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
             ),
         },
         // Neither of two histories contains the other, so only the operator can choose.
-        best: data_loss::best(&copies)
-            .filter(|_| !copies.iter().any(SurvivingReplica::has_diverged))
+        best: data_loss::best(copies)
+            .filter(|_| !stripe.has_diverged())
             .map(|best| best.at.replica.to_string()),
         replicas: copies.iter().map(shown).collect(),
     })
 }
 
-/// The stripes of a striped volume that may have lost data, with their replicas.
-async fn lost_stripes(
-    context: &NodeContext,
-    volume: &Volume,
-) -> Vec<(Volume, Vec<SurvivingReplica>)> {
-    let catalogue = context.cluster.catalogue();
-    let stripes: Vec<_> =
-        catalogue.stripes(volume.id).filter(|it| it.id.is_striped()).cloned().collect();
-    let surveys: Vec<_> = stripes.iter().map(|stripe| survey(context, stripe)).collect();
-    let surveys = join_all(surveys).await;
-    let all = stripes.into_iter().zip(surveys);
-    let lost = all.filter(|(_, (verdict, _))| matches!(verdict, LossVerdict::Lost(_)));
-    lost.map(|(stripe, (_, copies))| (stripe, copies)).collect()
+/// Surveys all stripes of a volume, of which there is at least one.
+async fn survey_stripes(context: &NodeContext, name: &str) -> Result<Vec<StripeSurvey>, ErrorBody> {
+    let first = errors::volume(&context.cluster, name)?;
+    let stripes: Vec<_> = context.cluster.catalogue().stripes(first.id).cloned().collect();
+    if stripes.is_empty() {
+        return Err(errors::no_volume(name));
+    }
+    Ok(survey(context, stripes).await)
 }
 
-/// Recovers each lost stripe that has a replica by the name in `recover`.
+/// The stripe whose replicas the operator chooses from.
+fn shown_stripe(stripes: &[StripeSurvey]) -> &StripeSurvey {
+    let diverged = stripes.iter().find(|it| it.has_diverged());
+    diverged.or_else(|| stripes.iter().find(|it| it.is_lost())).unwrap_or(&stripes[0])
+}
+
+/// Recovers each lost stripe that has a replica by the name in `recover`. If there are two
+/// histories, it recovers each diverged stripe with the history of that replica instead.
 async fn recover_stripes(
     context: &NodeContext,
     name: &str,
@@ -102,27 +108,97 @@ async fn recover_stripes(
 ) -> Result<String, ErrorBody> {
     errors::catch_up(&context.cluster).await?;
     let volume = errors::volume(&context.cluster, name)?;
-    let lost = lost_stripes(context, &volume).await;
-    let is_named = |(_, copies): &(Volume, Vec<_>)| data_loss::named(copies, &recover.from).is_ok();
-    let (named, left): (Vec<_>, Vec<_>) = lost.into_iter().partition(is_named);
-    if named.is_empty() {
-        let id = left.first().map_or(volume.id, |(stripe, _)| stripe.id);
-        return recover_one(context, id, expect, recover).await;
+    if !volume.id.is_striped() {
+        return recover_one(context, volume.id, expect, &recover.from).await;
     }
+    let stripes = survey_stripes(context, name).await?;
+    let shown = shown_stripe(&stripes);
+    let (kept, mix) = if shown.has_diverged() {
+        preconditions::check_id(&volume, expect)?;
+        preconditions::compare(&context.cluster, &volume, expect)?;
+        let choice = choose_history(&context.cluster, &stripes, &recover)?;
+        let marked = propose_all(&context.cluster, divergence_marks(&stripes)).await;
+        marked.map_err(|error| errors::refused(&context.cluster, error))?;
+        let mix = choice.describe_mix();
+        (choice.kept, mix)
+    } else {
+        let lost = stripes.iter().filter(|it| it.is_lost());
+        let named =
+            lost.filter_map(|it| Some((it, data_loss::named(&it.copies, &recover.from).ok()?)));
+        (named.collect::<Vec<_>>(), None)
+    };
+    if kept.is_empty() {
+        return recover_one(context, shown.volume.id, expect, &recover.from).await;
+    }
+    let are_some_left = stripes.iter().filter(|it| it.is_lost()).count() > kept.len();
     // The first recovery changes the epoch and the attachment, so only it has the preconditions.
     let (mut expect, mut notices) = (expect.clone(), Vec::new());
-    for (stripe, _) in named {
-        let notice =
-            recover_one(context, stripe.id, &std::mem::take(&mut expect), recover.clone()).await?;
-        notices.push(format!("stripe {}: {notice}", stripe.id.stripe().index));
+    for (stripe, copy) in kept {
+        let (id, from) = (stripe.volume.id, copy.at.replica.to_string());
+        match recover_one(context, id, &std::mem::take(&mut expect), &from).await {
+            Ok(notice) => notices.push(format!("stripe {}: {notice}", id.stripe().index)),
+            Err(error) if notices.is_empty() => return Err(error),
+            Err(mut error) => {
+                notices.push(format!("stripe {} failed: {}", id.stripe().index, error.message));
+                error.message = notices.join("; ");
+                return Err(error);
+            }
+        }
+    }
+    if let Some(mix) = mix {
+        context.cluster.events.record(format!("volume {name}: {mix}"));
+        notices.push(mix);
     }
     notices.push(
         "the stripes may have lost different writes, so check the volume's file system".to_owned(),
     );
-    notices.extend((!left.is_empty()).then(|| {
+    notices.extend(are_some_left.then(|| {
         format!("further stripes need a recovery, so run `holdfast volume recover {name}` again")
     }));
     Ok(notices.join("; "))
+}
+
+/// Returns the requested choice, unless it mixes the histories in a way that was not accepted.
+fn choose_history<'a>(
+    cluster: &Cluster,
+    stripes: &'a [StripeSurvey],
+    recover: &RecoverVolume,
+) -> Result<Choice<'a>, ErrorBody> {
+    let shown = shown_stripe(stripes);
+    let surveyed = (&shown.verdict, shown.copies.as_slice());
+    let named = choose(cluster, EngineActivity::Idle, surveyed, &recover.from)?;
+    let choice = Choice::of(stripes, shown, named);
+    let mixed = choice.mixed_stripes();
+    let is_accepted = mixed.iter().all(|it| recover.accept_mixed_stripes.contains(it));
+    if let Some(mix) = choice.describe_mix().filter(|_| !is_accepted) {
+        let message = format!("nothing was done, because with this choice {mix}");
+        let remedy = format!(
+            "a mix of histories can corrupt a file system: choose the other history, restore a \
+             backup, or add --accept-mixed-stripes {}",
+            histories::list(&mixed)
+        );
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
+    // A stripe that cannot be recovered must fail the choice before any other has changed.
+    let catalogue = cluster.catalogue();
+    for (stripe, kept) in &choice.kept {
+        let steps = catalogue.recovery_steps(stripe.volume.id, kept.at, HistoryId::random());
+        steps.map_err(|rejected| impossible(cluster, kept, rejected))?;
+    }
+    Ok(choice)
+}
+
+/// The commands that mark every diverged replica. The stripes are recovered one by one, and the
+/// marks keep engines from starting before the last one, even if the request is interrupted.
+fn divergence_marks(stripes: &[StripeSurvey]) -> Vec<Command> {
+    let mut marks = Vec::new();
+    for StripeSurvey { volume, copies, .. } in stripes {
+        for replica in copies.iter().filter(|it| it.has_diverged()).map(|it| it.at.replica) {
+            let mark = ProgressChange::Diverged { volume: volume.id, epoch: volume.epoch, replica };
+            marks.push(Command::Progress(mark));
+        }
+    }
+    marks
 }
 
 /// Recovers a volume from one replica. Returns a notice that describes the possible data loss.
@@ -166,7 +242,7 @@ async fn recover_view(context: &NodeContext, name: &str) -> Result<(), ErrorBody
             return Ok(());
         }
         let from = best.ok_or_else(|| ErrorBody::new(ErrorCode::Conflict, reason, ""))?;
-        let recover = RecoverVolume { accept_data_loss: true, from };
+        let recover = RecoverVolume { accept_data_loss: true, from, ..RecoverVolume::default() };
         Box::pin(recover_stripes(context, name, &Expect::default(), recover)).await?;
     }
     Ok(())
@@ -176,7 +252,7 @@ async fn recover_one(
     context: &NodeContext,
     id: VolumeId,
     expect: &Expect,
-    recover: RecoverVolume,
+    from: &str,
 ) -> Result<String, ErrorBody> {
     errors::require_level(&context.cluster, holdfast_meta::FeatureLevel::V2).await?;
     let history = HistoryId::random();
@@ -191,9 +267,10 @@ async fn recover_one(
         let name = shown_name(whole);
         preconditions::check_id(whole, expect)?;
         preconditions::compare(&context.cluster, whole, expect)?;
-        let (verdict, copies) = survey(context, &volume).await;
+        let StripeSurvey { verdict, copies, .. } =
+            survey(context, vec![volume.clone()]).await.remove(0);
         let engine = engine(&context.cluster, &volume).await;
-        let kept = choose(&context.cluster, engine, (&verdict, &copies), &recover.from)?;
+        let kept = choose(&context.cluster, engine, (&verdict, &copies), from)?;
         let blocks = check_blocks(&context.cluster, &volume, kept, check_until).await;
         // The last usable replica is better than none. A read of its bad block fails.
         let is_other = |it: &SurvivingReplica| it.at != kept.at && it.recoverable().is_some();

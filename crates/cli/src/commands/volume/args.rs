@@ -353,6 +353,9 @@ pub(crate) struct RecoverArgs {
     /// The replica to recover from: its id, or the name of its node.
     #[arg(long, value_name = "REPLICA", requires = "accept_data_loss")]
     pub(crate) from: Option<String>,
+    /// Choose a history although these stripes keep the other one, which can corrupt a file system.
+    #[arg(long, value_name = "STRIPES", value_delimiter = ',', requires = "from")]
+    pub(crate) accept_mixed_stripes: Vec<u32>,
     #[command(flatten)]
     pub(crate) expect: ExpectArgs,
     #[command(flatten)]

@@ -6,23 +6,68 @@ use crate::{
     context::NodeContext,
     peer::ReplicaReport,
 };
-use holdfast_meta::{Catalogue, Volume};
+use futures_util::future::join_all;
+use holdfast_meta::{Catalogue, Doubt, Volume};
+use holdfast_types::Epoch;
 use tokio::task::JoinSet;
 
-/// Returns the verdict, and the replicas that it rests on.
-pub(super) async fn survey(
-    context: &NodeContext,
-    volume: &Volume,
-) -> (LossVerdict, Vec<SurvivingReplica>) {
+/// The replicas of a stripe, or of a volume without stripes, and the verdict that rests on them.
+pub(super) struct StripeSurvey {
+    pub(super) volume: Volume,
+    pub(super) verdict: LossVerdict,
+    pub(super) copies: Vec<SurvivingReplica>,
+    /// Whether an engine has recorded progress since the stripe's last recovery.
+    pub(super) was_served: bool,
+}
+
+impl StripeSurvey {
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.verdict, LossVerdict::Lost(_))
+    }
+
+    pub(super) fn has_diverged(&self) -> bool {
+        self.copies.iter().any(SurvivingReplica::has_diverged)
+    }
+}
+
+/// Surveys these stripes of one volume, and returns a result for each, in order.
+pub(super) async fn survey(context: &NodeContext, stripes: Vec<Volume>) -> Vec<StripeSurvey> {
     // The bounds are read first, because those of a busy volume soon pass the replicas' answers.
     let catalogue = context.cluster.catalogue();
-    let mut copies = survey_replicas(context, volume).await;
-    copies.iter_mut().for_each(|copy| copy.doubt = copy.find_doubt(&catalogue, volume));
-    let verdict = match data_loss::rollback(&catalogue, volume, &copies) {
-        Some(reason) => LossVerdict::Lost(reason),
-        None => assess_loss(&context.cluster.catalogue(), volume, &copies),
-    };
-    (verdict, copies)
+    let asked: Vec<_> = stripes.iter().map(|stripe| survey_replicas(context, stripe)).collect();
+    let mut found = join_all(asked).await;
+    let mut foreign: Vec<Epoch> = Vec::new();
+    for (volume, copies) in stripes.iter().zip(&mut found) {
+        for copy in copies {
+            copy.doubt = copy.find_doubt(&catalogue, volume);
+            foreign.extend(foreign_epoch(&catalogue, volume, copy));
+        }
+    }
+    let mut surveys = Vec::new();
+    for (volume, mut copies) in stripes.into_iter().zip(found) {
+        // The engines of all stripes share their epochs, and stop at the first diverged replica.
+        for copy in &mut copies {
+            let state = copy.found.as_ref().ok().filter(|it| it.history == volume.history);
+            if state.is_some_and(|it| foreign.contains(&it.last.epoch)) {
+                copy.doubt = Some(Doubt::Diverged);
+            }
+        }
+        let verdict = match data_loss::rollback(&catalogue, &volume, &copies) {
+            Some(reason) => LossVerdict::Lost(reason),
+            None => assess_loss(&context.cluster.catalogue(), &volume, &copies),
+        };
+        let was_served = catalogue.bounds(&volume).commit.0 > Epoch::ZERO;
+        surveys.push(StripeSurvey { volume, verdict, copies, was_served });
+    }
+    surveys
+}
+
+/// The last epoch of a diverged replica, unless the current history may have that epoch too.
+fn foreign_epoch(catalogue: &Catalogue, volume: &Volume, copy: &SurvivingReplica) -> Option<Epoch> {
+    let found = copy.found.as_ref().ok().filter(|_| copy.has_diverged())?;
+    let may_be_shared = found.last.epoch == catalogue.bounds(volume).commit.0
+        || catalogue.was_overwritten(volume, found.last.epoch, found.commit);
+    (!may_be_shared).then_some(found.last.epoch)
 }
 
 /// Replicas of the volume that nodes have on their disks although its set does not list them.
