@@ -3,13 +3,14 @@
 //! - two nodes that apply the same log return the same results and reach the same state;
 //! - a rejected command changes nothing;
 //! - each epoch is granted once, and a replica set changes by at most one member at a time;
+//! - a volume in the trash is detached, and only a command for the trash takes it out;
 //! - snapshots and messages survive an encoding round trip;
 //! - commands do not panic on the state loaded from a forged snapshot.
 
 mod generate;
 
 use crate::{Input, Labels, Target};
-use generate::{KINDS, KnownIds, command};
+use generate::{KINDS, KnownIds, TRASH, command};
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Rejected, ReplicaMember, Volume,
     fuzzing::{FuzzStateMachine, ProposalResult, answer, request},
@@ -222,6 +223,12 @@ fn check_transition(
     if result.is_err() {
         assert!(before == after, "a rejected command changed the catalogue");
     }
+    assert!(after.trash().all(|it| it.attached.is_none()), "a volume in the trash is attached");
+    let stays = |old: &Volume| after.volume(old.id).is_some_and(Volume::is_in_trash);
+    assert!(
+        matches!(command, Command::Trash(_)) || before.trash().all(stays),
+        "a volume has left the trash"
+    );
     for new in after.volumes() {
         let Some(old) = before.volume(new.id) else { continue };
         let granted = matches!(command, Command::GrantEpoch { volume, .. } if *volume == new.id);
@@ -410,8 +417,24 @@ fn seeds() -> Vec<Vec<u8>> {
     let unknown_tag = [&tagged[..], &[99, 0, 0, 0, 0, 0]].concat();
     seeds.push(body_of(include_str!("../../../meta/golden/catalogue-v2.hex")));
     seeds.push(body_of(include_str!("../../../meta/golden/catalogue-v11.hex")));
-    seeds.extend([tagged, unknown_tag]);
+    seeds.extend([tagged, unknown_tag, trash_seed()]);
     seeds
+}
+
+/// Takes a volume through two stays in the trash, and reloads the snapshot after each command.
+fn trash_seed() -> Vec<u8> {
+    let mut script = vec![mode::COMMANDS];
+    // These create the cluster, a node, its disk, and a volume with one replica.
+    script.extend([2, 0, 0, 0]);
+    script.extend([2, 1, 0, 1, 1]);
+    script.extend([2, 3, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1]);
+    script.extend([2, 5, 0, 0, 0, 10]);
+    for (kind, number) in
+        [(4, 9), (0, 255), (0, 9), (3, 1), (1, 2), (2, 1), (0, 9), (5, 4), (2, 3), (1, 2)]
+    {
+        script.extend([2, 244, 0, number, 0, TRASH, kind]);
+    }
+    script
 }
 
 /// The number of requests at the start of the golden message file. The other lines are answers.

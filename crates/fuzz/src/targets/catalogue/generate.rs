@@ -3,7 +3,7 @@
 use crate::Input;
 use holdfast_meta::{
     Access, Catalogue, Command, DiskSpec, FeatureLevel, NodeSpec, Precondition, ReplicaMember,
-    SchedulingState, VolumeName,
+    SchedulingState, TrashChange, VolumeName,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -50,6 +50,8 @@ pub(super) const KINDS: u8 = 14;
 /// Kind bytes from this value upwards select `repair_command`. The separate range preserves the
 /// meaning of existing corpus inputs.
 const REPAIR_KINDS_FROM: u8 = 240;
+/// The replica count that selects `trash_change`.
+pub(super) const TRASH: u8 = 250;
 
 fn node(input: &mut Input<'_>, known: &KnownIds) -> NodeSpec {
     let id = input.pick(&known.nodes);
@@ -224,10 +226,27 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
                 let expected = Precondition::attachment(AttachmentNo::new(generation.get()));
                 Command::Attach { volume, node, access: Access::Reader }.only_if(volume, expected)
             }
+            (TRASH, kind) => Command::Trash(trash_change(kind, volume, generation.get())),
             (replicas, min_replicas) => {
                 let (replicas, min_replicas) = (replicas % 9, min_replicas % 4);
                 Command::SetReplicas { volume, replicas, min_replicas }
             }
         },
+    }
+}
+
+/// Generates a change of the trash. `number` is its trash version, and selects its name and time.
+fn trash_change(kind: u8, volume: VolumeId, number: u64) -> TrashChange {
+    let Ok(name) = format!("v{}", number % 3).parse::<VolumeName>() else {
+        unreachable!("the generated name is valid")
+    };
+    let (version, time_s) = (number as u32, if number > 250 { u64::MAX } else { number });
+    match kind % 6 {
+        0 => TrashChange::Put { volume, now_s: u64::MAX - number, keep_s: time_s },
+        1 => TrashChange::Undelete { volume, name },
+        2 => TrashChange::Purge { volume, version, snapshots: Vec::new() },
+        3 => TrashChange::Age(vec![(volume, version, time_s)]),
+        4 => TrashChange::SetDefault(time_s),
+        _ => TrashChange::Recover { volume, name, lineage: Box::default(), version },
     }
 }

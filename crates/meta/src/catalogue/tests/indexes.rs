@@ -34,7 +34,9 @@ fn check_indexes(catalogue: &Catalogue) {
     }
     let mut moves = Vec::new();
     for volume in catalogue.volumes() {
-        let named = scan(&|it| it.name == volume.name && it.phase == LifecyclePhase::Active);
+        let named = scan(&|it| {
+            it.name == volume.name && it.phase == LifecyclePhase::Active && !it.is_retained()
+        });
         assert_eq!(ids(catalogue.by_name(&volume.name).into_iter()), named);
         assert!(volume.set.all().all(|copy| catalogue.is_listed(copy.replica)));
         for reader in &volume.readers {
@@ -96,6 +98,33 @@ fn indexes_and_changes_equal_their_recomputation() {
         }
         assert!(catalogue.volume_count() > 16, "seed {seed} must fill more than one tree node");
     }
+}
+
+#[test]
+fn only_its_own_commands_change_the_trash() {
+    let mut changes = 0;
+    for seed in 0..4 {
+        let (mut commands, mut catalogue) = (RandomCommands::new(seed), first_catalogue());
+        for step in 0..600 {
+            let (earlier, is_for_trash) = (catalogue.clone(), step % 8 == 7);
+            let command = match is_for_trash {
+                true => commands.next_for_trash(&catalogue),
+                false => commands.next(&catalogue),
+            };
+            if catalogue.apply(&command).is_err() {
+                continue;
+            }
+            check_indexes(&catalogue);
+            check_changes(&catalogue, &earlier);
+            let has_changed = ids(catalogue.trash()) != ids(earlier.trash());
+            assert!(is_for_trash || !has_changed, "{command:?}");
+            changes += usize::from(has_changed);
+            for volume in catalogue.trash() {
+                assert_eq!((volume.attached, volume.trash_version % 2), (None, 1), "{command:?}");
+            }
+        }
+    }
+    assert!(changes > 20, "the trash has changed only {changes} times");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! most are accepted, and from a few ids, so that they interact.
 
 use super::*;
-use crate::{Incarnation, LabelReport, ReplicaLabel, Tags};
+use crate::{Incarnation, LabelReport, ReplicaLabel, Tags, TrashChange};
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
@@ -44,6 +44,22 @@ impl RandomCommands {
             min_replicas: 1,
             phase: LifecyclePhase::Active,
         }
+    }
+
+    /// A change of the trash. [`Self::next`] draws none, because they raise the feature level.
+    pub(crate) fn next_for_trash(&mut self, catalogue: &Catalogue) -> Command {
+        let new = self.new_volume(catalogue);
+        let rng = &mut self.0;
+        let any = catalogue.volumes().choose(rng).map_or(new.id, |it| it.id);
+        let (volume, version) =
+            catalogue.trash().choose(rng).map_or((any, 0), |it| (it.id, it.trash_version));
+        Command::Trash(match rng.random_range(0..8) {
+            0 => TrashChange::Undelete { volume, name: new.name },
+            1 => TrashChange::Purge { volume, version, snapshots: Vec::new() },
+            2 => TrashChange::Age(vec![(volume, version, rng.random())]),
+            3 => TrashChange::SetDefault(60),
+            _ => TrashChange::Put { volume: any, now_s: rng.random(), keep_s: 60 },
+        })
     }
 
     /// A command of any kind that changes nodes, disks or volumes, at any feature level.
