@@ -92,6 +92,15 @@ test('each action on a volume works, and so does the command that it shows', asy
   await act('Delete', { 'Time in the trash': '2h', 'Type back to confirm': 'back' }, async () => (await trash()) === 1);
   await button(page, 'Trash').click();
   await act('Purge back', { 'Type back to confirm': 'back' }, async () => (await trash()) === 0);
+  // Below feature level 8, the dialog proposes a deletion that the cluster accepts.
+  await page.route('**/v1/cluster/defaults', (route) => route.fulfill({ json: { min_replicas: 2, has_trash: false } }));
+  await go(page, '#/volumes/old');
+  await page.reload();
+  await button(page, 'Delete').click();
+  await page.getByText('The cluster has no trash').waitFor();
+  assert.match(await page.getByRole('dialog').innerText(), /--trash[ =]none/);
+  await page.unroute('**/v1/cluster/defaults');
+  await page.reload();
   await go(page, '#/volumes/db');
   await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
   await page.locator('button:focus', { hasText: 'Attach' }).waitFor();

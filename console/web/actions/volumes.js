@@ -143,6 +143,9 @@ export const detachVolume = (volume) => ({
   }),
 });
 
+/** @param {import('../lib/poll.js').Polled<Api.VolumeDefaults>} defaults */
+const lacksTrash = (defaults) => defaults.data?.has_trash === false;
+
 /** @param {Volume} volume @param {import('../lib/poll.js').Polled<Api.VolumeDefaults>} defaults @returns {Action} */
 export const deleteVolume = (volume, defaults) => ({
   verb: 'Delete',
@@ -156,7 +159,12 @@ export const deleteVolume = (volume, defaults) => ({
   operation: 'POST /v1/volumes/{name}/trash',
   isLoading: !defaults.data && !defaults.error,
   fields: [
-    { name: 'forGood', label: 'Delete for good', type: 'checkbox', hint: 'The data cannot be brought back.' },
+    {
+      name: 'forGood', label: 'Delete for good', type: 'checkbox', value: lacksTrash(defaults) ? 'on' : '',
+      hint: lacksTrash(defaults)
+        ? 'The data cannot be brought back. The cluster has no trash until it reaches feature level 8.'
+        : 'The data cannot be brought back.',
+    },
     {
       name: 'keep', label: 'Time in the trash', type: 'span', when: ({ forGood }) => !forGood,
       value: defaults.data?.trash_s ? spanArgument(defaults.data.trash_s) : '24h',

@@ -7,6 +7,7 @@ mod progress;
 mod queries;
 mod reports;
 mod rollback;
+mod room;
 mod snapshot_changes;
 mod snapshot_queries;
 pub(crate) mod work;
@@ -35,9 +36,9 @@ pub(crate) const PROPOSE_MAX: Duration = Duration::from_secs(10);
 /// A leader that has not heard from a quorum for this long may have been replaced.
 pub(crate) const QUORUM_SILENT_MS_MAX: u64 = 3000;
 
-/// The replica that waits for the trash on each local disk: its bytes, its volume, and when it was
-/// last asked for.
-pub(crate) type RoomRequests = BTreeMap<DiskId, (u64, holdfast_meta::VolumeName, Instant)>;
+/// What waits for the trash on each local disk, its volume, and when it was last asked for.
+pub(crate) type RoomRequests =
+    BTreeMap<DiskId, (crate::peer::Room, holdfast_meta::VolumeName, Instant)>;
 
 /// This node's membership in its cluster. Cloned handles share the same state.
 #[derive(Clone)]

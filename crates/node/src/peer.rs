@@ -34,7 +34,7 @@ pub(crate) use query::{
 };
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
-pub(crate) use space_query::{SpaceQuery, SpaceResponse};
+pub(crate) use space_query::{Room, SpaceQuery, SpaceResponse};
 
 use holdfast_link::gate::PeerGate;
 use holdfast_meta::{FeatureLevel, MetaGroup};

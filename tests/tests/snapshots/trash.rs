@@ -75,6 +75,7 @@ fn a_deleted_volume_returns_with_its_data_and_snapshots() {
 
     rig.run("volume create demo --size 1MiB");
     rig.refuses("volume undelete demo", "--as");
+    rig.refuses("snapshot revert demo@s0 --accept-data-loss", &id);
     rig.trash("demo", "1h");
     rig.refuses("volume undelete demo", &id);
     rig.refuses("volume purge demo", &id);
@@ -105,6 +106,7 @@ fn a_plain_deletion_uses_the_trash_only_once_that_is_the_default() {
     rig.refuses("cluster defaults --trash 400d", "up to a year");
     rig.run("cluster defaults --trash 2h");
     assert_eq!(rig.show("cluster defaults --min-replicas 1")["trash_s"], 7200);
+    assert_eq!(rig.show("cluster defaults")["has_trash"], true);
     rig.run("volume delete kept");
     rig.run("volume delete kept");
     rig.run("volume delete bypassed --trash none");
@@ -211,4 +213,88 @@ fn the_trash_gives_way_to_a_rebuild_and_moves_off_a_drained_node() {
     rig.await_event("volume older: purged from the trash early, because a new replica of live");
     assert_eq!(rig.names(DELETED), ["newer", "small"]);
     rig.undelete_sevens("small", 2);
+}
+
+#[test]
+fn a_full_disk_names_its_trash_and_keeps_what_would_free_nothing() {
+    let rig = with_small_disks(1);
+    rig.create_with_sevens("old", 112, "");
+    rig.run("snapshot create old kept");
+    rig.trash("old", "1h");
+    rig.until("disk list", |it| it[0]["fullness"] != "room" && it[0]["trash_bytes"].is_u64());
+    for line in ["status", "disk list", "explain"] {
+        let out = rig.try_run(line).out;
+        assert!(out.contains("trash") && out.contains("purge"), "{line}: {out}");
+    }
+    rig.refuses("volume create new --size 1MiB", "too full");
+    rig.undelete_sevens("old", 112);
+}
+
+#[test]
+fn the_trash_gives_way_to_a_clone_on_a_full_disk() {
+    let rig = with_small_disks(1);
+    for name in ["older", "newer"] {
+        rig.create_with_sevens(name, 16, "");
+        rig.run(&format!("volume detach {name}"));
+    }
+    rig.create_with_sevens("live", 64, "");
+    let mut client = rig.connect(0, "live");
+    // Single slots leave no remainder that a snapshot could use.
+    let mut errors = (1024..4096u64).map(|slot| client.write(slot << 16, &vec![9; 1 << 16]));
+    assert_eq!(errors.find(|error| *error != 0), Some(ENOSPC));
+    rig.refuses("snapshot create live first", "free space");
+    rig.trash("older", "1h");
+    rig.trash("newer", "1h");
+    rig.run("volume clone live copy");
+    rig.await_event("volume older: purged from the trash early, because a snapshot of live");
+    sleep(Duration::from_secs(3));
+    rig.undelete_sevens("newer", 16);
+}
+
+#[test]
+fn a_drain_does_not_wait_for_the_trash_to_displace_itself() {
+    let rig = with_small_disks(2);
+    let mut ids = Vec::new();
+    for (name, other) in [("stays", 1), ("stuck", 0)] {
+        rig.run(&format!("node cordon {}", rig.name(other)));
+        rig.create_with_sevens(name, 64, "--replicas 1");
+        rig.until(&format!("volume show {name}"), |it| it["replicas"][0]["used_bytes"] == 64 * MIB);
+        ids.push(rig.trash(name, "1h"));
+        rig.run(&format!("node uncordon {}", rig.name(other)));
+    }
+    let (drain, purge) =
+        (format!("node drain {}", rig.name(1)), format!("volume purge {}", ids[1]));
+    assert!(rig.run(&format!("{drain} --dry-run")).contains(&purge));
+    rig.refuses(&drain, &purge);
+    rig.run(&purge);
+    rig.run(&drain);
+    assert_eq!(rig.names(DELETED), ["stays"]);
+}
+
+#[test]
+fn a_volume_in_the_trash_is_not_reported_like_a_live_one() {
+    let rig = formed(nodes(3));
+    rig.create_with_sevens("old", 1, "--replicas 3");
+    let id = rig.trash("old", "1h");
+    let plan = rig.run(&format!("node drain {} --dry-run", rig.name(2)));
+    assert!(plan.contains(&format!("volume purge {id}")) && !plan.contains("lower"), "{plan}");
+    rig.stop(2).unwrap();
+    WAIT.until("the offline node", || rig.try_run("status").out.contains("offline nodes"));
+    let explained = rig.try_run("explain").out;
+    assert!(explained.contains("is down") && !explained.contains(&id), "{explained}");
+}
+
+#[test]
+fn a_repeated_deletion_says_what_became_of_the_volume_in_the_trash() {
+    let rig = formed(nodes(1));
+    rig.create_with_sevens("old", 1, "");
+    let id = rig.trash("old", "1h");
+    for time in ["none", "7d"] {
+        let output = rig.try_run(&format!("volume delete old --trash {time}"));
+        assert!(output.err.contains(&format!("volume purge {id}")), "{output:?}");
+    }
+    assert_eq!(rig.names(DELETED), ["old"]);
+    let output = rig.try_run(&format!("volume delete {id} --if-id {id} --trash none"));
+    assert!(output.code == 0 && !output.err.contains("nothing to do"), "{output:?}");
+    assert_eq!(rig.show(DELETED), json!([]));
 }

@@ -68,6 +68,9 @@ pub struct VolumeDefaults {
     /// absent because it was never set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_s: Option<u64>,
+    /// Whether the cluster has reached feature level 8, which the trash needs.
+    #[serde(default)]
+    pub has_trash: bool,
 }
 
 /// The defaults to change. At least one field is required, and the others stay as they are.

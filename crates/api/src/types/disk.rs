@@ -63,6 +63,9 @@ pub struct DiskStatus {
     /// The number of shards that can serve the disk, if there are several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<u8>,
+    /// The data of the volumes in the trash, if the disk has any and is full or nearly full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_bytes: Option<u64>,
 }
 
 /// What recovery found.

@@ -286,7 +286,14 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
 /// Returns a warning for a disk that is filling up, with the consequence and a remedy.
 fn warning(disk: &DiskStatus) -> Option<String> {
     let limits = disk.limits?;
-    let help = "add disks or nodes, or delete volumes or discard unused blocks";
+    let trash = disk.trash_bytes.map_or_else(String::new, |bytes| {
+        format!(
+            "the trash holds {}, so purge it (holdfast volume list --deleted, holdfast volume \
+             purge), or else ",
+            size::show(bytes)
+        )
+    });
+    let help = format!("{trash}add disks or nodes, or delete volumes or discard unused blocks");
     match disk.fullness {
         DiskFullness::Room => None,
         DiskFullness::NearlyFull => {

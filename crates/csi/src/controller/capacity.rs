@@ -95,6 +95,7 @@ mod tests {
             other_bytes: None,
             space_warning: None,
             shards: None,
+            trash_bytes: None,
             backend: None,
             free_bytes: Some(1),
             available_bytes: Some(free),

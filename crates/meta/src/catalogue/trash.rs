@@ -53,6 +53,20 @@ pub enum TrashChange {
     },
 }
 
+impl Snapshot {
+    /// Begins the names of a storage class's schedules. The API has the same constant for clients.
+    pub const CLASS_SCHEDULE_PREFIX: &str = "csi-class-";
+
+    /// Whether a storage class's schedule has taken the snapshot, so that a purge deletes it.
+    #[must_use]
+    pub fn is_of_class(&self) -> bool {
+        self.label
+            .schedule
+            .as_ref()
+            .is_some_and(|it| it.as_str().starts_with(Self::CLASS_SCHEDULE_PREFIX))
+    }
+}
+
 impl Volume {
     /// The term of a volume in the trash. Only a volume that has one expires or gives way.
     #[must_use]

@@ -57,20 +57,25 @@ pub fn drain(
     rules: RepairPolicy,
     target: TagOwner,
 ) -> DrainPreview {
-    let preview = drain_as_observed(catalogue, observed, rules, target);
+    let preview = drain_as_observed(catalogue, observed, rules, target, Vec::new());
     if preview.stuck.is_empty() || catalogue.trash().next().is_none() {
         return preview;
     }
+    // The trash makes no room for its own volumes.
+    let mut stuck = preview.stuck;
+    stuck.retain(|(id, _)| catalogue.volume(*id).is_some_and(Volume::is_in_trash));
     let (catalogue, observed) =
         super::trash::emptied(catalogue, observed, rules, super::trash::Estimate::Measured);
-    drain_as_observed(&catalogue, &observed, rules, target)
+    drain_as_observed(&catalogue, &observed, rules, target, stuck)
 }
 
+/// Plans the moves of all volumes except those that are known to be `stuck`.
 fn drain_as_observed(
     catalogue: &Catalogue,
     observed: &ObservedState,
     rules: RepairPolicy,
     target: TagOwner,
+    stuck: Vec<(VolumeId, String)>,
 ) -> DrainPreview {
     let (command, why) = match target {
         TagOwner::Node(node) => (
@@ -84,12 +89,13 @@ fn drain_as_observed(
     let mut drained = catalogue.clone();
     // A node or disk that is gone has nothing to move.
     let _ = drained.apply(&command);
-    let (mut found, mut observed) = (DrainPreview::default(), observed.clone());
+    let (mut found, mut observed) = (DrainPreview { moves: Vec::new(), stuck }, observed.clone());
     let is_here = |copy: &&ReplicaMember| {
         [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk.drive())].contains(&target)
     };
     let mut volumes: Vec<_> =
         catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active).collect();
+    volumes.retain(|volume| found.stuck.iter().all(|(id, _)| *id != volume.id));
     volumes.sort_by_cached_key(|volume| clone_depth(catalogue, volume));
     for volume in volumes {
         let case = VolumePlanner { catalogue: &drained, observed: &observed, rules, volume };
@@ -108,7 +114,7 @@ fn drain_as_observed(
             Ok(Some(to)) => to,
             Ok(None) => continue,
             Err(cause) => {
-                found.stuck.push((volume.id, cause.to_string()));
+                found.stuck.push((volume.id, cause.describe(volume)));
                 continue;
             }
         };
@@ -151,6 +157,25 @@ pub(super) enum DrainObstacle {
     NoSpace,
     #[error("{0}")]
     Placement(String),
+}
+
+impl DrainObstacle {
+    /// The cause and its remedy. A volume in the trash has other remedies, and needs its id in them.
+    fn describe(&self, volume: &Volume) -> String {
+        if !volume.is_in_trash() {
+            return self.to_string();
+        }
+        let cause = match self {
+            Self::Unavailable(_) | Self::ReplicaMissing => {
+                "some of its replicas are unavailable; start their nodes"
+            }
+            Self::NoSpace | Self::Placement(_) => "no other disk can take it; add a disk or a node",
+        };
+        format!(
+            "it is in the trash, and {cause}, or delete it for good (holdfast volume purge {})",
+            volume.id.whole()
+        )
+    }
 }
 
 impl VolumePlanner<'_> {

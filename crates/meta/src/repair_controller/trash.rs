@@ -4,7 +4,7 @@
 //! volume is therefore purged for a replica that would not fit anyway, or that fits elsewhere.
 
 use super::{ObservedState, RepairPolicy, VolumePlanner, space::fullness_updates};
-use crate::{Catalogue, Command, LifecyclePhase, Volume};
+use crate::{BACKUP_LABEL, Catalogue, Command, LifecyclePhase, Volume};
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -37,11 +37,13 @@ pub fn share(used_bytes: u64, held_bytes: u64, all_held_bytes: u64) -> u64 {
     share.map_or(0, |bytes| bytes as u64)
 }
 
-/// Whether a manual snapshot or a clone may keep all of the volume's data after a purge.
+/// Whether a snapshot or a clone may keep all of the volume's data after a purge.
 #[must_use]
 pub fn may_free_nothing(catalogue: &Catalogue, volume: VolumeId) -> bool {
     catalogue.snapshots_of(volume.whole()).any(|it| {
-        it.is_listed() && it.label.schedule.is_none()
+        let is_purged = (it.is_of_class() || it.label.labels.contains_key(BACKUP_LABEL))
+            && catalogue.check_deletable(it).is_ok();
+        it.is_listed() && !is_purged
             || catalogue
                 .clones_of(it.id)
                 .any(|clone| !clone.name.is_snapshot_view() && clone.is_listed())

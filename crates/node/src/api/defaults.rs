@@ -3,13 +3,14 @@
 use super::errors;
 use crate::cluster::Cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, SetDefaults, VolumeDefaults};
-use holdfast_meta::{Command, TrashChange};
+use holdfast_meta::{Command, FeatureLevel, TrashChange};
 
 pub(super) fn show(cluster: &Cluster) -> VolumeDefaults {
     let catalogue = cluster.catalogue();
     VolumeDefaults {
         min_replicas: 1 + u8::from(catalogue.defaults_to_two_copies()),
         trash_s: catalogue.default_trash_s(),
+        has_trash: cluster.meta.feature_level() >= FeatureLevel::V8,
     }
 }
 
@@ -36,5 +37,6 @@ pub(super) async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDef
     Ok(VolumeDefaults {
         min_replicas: set.min_replicas.unwrap_or(shown.min_replicas),
         trash_s: set.trash_s.or(shown.trash_s),
+        ..shown
     })
 }

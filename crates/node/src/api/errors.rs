@@ -82,7 +82,7 @@ fn with_names(cluster: &Cluster, message: &str) -> String {
     let ids =
         message.split([' ', ',', ';', ':']).filter_map(|word| cluster.volume(word.parse().ok()?));
     ids.fold(message.to_owned(), |text, it| {
-        text.replace(&format!("volume {}", it.id), &format!("volume {}", it.name))
+        text.replace(&format!("volume {}", it.id), &format!("volume {}", it.described_name()))
     })
 }
 
@@ -102,9 +102,11 @@ fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Rea
         Why::ReadOnly(_) | Why::Retained(_) => {
             (Conflict, Reason::Other, "clone the snapshot instead (holdfast volume clone)")
         }
-        Why::InTrash(_) => {
-            (Conflict, Reason::Deleting, "undelete it first (holdfast volume undelete)")
-        }
+        Why::InTrash(..) => (
+            Conflict,
+            Reason::Deleting,
+            "undelete it first (holdfast volume undelete ID [--as NAME])",
+        ),
         Why::TooSmall(_) => (Invalid, Reason::SmallerThanSource, ""),
     }
 }

@@ -8,6 +8,7 @@ mod drives;
 mod evidence;
 mod stripes;
 mod suspects;
+mod trash;
 
 use super::{preconditions::shown_id, snapshots};
 use crate::{
@@ -48,6 +49,8 @@ pub(super) struct ClusterView {
     spaces: BTreeMap<DiskId, SpaceReport>,
     /// The space that only snapshots hold on each disk.
     snapshot_bytes: BTreeMap<DiskId, u64>,
+    /// The data in the trash on each drive that is short of space.
+    trash_bytes: BTreeMap<DiskId, u64>,
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
     fill_limits: FillLimits,
@@ -219,18 +222,26 @@ impl ClusterView {
             limits: Some(self.limits(disk.id)),
             draining: self.catalogue.is_draining(disk.id),
             snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
+            trash_bytes: self.trash_bytes.get(&disk.id).copied(),
             space_warning: self.space_warning(disk),
             shards: disk.id.is_divided().then(|| disk.id.parts().len() as u8),
         }
     }
 
-    /// Warns if snapshots are filling a disk. This also checks the live usage, because the
-    /// catalogue learns of a full disk only after some seconds.
+    /// Whether a drive has answered, and is full or nearly full. This also checks the live usage,
+    /// because the catalogue learns of a full disk only after some seconds.
+    fn is_short(&self, drive: DiskId) -> bool {
+        self.spaces.get(&drive).is_some_and(|it| {
+            self.catalogue.drive_fullness(drive) != Fullness::Normal
+                || it.space().percent() >= self.limits(drive).nearly_full.min(99)
+        })
+    }
+
+    /// Warns if snapshots are filling a disk.
     fn space_warning(&self, disk: &Disk) -> Option<String> {
         let space = self.spaces.get(&disk.id)?.space();
-        let is_short = disk.fullness != Fullness::Normal
-            || space.percent() >= self.limits(disk.id).nearly_full.min(99);
-        let snapshot_bytes = self.snapshot_bytes.get(&disk.id).filter(|_| is_short)?;
+        let snapshot_bytes =
+            self.snapshot_bytes.get(&disk.id).filter(|_| self.is_short(disk.id))?;
         blame_snapshots(space.used_bytes, *snapshot_bytes)
     }
 

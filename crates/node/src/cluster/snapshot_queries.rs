@@ -1,7 +1,7 @@
 //! Snapshot operations on the engines and replicas of any node, this one included.
 
 use super::{Cluster, Scope};
-use crate::peer::{PeerQuery, PeerResponse, QueryError, SnapshotQuery, SnapshotResponse};
+use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
 use futures_util::future::try_join_all;
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_meta::{ReplicaMember, Volume};
@@ -22,6 +22,8 @@ const GROWTH_MAX: Duration = Duration::from_secs(2);
 /// How long a snapshot waits for a node that is only busy, or for a slow disk with [`AMPLE_BYTES`].
 const BUSY_MAX: Duration = Duration::from_secs(10);
 const AMPLE_BYTES: u64 = 1 << 30;
+/// How long a snapshot waits for the trash to give way, which takes a commit and a checkpoint.
+const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
 /// The first and the longest pause between checks for free space. A busy WAL can be full briefly.
 const SPACE_RETRY_FIRST: Duration = Duration::from_millis(1);
 const SPACE_RETRY_MAX: Duration = Duration::from_millis(50);
@@ -144,24 +146,50 @@ impl Cluster {
         Ok(!try_join_all(asked).await?.contains(&false))
     }
 
+    /// Lets the trash give way on as few disks as complete a quorum.
     async fn stripe_has_space(&self, volume: &Volume) -> Result<bool, SnapshotCallError> {
-        let ask = |member: &ReplicaMember| self.clone().replica_has_space(volume.id, *member);
-        let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
-        let quorum = asked.len() / 2 + 1;
-        let (mut with_space, mut answered, mut error) = (0, 0, QueryError::ShuttingDown.into());
-        while let Some(Ok(answer)) = asked.join_next().await {
-            match answer {
-                Ok(has_space) => {
-                    answered += 1;
-                    with_space += usize::from(has_space);
-                }
-                Err(cause) => error = cause,
+        let began = Instant::now();
+        let Some((missing, full)) = self.shortage(volume).await? else { return Ok(true) };
+        let disks = self.disks_with_trash(full);
+        // A deleted volume displaces nothing, least of all itself.
+        if volume.is_retained() || disks.len() < missing {
+            return Ok(false);
+        }
+        while began.elapsed() < TRASH_WAIT_MAX {
+            for &disk in &disks[..missing] {
+                self.request_room(disk, Room::Snapshot(volume.id), &volume.name).await;
             }
-            if with_space >= quorum {
+            // This polls a full disk for at least `GROWTH_MAX`.
+            if self.shortage(volume).await?.is_none() {
                 return Ok(true);
             }
         }
-        if answered >= quorum { Ok(false) } else { Err(error) }
+        Ok(false)
+    }
+
+    /// Unless a quorum has space, returns how many replicas it lacks, and the disks without space.
+    async fn shortage(
+        &self,
+        volume: &Volume,
+    ) -> Result<Option<(usize, Vec<DiskId>)>, SnapshotCallError> {
+        let ask = |member: &ReplicaMember| {
+            let (disk, answer) = (member.disk, self.clone().replica_has_space(volume.id, *member));
+            async move { (disk, answer.await) }
+        };
+        let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
+        let mut missing = asked.len() / 2 + 1;
+        let (mut full, mut error) = (Vec::new(), QueryError::ShuttingDown.into());
+        while let Some(Ok((disk, answer))) = asked.join_next().await {
+            match answer {
+                Ok(true) => missing -= 1,
+                Ok(false) => full.push(disk),
+                Err(cause) => error = cause,
+            }
+            if missing == 0 {
+                return Ok(None);
+            }
+        }
+        if full.len() >= missing { Ok(Some((missing, full))) } else { Err(error) }
     }
 
     async fn replica_has_space(

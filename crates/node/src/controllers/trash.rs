@@ -4,15 +4,8 @@ mod drive;
 pub(crate) mod expiry;
 pub(crate) mod space;
 
-use crate::{
-    cluster::{Cluster, REPORT_MAX},
-    peer::{PeerQuery, SpaceQuery},
-};
-use holdfast_api::types::CLASS_SCHEDULE_PREFIX;
-use holdfast_meta::{
-    Command, ProposeError, Snapshot, TrashChange, Volume, VolumeName,
-    repair_controller::trash::Demand,
-};
+use crate::{cluster::Cluster, peer::Room};
+use holdfast_meta::{Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
 use holdfast_types::{DiskId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,11 +23,12 @@ pub(crate) async fn purge(
     volume: &Volume,
     cause: &str,
 ) -> Result<(), ProposeError> {
-    let is_of_class = |it: &&Snapshot| {
-        it.label.schedule.as_ref().is_some_and(|it| it.as_str().starts_with(CLASS_SCHEDULE_PREFIX))
-    };
-    let snapshots =
-        cluster.catalogue().snapshots_of(volume.id).filter(is_of_class).map(|it| it.id).collect();
+    let snapshots = cluster
+        .catalogue()
+        .snapshots_of(volume.id)
+        .filter(|it| it.is_of_class())
+        .map(|it| it.id)
+        .collect();
     let purge = TrashChange::Purge { volume: volume.id, version: volume.trash_version, snapshots };
     cluster.propose(Command::Trash(purge)).await?;
     tracing::info!(volume = %volume.id, name = %volume.name, "purged from the trash {cause}");
@@ -43,16 +37,6 @@ pub(crate) async fn purge(
         volume.name, volume.id
     ));
     Ok(())
-}
-
-/// Tells a disk's node that a replica of `volume` waits for room. The node measures the disk itself,
-/// so callers repeat the request for as long as they wait.
-pub(crate) async fn request_room(cluster: &Cluster, disk: DiskId, bytes: u64, volume: &VolumeName) {
-    let Some(node) = cluster.catalogue().disk(disk).map(|it| it.node) else { return };
-    let query = PeerQuery::SharedSpace(SpaceQuery::MakeRoom(disk, bytes, volume.clone()));
-    if let Err(error) = cluster.query(node, query, REPORT_MAX).await {
-        tracing::debug!(%disk, %error, "cannot ask for the space of the trash");
-    }
 }
 
 /// The disk that the repair controller last asked to make room for each volume, and when.
@@ -70,8 +54,19 @@ impl RoomForRebuilds {
             }
             self.0.insert(volume, (disk, Instant::now()));
             if let Some(volume) = cluster.volume(volume).filter(|_| asked.insert(disk)) {
-                request_room(cluster, disk, bytes, &volume.name).await;
+                cluster.request_room(disk, Room::Replica(bytes), &volume.name).await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_catalogue_and_the_api_agree_on_the_schedules_of_classes() {
+        assert_eq!(
+            holdfast_meta::Snapshot::CLASS_SCHEDULE_PREFIX,
+            holdfast_api::types::CLASS_SCHEDULE_PREFIX
+        );
     }
 }

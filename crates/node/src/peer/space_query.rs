@@ -14,9 +14,17 @@ pub(crate) enum SpaceQuery {
     Freed(DiskId, #[serde(with = "EncodedDeletion")] Deletion),
     /// Reports the data that is new in a snapshot.
     Written(DiskId, SnapshotId),
-    /// Asks the trash to make room for a replica with this many bytes, of the named volume. It needs
-    /// feature level 8.
-    MakeRoom(DiskId, u64, holdfast_meta::VolumeName),
+    /// Asks the trash to make room for the named volume. It needs feature level 8.
+    MakeRoom(DiskId, Room, holdfast_meta::VolumeName),
+}
+
+/// What waits for the trash to give way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Room {
+    /// A new replica with this many bytes.
+    Replica(u64),
+    /// A snapshot, a clone or a revert of this stripe, or the marker of its restore.
+    Snapshot(VolumeId),
 }
 
 /// The response to a [`SpaceQuery`].

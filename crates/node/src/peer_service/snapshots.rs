@@ -55,12 +55,12 @@ pub(super) async fn space(
         SpaceQuery::Freed(disk, deletion) => {
             SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))
         }
-        SpaceQuery::MakeRoom(disk, bytes, volume) => {
+        SpaceQuery::MakeRoom(disk, room, volume) => {
             if cluster.catalogue().disk(disk).is_some() {
                 cluster
                     .room_requests
                     .lock()
-                    .insert(disk, (bytes, volume, std::time::Instant::now()));
+                    .insert(disk, (room, volume, std::time::Instant::now()));
             }
             SpaceResponse::Bytes(None)
         }

@@ -55,6 +55,22 @@ fn an_unfinished_restore_continues_after_an_undelete() {
 }
 
 #[test]
+fn a_held_volume_that_was_purged_since_raises_no_condition() {
+    let (rig, _) = cluster_with_directory();
+    let id = rig.trash("demo", "1h");
+    rig.run("cluster export export");
+    rig.run("volume purge demo");
+    rig.until("disk list", |disks| disks.as_array().unwrap().iter().all(|it| it["replicas"] == 0));
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    assert_eq!(rig.names("volume list --deleted"), ["demo"]);
+    let explained = rig.try_run("explain").out;
+    assert!(!explained.is_empty() && !explained.contains(&id), "{explained}");
+    rig.run("volume purge demo");
+    rig.until("volume list --deleted", is_empty);
+}
+
+#[test]
 fn a_recovered_catalogue_learns_of_later_deletions_and_undeletes() {
     let (rig, _) = cluster_with_directory();
     let mut model = rig.fill();

@@ -89,7 +89,9 @@ impl Volume {
             (Trashed(entry, _), FindInflow(inflow)) => {
                 Trashed(entry.clone(), Box::new(VolumeRole::with(inflow, InflowGuard::Marked)))
             }
-            (Trashed(..), _) => return Err(SnapshotRejection::InTrash(name).into()),
+            (Trashed(..), _) => {
+                return Err(SnapshotRejection::InTrash(name, self.id.whole()).into());
+            }
             // Accept this as a retry by an engine that missed the first response.
             (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
             (Restoring(..), BeginInflow(_)) => return Err(BackupRejection::Restoring(name).into()),

@@ -156,7 +156,7 @@ pub enum SnapshotRejection {
     /// The source's replica set has changed since the proposer chose the clone's disks.
     #[error("the replicas of volume {0} have moved meanwhile")]
     SourceMoved(VolumeName),
-    /// The volume was deleted, and can be undeleted.
-    #[error("volume {0} is in the trash")]
-    InTrash(VolumeName),
+    /// The volume was deleted, and can be undeleted. Another volume may have its name by now.
+    #[error("the request concerns the deleted volume {0} with the id {1}, which is in the trash")]
+    InTrash(VolumeName, VolumeId),
 }

@@ -20,7 +20,9 @@ impl Volume {
     pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
         match self.role {
             VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
-            VolumeRole::Trashed(..) => Err(SnapshotRejection::InTrash(self.name.clone())),
+            VolumeRole::Trashed(..) => {
+                Err(SnapshotRejection::InTrash(self.name.clone(), self.id.whole()))
+            }
             VolumeRole::SnapshotView => Err(SnapshotRejection::ReadOnly(self.name.clone())),
             VolumeRole::Primary | VolumeRole::Restoring(..) | VolumeRole::Standby(..) => Ok(()),
         }

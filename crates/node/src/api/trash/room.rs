@@ -1,9 +1,6 @@
 //! Lets the trash give way to a new volume.
 
-use crate::{
-    context::NodeContext,
-    controllers::{repair::RepairController, trash::request_room},
-};
+use crate::{context::NodeContext, controllers::repair::RepairController, peer::Room};
 use holdfast_meta::{
     Catalogue, Disk, Fullness, MEMBERS_MAX, VolumeName,
     placement::{self, PlacementRequest},
@@ -88,7 +85,7 @@ pub(in crate::api) async fn for_volume(
             (awaited, chosen) = (possible, needed);
         }
         for &disk in &chosen {
-            request_room(cluster, disk, 0, name).await;
+            cluster.request_room(disk, Room::Replica(0), name).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -48,6 +48,7 @@ impl ClusterView {
             fill_limits: context.rules.fill_limits,
             portals: context.portals.clone(),
             snapshot_bytes: BTreeMap::new(),
+            trash_bytes: BTreeMap::new(),
             metadata_faults: BTreeMap::new(),
             presence: BTreeMap::new(),
             evidence: Evidence::default(),
@@ -55,8 +56,8 @@ impl ClusterView {
         }
     }
 
-    /// Like [`Self::ask`], and also fetches what describes nodes and disks: the space of snapshots,
-    /// metadata faults, and the presence of compute nodes.
+    /// Like [`Self::ask`], and also fetches what describes nodes and disks: the space of snapshots
+    /// and of the trash, metadata faults, and the presence of compute nodes.
     pub(super) async fn ask_with_details(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
@@ -76,6 +77,7 @@ impl ClusterView {
             cluster.metadata_faults(nodes),
             presence
         );
-        Self { snapshot_bytes, metadata_faults, presence, ..view }
+        let trash_bytes = view.measure_trash(cluster).await;
+        Self { snapshot_bytes, trash_bytes, metadata_faults, presence, ..view }
     }
 }

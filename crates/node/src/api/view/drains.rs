@@ -23,11 +23,7 @@ pub(super) async fn unfinished(
         // Ignore volumes whose engine is moving, because a handover makes them briefly unavailable.
         let obstacle = stuck.into_iter().find_map(|(id, reason)| {
             let volume = catalogue.volume(id).filter(|it| it.engine_move.is_none())?;
-            let advice = match volume.is_in_trash() {
-                true => format!("; `holdfast volume purge {}` deletes it for good", id.whole()),
-                false => String::new(),
-            };
-            Some(format!("volume {} cannot move: {reason}{advice}", volume.described_name()))
+            Some(format!("volume {} cannot move: {reason}", volume.name))
         });
         let subject = match target {
             TagOwner::Node(id) => Subject::Node(id),

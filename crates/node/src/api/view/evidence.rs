@@ -115,6 +115,7 @@ impl ClusterView {
             available_bytes: disk.available_bytes,
             fullness,
             snapshot_warning: disk.space_warning,
+            trash_bytes: disk.trash_bytes,
         };
         Some((id, evidence))
     }

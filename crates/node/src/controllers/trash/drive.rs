@@ -1,6 +1,6 @@
 //! Decides which volumes in the trash give way on one drive. This module performs no I/O.
 
-use crate::{cluster::RoomRequests, storage::space::SpaceReport};
+use crate::{cluster::RoomRequests, peer::Room, storage::space::SpaceReport};
 use holdfast_meta::{
     Catalogue, FillLimits, LifecyclePhase, Volume,
     repair_controller::{
@@ -55,6 +55,8 @@ pub(super) struct DriveTrash {
 pub(super) struct Need {
     pub(super) bytes: u64,
     pub(super) cause: String,
+    /// Whether writes would fail, which justifies even a purge that may free nothing.
+    is_urgent: bool,
 }
 
 impl DriveTrash {
@@ -101,26 +103,40 @@ impl DriveTrash {
         let least_used_bytes = self.least_used_bytes.unwrap_or(u64::MAX).min(space.used_bytes);
         self.least_used_bytes = Some(least_used_bytes);
         let percent_bytes = space.used_bytes.saturating_add(space.free_bytes) / 100;
-        let is_filling = space.percent() >= measured.limits.full.min(FULL_PERCENT_MAX)
-            && space.used_bytes - least_used_bytes > percent_bytes;
+        let is_full = space.percent() >= measured.limits.full.min(FULL_PERCENT_MAX);
+        let is_filling = is_full && space.used_bytes - least_used_bytes > percent_bytes;
         if is_write_waiting || is_filling && measured.is_timely {
             return Some(Need {
                 bytes: percent_bytes.max(1),
                 cause: "writes need its space".to_owned(),
+                is_urgent: true,
             });
         }
         let is_crowded = |part| {
             catalogue.disk_totals(part).volumes + usize::from(STRIPES_MAX) > REPLICAS_PER_DISK_MAX
-                && catalogue.volumes_on_disk(part).any(|it| it.trash_term().is_some())
+                && catalogue
+                    .volumes_on_disk(part)
+                    .any(|it| it.trash_term().is_some() && !may_free_nothing(catalogue, it.id))
         };
         if drive.parts().any(is_crowded) {
-            return Some(Need { bytes: 0, cause: "there are too many replicas".to_owned() });
+            return Some(Need {
+                bytes: 0,
+                cause: "there are too many replicas".to_owned(),
+                is_urgent: false,
+            });
         }
-        drive.parts().filter_map(|part| requests.get(&part)).find_map(|(bytes, volume, _)| {
-            let bytes = shortfall_bytes(space, measured.limits, *bytes);
+        drive.parts().filter_map(|part| requests.get(&part)).find_map(|(room, volume, _)| {
+            let (bytes, what) = match *room {
+                Room::Replica(bytes) => {
+                    (shortfall_bytes(space, measured.limits, bytes), "a new replica")
+                }
+                // A disk that is not full refuses a snapshot for a reason that no purge removes.
+                Room::Snapshot(_) => (u64::from(is_full), "a snapshot"),
+            };
             (bytes > 0 && measured.is_timely).then(|| Need {
                 bytes,
-                cause: format!("a new replica of {volume} needs its space"),
+                cause: format!("{what} of {volume} needs its space"),
+                is_urgent: false,
             })
         })
     }
@@ -142,24 +158,25 @@ impl DriveTrash {
         self.least_used_bytes = None;
     }
 
-    /// The oldest volumes that together hold `bytes`, and at least one. `space` lists all replicas.
-    /// Volumes that may free nothing come last.
+    /// The oldest volumes that together meet the `need`. `space` lists all replicas. Volumes that
+    /// may free nothing come last, and only if the need is urgent.
     pub(super) fn choose(
         &self,
         catalogue: &Catalogue,
         space: &SpaceReport,
-        bytes: u64,
+        need: &Need,
         now: Instant,
     ) -> Vec<VolumeId> {
         let held: BTreeMap<_, _> = space.replicas.iter().copied().collect();
         let (all_bytes, mut chosen, mut chosen_bytes) = (held.values().sum(), Vec::new(), 0);
         let mut volumes = self.volumes.clone();
+        volumes.retain(|(id, _)| need.is_urgent || !may_free_nothing(catalogue, *id));
         volumes.sort_by_cached_key(|(id, _)| may_free_nothing(catalogue, *id));
         for (id, since) in volumes {
             chosen.push(id);
             let replicas = catalogue.stripes(id).flat_map(|it| it.set.all());
             chosen_bytes += replicas.filter_map(|it| held.get(&it.replica)).sum::<u64>();
-            if share(space.used_bytes, chosen_bytes, all_bytes) >= bytes
+            if share(space.used_bytes, chosen_bytes, all_bytes) >= need.bytes
                 || now - since < MEASURED_AFTER
             {
                 break;

@@ -5,7 +5,9 @@
 
 use super::purge;
 use crate::cluster::{Cluster, Reading};
-use holdfast_meta::{Command, ProposeError, TrashChange, TrashTerm};
+use holdfast_meta::{
+    Command, ProposeError, TrashChange, TrashTerm, repair_controller::trash::may_free_nothing,
+};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -33,7 +35,10 @@ pub(crate) async fn run(cluster: Cluster) {
                 age(*ages.entry(stay).or_insert(own.unwrap_or((term.aged_s, Instant::now()))));
             if has_ended(TrashTerm { aged_s, ..term }, date) {
                 due.push((volume, "because it has expired"));
-            } else if due.is_empty() && catalogue.is_nearly_full() {
+            } else if due.is_empty()
+                && catalogue.is_nearly_full()
+                && !may_free_nothing(&catalogue, volume.id)
+            {
                 due.push((volume, "early, because the catalogue is nearly full"));
             } else if term.aged_s < term.keep_s
                 && aged_s > term.aged_s + term.keep_s / STORES_PER_TERM

@@ -5,7 +5,11 @@ use super::{
     drive::{DriveTrash, Measurement, Need},
     purge,
 };
-use crate::{cluster::Cluster, storage::space};
+use crate::{
+    cluster::{Cluster, RoomRequests},
+    peer::Room,
+    storage::space,
+};
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{Catalogue, FillLimits};
 use holdfast_types::{DiskId, VolumeId};
@@ -65,8 +69,7 @@ impl Watcher {
         let (cluster, shard) = (&self.cluster, &self.cluster.shard);
         // Read the activity first, so that the space is never older than the end of a deletion.
         let activity = shard.read_disks(|it| (it.shortages(), it.is_freeing())).await?;
-        let mut requests = cluster.room_requests.lock().clone();
-        requests.retain(|_, (.., at)| at.elapsed() < REQUEST_MAX);
+        let requests = open_requests(cluster).await;
         let asked = Instant::now();
         let spaces = space::of_drives(shard).await?;
         let is_timely = asked.elapsed() < space::FILE_SYSTEM_MAX;
@@ -95,6 +98,25 @@ impl Watcher {
     }
 }
 
+/// The requests for room, except those that have lapsed and the snapshots that fit by now.
+async fn open_requests(cluster: &Cluster) -> RoomRequests {
+    let requests = cluster.room_requests.lock().clone();
+    let mut open = RoomRequests::new();
+    for (disk, (room, name, at)) in requests {
+        let is_open = match room {
+            _ if at.elapsed() >= REQUEST_MAX => false,
+            Room::Replica(_) => true,
+            Room::Snapshot(volume) => {
+                matches!(cluster.shard.has_space_for_snapshot(disk, volume).await, Ok(false))
+            }
+        };
+        if is_open {
+            open.insert(disk, (room, name, at));
+        }
+    }
+    open
+}
+
 async fn give_way(
     cluster: &Cluster,
     catalogue: &Catalogue,
@@ -108,7 +130,7 @@ async fn give_way(
         return Ok(());
     };
     let cause = format!("early, because {} on {} of {}", need.cause, disk.path, cluster.me.name);
-    for id in trash.choose(catalogue, space, need.bytes, Instant::now()) {
+    for id in trash.choose(catalogue, space, &need, Instant::now()) {
         // A rejection shows that the choice is outdated. The next check makes a new one.
         if let Some(volume) = catalogue.volume(id)
             && let Err(error) = purge(cluster, volume, &cause).await

@@ -279,6 +279,13 @@ pub(super) fn disks(report: &mut Report<'_>) {
                 DiskFullness::Full => (Severity::Warning, "full disks", "above its full threshold"),
                 _ => (Severity::Warning, "nearly full disks", "nearly full"),
             };
+            let first = match disk.trash_bytes {
+                Some(_) => {
+                    "Purge volumes from the trash (`holdfast volume list --deleted`, `holdfast \
+                     volume purge`). If that is not enough, add"
+                }
+                None => "Add",
+            };
             let draft = Draft::new(
                 Cause::DiskFull,
                 severity,
@@ -289,8 +296,9 @@ pub(super) fn disks(report: &mut Report<'_>) {
             .facts(disk.used_percent.map(|used| measurement("used", format!("{used} %"))))
             .facts(disk.available_bytes.map(|free| measurement("available", size::show(free))))
             .facts(disk.snapshot_warning.as_ref().map(|text| measurement("snapshots", text)))
+            .facts(disk.trash_bytes.map(|bytes| measurement("in the trash", size::show(bytes))))
             .remedy(format!(
-                "Add a disk to {node} (`holdfast disk add`), delete volumes or snapshots, run \
+                "{first} a disk to {node} (`holdfast disk add`), delete volumes or snapshots, run \
                      `fstrim` on the clients, or free space on the disk's file system."
             ));
             report.add(draft);

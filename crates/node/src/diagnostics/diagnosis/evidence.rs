@@ -79,6 +79,7 @@ pub(crate) struct DiskEvidence {
     pub(crate) fullness: DiskFullness,
     /// A warning, if snapshots contribute to the disk's fullness.
     pub(crate) snapshot_warning: Option<String>,
+    pub(crate) trash_bytes: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -94,3 +94,26 @@ fn labels_alone_restore_the_trash_and_leave_the_name_to_the_live_volume() {
     recovered.apply(&undelete("back")).unwrap();
     assert_eq!(recovered.lineage_to_restore(&stale), None);
 }
+
+#[test]
+fn only_the_snapshots_that_a_purge_deletes_count_as_free_space() {
+    let scheduled =
+        |name: &str| SnapshotLabel { schedule: Some(name.parse().unwrap()), ..named("a") };
+    let labels = [(crate::BACKUP_LABEL.to_owned(), "vault".to_owned())].into();
+    for (label, stays) in [
+        (named("a"), true),
+        (scheduled("hourly"), true),
+        (scheduled("csi-class-hourly"), false),
+        (SnapshotLabel { labels, ..named("a") }, false),
+    ] {
+        let mut catalogue = sample();
+        take(&mut catalogue, 1, named("a"));
+        let snapshot = crate::Snapshot { label, ..catalogue.snapshot(id(1)).unwrap().clone() };
+        let of_class = Vec::from_iter(snapshot.is_of_class().then_some(id(1)));
+        catalogue.snapshots.put(snapshot);
+        catalogue.apply(&PUT).unwrap();
+        assert_eq!(crate::repair_controller::trash::may_free_nothing(&catalogue, VOLUME), stays);
+        catalogue.apply(&purge(1, of_class)).unwrap();
+        assert_eq!(demo(&catalogue).phase == LifecyclePhase::Active, stays);
+    }
+}
