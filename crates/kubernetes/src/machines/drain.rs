@@ -80,13 +80,21 @@ mod tests {
         super::fixtures::{storage, volume},
         *,
     };
-    use holdfast_api::types::ReplicaState;
+    use holdfast_api::types::{ReplicaState, VolumeState};
 
     /// The nodes that may be drained. Each letter is a node.
     fn drainable(storage: &Storage, away: &str) -> String {
         let away: BTreeSet<String> = away.chars().map(String::from).collect();
         let names = storage.nodes.iter().map(|node| node.name.as_str());
         names.filter(|it| !away.contains(*it) && obstacle(storage, &away, it).is_none()).collect()
+    }
+
+    #[test]
+    fn a_volume_in_the_trash_is_named_with_its_remedy() {
+        let state = VolumeState::InTrash("db".to_owned());
+        let storage = storage("abc", "", [VolumeStatus { state, ..volume("id", "b", 1, 1) }]);
+        let found = obstacle(&storage, &BTreeSet::new(), "b").unwrap().to_string();
+        assert!(found.contains("db (in the trash; `kubectl holdfast volume purge id`"), "{found}");
     }
 
     #[test]

@@ -26,7 +26,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{
         ChangeTags, Expect, NodeStatus, Reason as Refusal, RemovedNode, SetDuty, Status,
-        VolumePhase, VolumeStatus,
+        VolumePhase, VolumeState, VolumeStatus,
     },
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
@@ -112,9 +112,13 @@ fn is_too_new(error: &ClientError) -> bool {
 
 /// Names some volumes for a message, by their claims where these are known.
 fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<String> {
-    let name = |volume: &VolumeStatus| match claims::of(volume) {
-        Some((namespace, claim)) => format!("{} ({namespace}/{claim})", volume.name),
-        None => volume.name.clone(),
+    let name = |volume: &VolumeStatus| match (&volume.state, claims::of(volume)) {
+        (VolumeState::InTrash(name), _) => format!(
+            "{name} (in the trash; `kubectl holdfast volume purge {}` deletes it)",
+            volume.name
+        ),
+        (_, Some((namespace, claim))) => format!("{} ({namespace}/{claim})", volume.name),
+        (_, None) => volume.name.clone(),
     };
     let mut names: Vec<String> = volumes.map(name).collect();
     names.dedup();

@@ -107,6 +107,9 @@ fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Rea
             Reason::Deleting,
             "undelete it first (holdfast volume undelete ID [--as NAME])",
         ),
+        Why::CopyInTrash(..) => {
+            (Conflict, Reason::InUse, "undelete the clone, or purge it (holdfast volume purge ID)")
+        }
         Why::TooSmall(_) => (Invalid, Reason::SmallerThanSource, ""),
     }
 }

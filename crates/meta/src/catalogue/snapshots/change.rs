@@ -159,4 +159,9 @@ pub enum SnapshotRejection {
     /// The volume was deleted, and can be undeleted. Another volume may have its name by now.
     #[error("the request concerns the deleted volume {0} with the id {1}, which is in the trash")]
     InTrash(VolumeName, VolumeId),
+    /// A clone pauses in the trash, and would need the snapshot after an undelete.
+    #[error(
+        "the clone {0} with the id {1} is in the trash, and has not finished copying the snapshot"
+    )]
+    CopyInTrash(VolumeName, VolumeId),
 }

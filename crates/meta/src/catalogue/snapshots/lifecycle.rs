@@ -175,7 +175,10 @@ impl Catalogue {
     /// It is attached, being backed up, or the target of a revert.
     pub fn check_deletable(&self, snapshot: &Snapshot) -> Result<(), Rejected> {
         if let Some(copy) = self.running_copy(snapshot.id) {
-            return Err(BackupRejection::Copying(copy.name.clone()).into());
+            return Err(match copy.is_in_trash() {
+                true => SnapshotRejection::CopyInTrash(copy.name.clone(), copy.id).into(),
+                false => BackupRejection::Copying(copy.name.clone()).into(),
+            });
         }
         if let Some(view) =
             self.snapshot_view_of(snapshot.id).filter(|it| !it.jobs.backups.is_empty())

@@ -105,3 +105,16 @@ fn a_copy_keeps_and_releases_its_view_after_the_source_has_lost_the_snapshot() {
     catalogue.apply(&Command::DeleteVolume { volume }).unwrap();
     assert_eq!(catalogue.find_volume("demo@a"), None);
 }
+
+#[test]
+fn a_copy_in_the_trash_keeps_its_snapshot_until_the_purge() {
+    use crate::TrashChange::{Purge, Put};
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    let volume = add_striped(&mut catalogue, 1);
+    catalogue.apply(&Command::Trash(Put { volume, now_s: 5, keep_s: 60 })).unwrap();
+    let refusal = refuse(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
+    assert!(matches!(refusal, Why::CopyInTrash(_, copy) if copy == volume), "{refusal:?}");
+    catalogue.apply(&Command::Trash(Purge { volume, version: 1, snapshots: Vec::new() })).unwrap();
+    apply(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
+}
