@@ -102,14 +102,22 @@ impl Cluster {
     /// Frees the name of the `new` node after its machine was reinstalled, unless the node of that name
     /// answers. If that fails, the registration of the new node reports the conflict.
     pub(crate) async fn release_name(&self, new: &NodeSpec) {
-        let catalogue = self.catalogue();
-        let Some(old) = catalogue.node_by_name(&new.name).filter(|old| old.id != new.id) else {
-            return;
+        let release = || {
+            let catalogue = self.catalogue();
+            let old = catalogue.node_by_name(&new.name).filter(|old| old.id != new.id)?;
+            let commands = catalogue.name_release(old, new.id);
+            (!commands.is_empty()).then_some((old.id, commands))
         };
-        let commands = catalogue.name_release(old, new.id);
-        if !commands.is_empty() && self.summary(old.id).await.is_err() {
+        // A stale catalogue may show a permission that has been withdrawn.
+        if release().is_none() || self.meta.read_barrier(PROPOSE_MAX).await.is_err() {
+            return;
+        }
+        let Some((old, commands)) = release() else { return };
+        if self.summary(old).await.is_err() {
             for command in commands {
-                let _ = self.propose(command).await;
+                if self.propose(command).await.is_err() {
+                    return;
+                }
             }
         }
     }

@@ -17,6 +17,24 @@ fn reinstall(cluster: &Cluster) -> PathBuf {
     disk
 }
 
+fn until_untagged(cluster: &Cluster) {
+    cluster.until_at(0, "status", |status| {
+        items(&status["nodes"]).any(|it| {
+            it["name"] == cluster.name(2) && !it["tags"].to_string().contains("machine-reinstalled")
+        })
+    });
+}
+
+#[test]
+fn a_node_that_returns_with_its_data_withdraws_the_permission_to_replace_it() {
+    let cluster = &Cluster::formed(Setup::three());
+    cluster.stop(2).unwrap();
+    cluster.run_at(0, &format!("node tag {} machine-reinstalled", cluster.name(2)));
+    cluster.until_at(0, "status", |it| it["nodes"].to_string().contains("machine-reinstalled"));
+    cluster.start(2).unwrap();
+    until_untagged(cluster);
+}
+
 #[test]
 fn a_new_node_inherits_the_replicas_and_returns_them_if_the_old_directory_turns_up() {
     let cluster = &demo_cluster(Setup::three().divided(2));
@@ -34,6 +52,7 @@ fn a_new_node_inherits_the_replicas_and_returns_them_if_the_old_directory_turns_
         assert_eq!(read(cluster, 0, 0..8), [round - 1; 8]);
         write(cluster, 0, 0..8, round);
         cluster.identical(0).unwrap();
+        until_untagged(cluster);
         cluster.stop(2).unwrap();
         if round == 2 {
             fs::remove_dir_all(cluster.dir(2)).unwrap();

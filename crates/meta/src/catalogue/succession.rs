@@ -48,6 +48,16 @@ impl Catalogue {
         ]
     }
 
+    /// The command that withdraws [`REINSTALLED_TAG`] from a node that runs with its data directory.
+    /// The node keeps the tag until it has its name back, because it needs the tag for that.
+    #[must_use]
+    pub fn reinstallation_end(&self, running: &NodeSpec) -> Option<Command> {
+        let node =
+            self.node(running.id).filter(|it| it.is_reinstalled() && it.name == running.name)?;
+        let (add, remove) = (Default::default(), REINSTALLED_TAG.parse().into_iter().collect());
+        Some(Command::ChangeTags { owner: TagOwner::Node(node.id), add, remove })
+    }
+
     /// Decides about a drive with these `labels`, one for each replica on any of its parts.
     #[must_use]
     pub fn disk_claim(

@@ -8,7 +8,7 @@ use crate::{
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::{
     Catalogue, Command, ComputeChange, DiskClaim, DiskSpec, MetaStatus, NodeSpec, ProposeError,
-    Rejected, ReplicaLabel, TagOwner,
+    REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
 use holdfast_types::NodeId;
@@ -187,8 +187,27 @@ async fn register_disk(
     }
 }
 
+/// Withdraws the permission to replace this node, which evidently has its data directory.
+async fn end_reinstallation(cluster: &Cluster) {
+    let due = || cluster.catalogue().reinstallation_end(&cluster.me);
+    if due().is_none() || cluster.meta.status().leader.is_none() {
+        return;
+    }
+    // A stale catalogue may not show that another node has taken the name.
+    if cluster.meta.read_barrier(PROPOSE_MAX).await.is_ok()
+        && let Some(command) = due()
+        && cluster.propose(command).await.is_ok()
+    {
+        let name = &cluster.me.name;
+        cluster.events.record(format!(
+            "node {name}: runs with its data directory, so its tag {REINSTALLED_TAG} is removed"
+        ));
+    }
+}
+
 /// Publishes the configured tags of this node and its disks. The next call retries after a failure.
 pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig) {
+    end_reinstallation(cluster).await;
     let catalogue = cluster.catalogue();
     let mine = catalogue.drives().filter(|disk| disk.node == cluster.me.id);
     let disks = mine.map(|disk| {
