@@ -158,7 +158,7 @@ pub enum StopReason {
     Suspect,
     /// Too many members have failed permanently to form a commit quorum.
     #[error(
-        "member {member} is lost ({cause}) and no commit quorum is left; replace the disk or restore the replica"
+        "member {member} is lost ({cause}) and no commit quorum is left; keep its disk, and see `holdfast volume recover`"
     )]
     NoQuorum {
         /// The member whose loss broke the quorum.

@@ -63,6 +63,11 @@ fn the_intact_parts_of_a_device_serve_and_leave_the_damaged_one_as_it_is() {
             said.contains(cause) && !said.contains("format") && !said.contains("overwrite"),
             "{said}"
         );
+        let status = cluster.show_at(0, "status");
+        let failed = items(&status["conditions"]).find(|it| it["cause"] == "disk-failed");
+        let remedy = failed.unwrap()["remedy"].to_string();
+        assert!(remedy.contains("only current copy of a, b, c."), "{remedy}");
+        assert!(remedy.contains("Keep the disk") && !remedy.contains("replace"), "{remedy}");
         cluster.stop(0).unwrap();
         saved.iter().for_each(|(at, page)| drop(replace(path, *at, page)));
     }

@@ -37,8 +37,8 @@ pub(super) async fn join(
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("this node is part of cluster {cluster} already"),
-            "to move it, remove it there, empty its data directory and disks, and start it with \
-             --seed of the other cluster",
+            "to move it, first drain and remove it there, because its disks may hold a volume's \
+             only copy; then start it with a new data directory, unused disks and --seed of the other cluster",
         ));
     }
     let seed = join.seed;

@@ -1,11 +1,12 @@
 //! Rules for nodes and disks that are down, failed, full or missing.
 
 use super::{
-    Component, Draft, Evidence, Report, measurement, measurements::time, replicas::in_sync,
+    Component, Draft, Evidence, Report, VolumeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
+    measurements::time, replicas::in_sync,
 };
 use crate::peer::{ProbeReport, Vitals};
 use holdfast_api::types::{Cause, DiskFullness, Severity};
-use holdfast_types::{NodeId, size};
+use holdfast_types::{DiskId, NodeId, size};
 use std::collections::BTreeSet;
 
 /// A disk with less available space refuses writes of ordinary size.
@@ -248,6 +249,30 @@ pub(super) fn common_ends(
     }
 }
 
+/// A failed disk may still serve, and the evidence may cover only some of its volumes. The advice is
+/// therefore never to give it up before the cluster has let go of it (ADR 0101).
+fn failed_disk_remedy(evidence: &Evidence, disk: DiskId, node: &str) -> String {
+    let has_no_other_copy = |volume: &&VolumeEvidence| {
+        volume.replicas.iter().any(|it| it.disk == disk && it.voter)
+            && !volume.replicas.iter().any(|it| it.disk != disk && it.is_in_sync())
+    };
+    let shown = evidence.volumes.iter().filter(|it| it.is_shown);
+    let names: BTreeSet<&str> =
+        shown.filter(has_no_other_copy).map(|it| it.name.as_str()).collect();
+    let more = if names.len() > VOLUMES_NAMED_MAX { " and others" } else { "" };
+    let names = Vec::from_iter(names.into_iter().take(VOLUMES_NAMED_MAX)).join(", ");
+    let warning = match names.is_empty() {
+        true => String::new(),
+        false => format!("The disk may hold the only current copy of {names}{more}. "),
+    };
+    format!(
+        "{warning}Check the kernel log on {node}, and reconnect the disk if it is missing. \
+         Replicas that have a readable copy are rebuilt as soon as another disk can take them \
+         (`holdfast disk add`). Keep the disk and its contents until its volumes are healthy, and \
+         then run `holdfast disk remove {disk}`."
+    )
+}
+
 /// Finds disks that have failed or are full.
 pub(super) fn disks(report: &mut Report<'_>) {
     let evidence = report.evidence;
@@ -267,11 +292,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
             )
             .fact("error", failure)
             .facts(evidence.subject_volume().map(in_sync))
-            .remedy(format!(
-                "Check the kernel log on {node}, and reconnect or replace the disk. Its \
-                     replicas are rebuilt as soon as another disk can take them (`holdfast disk \
-                     add`). Then run `holdfast disk remove {id}`."
-            ));
+            .remedy(failed_disk_remedy(evidence, id, &node));
             report.add(draft);
         } else if is_full || disk.fullness != DiskFullness::Room {
             let (severity, category, state) = match disk.fullness {

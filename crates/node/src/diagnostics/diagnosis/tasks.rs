@@ -37,8 +37,8 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             after_s: STEP_S / 2,
             category: "stalled disks",
             summary: "Disk {} has stalled: its operations do not complete.",
-            remedy: "Check the device with `smartctl` and the kernel log, and replace it if it \
-                 has failed.",
+            remedy: "Check the device with `smartctl` and the kernel log. If it has failed, \
+                 drain it (`holdfast disk drain`), and keep it until its replicas have moved.",
         },
         TaskKind::Rebuild => Rule {
             cause: Cause::Stalled,
