@@ -1,6 +1,6 @@
 //! A standby proves that it can take over before it lets its predecessor stop (ADR 0104).
 
-use crate::support::soon;
+use crate::support::{nbd, soon};
 use holdfast_tests::{
     cluster::{COME_UP_MAX, Cluster, Setup, wrapping_key},
     command,
@@ -120,4 +120,26 @@ fn a_standby_needs_the_wrapping_keys_that_its_predecessor_has() {
     Standby::start(cluster, None, &key).waits();
     cluster.give_wrapping_keys(&[&wrapping_key()]).unwrap();
     Standby::start(cluster, None, "").waits();
+}
+
+#[test]
+fn a_standby_needs_the_listeners_that_clients_may_be_using() {
+    let cluster = &Cluster::temporary(Setup { nvme: true, ..one_node() });
+    let listener = |flag: &str, port: u16| format!("--{flag}={}", cluster.at(0, port));
+    cluster.bootstrap(|node| cluster.start_with(node, &[listener("iscsi", 3260).into()])).unwrap();
+    cluster.create_volume(&["--size", "8MiB"]).unwrap();
+    let standby = |flags: &str| Standby::start(cluster, None, flags);
+    let without_any = standby("").waits();
+    let _client = nbd(cluster, 0, "demo");
+    without_any.gives_up("the clients of volume demo");
+
+    // The successor has another IP address, as a pod has.
+    cluster.move_all(3);
+    let (iscsi, nvme) = (listener("iscsi", 3260), listener("nvme", 4420));
+    standby(&nvme).gives_up("iSCSI (--iscsi) on port 3260");
+    standby(&iscsi).gives_up("NVMe (--nvme) on port 4420");
+    standby(&format!("{iscsi} {}", listener("nvme", 4421))).gives_up("on port 4420");
+    let socket = cluster.root().join("moved.sock");
+    standby(&format!("{iscsi} {nvme} --nbd-socket={}", socket.display())).gives_up("nbd.sock");
+    standby(&format!("{iscsi} {nvme}")).waits();
 }

@@ -66,15 +66,7 @@ impl Listeners {
     }
 
     pub(crate) fn advertised(&self, config: &Config) -> Result<AdvertisedAddresses, NodeError> {
-        let peer = match (&config.advertise, tcp(self.peer.as_slice())) {
-            (_, None) => String::new(),
-            (Some(configured), Some(_)) => configured.clone(),
-            (None, Some(bound)) if bound.ip().is_unspecified() => {
-                let option = "--advertise";
-                return Err(NodeError::Advertise { address: bound.to_string(), option });
-            }
-            (None, Some(bound)) => bound.to_string(),
-        };
+        let peer = advertised_peer(config, tcp(self.peer.as_slice()))?;
         Ok(AdvertisedAddresses {
             api: reachable(&config.api_advertise, tcp(&self.api), &peer),
             nbd: reachable(&config.nbd_advertise, tcp(&self.nbd), &peer),
@@ -82,6 +74,21 @@ impl Listeners {
             nvme: Self::portal(self.nvme.as_slice(), &config.nvme.advertise, &peer),
             peer,
         })
+    }
+}
+
+/// The address that peers are told, if the node's listener for them is `bound`.
+pub(super) fn advertised_peer(
+    config: &Config,
+    bound: Option<SocketAddr>,
+) -> Result<String, NodeError> {
+    match (&config.advertise, bound) {
+        (_, None) => Ok(String::new()),
+        (Some(configured), Some(_)) => Ok(configured.clone()),
+        (None, Some(bound)) if bound.ip().is_unspecified() => {
+            Err(NodeError::Advertise { address: bound.to_string(), option: "--advertise" })
+        }
+        (None, Some(bound)) => Ok(bound.to_string()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Checks settings against the machine, without opening the data directory or the disks.
 
-use super::listeners::{listen, open_to_group};
+use super::listeners::{advertised_peer, listen, open_to_group};
 use crate::{
     Config, NodeError,
     frontends::{iscsi_sessions, nvme_controllers},
@@ -16,6 +16,7 @@ use holdfast_io::{BackendChoice, net::Address, open_disk};
 pub async fn check_settings(config: &Config) -> Result<(), NodeError> {
     check_client_files(config)?;
     log_disk(&config.store)?;
+    advertised_peer(config, config.listen)?;
     if matches!(config.store.backend, BackendChoice::Uring | BackendChoice::UringUnregistered) {
         // A ring needs a directory as its disk, but opens no file in it.
         open_disk("/proc".as_ref(), BackendChoice::UringUnregistered, &[]).map_err(|source| {

@@ -4,6 +4,8 @@
 //! settings and mounts. It locks and changes nothing. It need not have what the predecessor lacks,
 //! so a failed disk or a missing key does not hold up the rollout that repairs it.
 
+mod listeners;
+
 use crate::{
     Config, DataDir, NodeError, added_disks, divided_disks,
     security::{self, wrapping_keys},
@@ -54,6 +56,17 @@ pub enum TakeoverError {
     /// The predecessor has the wrapping key of this name.
     #[error("it cannot use the wrapping key {0}, which the running node has: {1}")]
     Key(String, KeyError),
+    /// A listener of the predecessor would be missing, or have another port or path.
+    #[error(
+        "it would not serve {listener}, which the clients of volume {volume} may be using; restore \
+         that setting, or first disconnect those clients"
+    )]
+    Listener {
+        /// The protocol, the address and the flag.
+        listener: String,
+        /// The volume's name.
+        volume: String,
+    },
 }
 
 impl TakeoverError {
@@ -80,7 +93,7 @@ impl Successor {
         Self { predecessor: Client::of_dir(&config.data_dir), config, checked_keys: None }
     }
 
-    /// Checks the feature level, the stored formats, the disks, their logs, and the keys.
+    /// Checks the feature level, the stored formats, the disks, their logs, the listeners and the keys.
     ///
     /// # Errors
     /// The first obstacle, or the reason why the check did not finish.
@@ -102,6 +115,7 @@ impl Successor {
         let config = self.config.clone();
         let checked = spawn_blocking(move || check_storage(&config, &status).map(|()| status));
         let status = checked.await.map_err(|_| TakeoverError::Unfinished)??;
+        listeners::check(&self.config, &self.predecessor, &status).await?;
         let keys = Some(status.volumes.iter().filter_map(|it| it.wrapped_by.clone()).collect());
         if self.checked_keys != keys {
             self.check_catalogue(&status).await?;
