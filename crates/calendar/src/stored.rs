@@ -6,8 +6,10 @@
 
 use crate::{Cron, Zone};
 
-/// The starts of 2026 and 2027. Gaps depend on the year only if the expression skips months.
-const YEARS_S: [u64; 2] = [1_767_225_600, 1_798_761_600];
+/// The starts of 2026 to 2028, so that each month is followed by a gap with and without a leap day.
+const YEARS_S: [u64; 3] = [1_767_225_600, 1_798_761_600, 1_830_297_600];
+/// Daylight saving can change a gap by this much.
+const MISFIT_MAX_S: u64 = 2 * 3600;
 
 /// If `text` was stored with the longest gap `gap_s` under the meaning of release 0.6, returns an
 /// expression that has this meaning in every release. If the gap fits both meanings, the one with
@@ -29,12 +31,28 @@ pub fn earlier_meaning(text: &str, zone: &Zone, gap_s: u64) -> Option<String> {
         let cron = Cron::parse(text, zone.clone()).ok()?;
         YEARS_S.iter().filter_map(|from_s| Some(cron.longest_gap_s(*from_s)?.abs_diff(gap_s))).min()
     };
-    (misfit_s(&daily)? <= misfit_s(text).unwrap_or(u64::MAX)).then_some(daily)
+    // These years have every gap of the daily meaning, but not every gap between weekdays.
+    (misfit_s(&daily)? <= misfit_s(text).unwrap_or(u64::MAX).min(MISFIT_MAX_S)).then_some(daily)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_weekly_schedule_that_skips_months_stays_weekly_whenever_it_was_stored() {
+        let zone = Zone::named(Some("Europe/Berlin")).unwrap();
+        for weekday in 0..7 {
+            let text = format!("0 0 */1 6-7 {weekday}");
+            // The gap from July to June has 44 or 45 weeks, and that of the daily meaning 305 or 306 days.
+            for days in [308, 315] {
+                assert_eq!(earlier_meaning(&text, &zone, days * 86_400), None, "{text}: {days}");
+            }
+            for days in [305, 306] {
+                assert!(earlier_meaning(&text, &zone, days * 86_400).is_some(), "{text}: {days}");
+            }
+        }
+    }
 
     #[test]
     fn the_stored_gap_tells_which_release_read_the_expression() {

@@ -3,6 +3,7 @@
 use super::{Component, Draft, Report};
 use crate::peer::Subject;
 use holdfast_api::types::{Cause, Severity};
+use holdfast_calendar::Cron;
 use holdfast_types::VolumeId;
 
 /// A change that has not been applied to a volume yet.
@@ -53,9 +54,13 @@ pub(super) fn changes(report: &mut Report<'_>) {
                 format!("volumes whose {schedule} is ambiguous"),
                 format!(
                     "The {schedule} of volume {name} runs every day, but its cron expression \
-                     `{stored}` means fewer days if it is set again."
+                     `{stored}` means fewer days in release 0.7, and if it is set again."
                 ),
-                format!("Set it with `{in_force}`, also in any script or class that creates it."),
+                format!(
+                    "Set it with `{in_force}` for every day, or with `{}` for fewer days and so \
+                     a longer history, also in any script or class that creates it.",
+                    Cron::with_plain_wildcards(stored)
+                ),
             ),
         };
         let draft = Draft::new(Cause::Upgrade, Severity::Info, Component::Cluster, summary);
