@@ -14,6 +14,7 @@ fn a_disk_has_failed() {
     it.shows(0, "disk list", "FAILED");
     it.shows(0, "events", "node2");
     it.run(0, "volume show db");
+    it.shows(0, "explain -o json", "Keep the disk");
     it.ask(1, "disk add PATH", &[("PATH", &spare)]).exits(0, "");
     it.shows(0, "volume list", "healthy");
     // The command takes the name by which `status` calls the disk.
