@@ -27,7 +27,6 @@ mod replica_label;
 mod store;
 mod tag;
 
-pub use catalogue::default_minimum;
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
     BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, COPY_LABEL, Catalogue,
@@ -49,6 +48,7 @@ pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
     ScheduleOptions, ScheduleSpec, Schedules,
 };
+pub use catalogue::{MAJORITY_MINIMUM_TAG, default_minimum};
 pub use catalogue::{TrashChange, TrashEntry, TrashTerm};
 pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};

@@ -5,6 +5,7 @@ pub(crate) mod backups;
 mod changes;
 pub(crate) mod data_dir_monitor;
 pub(crate) mod disk_monitor;
+pub(crate) mod earlier_minimum;
 pub(crate) mod handover;
 pub(crate) mod reconcile;
 pub(crate) mod registration;

@@ -47,7 +47,7 @@ async fn minimums(client: &Client) -> Vec<Finding> {
         let (name, replicas) = (&volume.name, volume.replicas_wanted);
         findings.push(note(
             &format!("volume {name}"),
-            format!("from feature level 7 on, its minimum of {replicas} stops writes while any of its nodes restarts"),
+            format!("since release 0.7, its minimum of {replicas} can stop writes while any of its nodes restarts"),
             format!("unless that is intended, run `holdfast volume replicas {name} {replicas} --min-replicas {}`", replicas - 1),
         ));
     }

@@ -5,7 +5,11 @@
 
 use super::{Catalogue, Volume, repair_state::check_numbers};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
-use holdfast_types::VolumeId;
+use holdfast_types::{NodeId, VolumeId};
+
+/// The tag of a node that has seen its cluster run a release up to 0.6, for which a write needed only
+/// a majority of the volume's minimum. It is a tag because those releases must apply the command.
+pub const MAJORITY_MINIMUM_TAG: &str = "minimum-by-majority";
 
 /// The minimum of a volume with this many `replicas` and `voters`, in a cluster that
 /// [defaults to two copies](Catalogue::defaults_to_two_copies). With fewer than three replicas, a
@@ -23,14 +27,26 @@ impl Catalogue {
         self.cluster.defaults_to_two_copies
     }
 
-    /// The number of copies that a write to `volume` needs now. Up to release 0.6, that was a majority
-    /// of its minimum, and it stays so while the cluster can return to such a release (ADR 0104).
+    /// The number of copies that a write to `volume` needs now. That is its minimum, unless the
+    /// cluster is known to come from a release that needed fewer, and can return to it (ADR 0104).
     #[must_use]
     pub fn minimum_in_force(&self, volume: &Volume) -> u8 {
-        match self.feature_level() >= FeatureLevel::V7 {
-            true => volume.min_replicas,
-            false => volume.min_replicas / 2 + 1,
-        }
+        let is_by_majority = self.feature_level() < FeatureLevel::V7
+            && self.majority_minimum_witnesses().next().is_some();
+        if is_by_majority { volume.min_replicas / 2 + 1 } else { volume.min_replicas }
+    }
+
+    /// Whether the releases that can run this cluster disagree about the minimum of `volume`.
+    #[must_use]
+    pub fn has_ambiguous_minimum(&self, volume: &Volume) -> bool {
+        self.feature_level() < FeatureLevel::V7 && volume.min_replicas >= 3
+    }
+
+    /// The nodes that have [`MAJORITY_MINIMUM_TAG`].
+    pub fn majority_minimum_witnesses(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes()
+            .filter(|node| node.added_tags.iter().any(|tag| tag.as_str() == MAJORITY_MINIMUM_TAG))
+            .map(|node| node.id)
     }
 
     pub(super) fn set_replicas_with_default_minimum(

@@ -50,7 +50,7 @@ pub(crate) use compute::STAYS_STORAGE;
 pub use destruction::{Destruction, FoundReplica};
 pub(crate) use limits::COPIES_MAX;
 pub use limits::MEMBERS_MAX;
-pub use minimum::default_minimum;
+pub use minimum::{MAJORITY_MINIMUM_TAG, default_minimum};
 pub(crate) use model::Cluster;
 use model::RoleChange;
 pub use model::{

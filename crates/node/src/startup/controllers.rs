@@ -9,6 +9,7 @@ use crate::{
         backups,
         data_dir_monitor::DataDirMonitor,
         disk_monitor::DiskMonitor,
+        earlier_minimum,
         reconcile::Reconciler,
         repair::RepairController,
         scrub, snapshots, trash, voter_events,
@@ -54,6 +55,7 @@ pub(super) fn spawn(
     tasks.spawn(data_dir_monitor.run(data));
     tasks.spawn(cluster().follow_clocks());
     tasks.spawn(cluster().follow_progress());
+    tasks.spawn(earlier_minimum::run(cluster()));
     tasks.spawn(expiry::announce(cluster()));
     tasks.spawn(node.diagnostics.usage.clone().record(node.cluster.shard.clone()));
     tasks.spawn(backups::checks::run(node.backups.clone()));

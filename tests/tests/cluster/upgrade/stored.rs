@@ -4,6 +4,7 @@ use super::{MANUAL, V0_6, V0_7, formed, raise, replace, start};
 use crate::support::{items, qemu_io, soon};
 use holdfast_tests::cluster::{Cluster, Setup};
 use serde_json::Value;
+use std::ffi::OsString;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const DAY_MS: u64 = 86_400_000;
@@ -24,6 +25,7 @@ fn a_minimum_of_three_is_announced_and_applies_only_when_the_level_rises() {
     let cluster = &formed(Setup::three(), V0_6);
     cluster.create_volume(&["--size", "8MiB", "--min-replicas", "3"]).unwrap();
     replace(cluster, 0, MANUAL);
+    until_reported(cluster, "3 copies instead of 2", true);
     cluster.stop(1).unwrap();
     qemu_io(&cluster.unix(0, "demo"), &["write 0 4k"]);
     until_reported(cluster, "minimum of volume demo", true);
@@ -32,7 +34,26 @@ fn a_minimum_of_three_is_announced_and_applies_only_when_the_level_rises() {
     replace(cluster, 2, MANUAL);
     raise(cluster);
     until_reported(cluster, "minimum of volume demo", false);
+    a_write_waits_for_the_third_node(cluster);
+}
 
+#[test]
+#[ignore = "needs releases 0.6 and 0.7: run tests/upgrade"]
+fn a_minimum_of_three_stays_strict_if_release_0_7_ran_at_level_6() {
+    let cluster = &formed(Setup::three(), V0_6);
+    cluster.create_volume(&["--size", "8MiB", "--min-replicas", "3"]).unwrap();
+    for node in 0..3 {
+        cluster.stop(node).unwrap();
+        cluster.set_program(node, V0_7.program());
+        cluster.start_with(node, &["--feature-level=manual".into()]).unwrap();
+        cluster.wait_formed().unwrap();
+    }
+    replace(cluster, 0, MANUAL);
+    until_reported(cluster, "volume demo makes each write wait for 3 copies, as in", true);
+    a_write_waits_for_the_third_node(cluster);
+}
+
+fn a_write_waits_for_the_third_node(cluster: &Cluster) {
     cluster.stop(1).unwrap();
     std::thread::scope(|threads| {
         let write = threads.spawn(|| qemu_io(&cluster.unix(0, "demo"), &["write 0 4k"]));
@@ -98,7 +119,9 @@ fn new_drives_of_members_and_of_new_nodes_stay_whole_until_the_level_rises() {
         let flag = |name| format!("--disk={}", cluster.dir(node).join(name).display()).into();
         cluster.stop(node).unwrap();
         cluster.set_program(node, release.program());
-        cluster.start_with(node, &Vec::from_iter(disks.iter().map(flag))).unwrap();
+        let mut flags: Vec<OsString> = disks.iter().map(flag).collect();
+        flags.push("--feature-level=manual".into());
+        cluster.start_with(node, &flags).unwrap();
     };
     (0..2).for_each(|node| start(cluster, node, V0_6));
     until_open(2);

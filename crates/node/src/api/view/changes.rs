@@ -17,8 +17,8 @@ impl ClusterView {
             let mut add = |change| {
                 all.push(ChangeEvidence { id: volume.id, name: shown_name(volume), change })
             };
-            let copies = self.catalogue.minimum_in_force(volume);
-            if copies < volume.min_replicas {
+            if self.catalogue.has_ambiguous_minimum(volume) {
+                let copies = self.catalogue.minimum_in_force(volume);
                 let (minimum, replicas) = (volume.min_replicas, volume.replicas);
                 add(UpgradeChange::Minimum { copies, minimum, replicas });
             }

@@ -28,6 +28,20 @@ pub(super) fn changes(report: &mut Report<'_>) {
     let evidence = report.evidence;
     for ChangeEvidence { id, name, change } in &evidence.changes {
         let (category, summary, remedy) = match change {
+            UpgradeChange::Minimum { copies, minimum, replicas } if copies == minimum => {
+                let earlier = minimum / 2 + 1;
+                (
+                    "minimums that are stricter than in release 0.6".to_owned(),
+                    format!(
+                        "The minimum of volume {name} makes each write wait for {minimum} copies, \
+                         as in release 0.7. Earlier releases waited for {earlier}."
+                    ),
+                    format!(
+                        "To write with {earlier}, run `holdfast volume replicas {name} {replicas} \
+                         --min-replicas {earlier}`."
+                    ),
+                )
+            }
             UpgradeChange::Minimum { copies, minimum, replicas } => (
                 "minimums that become stricter".to_owned(),
                 format!(
