@@ -10,6 +10,8 @@ fn prepared() -> (TestDisk, VolumeId) {
     let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(1 << 30));
     rig.write_every(volume, 46, 20, 0xf);
     rig.checkpoint();
+    // The store may still be growing its data file.
+    rig.idle();
     (rig.disk, volume)
 }
 
