@@ -132,6 +132,8 @@ impl Catalogue {
         let deleted = Volume {
             phase: LifecyclePhase::Deleting,
             reservations: volume.reservations.clone(),
+            // The gate compares it with the replicas' labels.
+            trash_version: volume.trash_version,
             ..volume.summary().into()
         };
         if self.rebalance().volumes.contains(&id) {
