@@ -3,6 +3,7 @@
 mod clocks;
 pub(crate) mod events;
 mod failures;
+mod outdated;
 mod progress;
 mod queries;
 mod reports;
@@ -53,6 +54,7 @@ pub(crate) struct Cluster {
     pub(crate) failures: Arc<failures::Failures>,
     progress: Arc<progress::ProgressRecorder>,
     rollback: Arc<rollback::RollbackCheck>,
+    outdated: Arc<outdated::CatalogueCheck>,
     pub(crate) room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
@@ -78,6 +80,7 @@ impl Cluster {
             failures: Arc::default(),
             progress: Arc::default(),
             rollback: Arc::default(),
+            outdated: Arc::default(),
             room_requests: Arc::default(),
             links,
             local: Arc::default(),

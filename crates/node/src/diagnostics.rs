@@ -92,6 +92,11 @@ impl Diagnostics {
                 self.vitals(cluster).await?,
                 self.unusable_files(),
             ),
+            DiagnosticsQuery::VitalsAndOrphans => DiagnosticsResponse::VitalsAndOrphans(
+                self.vitals(cluster).await?,
+                self.unusable_files(),
+                cluster.orphan_names(),
+            ),
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();
                 DiagnosticsResponse::History(

@@ -23,6 +23,7 @@ mod qos;
 mod recover;
 mod reinstalled;
 mod relays;
+mod restored_metadata;
 mod returned_replica;
 mod rollback;
 mod scrub;

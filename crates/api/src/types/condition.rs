@@ -220,6 +220,8 @@ pub enum Cause {
     Clock,
     /// A node cannot use its file of NVMe hosts or of iSCSI secrets.
     AccessFile,
+    /// A node's disks hold volumes that the catalogue does not list.
+    Orphans,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

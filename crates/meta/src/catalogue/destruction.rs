@@ -54,16 +54,19 @@ impl Catalogue {
         }
         let is_dropped = self.dropped.get(replica).is_some();
         let Some(volume) = self.volume(found.volume) else {
-            // A catalogue that was never recovered has known every volume of its cluster.
-            let was_deleted = is_dropped || incarnation == Incarnation::FIRST;
+            // A catalogue without a gap has known every volume of its cluster.
+            let was_deleted = is_dropped || self.last_gap(incarnation) == Incarnation::FIRST;
             let is_spare = was_deleted || self.is_spare_view(found);
             return if is_spare { Ok(()) } else { Err(RetainReason::Unknown) };
         };
-        // A catalogue that was rolled back can purge a volume that has since left the trash.
-        let is_newer = |it: &ReplicaLabel| {
-            it.incarnation >= incarnation && it.lineage.trash_version > volume.trash_version
-        };
-        if is_deleted && label.is_some_and(is_newer) {
+        // A catalogue that was rolled back can drop a replica that has since become current, or purge
+        // a volume that has since left the trash.
+        let is_newer =
+            |it: &ReplicaLabel| volume.predates(incarnation, it) || volume.has_missed_recovery(it);
+        let has_later_epoch = !is_deleted
+            && found.state.history == volume.history
+            && found.state.last_epoch > volume.epoch;
+        if has_later_epoch || label.is_some_and(is_newer) {
             return Err(RetainReason::NewerLabel);
         }
         match what {

@@ -18,6 +18,7 @@ mod limits;
 mod minimum;
 mod model;
 mod nodes;
+mod outdated;
 mod placement_state;
 mod preconditions;
 mod progress;
@@ -62,6 +63,7 @@ pub use model::{
     BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
 };
 pub use model::{TrashEntry, TrashTerm};
+pub use outdated::NewerReplica;
 pub use placement_state::{
     FillLimits, Fullness, PlacementRules, RebalanceRequest, ReplicaMove, TagOwner, ZonePolicy,
 };

@@ -4,8 +4,8 @@
 //! The bounds change every second, so they have tables of their own, and do not count as changes of
 //! their volumes or nodes.
 
-use super::{Catalogue, LifecyclePhase, Volume};
-use crate::{CommandOutcome, Rejected, record::fields};
+use super::{Catalogue, LifecyclePhase, NewerReplica, Volume};
+use crate::{CommandOutcome, Incarnation, Rejected, record::fields};
 use holdfast_types::{
     Epoch, EpochSpan, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport, ReplicaId, VolumeId,
 };
@@ -55,6 +55,15 @@ pub enum ProgressChange {
         node: NodeId,
         /// The next epoch exceeds this one.
         last: Epoch,
+    },
+    /// Records that the metadata group has lost committed changes.
+    Outdated {
+        /// The current group.
+        incarnation: Incarnation,
+        /// The proposer's Unix time. Schedules delete nothing older until an operator confirms them.
+        now_us: u64,
+        /// The proposer's replicas that have seen such changes.
+        replicas: Vec<NewerReplica>,
     },
 }
 
@@ -112,7 +121,7 @@ impl Volume {
         self.doubted(doubt).next().is_some()
     }
 
-    fn has_voter(&self, replica: ReplicaId) -> bool {
+    pub(super) fn has_voter(&self, replica: ReplicaId) -> bool {
         self.set.members.iter().any(|member| member.replica == replica)
     }
 }
@@ -214,6 +223,9 @@ impl Catalogue {
                 if self.engine_node(&self.active(*volume)?) == Some(*node) {
                     self.update(*volume, |it| it.epoch = it.epoch.max(*last))?;
                 }
+            }
+            ProgressChange::Outdated { incarnation, now_us, replicas } => {
+                self.mark_outdated(*incarnation, *now_us, replicas);
             }
             ProgressChange::Diverged { volume, epoch, replica } => {
                 let mut volume = self.active(*volume)?;

@@ -123,7 +123,7 @@ impl Catalogue {
             held.min_replicas = 1;
         }
         // The operator has decided which replica is current.
-        held.unconfirmed = None;
+        (held.unconfirmed, held.confirmed_rank) = (None, None);
         held.doubts.clear();
         held.replica_moves.clear();
         self.mark_dropped(volume, lost);

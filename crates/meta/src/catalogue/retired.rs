@@ -53,8 +53,8 @@ pub enum RetainReason {
     /// The replica's label is from another cluster, or from a later recovery of this one.
     #[error("another cluster or a newer metadata group has written it")]
     Foreign,
-    /// The volume was deleted by a catalogue that had lost a move into or out of the trash.
-    #[error("its label is newer than the catalogue's record of the deleted volume")]
+    /// The catalogue has lost a change that the replica has seen.
+    #[error("its label is newer than the catalogue's record of its volume")]
     NewerLabel,
     /// The catalogue may predate the volume.
     #[error("the catalogue does not know its volume; see `holdfast volume adopt`")]
@@ -129,8 +129,8 @@ impl Catalogue {
         // the loss of an earlier history's writes.
         let is_ahead = retired.history == volume.history
             && (intact.iter().all(|state| state.last < retired.commit)
-                || volume.doubts.get(&retired.replica) == Some(&super::Doubt::Diverged)
                 || self.was_overwritten(volume, retired.last_epoch, retired.commit));
-        if is_ahead { Err(RetainReason::Ahead) } else { Ok(()) }
+        let has_diverged = volume.doubts.get(&retired.replica) == Some(&super::Doubt::Diverged);
+        if is_ahead || has_diverged { Err(RetainReason::Ahead) } else { Ok(()) }
     }
 }

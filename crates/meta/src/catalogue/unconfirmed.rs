@@ -55,14 +55,18 @@ impl Catalogue {
     }
 
     pub(crate) fn mark_all_unconfirmed(&mut self, incarnation: Incarnation) {
-        for mut volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
-            let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
-            volume.unconfirmed.get_or_insert(new).reported.clear();
-            self.mark_snapshots_unchecked(&mut volume);
-            self.mark_inflow_unchecked(&mut volume);
-            volume.hold_in_trash();
-            self.volumes.put(volume);
+        for volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
+            self.mark_unconfirmed(volume, incarnation);
         }
+    }
+
+    pub(super) fn mark_unconfirmed(&mut self, mut volume: Volume, incarnation: Incarnation) {
+        let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
+        volume.unconfirmed.get_or_insert(new).reported.clear();
+        self.mark_snapshots_unchecked(&mut volume);
+        self.mark_inflow_unchecked(&mut volume);
+        volume.hold_in_trash();
+        self.volumes.put(volume);
     }
 
     /// Checks that a volume is not unconfirmed.
@@ -169,6 +173,8 @@ impl Catalogue {
             unconfirmed.reported.insert(report.replica);
         }
         if 2 * reported(unconfirmed, &held.set) > held.set.members.len() {
+            held.confirmed_rank = (self.feature_level() >= crate::FeatureLevel::V8)
+                .then_some((unconfirmed.incarnation, held.set.generation));
             held.unconfirmed = None;
         }
     }

@@ -5,12 +5,113 @@
 //! this node's catalogue would differ from the others' for ever.
 
 use super::inner::GroupInner;
-use crate::raft::{LogId, Types};
+use super::message::{GroupRequest, GroupResponse, NodeAddress};
+use super::observer::RESPONSE_MAX;
+use crate::raft::{Entry, LogId, Types, Vote};
+use crate::{CatalogueExport, FeatureLevel};
 use holdfast_io::crashsafe;
-use openraft::RaftLogReader as _;
 use openraft::raft::AppendEntriesRequest;
+use openraft::{EntryPayload, RaftLogReader as _};
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// How often a node checks that it has stayed in touch with one leader.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two attempts to compare the logs.
+const COMPARE_RETRY: Duration = Duration::from_millis(200);
 
 impl GroupInner {
+    /// Compares a member's log with the leader's at its start, and whenever it has been out of touch.
+    /// This finds what log ids cannot show, because restored voters can repeat a term.
+    pub(super) async fn watch_for_fork(self: Arc<Self>) {
+        self.await_stored_state().await;
+        let mut known = self.export(String::new());
+        loop {
+            match self.check_for_fork(known.as_ref(), self.leader()).await {
+                Some(true) => return,
+                Some(false) => known = self.state_before_interruption().await,
+                None => sleep(COMPARE_RETRY).await,
+            }
+        }
+    }
+
+    /// Raft's first metrics do not include the stored state.
+    pub(super) async fn await_stored_state(&self) {
+        let (stored, mut metrics) = (*self.applied.borrow(), self.raft.metrics());
+        let _ = metrics.wait_for(|it| it.last_applied.map_or(0, |at| at.index) >= stored).await;
+    }
+
+    /// Leaves the group if `leader` lacks an entry that led to `own`, and returns whether it did. Returns
+    /// `None` if the caller must try again.
+    pub(super) async fn check_for_fork(
+        &self,
+        own: Option<&CatalogueExport>,
+        leader: Option<NodeAddress>,
+    ) -> Option<bool> {
+        match own.filter(|it| it.catalogue().feature_level() >= FeatureLevel::V8) {
+            Some(own) if self.lacks_applied(leader?, own).await? => {
+                self.leave_fork(own.clone()).await.then_some(true)
+            }
+            _ => Some(false),
+        }
+    }
+
+    /// Waits until the leader changes or falls silent, or this process was paused.
+    async fn state_before_interruption(&self) -> Option<CatalogueExport> {
+        let vote = self.metrics().vote;
+        loop {
+            let (known, at) = (self.export(String::new()), Instant::now());
+            sleep(WATCH_INTERVAL).await;
+            let is_in_touch = self.leads() || self.shared.leader_contact.within(RESPONSE_MAX);
+            if !is_in_touch || at.elapsed() > RESPONSE_MAX || self.metrics().vote != vote {
+                return known;
+            }
+        }
+    }
+
+    /// Whether the group lacks an entry that led to `own`. Returns `None` if no leader answers.
+    async fn lacks_applied(
+        &self,
+        (leader, address): NodeAddress,
+        own: &CatalogueExport,
+    ) -> Option<bool> {
+        let Some(last) = own.state.last.filter(|_| leader != self.me()) else { return Some(false) };
+        // The read point shows that the leader is current, so it must have every committed entry.
+        let point = self.shared.ask(Some(leader), &address, GroupRequest::ReadPoint, RESPONSE_MAX);
+        let Ok(GroupResponse::ReadPoint { index: committed }) = point.await else { return None };
+        if committed < last.index {
+            return Some(true);
+        }
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let request = GroupRequest::Observe { next: last.index, version };
+        match self.shared.ask(Some(leader), &address, request, RESPONSE_MAX).await.ok()? {
+            GroupResponse::Entries { entries, .. } => {
+                let theirs: Entry = entries.into_iter().next()?.into();
+                let mine =
+                    self.log.clone().try_get_log_entries(last.index..=last.index).await.ok()?;
+                let request_of = |entry: &Entry| match &entry.payload {
+                    EntryPayload::Normal(proposal) => Some(proposal.request),
+                    EntryPayload::Blank | EntryPayload::Membership(_) => None,
+                };
+                let differs = |mine: &Entry| request_of(mine) != request_of(&theirs);
+                Some(theirs.log_id != last || mine.first().is_some_and(differs))
+            }
+            GroupResponse::Compacted { vote } if Vote::from(vote).leader_id < last.leader_id => {
+                Some(true)
+            }
+            // A snapshot replaces this node's state.
+            GroupResponse::Compacted { .. } if self.shared.config.is_compute => Some(false),
+            // Only this node raises its bound, so a lower one shows that entries were lost.
+            GroupResponse::Compacted { .. } => {
+                self.wait_applied(committed, Instant::now() + RESPONSE_MAX).await.then(|| {
+                    let (me, now) = (self.me(), self.catalogue.borrow());
+                    now.node(me).is_some() && now.log_bound(me) < own.catalogue().log_bound(me)
+                })
+            }
+            _ => None,
+        }
+    }
+
     /// Whether a current leader has another entry at an index that this node has applied.
     pub(super) async fn contradicts_applied(&self, append: &AppendEntriesRequest<Types>) -> bool {
         let metrics = self.metrics();
@@ -29,13 +130,11 @@ impl GroupInner {
     }
 
     /// Saves this node's catalogue, and then has the node rejoin its group with an empty log, as it
-    /// would join a recovered one.
-    pub(super) async fn leave_fork(&self) {
-        let Some(export) = self.export(String::new()) else { return };
+    /// would join a recovered one. Returns `false` if the caller must try again.
+    pub(super) async fn leave_fork(&self, export: CatalogueExport) -> bool {
         let path = self.shared.config.dir.join(format!("diverged-{}.json", export.log_index));
         let file = path.clone();
         let save = move || crashsafe::atomic_write(&file, export.to_text().as_bytes());
-        // The leader repeats its request, so a failure here is retried.
         match tokio::task::spawn_blocking(save).await.unwrap_or_else(|panic| Err(panic.into())) {
             Ok(()) => {
                 tracing::error!(
@@ -48,5 +147,6 @@ impl GroupInner {
             }
             Err(error) => tracing::error!(%error, "cannot save this node's diverged catalogue"),
         }
+        self.shared.later.borrow().is_some()
     }
 }

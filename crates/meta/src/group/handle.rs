@@ -129,8 +129,11 @@ impl GroupInner {
                 // A leader stores an entry before it sends it.
                 let stored = ReportedRaftState { last: rpc.leader_commit, vote: None };
                 self.shared.peer_history.note(from, stored);
-                if self.contradicts_applied(&rpc).await {
-                    self.leave_fork().await;
+                if self.contradicts_applied(&rpc).await
+                    && let Some(own) = self.export(String::new())
+                {
+                    // The leader repeats its request, so a failure here is retried.
+                    self.leave_fork(own).await;
                     return stopped("it has applied entries that the leader lacks");
                 }
                 match self.raft.append_entries(rpc).await {
@@ -208,7 +211,8 @@ impl GroupInner {
             GroupRequest::Fetch { index, id, offset } => self.part(index, &id, offset).await,
             // A second process with this node's id learns whether this one is an outdated copy.
             GroupRequest::Recall if from == self.me() => {
-                peer_history::answer(ReportedRaftState { last: self.lost_log_id, vote: None })
+                let last = self.lost_log_id.or(self.rolled_back_from.get().copied());
+                peer_history::answer(ReportedRaftState { last, vote: None })
             }
             GroupRequest::Recall => peer_history::answer(self.shared.peer_history.of(from)),
             GroupRequest::Process => GroupResponse::Process {

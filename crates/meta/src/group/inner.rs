@@ -17,7 +17,10 @@ use crate::{Catalogue, CatalogueExport};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -39,6 +42,8 @@ pub(crate) struct GroupInner {
     pub(crate) contacts: Mutex<BTreeSet<String>>,
     /// The last entry that peers remember this node acknowledging, if its log has lost it.
     pub(crate) lost_log_id: Option<LogId>,
+    /// A lower bound for the end of the log before a rollback that the catalogue has revealed.
+    pub(crate) rolled_back_from: OnceLock<LogId>,
     /// The last entry in the log when this process started.
     pub(crate) opened_at: Option<LogId>,
     /// See `MetaGroup::was_silent_at_start`.
@@ -133,6 +138,7 @@ impl GroupInner {
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
             lost_log_id: lost,
+            rolled_back_from: OnceLock::new(),
             opened_at,
             silent_at_start,
             has_left_fork,

@@ -107,6 +107,7 @@ impl MetaGroup {
         } else {
             spawn(Box::pin(inner.clone().run_discovery()));
             spawn(Box::pin(inner.clone().manage(tuning)));
+            spawn(Box::pin(inner.clone().watch_for_fork()));
         }
         spawn(Box::pin(inner.clone().run_level_controller()));
         let leaving = inner.clone();
@@ -205,6 +206,12 @@ impl MetaGroup {
     pub fn was_rolled_back(&self) -> bool {
         let bound = self.inner.catalogue.borrow().log_bound(self.inner.me());
         self.inner.opened_at.is_some_and(|at| at.index < bound || self.inner.lost_log_id.is_some())
+    }
+
+    /// Remembers that this node [was rolled back](Self::was_rolled_back), in case it is a clone and its
+    /// original returns. The caller must not have recorded any progress yet.
+    pub async fn note_rollback(&self) {
+        self.inner.note_rollback().await;
     }
 
     /// Whether `node` did not answer at this node's start, and so could not report a rollback.

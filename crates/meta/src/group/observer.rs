@@ -38,6 +38,7 @@ impl GroupInner {
     pub(super) async fn observe(self: Arc<Self>) {
         let (mut hints, mut logged) = (BTreeSet::new(), Instant::now());
         let mut backoff = Backoff::new(RETRY, POLL_MAX);
+        self.await_stored_state().await;
         while self.failed().is_none() {
             let (mut sources, mut causes) = self.find_members(&mut hints).await;
             let mut asked = BTreeSet::new();
@@ -45,8 +46,9 @@ impl GroupInner {
                 if !asked.insert(source.0) {
                     continue;
                 }
+                let mut is_compared = false;
                 loop {
-                    match self.poll(&source, &mut sources).await {
+                    match self.poll(&source, &mut sources, &mut is_compared).await {
                         Ok(()) => {
                             (backoff, logged) = (Backoff::new(RETRY, POLL_MAX), Instant::now())
                         }
@@ -88,40 +90,50 @@ impl GroupInner {
         &self,
         (leader, address): &NodeAddress,
         sources: &mut Vec<NodeAddress>,
+        is_compared: &mut bool,
     ) -> Result<(), PollError> {
         let (last, was_listed) = (self.metrics().last_applied, self.is_listed());
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let request = GroupRequest::Observe { next: last.map_or(0, |at| at.index + 1), version };
         let asked_at = Instant::now();
-        let is_current =
-            match self.shared.ask(Some(*leader), address, request, RESPONSE_MAX).await? {
-                GroupResponse::Entries { vote, entries } => {
-                    let (_, entries) = handle::append_request(last.map(Into::into), entries)?;
-                    let is_current = (entries.len() as u64) < APPEND_ENTRIES;
-                    let commit = entries.last().map(|entry| entry.log_id).or(last);
-                    let append = AppendEntriesRequest {
-                        vote: vote.into(),
-                        prev_log_id: last,
-                        entries,
-                        leader_commit: commit,
-                    };
-                    if !self.raft.append_entries(append).await?.is_success() {
-                        return Err(format!("{address} is no longer the leader").into());
-                    }
-                    self.await_applied(commit).await?;
-                    is_current
+        let answer = self.shared.ask(Some(*leader), address, request, RESPONSE_MAX).await?;
+        // The entries do not name their predecessor, so the logs are compared after each interruption.
+        if !*is_compared
+            && matches!(answer, GroupResponse::Entries { .. } | GroupResponse::Compacted { .. })
+        {
+            let (own, source) = (self.export(String::new()), (*leader, address.clone()));
+            if self.check_for_fork(own.as_ref(), Some(source)).await != Some(false) {
+                return Err(format!("{address} has not confirmed this node's log").into());
+            }
+        }
+        let is_current = match answer {
+            GroupResponse::Entries { vote, entries } => {
+                let (_, entries) = handle::append_request(last.map(Into::into), entries)?;
+                let is_current = (entries.len() as u64) < APPEND_ENTRIES;
+                let commit = entries.last().map(|entry| entry.log_id).or(last);
+                let append = AppendEntriesRequest {
+                    vote: vote.into(),
+                    prev_log_id: last,
+                    entries,
+                    leader_commit: commit,
+                };
+                if !self.raft.append_entries(append).await?.is_success() {
+                    return Err(format!("{address} is no longer the leader").into());
                 }
-                GroupResponse::Compacted { vote } => {
-                    self.copy_snapshot(*leader, address, vote.into(), last).await?;
-                    false
-                }
-                GroupResponse::NotLeader(redirect) => {
-                    sources.extend(redirect);
-                    return Err(format!("{address} is not the leader").into());
-                }
-                GroupResponse::Unsure(cause) => return Err(format!("{address}: {cause}").into()),
-                other => return Err(format!("{address}: unexpected reply: {other:?}").into()),
-            };
+                self.await_applied(commit).await?;
+                is_current
+            }
+            GroupResponse::Compacted { vote } => {
+                self.copy_snapshot(*leader, address, vote.into(), last).await?;
+                false
+            }
+            GroupResponse::NotLeader(redirect) => {
+                sources.extend(redirect);
+                return Err(format!("{address} is not the leader").into());
+            }
+            GroupResponse::Unsure(cause) => return Err(format!("{address}: {cause}").into()),
+            other => return Err(format!("{address}: unexpected reply: {other:?}").into()),
+        };
         self.record_address(*leader, address);
         self.shared.leader_contact.note();
         // If this node's registered address has changed, check for a duplicate instance there.
@@ -134,6 +146,8 @@ impl GroupInner {
             let pause = PAUSE_PER_NODE * catalogue.nodes().count() as u32;
             tokio::time::sleep_until(asked_at + pause.min(POLL_MAX)).await;
         }
+        // A process that was paused can have missed a restart of the leader.
+        *is_compared = asked_at.elapsed() < POLL_MAX + RETRY * 2;
         Ok(())
     }
 

@@ -20,6 +20,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const ASKED_MAX: usize = 64;
 /// The file beside the store that marks a directory whose node was found running elsewhere.
 const COPY_FILE: &str = "copy";
+/// The file that marks a directory whose node has started with an outdated log. It holds the address of
+/// that machine, so it does not count in a later clone.
+const RESTORED_FILE: &str = "restored";
 
 impl NetworkContext {
     /// Checks that no other process runs as this node, before this one participates or answers
@@ -76,8 +79,11 @@ impl NetworkContext {
     ) -> MetaError {
         let node = self.config.node;
         let answer = self.ask(Some(node), &address, GroupRequest::Recall, PROBE_TIMEOUT).await;
+        // After a clone has run in its place, the original counts as rolled back too.
+        let restored_at = std::fs::read_to_string(self.config.dir.join(RESTORED_FILE));
         if let Ok(GroupResponse::Recalled { last: Some(lost), .. }) = answer
             && last >= Some(lost.into())
+            && !restored_at.is_ok_and(|at| at == self.config.advertise)
         {
             return MetaError::OlderCopyRuns { node, address };
         }
@@ -106,6 +112,19 @@ impl NetworkContext {
 }
 
 impl GroupInner {
+    /// See `MetaGroup::note_rollback`.
+    pub(super) async fn note_rollback(&self) {
+        let index = self.catalogue.borrow().log_bound(self.me());
+        let Some(opened) = self.opened_at else { return };
+        let _ = self.rolled_back_from.set(LogId { index, ..opened });
+        let config = &self.shared.config;
+        let (file, here) = (config.dir.join(RESTORED_FILE), config.advertise.clone());
+        let write = move || crashsafe::atomic_write(&file, here.as_bytes());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot mark this data directory as restored");
+        }
+    }
+
     /// Whether this very process answers at `at`, as it does at an alias of its address.
     pub(super) async fn is_reached_at(&self, at: &str) -> bool {
         let answer =

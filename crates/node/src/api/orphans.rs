@@ -1,8 +1,9 @@
-//! Lists and adopts orphans: volumes that have replicas on disk but are missing from a recovered
-//! catalogue.
+//! Lists and adopts orphans: volumes that have replicas on disk but are missing from the catalogue.
+//! Either the catalogue has lost their creation, or a restored disk their deletion.
 
 use super::{errors, view::shown_name};
 use crate::{
+    clock::now_ms,
     cluster::{PROPOSE_MAX, name_of},
     context::NodeContext,
     peer::{OrphanReplica, PeerQuery, PeerResponse},
@@ -72,12 +73,11 @@ pub(super) async fn list(context: &NodeContext) -> Vec<StrayVolume> {
 pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, ErrorBody> {
     let no =
         |code, message: String| Err(ErrorBody::new(code, message, "see `holdfast volume adopt`"));
-    let incarnation = context.cluster.meta.status().incarnation;
-    if incarnation == Incarnation::FIRST {
-        let message = "there is nothing to adopt: the catalogue was never recovered, so any volume that \
-             it does not list was deleted";
-        return no(ErrorCode::Conflict, message.to_owned());
-    }
+    // The floor exceeds the epochs that the replicas have seen, and dates the volume's settings.
+    let floor = Epoch::new(match context.cluster.last_gap() {
+        Incarnation::FIRST => now_ms().saturating_mul(1000),
+        gap => gap.0,
+    });
     // The barrier keeps a volume that was just adopted from still appearing as an orphan.
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
@@ -90,6 +90,10 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
     let mut found = collect(context).await.into_iter().filter(is_requested);
     let (id, mut orphans) = match (found.next(), found.next()) {
         (Some(only), None) => only,
+        (None, _) if context.cluster.last_gap() == Incarnation::FIRST => {
+            let message = format!("there is nothing to adopt: no disk has such a volume: {which}");
+            return no(ErrorCode::Conflict, message);
+        }
         (None, _) => return no(ErrorCode::NotFound, format!("no disk has such a volume: {which}")),
         (Some(_), Some(_)) => {
             return no(
@@ -101,8 +105,7 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
     orphans.dedup_by_key(|(_, orphan)| orphan.label.volume);
     for (node, OrphanReplica { disk, label: report }) in orphans {
         let member = Copy { replica: report.replica, node, disk, ready: true };
-        let command =
-            Command::Adopt { report: Box::new(report), member, floor: Epoch::new(incarnation.0) };
+        let command = Command::Adopt { report: Box::new(report), member, floor };
         context
             .cluster
             .propose(command)

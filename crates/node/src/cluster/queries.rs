@@ -115,12 +115,11 @@ impl Cluster {
 
     /// Fetches the vitals of `nodes`. Releases before 0.6 report none.
     pub(crate) async fn vitals(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vitals> {
-        let question = PeerQuery::Diagnostics(
-            match self.catalogue().feature_level() >= holdfast_meta::FeatureLevel::V7 {
-                true => DiagnosticsQuery::VitalsAndFiles,
-                false => DiagnosticsQuery::Vitals,
-            },
-        );
+        let question = PeerQuery::Diagnostics(match self.catalogue().feature_level() {
+            level if level >= holdfast_meta::FeatureLevel::V8 => DiagnosticsQuery::VitalsAndOrphans,
+            holdfast_meta::FeatureLevel::V7 => DiagnosticsQuery::VitalsAndFiles,
+            _ => DiagnosticsQuery::Vitals,
+        });
         let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();
         let vitals = answers.filter_map(|(node, answer)| match answer {
             Ok(PeerResponse::Diagnostics(DiagnosticsResponse::Vitals(vitals))) => {
@@ -130,6 +129,11 @@ impl Cluster {
                 vitals,
                 unusable_files,
             ))) => Some((node, Vitals { unusable_files, ..vitals })),
+            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::VitalsAndOrphans(
+                vitals,
+                unusable_files,
+                orphans,
+            ))) => Some((node, Vitals { unusable_files, orphans, ..vitals })),
             _ => None,
         });
         vitals.collect()

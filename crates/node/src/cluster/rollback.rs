@@ -32,6 +32,7 @@ struct LocalReplica {
 impl Cluster {
     /// Compares the disks with the node's own catalogue. Call it before any peer can connect.
     pub(crate) async fn check_disks_at_start(&self, status: &ShardStatus) -> Result<(), ShardGone> {
+        self.note_catalogue_at_start(status);
         let found = rolled_back(&self.catalogue(), status, false);
         self.restore_promises(&found).await?;
         *self.rollback.found_at_start.lock() = found;
@@ -40,7 +41,8 @@ impl Cluster {
 
     /// Whether engines must stay away from this node, because they do not know of its rollback yet.
     pub(crate) fn hides_replicas(&self) -> bool {
-        !self.rollback.done.initialized() && self.meta.was_rolled_back()
+        !self.rollback.done.initialized()
+            && (self.meta.was_rolled_back() || self.started_behind_its_disks())
     }
 
     /// Returns once the catalogue marks all of this node's replicas that were rolled back.
@@ -58,6 +60,10 @@ impl Cluster {
         let (catalogue, is_whole_node) = (self.catalogue(), self.meta.was_rolled_back());
         // A node whose shards have stopped is about to exit.
         let status = self.shard.status().await.unwrap_or_default();
+        if is_whole_node {
+            self.meta.note_rollback().await;
+        }
+        self.check_catalogue(&status, self.meta.has_left_fork()).await?;
         let mut found = rolled_back(&catalogue, &status, is_whole_node);
         found.extend(self.rollback.found_at_start.lock().iter());
         found.sort();

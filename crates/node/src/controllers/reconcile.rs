@@ -43,7 +43,7 @@ pub(crate) struct Reconciler {
     registered: watch::Sender<bool>,
     /// The labels that were already reported for unconfirmed volumes.
     reported_labels: ReportedLabels,
-    /// The replicas that were searched for snapshots after a cluster recovery.
+    /// The replicas that were searched for snapshots that the catalogue has forgotten.
     searched: BTreeSet<ReplicaId>,
 }
 
@@ -84,10 +84,15 @@ impl Reconciler {
         status: &ShardStatus,
     ) -> Result<bool, NodeError> {
         self.record_disk_failures(status);
+        self.cluster.note_orphans(volumes, status);
         while self.tasks.try_join_next().is_some() {}
         self.healing.retain(|_, task| !task.is_finished());
         // If the metadata group is unavailable, later steps skip it, and the next pass retries.
-        let mut meta_available = self.reconcile_promise_floors(status).await?;
+        let mut meta_available = self.cluster.check_catalogue(status, false).await.is_ok();
+        if catalogue.last_gap(self.cluster.meta.status().incarnation) != self.cluster.last_gap() {
+            return Ok(false);
+        }
+        meta_available = meta_available && self.reconcile_promise_floors(status).await?;
         meta_available = meta_available && self.update_label(catalogue, status).await;
         let me = self.cluster.me.id;
         self.retire(catalogue, status);

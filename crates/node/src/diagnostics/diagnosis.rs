@@ -12,6 +12,7 @@ mod evidence;
 mod latency;
 mod load;
 mod measurements;
+mod orphans;
 mod replicas;
 mod report;
 mod tasks;
@@ -51,6 +52,7 @@ fn apply_rules(report: &mut Report<'_>) {
         throttling::volume(report, volume);
     }
     upgrades::changes(report);
+    orphans::nodes(report);
     load::connections(report);
     load::map_caches(report);
     if let Some(volume) = evidence.subject_volume() {

@@ -25,6 +25,8 @@ pub(crate) enum DiagnosticsQuery {
     MapCaches,
     /// Returns the node's [`Vitals`] and its [`Vitals::unusable_files`].
     VitalsAndFiles,
+    /// Like `VitalsAndFiles`, and also returns [`Vitals::orphans`].
+    VitalsAndOrphans,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -38,6 +40,7 @@ pub(crate) enum DiagnosticsResponse {
     History(Option<HealthHistory>),
     MapCaches(Vec<MapCacheSample>),
     VitalsAndFiles(Vitals, Vec<(String, String)>),
+    VitalsAndOrphans(Vitals, Vec<(String, String)>, Vec<String>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

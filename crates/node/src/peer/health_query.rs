@@ -24,6 +24,9 @@ pub(crate) struct Vitals {
     /// travels beside the others, whose encoding is released.
     #[serde(skip)]
     pub(crate) unusable_files: Vec<(String, String)>,
+    /// Some names of volumes that the node's disks hold and the catalogue lacks. They travel likewise.
+    #[serde(skip)]
+    pub(crate) orphans: Vec<String>,
 }
 
 impl Vitals {

@@ -134,6 +134,7 @@ impl PeerQuery {
             | Self::ReadView { .. }
             | Self::RefreshReservations { .. }
             | Self::Diagnostics(DiagnosticsQuery::VitalsAndFiles) => FeatureLevel::V7,
+            Self::Diagnostics(DiagnosticsQuery::VitalsAndOrphans) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
                 DiagnosticsQuery::Vitals

@@ -18,7 +18,6 @@ use holdfast_engine::runtime::{
     DiskStatus, MemberState, ReplicaError, ShardGone, ShardStatus, StateName, VolumeStatus,
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
-use holdfast_meta::Incarnation;
 use holdfast_reconcile::label_report;
 use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
 use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
@@ -154,21 +153,13 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
     }
 }
 
-/// Lists the replicas of volumes that a recovered catalogue lacks. Without a recovery there are no
-/// orphans, because any unknown volume was deleted.
+/// Lists the replicas of volumes that the catalogue lacks.
 async fn orphans(cluster: &Cluster) -> Result<Vec<OrphanReplica>, AnswerError> {
     let status = cluster.shard.status().await?;
     let catalogue = cluster.catalogue();
-    let is_dropped = |held: &VolumeReport| {
-        catalogue.dropped().any(|dropped| dropped.copy.replica == held.replica)
-    };
     let mut orphaned = Vec::new();
-    if cluster.meta.status().incarnation == Incarnation::FIRST {
-        return Ok(orphaned);
-    }
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-        let unknown =
-            |held: &&VolumeReport| catalogue.volume(held.volume).is_none() && !is_dropped(held);
+        let unknown = |held: &&VolumeReport| catalogue.is_orphan(held.volume, held.replica);
         let labels = disk.replicas.iter().filter(unknown).map(label_report);
         orphaned.extend(labels.map(|label| OrphanReplica { disk: disk.disk, label }));
     }

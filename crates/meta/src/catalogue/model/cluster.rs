@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     pub(crate) defaults_to_two_copies: bool,
     /// See [`crate::Catalogue::default_trash_s`].
     pub(crate) default_trash_s: Option<u64>,
+    /// See [`crate::Catalogue::last_gap`].
+    pub(crate) outdated_at: crate::Incarnation,
 }
 
 fields!(Cluster {
@@ -39,6 +41,7 @@ fields!(Cluster {
         11 => schedules,
         16 => defaults_to_two_copies,
         17 => forgotten,
+        40 => outdated_at,
         57 => default_trash_s,
     }
 });

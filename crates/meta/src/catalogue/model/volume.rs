@@ -50,6 +50,9 @@ pub struct Volume {
     pub reservations: Option<VolumeReservations>,
     /// Present after a cluster recovery, until the replicas have confirmed the replica set.
     pub unconfirmed: Option<UnconfirmedVolume>,
+    /// The [rank](crate::ReplicaLabel::rank) of the set that the replicas last confirmed, if the history
+    /// has not changed since.
+    pub confirmed_rank: Option<(crate::Incarnation, holdfast_types::Generation)>,
     /// The replicas that were rolled back, or have another history.
     pub doubts: BTreeMap<ReplicaId, crate::Doubt>,
     /// The constraints on the disks that hold the replicas.
@@ -128,6 +131,7 @@ impl From<VolumeSummary> for Volume {
             engine_move: None,
             reservations: None,
             unconfirmed: None,
+            confirmed_rank: None,
             doubts: BTreeMap::new(),
             rules: PlacementRules::default(),
             replica_moves: BTreeMap::new(),

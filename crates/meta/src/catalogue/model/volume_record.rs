@@ -56,6 +56,7 @@ impl Fields for Volume {
         write_optional(out, 40, &self.inflow_guard());
         write_optional(out, 41, &self.backups.copied);
         write_optional(out, 42, &self.doubts);
+        write_optional(out, 43, &self.confirmed_rank);
         write_optional(out, 44, &column(targets, |it| it.check.as_ref()));
         write_optional(out, 48, &self.schedules.options);
         write_optional(out, 49, &self.schedules.drills);
@@ -97,6 +98,7 @@ impl Fields for Volume {
             reservations: records.optional(15)?,
             unconfirmed: records.optional(16)?,
             doubts: records.optional(42)?,
+            confirmed_rank: records.optional(43)?,
             rules: records.optional(17)?,
             replica_moves: records.optional(18)?,
             attachment_generation: records.optional(19)?,

@@ -91,7 +91,11 @@ pub(super) fn list(stripes: &[u32]) -> String {
 /// Returns `None` for a replica that is unreachable, or that an earlier recovery has abandoned.
 fn history_of(stripe: &StripeSurvey, copy: &SurvivingReplica) -> Option<History> {
     let is_comparable = copy.found.as_ref().is_ok_and(|it| it.history == stripe.volume.history);
-    is_comparable.then_some(if copy.has_diverged() { History::Diverged } else { History::Current })
+    (is_comparable || copy.has_diverged() && copy.found.is_ok()).then_some(if copy.has_diverged() {
+        History::Diverged
+    } else {
+        History::Current
+    })
 }
 
 /// The most up-to-date usable replica with this history. The first one wins a tie.

@@ -55,6 +55,8 @@ impl ClusterView {
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
             removed_nodes: self.catalogue.removed_nodes(),
+            is_catalogue_outdated: self.catalogue.last_gap(self.meta.incarnation)
+                > self.meta.incarnation,
             volumes,
             backups: backups.collect(),
             task_names: self.task_names(history.tasks.keys().map(|(subject, _)| subject), only),

@@ -29,7 +29,7 @@ pub(crate) async fn run(backups: Backups) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (status, catalogue) = (cluster.meta.status(), cluster.catalogue());
         if status.leader != Some(cluster.me.id)
-            || status.incarnation == Incarnation::FIRST
+            || catalogue.last_gap(status.incarnation) == Incarnation::FIRST
             || catalogue.feature_level() < FeatureLevel::V6
         {
             continue;

@@ -69,7 +69,7 @@ pub(super) async fn may_be_protected(
     let cluster = &backups.cluster;
     let recovered_ms = match cluster.volume(volume) {
         Some(volume) => volume.recovered_ms().filter(|_| !volume.backups.is_protection_confirmed),
-        None => cluster.meta.status().incarnation.recovered_ms(),
+        None => cluster.last_gap().recovered_ms(),
     };
     let Some(recovered_ms) = recovered_ms else { return Ok(false) };
     let root = repository.root().await?;

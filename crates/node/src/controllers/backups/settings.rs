@@ -55,7 +55,7 @@ pub(super) fn position(backups: &Backups) -> CataloguePosition {
     let status = backups.cluster.meta.status();
     let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
     CataloguePosition {
-        sequence: format!("{cluster}/{}", status.incarnation.0),
+        sequence: format!("{cluster}/{}", backups.cluster.last_gap().0),
         index: status.last_applied,
     }
 }

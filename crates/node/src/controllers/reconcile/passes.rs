@@ -35,6 +35,7 @@ impl Reconciler {
         let mut shard_changes = self.cluster.shard.changes();
         let (mut tracker, mut disks) = (ChangeTracker::default(), Vec::new());
         let (mut unfinished, mut retry_at) = (BTreeSet::new(), Instant::now());
+        let mut gap = self.cluster.last_gap();
         loop {
             let (catalogue, now) = (catalogues.borrow_and_update().clone(), Instant::now());
             shard_changes.mark_unchanged();
@@ -46,6 +47,12 @@ impl Reconciler {
                 status.disks.iter().map(|it| (it.disk, it.failure.is_some())).collect();
             if open != disks {
                 disks = open;
+                tracker.invalidate();
+            }
+            let last_gap = catalogue.last_gap(self.cluster.meta.status().incarnation);
+            if std::mem::replace(&mut gap, last_gap) != last_gap {
+                self.reported_labels.clear();
+                self.searched.clear();
                 tracker.invalidate();
             }
             let mut volumes = match tracker.next(&catalogue, now) {

@@ -6,7 +6,9 @@ use super::{
 };
 use crate::cluster::{Cluster, PROPOSE_MAX};
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, Volume};
+use holdfast_meta::{
+    Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, RetainReason, Volume,
+};
 use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
 };
@@ -73,6 +75,11 @@ impl Reconciler {
                 Ok(()) => {
                     tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");
                     return self.propose(Command::ReplicaGone { volume: id, replica }).await;
+                }
+                // The deletion rests on an outdated record, so the replica becomes an orphan.
+                Err(Refusal::Retained(RetainReason::NewerLabel)) => {
+                    return self.cluster.check_catalogue(&ShardStatus::default(), true).await.is_ok()
+                        && self.propose(Command::ReplicaGone { volume: id, replica }).await;
                 }
                 Err(Refusal::Propose(_)) => return false,
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),

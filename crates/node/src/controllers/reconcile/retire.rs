@@ -38,9 +38,9 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
     let is_mine = catalogue.disk(disk).is_some_and(|it| it.node == me);
     let is_left_behind = |held: &VolumeReport| {
         ReplicaLabel::from_bytes(&held.replica_label).is_some_and(|label| {
-            // After a cluster recovery, other volumes and histories may be newer than the catalogue.
+            // After a gap, other volumes and histories may be newer than the catalogue.
             catalogue.is_left_behind(disk, &label)
-                && (cluster.meta.status().incarnation == Incarnation::FIRST
+                && (cluster.last_gap() == Incarnation::FIRST
                     || catalogue.volume(held.volume).is_some_and(|it| it.history == held.history))
         })
     };

@@ -1,10 +1,11 @@
 //! The reconciler's work for clones and snapshots.
 
 use super::Reconciler;
+use crate::cluster::PROPOSE_MAX;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, ProposeError, ReplicaLabel,
-    SnapshotChange, Volume,
+    Catalogue, Command, FeatureLevel, LabelReport, ProposeError, ReplicaLabel, SnapshotChange,
+    Volume,
 };
 use holdfast_replica::NewVolume;
 use holdfast_replica::VolumeReport;
@@ -53,8 +54,7 @@ impl Reconciler {
     /// snapshot that a recovery has forgotten.
     pub(super) fn delete_forgotten_view(&mut self, disk: DiskId, held: &VolumeReport) {
         let is_forgotten = |label: ReplicaLabel| {
-            label.name.is_snapshot_view()
-                && label.incarnation < self.cluster.meta.status().incarnation
+            label.name.is_snapshot_view() && label.incarnation < self.cluster.last_gap()
         };
         if ReplicaLabel::from_bytes(&held.replica_label).is_some_and(is_forgotten) {
             self.discard(disk, held.volume, held.replica);
@@ -92,7 +92,7 @@ impl Reconciler {
         !matches!(result, Err(ProposeError::Unavailable(_) | ProposeError::Unknown))
     }
 
-    /// Requests a check if a replica has snapshots that a recovered catalogue does not know. Returns
+    /// Requests a check if a replica has snapshots that the catalogue has forgotten. Returns
     /// whether the metadata group answered, or was not needed.
     pub(super) async fn search_for_snapshots(
         &mut self,
@@ -101,10 +101,7 @@ impl Reconciler {
         disk: DiskId,
         replica: ReplicaId,
     ) -> bool {
-        if self.cluster.meta.status().incarnation == Incarnation::FIRST
-            || catalogue.feature_level() < FeatureLevel::V4
-            || self.searched.contains(&replica)
-        {
+        if catalogue.feature_level() < FeatureLevel::V4 || self.searched.contains(&replica) {
             return true;
         }
         if !volume.snapshots_unchecked {
@@ -112,8 +109,15 @@ impl Reconciler {
                 return true;
             };
             let request = Command::Snapshot(SnapshotChange::RequestCheck(volume.id));
-            let has_unknown = held.iter().any(|it| catalogue.snapshot(it.id).is_none());
-            if has_unknown && !self.propose(request).await {
+            let has_forgotten = |catalogue: &Catalogue| {
+                let mut unknown = held.iter().filter(|it| catalogue.snapshot(it.id).is_none());
+                unknown.any(|it| self.cluster.may_have_forgotten(volume.id, it.id, it.lsn))
+            };
+            // A replica can receive a new snapshot before its node's catalogue does.
+            if has_forgotten(catalogue)
+                && (self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err()
+                    || has_forgotten(&self.cluster.catalogue()) && !self.propose(request).await)
+            {
                 return false;
             }
         }

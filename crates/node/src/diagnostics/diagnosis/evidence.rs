@@ -33,6 +33,8 @@ pub(crate) struct Evidence {
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
     /// The number of nodes that have been removed from the cluster.
     pub(crate) removed_nodes: usize,
+    /// The metadata group has lost changes since it was formed or last recovered.
+    pub(crate) is_catalogue_outdated: bool,
     /// The volumes that were examined, by name. The replicas of all others are in sync.
     pub(crate) volumes: Vec<VolumeEvidence>,
     /// The volumes that use a backup target.

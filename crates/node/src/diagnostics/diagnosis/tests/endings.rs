@@ -84,6 +84,10 @@ const FAULTS: &[(Change, Change)] = &[
         |it| node2(it).vitals = Some(Vitals { unusable_files: vec![Default::default()], ..Vitals::default() }),
         |it| node2(it).vitals = Some(Vitals::default()),
     ),
+    (
+        |it| node2(it).vitals = Some(Vitals { orphans: vec!["db".into()], ..Vitals::default() }),
+        |it| node2(it).vitals = Some(Vitals::default()),
+    ),
     (|it| it.stale = text(), |it| it.stale = None),
     (
         |it| node2(it).vitals = Some(Vitals { seeds: vec!["a".into(), "b".into()], ..Vitals::default() }),

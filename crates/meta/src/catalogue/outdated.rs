@@ -1,0 +1,136 @@
+//! A catalogue that is older than the disks, because the metadata of a majority of the voters was
+//! restored from images (ADR 0102). It gets the precautions of `cluster recover` while it runs.
+
+use super::{Catalogue, Doubt, LifecyclePhase, Volume};
+use crate::{Incarnation, LabelReport, ReplicaLabel};
+use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
+use serde::{Deserialize, Serialize};
+
+/// A replica that has seen changes which the catalogue lacks. Log entries encode the fields by position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewerReplica {
+    /// The volume or stripe.
+    pub volume: VolumeId,
+    /// The replica whose label or promise is the evidence.
+    pub replica: ReplicaId,
+    /// The metadata of the replica's own node was restored, so the labels decide the replica set.
+    /// Otherwise the node was away while the group continued, and the current set stays.
+    pub is_node_restored: bool,
+    promised: Epoch,
+    generation: Generation,
+    size_bytes: u64,
+    trash_version: u32,
+    has_other_history: bool,
+}
+
+impl Volume {
+    /// Whether the group `incarnation` wrote `label` from a later state than this record.
+    pub(super) fn predates(&self, incarnation: Incarnation, label: &ReplicaLabel) -> bool {
+        label.incarnation == incarnation
+            && !self.name.is_snapshot_view()
+            && (label.set.generation > self.set.generation
+                || label.size_bytes > self.size_bytes
+                || label.lineage.trash_version > self.trash_version)
+    }
+
+    /// Whether `label` comes from a `volume recover` that a recovered catalogue has not learned of.
+    /// Such a recovery needs no majority, so the replicas that confirmed the set may not know it.
+    pub(super) fn has_missed_recovery(&self, label: &ReplicaLabel) -> bool {
+        label.history != self.history && self.confirmed_rank.is_some_and(|it| label.rank() > it)
+    }
+}
+
+impl Catalogue {
+    /// When this catalogue of the group `incarnation` was last recovered or found to have lost changes.
+    /// [`Incarnation::FIRST`] means that it has no known gap.
+    #[must_use]
+    pub fn last_gap(&self, incarnation: Incarnation) -> Incarnation {
+        incarnation.max(self.cluster.outdated_at)
+    }
+
+    /// Whether this catalogue knows neither a replica's volume nor that the replica is to be deleted.
+    #[must_use]
+    pub fn is_orphan(&self, volume: VolumeId, replica: ReplicaId) -> bool {
+        self.volume(volume).is_none() && self.dropped.get(replica).is_none()
+    }
+
+    /// Compares a replica with its volume's record. The result proves that changes were lost only if
+    /// the caller has passed a read barrier after it has read the replica.
+    #[must_use]
+    pub fn newer_replica(
+        &self,
+        incarnation: Incarnation,
+        held: &LabelReport,
+    ) -> Option<NewerReplica> {
+        let volume = self.volume(held.volume).filter(|it| {
+            it.phase == LifecyclePhase::Active
+                && !it.name.is_snapshot_view()
+                && it.unconfirmed.is_none()
+                && it.doubts.get(&held.replica) != Some(&Doubt::Diverged)
+        })?;
+        let label = held.replica_label.as_ref().filter(|it| Some(it.cluster) == self.cluster())?;
+        let has_later_epoch = held.promised > volume.epoch && held.history == volume.history;
+        let is_newer = has_later_epoch
+            || volume.predates(incarnation, label)
+            || volume.has_missed_recovery(label);
+        is_newer.then_some(NewerReplica {
+            volume: held.volume,
+            replica: held.replica,
+            is_node_restored: false,
+            promised: held.promised,
+            generation: label.set.generation,
+            size_bytes: label.size_bytes,
+            trash_version: label.lineage.trash_version,
+            // No engine compares the log of a replica that was replaced.
+            has_other_history: label.history != volume.history
+                || has_later_epoch && !self.is_listed(held.replica),
+        })
+    }
+
+    pub(super) fn mark_outdated(
+        &mut self,
+        incarnation: Incarnation,
+        now_us: u64,
+        replicas: &[NewerReplica],
+    ) {
+        // The nodes notice a new gap by its value, whatever the proposer's clock reads.
+        let gap = Incarnation(now_us.max(self.last_gap(incarnation).0.saturating_add(1)));
+        self.cluster_mut().outdated_at = gap;
+        self.recover_schedules(gap);
+        for mut volume in self.select(Volume::is_in_trash) {
+            volume.hold_in_trash();
+            self.volumes.put(volume);
+        }
+        for newer in replicas {
+            let Ok(mut volume) = self.active(newer.volume) else { continue };
+            // A running engine learns of the promise from the replica.
+            if self.engine_node(&volume).is_none() {
+                volume.epoch = volume.epoch.max(newer.promised);
+            }
+            match (&volume.unconfirmed, newer.is_node_restored) {
+                (Some(_), _) => self.volumes.put(volume),
+                (None, true) => self.mark_unconfirmed(volume, incarnation),
+                (None, false) => self.supersede_label(volume, newer),
+            }
+        }
+    }
+
+    /// Makes the record newer than the replica's label, and keeps what the replica alone may hold.
+    fn supersede_label(&mut self, mut volume: Volume, newer: &NewerReplica) {
+        volume.set.generation = volume.set.generation.max(newer.generation).next();
+        volume.size_bytes = volume.size_bytes.max(newer.size_bytes);
+        // An odd version stands for a volume in the trash.
+        let behind = newer.trash_version.saturating_sub(volume.trash_version);
+        volume.trash_version =
+            volume.trash_version.saturating_add(behind).saturating_add(behind % 2);
+        if newer.has_other_history {
+            volume.doubts.insert(newer.replica, Doubt::Diverged);
+        } else if self.engine_node(&volume).is_none() && volume.has_voter(newer.replica) {
+            // The next engine then waits for this replica, and adopts its writes.
+            for other in volume.set.members.iter().filter(|it| it.replica != newer.replica) {
+                volume.doubts.entry(other.replica).or_insert(Doubt::RolledBack);
+            }
+        }
+        self.volumes.put(volume);
+    }
+}

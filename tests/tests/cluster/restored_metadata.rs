@@ -1,0 +1,121 @@
+//! Metadata that is older than the disks, or than what a returning node knows (ADR 0102).
+
+use super::volume::{accept_loss, read, replicas, wait_healthy, write};
+use crate::support::{demo_cluster, nbd, soon};
+use holdfast_tests::cluster::{Cluster, Setup, image::Image};
+use serde_json::Value;
+use std::ops::Range;
+
+/// Runs `meanwhile` while these nodes are down.
+fn restart<T>(cluster: &Cluster, nodes: Range<usize>, meanwhile: impl FnOnce() -> T) -> T {
+    nodes.clone().for_each(|node| cluster.kill(node).unwrap());
+    let result = meanwhile();
+    nodes.for_each(|node| cluster.start(node).unwrap());
+    soon("a quorum", || cluster.ask(0, "node tag node1 back").code == 0);
+    result
+}
+
+fn create_with_sevens(cluster: &Cluster, name: &str) {
+    cluster.run_at(0, &format!("volume create {name} --size 8MiB"));
+    cluster.run_at(0, &format!("volume attach {name}"));
+    assert_eq!(nbd(cluster, 0, name).write(0, &[7; 4096]), 0);
+    cluster.run_at(0, &format!("volume detach {name}"));
+}
+
+#[track_caller]
+fn has_sevens(cluster: &Cluster, name: &str) {
+    soon(name, || cluster.ask(0, &format!("volume attach {name}")).code == 0);
+    assert_eq!(nbd(cluster, 0, name).read(0, 4096), [7; 4096]);
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    list.as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap()).collect()
+}
+
+fn learns_what_the_disks_hold(setup: Setup) {
+    let cluster = &demo_cluster(setup);
+    let all = || 0..cluster.len();
+    create_with_sevens(cluster, "undeleted");
+    cluster.run_at(0, "volume delete undeleted --trash 1h");
+    let metadata = all().map(|node| cluster.dir(node).join("meta"));
+    let image = restart(cluster, all(), || Image::of(metadata).unwrap());
+    cluster.wait_served(0).unwrap();
+    cluster.run_at(0, "volume undelete undeleted");
+    cluster.run_at(0, "volume resize demo --size 128MiB");
+    write(cluster, 0, 20_000..20_001, 9);
+    cluster.run_at(0, "snapshot create demo later");
+    create_with_sevens(cluster, "newer");
+    assert!(!cluster.run_at(0, "events").contains("is older"), "a crash loses no metadata");
+
+    restart(cluster, all(), || image.restore().unwrap());
+    cluster.until_volume(0, |it| it["size_bytes"] == 128 << 20);
+    cluster.wait_served(0).unwrap();
+    assert_eq!(read(cluster, 0, 20_000..20_001), [9]);
+    cluster.until_at(0, "snapshot list", |it| names(it) == ["later"]);
+    has_sevens(cluster, "undeleted");
+    assert!(cluster.run_at(0, "events").contains("the catalogue is older"));
+    soon("a warning", || cluster.ask(0, "status").out.contains("does not list: newer"));
+    cluster.run_at(0, "volume adopt newer");
+    has_sevens(cluster, "newer");
+    cluster.until_status_is_healthy(0);
+}
+
+#[test]
+fn a_single_node_learns_what_its_disk_holds() {
+    learns_what_the_disks_hold(Setup { nodes: 1, ..Setup::three() });
+}
+
+#[test]
+fn three_nodes_with_stripes_learn_what_their_disks_hold() {
+    learns_what_the_disks_hold(Setup::three().striped(2));
+}
+
+#[test]
+fn a_running_compute_node_follows_a_restored_voter() {
+    let cluster = &Cluster::temporary(Setup { nodes: 2, secure: true, ..Setup::three() });
+    cluster.found(|first| cluster.start(first)).unwrap();
+    cluster.start_as(1, |command| command.args(["--role", "compute"])).unwrap();
+    soon("the compute node", || cluster.log(1).contains("ready node"));
+    let image = restart(cluster, 0..1, || cluster.image(0, true).unwrap());
+    create_with_sevens(cluster, "lost");
+    cluster.until_at(1, "volume list", |it| names(it) == ["lost"]);
+    // A lone voter keeps its term, so both logs have the same ids.
+    cluster.freeze(1).unwrap();
+    restart(cluster, 0..1, || image.restore().unwrap());
+    ["a", "b"].into_iter().for_each(|name| create_with_sevens(cluster, name));
+    cluster.signal(1, rustix::process::Signal::CONT).unwrap();
+    cluster.until_at(1, "volume list", |it| names(it) == ["a", "b"]);
+}
+
+#[test]
+fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
+    let cluster = &demo_cluster(Setup::three());
+    write(cluster, 0, 0..1, 1);
+    cluster.identical(0).unwrap();
+    cluster.run_at(0, "volume detach demo");
+    let recover_group = |node: usize| {
+        (0..3).for_each(|node| cluster.kill(node).unwrap());
+        let args = ["cluster", "recover", "--accept-metadata-loss"].map(Into::into);
+        cluster.offline(node, &args).unwrap().exits(0, "");
+        cluster.start(node).unwrap();
+    };
+    recover_group(2);
+    soon("a recovery", || accept_loss(cluster, 2, "node3").code == 0);
+    cluster.attach(2).unwrap();
+    write(cluster, 2, 0..1, 2);
+    cluster.run_at(2, "volume detach demo");
+    // The incarnations of two recoveries differ by a random offset of up to a second.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+
+    recover_group(0);
+    cluster.start(1).unwrap();
+    soon("a confirmed volume", || cluster.ask(0, "volume attach demo").code == 0);
+    cluster.start(2).unwrap();
+    cluster.until_at(0, "volume recover demo", |it| {
+        replicas(it).iter().any(|it| it["node"] == "node3" && it["diverged"] == true)
+    });
+    accept_loss(cluster, 0, "node3").exits(0, "continues from the replica on node3");
+    cluster.wait_served(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..1), [2]);
+    wait_healthy(cluster, 0, 3);
+}
