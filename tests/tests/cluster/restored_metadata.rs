@@ -95,7 +95,7 @@ fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
     cluster.run_at(0, "volume detach demo");
     let recover_group = |node: usize| {
         (0..3).for_each(|node| cluster.kill(node).unwrap());
-        let args = ["cluster", "recover", "--accept-metadata-loss"].map(Into::into);
+        let args = ["cluster", "recover", "--majority-is-lost"].map(Into::into);
         cluster.offline(node, &args).unwrap().exits(0, "");
         cluster.start(node).unwrap();
     };
