@@ -62,7 +62,7 @@ pub use image::{Image, Verified};
 pub use log::Change;
 pub use repository::Repository;
 pub use root::{Backup, Contents, Owner, Promotion, Purpose, Root};
-pub use shipper::{Batch, Protected, ShipStatus, Shipment, ShippingBudget, ship};
+pub use shipper::{Batch, Protected, Reached, ShipStatus, Shipment, ShippingBudget, ship};
 pub use store::{Credentials, Location, ObjectLock, PutMode, Store, StoreError, StoreFuture};
 pub use target::Target;
 pub use timeline::{Point, Timeline};

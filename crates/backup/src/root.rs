@@ -249,6 +249,12 @@ impl Root {
         first_ms.max(self.taken_over.map(|(time_ms, _)| time_ms))
     }
 
+    /// The epoch of the engine that has last worked on an unfinished backup.
+    #[must_use]
+    pub fn writer_epoch(&self, backup: u64) -> Option<u64> {
+        self.writers.iter().find(|it| it.backup == backup).map(|it| it.epoch)
+    }
+
     /// Whether there is nothing to restore.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -11,7 +11,7 @@ mod upload;
 
 use crate::{Change, Error, Owner, Repository, Result, Root, is_future, root::Run};
 use futures_util::future::{self, BoxFuture, Either};
-use holdfast_types::HistoryId;
+use holdfast_types::{HistoryId, SnapshotId};
 use parking_lot::Mutex;
 use std::{
     pin::pin,
@@ -57,6 +57,17 @@ pub struct Batch {
     pub stopped: bool,
 }
 
+/// How far a repository has come, compared with the changes that a shipper is about to append.
+#[derive(Clone, Debug)]
+pub struct Reached {
+    /// The highest epoch that has written to the log.
+    pub epoch: u64,
+    /// Whether the log of the shipper's history already goes beyond the start of those changes.
+    pub has_later_log: bool,
+    /// The snapshots of the bases beyond that start, if the shipper has not requested any yet.
+    pub later_bases: Vec<SnapshotId>,
+}
+
 /// The protected volume.
 pub trait Protected: Send + Sync {
     /// Opens the volume's repository.
@@ -71,6 +82,11 @@ pub trait Protected: Send + Sync {
     /// Whether the protection has ended, so that the shipper only uploads its backlog.
     fn has_ended(&self) -> bool {
         false
+    }
+    /// Fails if the repository holds states that the volume has lost in a rollback. A log that
+    /// continued in the same history could be replayed on their bases.
+    fn check_history(&self, _reached: Reached) -> BoxFuture<'_, Result<()>> {
+        Box::pin(future::ready(Ok(())))
     }
     /// Makes a backup with [`Purpose::Base`](crate::Purpose::Base) at or above `lsn`, or waits for one
     /// that is running.

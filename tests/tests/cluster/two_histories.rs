@@ -77,9 +77,8 @@ fn offered(cluster: &Cluster) -> [String; 2] {
     commands.map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
 }
 
-#[test]
-fn a_dropped_replica_with_later_epochs_is_kept_and_can_be_chosen() {
-    let cluster = &forked(Setup::three(), write_and_use_epochs);
+/// Brings the third node back after the volume has dropped its replica, so that the volume serves on.
+fn return_dropped(cluster: &Cluster) {
     cluster.until_volume(0, |it| replicas(it).iter().any(|replica| replica["voter"] == false));
     cluster.run_at(0, "volume replicas demo 2");
     cluster.until_volume(0, |it| replicas(it).len() == 2);
@@ -87,6 +86,30 @@ fn a_dropped_replica_with_later_epochs_is_kept_and_can_be_chosen() {
     soon("a kept replica", || cluster.ask(0, "events").out.contains("on node3 is kept for now"));
     assert_eq!(diverged_replica(cluster)["unlisted"], true);
     assert_eq!(contents(cluster, 0), [SINCE; 2]);
+}
+
+#[test]
+fn the_serving_history_is_chosen_only_after_its_engine_has_stopped() {
+    let cluster = &forked(Setup::three(), write_and_use_epochs);
+    return_dropped(cluster);
+    let stops = || {
+        let events = cluster.run_at(0, "events");
+        events
+            .lines()
+            .filter(|it| it.contains("is not served yet") && it.contains("diverged"))
+            .count()
+    };
+    let before = stops();
+    fill(cluster, &BLOCKS, 7);
+    accept_loss(cluster, 0, "node2").exits(0, "continues from the replica on");
+    soon("the engine's stop", || stops() > before);
+    assert_eq!(contents(cluster, 0), [7; 2]);
+}
+
+#[test]
+fn a_dropped_replica_with_later_epochs_is_kept_and_can_be_chosen() {
+    let cluster = &forked(Setup::three(), write_and_use_epochs);
+    return_dropped(cluster);
     cluster.run_at(0, "volume detach demo");
     accept_loss(cluster, 0, "node3").exits(0, "continues from the replica on node3");
     cluster.attach(0).unwrap();

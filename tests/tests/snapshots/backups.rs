@@ -17,6 +17,7 @@ mod remedies;
 mod renames;
 mod reports;
 mod restores;
+mod rollback;
 mod schedules;
 mod secrets;
 mod standby;

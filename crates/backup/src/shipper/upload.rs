@@ -1,9 +1,9 @@
 //! Appends segments to the log. Each object is created conditionally under the next number, so of
 //! two shippers, or of a shipper and a promotion, only one continues.
 
-use super::{Appended, Protected, Shipment, gather::Segment};
+use super::{Appended, Protected, Reached, Shipment, gather::Segment};
 use crate::{
-    Error, LogEnd, Repository, Result, Root,
+    Error, LogEnd, Purpose, Repository, Result, Root, Timeline,
     log::{self, Summary},
     root::{Mark, Run},
 };
@@ -172,6 +172,18 @@ impl Uploader<'_> {
         Ok(self.open)
     }
 
+    fn reached(&self, timeline: &Timeline, after_lsn: u64) -> Reached {
+        let is_later = |history, lsn: u64| history == self.shipment.history && lsn > after_lsn;
+        let bases = timeline.root.live().filter(|it| {
+            self.last_run.is_none() && it.purpose == Purpose::Base && is_later(it.history, it.lsn)
+        });
+        Reached {
+            epoch: timeline.root.epoch.max(timeline.head_epoch),
+            has_later_log: timeline.runs.iter().any(|run| is_later(run.history, run.head.lsn)),
+            later_bases: bases.map(|it| it.snapshot).collect(),
+        }
+    }
+
     /// Returns the open run if `summary` continues it, and otherwise starts a new one.
     async fn find_run(
         &mut self,
@@ -196,6 +208,8 @@ impl Uploader<'_> {
         let mut clock_offset_ms;
         let (timeline, continued) = loop {
             let timeline = repository.timeline().await?;
+            timeline.root.check_owner(*owner)?;
+            volume.check_history(self.reached(&timeline, summary.after_lsn)).await?;
             check(&timeline.root)?;
             if timeline.head_epoch > *epoch {
                 return Err(Error::Superseded);

@@ -80,12 +80,13 @@ impl Catalogue {
         self.volumes().filter(|volume| volume.id.is_whole())
     }
 
-    /// The history under which a volume is backed up. It changes with that of any stripe.
+    /// The history under which a volume is backed up. It changes with that of any stripe, and with
+    /// the branch.
     #[must_use]
     pub fn history(&self, volume: &Volume) -> HistoryId {
         let further = self.stripes(volume.id).filter(|it| it.id != volume.id);
         let numbers = further.chain([volume]).map(|it| u128::from_be_bytes(it.history.to_bytes()));
-        HistoryId::from_u128(numbers.fold(0, u128::wrapping_add))
+        HistoryId::from_u128(numbers.fold(u128::from(volume.backups.branch), u128::wrapping_add))
     }
 
     /// The [position](holdfast_types::Stripe::position) of a ready snapshot in that history.

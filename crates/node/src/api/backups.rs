@@ -239,7 +239,9 @@ pub(super) fn classify(rejection: &BackupRejection) -> (ErrorCode, Reason, &'sta
         Why::TargetExists(_) | Why::NameTaken(_) => {
             (Conflict, Reason::Exists, "choose another name")
         }
-        Why::TargetInUse(..) => (Conflict, Reason::InUse, "end that first"),
+        Why::TargetInUse(..) => {
+            (Conflict, Reason::InUse, "end that first, or purge the volume if it is in the trash")
+        }
         Why::ReadOnly(_) => (Conflict, Reason::Other, "add it again without --read-only"),
         Why::Uploading(_) => (
             Conflict,

@@ -1,6 +1,7 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 
 mod histories;
+mod serving;
 mod survey;
 
 use super::{
@@ -104,10 +105,13 @@ async fn recover_stripes(
     context: &NodeContext,
     name: &str,
     expect: &Expect,
-    recover: RecoverVolume,
+    mut recover: RecoverVolume,
 ) -> Result<String, ErrorBody> {
     errors::catch_up(&context.cluster).await?;
     let volume = errors::volume(&context.cluster, name)?;
+    let has_stopped = Box::pin(serving::stop(context, name, expect, &mut recover)).await?;
+    // The stop has checked the preconditions, and has then changed the epoch.
+    let expect = &if has_stopped { Expect::default() } else { expect.clone() };
     if !volume.id.is_striped() {
         return recover_one(context, volume.id, expect, &recover.from).await;
     }

@@ -110,6 +110,7 @@ impl AttachmentTask {
                         () = reservations::follow(&cluster, self.volume, Some(epoch), self.touched.clone()) => {}
                         () = snapshots::intents::follow(&cluster, self.volume, epoch, access, self.touched.clone()) => {}
                         () = transfers.run(self.touched.clone()) => {}
+                        () = epoch::revoked(&cluster, self.volume, epoch, self.touched.clone()) => {}
                         () = self.watch(serving) => {}
                     }
                     self.exports.withdraw(self.volume);

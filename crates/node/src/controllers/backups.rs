@@ -16,6 +16,7 @@ mod reachability;
 mod registry;
 pub(crate) mod relink;
 mod retention;
+mod rollback;
 pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod targets;

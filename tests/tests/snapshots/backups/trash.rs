@@ -50,6 +50,9 @@ fn an_unfinished_restore_continues_after_an_undelete() {
     rig.start_with(0, &[]).unwrap();
     rig.wait_formed().unwrap();
     assert!(is_empty(&rig.show("backup status")));
+    let id = rig.show("backup list")[0]["id"].as_str().unwrap().to_owned();
+    rig.refuses(&format!("backup purge {id} --force"), "in use by volume new (in the trash)");
+    rig.refuses("backup target remove vault", "in the trash");
     rig.run("volume undelete new --as back");
     rig.check_attached("back", &model);
 }

@@ -183,6 +183,20 @@ pub enum BackupChange {
     /// Keeps an engine on the view of a snapshot for as long as clones copy it. The view is created
     /// unless it exists.
     OpenForCopies(Box<crate::NewClone>),
+    /// Continues a volume's backups under a new history, because a target holds states that a
+    /// rollback has lost (ADR 0102).
+    Branch {
+        /// The volume that was rolled back.
+        volume: VolumeId,
+        /// The branch that the proposer has compared. Nothing changes if the volume has left it.
+        from: u64,
+        /// A new random number.
+        to: u64,
+        /// The highest epoch in the target.
+        stored_epoch: u64,
+        /// The proposer's Unix time.
+        now_ms: u64,
+    },
 }
 
 impl BackupChange {
@@ -190,6 +204,7 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
+            Self::Branch { .. } => FeatureLevel::V8,
             Self::NoteListing { .. } | Self::OpenForCopies(_) => FeatureLevel::V7,
             Self::NoteCheck { .. } => FeatureLevel::V6,
             Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,

@@ -44,6 +44,13 @@ impl Volume {
         self.origin.as_ref().or(self.backups.copy_origin.as_ref())
     }
 
+    /// The restore from a backup target that the volume's data depends on, also in the trash.
+    #[must_use]
+    pub fn unfinished_restore(&self) -> Option<&Inflow> {
+        self.unfinished_inflow()
+            .filter(|it| matches!(it.stage, InflowStage::Restore { .. }) && it.snapshot().is_none())
+    }
+
     /// The inflow, if it comes from a backup target.
     #[must_use]
     pub fn stored_inflow(&self) -> Option<&Inflow> {

@@ -20,7 +20,7 @@ pub(super) use schedules::KEEP_MAX;
 pub use snapshots::BACKUP_LABEL;
 
 use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
-use crate::{CommandOutcome, Rejected};
+use crate::{CommandOutcome, Incarnation, Rejected};
 use holdfast_types::VolumeId;
 use standbys::Promoted;
 
@@ -148,6 +148,17 @@ impl Catalogue {
                 self.advance_inflow(*volume, *epoch, stage)
             }
             BackupChange::OpenForCopies(view) => self.open_for_copies(view),
+            BackupChange::Branch { volume, from, to, stored_epoch, now_ms } => {
+                let branch = |it: &mut Volume| {
+                    if it.backups.branch == *from {
+                        it.backups.branch = *to;
+                        it.backups.epoch_offset = it.backups.epoch_offset.max(*stored_epoch);
+                        it.break_protection();
+                        it.mark_recovered(Incarnation(now_ms.saturating_mul(1000)));
+                    }
+                };
+                self.update(*volume, branch).map(drop)
+            }
             BackupChange::Promote(volume) => self.request_promotion(*volume),
             BackupChange::EndInflow { volume, epoch, keep_s } => {
                 self.end_inflow(*volume, *epoch, Promoted::WithTakeover { keep_s: *keep_s })
@@ -189,6 +200,10 @@ impl Catalogue {
 
     fn remove_target(&mut self, name: &TargetName) -> Result<(), Rejected> {
         self.backup_target(name)?;
+        let reads = |it: &&Volume| it.unfinished_restore().is_some_and(|it| it.target == *name);
+        if let Some(volume) = self.trash().find(reads) {
+            return Err(BackupRejection::TargetInUse(name.clone(), volume.name.clone()).into());
+        }
         self.unschedule_target(name)?;
         for mut volume in self.volumes_with_backups().cloned().collect::<Vec<_>>() {
             if volume.targets_in_use().any(|target| target == name) {

@@ -1,7 +1,7 @@
 //! The parts of a volume's record that only backups use.
 
 use crate::{BackupCheck, BackupJob, DrillJob, DrillState, Protection, TargetName};
-use holdfast_types::VolumeId;
+use holdfast_types::{Epoch, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,6 +25,19 @@ pub struct BackupState {
     pub copy_origin: Option<crate::CloneOrigin>,
     /// The state that a restore has copied, or in which a standby was promoted.
     pub copied: Option<CopiedState>,
+    /// A random number that separates the volume's backups from those of a future that a rollback
+    /// has lost, or 0. It is a part of [`Catalogue::history`](crate::Catalogue::history).
+    pub branch: u64,
+    /// See [`Self::stored_epoch`].
+    pub epoch_offset: u64,
+}
+
+impl BackupState {
+    /// The number under which the targets know the engine of `epoch`.
+    #[must_use]
+    pub fn stored_epoch(&self, epoch: Epoch) -> u64 {
+        epoch.get().saturating_add(self.epoch_offset)
+    }
 }
 
 /// What the catalogue knows about a volume's backups in one target.

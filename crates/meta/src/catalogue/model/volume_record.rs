@@ -72,6 +72,8 @@ impl Fields for Volume {
         write_optional(out, 66, &self.nvme_ids_from);
         write_optional(out, 67, &self.backups.copy_origin);
         write_optional(out, 68, &self.jobs.is_copied);
+        write_optional(out, 69, &self.backups.branch);
+        write_optional(out, 70, &self.backups.epoch_offset);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -133,6 +135,8 @@ impl Fields for Volume {
                 restored_from: records.optional(38)?,
                 copied: records.optional(41)?,
                 copy_origin: records.optional(67)?,
+                branch: records.optional(69)?,
+                epoch_offset: records.optional(70)?,
             },
             jobs: ViewJobs {
                 backups: records.optional(32)?,

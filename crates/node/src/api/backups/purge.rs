@@ -43,6 +43,11 @@ pub(super) async fn purge(
         let remedy = "end its backup, protection, restore or standby first";
         return refuse(format!("is in use by volume {}", user.name), remedy);
     }
+    let needs_it = |it: &&Volume| it.unfinished_restore().is_some_and(|it| it.repository == id);
+    if let Some(user) = catalogue.trash().find(needs_it) {
+        let remedy = "undelete that volume to finish its restore, or purge it from the trash";
+        return refuse(format!("is in use by volume {}", user.described_name()), remedy);
+    }
     if purge.cluster.map_or(!is_ours, |given| given != described.owner) {
         let remedy = "if that cluster no longer needs it, give the cluster's id with --cluster";
         return refuse(format!("belongs to cluster {}", described.owner), remedy);

@@ -249,7 +249,7 @@ fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Optio
         timeline.root.owner.filter(|owner| *owner == opened.context.backups.owner(owner.volume));
     let epoch = owner
         .and_then(|owner| opened.context.cluster.volume(owner.volume))
-        .map(|it| it.epoch.get());
+        .map(|it| it.backups.stored_epoch(it.epoch));
     let stopped =
         timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
     let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));

@@ -1,20 +1,39 @@
 //! Obtains the right to start an engine.
 
 use super::{AttachFailure, AttachmentTask, RETRY_FIRST};
+use crate::cluster::Cluster;
 use holdfast_engine::core::StopReason;
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Doubt, FeatureLevel, ProgressChange, ProposeError,
     Rejected, Volume,
 };
-use holdfast_types::Epoch;
+use holdfast_types::{Epoch, VolumeId};
 use std::{
     hash::{BuildHasher as _, RandomState},
     sync::Arc,
 };
+use tokio::sync::watch;
 
 /// The most epochs that are skipped at random. Two histories then choose the same one about once in
 /// this many rollbacks.
 const SKIPPED_MAX: u64 = 1 << 16;
+
+/// Returns once `volume recover` has ended `epoch` to choose between two histories.
+pub(super) async fn revoked(
+    cluster: &Cluster,
+    volume: VolumeId,
+    epoch: Epoch,
+    mut touched: watch::Receiver<()>,
+) {
+    let is_revoked = |catalogue: &Catalogue| {
+        catalogue.stripes(volume).any(|it| it.epoch > epoch && it.has_doubt(Doubt::Diverged))
+    };
+    while !is_revoked(&cluster.catalogue()) {
+        if touched.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
 
 impl AttachmentTask {
     /// Gives the catalogue what this node knows about the volume's logs, and fails if an operator

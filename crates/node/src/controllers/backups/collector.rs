@@ -114,11 +114,7 @@ async fn collection(
     };
     let (catalogue, is_ours) = (backups.cluster.catalogue(), owner == backups.owner(owner.volume));
     let reads = |volume: &&holdfast_meta::Volume| {
-        volume.unfinished_inflow().is_some_and(|it| {
-            matches!(it.stage, holdfast_meta::InflowStage::Restore { .. })
-                && it.snapshot().is_none()
-                && it.repository == repository.id()
-        })
+        volume.unfinished_restore().is_some_and(|it| it.repository == repository.id())
     };
     if let Some(volume) = catalogue.volumes_with_backups().chain(catalogue.trash()).find(reads) {
         return Err(Error::Volume(format!(

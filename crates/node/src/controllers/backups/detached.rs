@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether the target can restore the state in which the volume's last engine stopped.
 pub(crate) fn is_shipped(volume: &Volume, timeline: &Timeline) -> bool {
-    timeline.stopped().is_some_and(|(_, epoch)| epoch == volume.epoch.get())
+    timeline.stopped().is_some_and(|(_, epoch)| epoch == volume.backups.stored_epoch(volume.epoch))
         && timeline.is_last_run_restorable()
 }
 

@@ -3,6 +3,7 @@
 use super::{
     Engine,
     registry::Transfer,
+    rollback,
     start::{self, BackupRequest},
 };
 use crate::{
@@ -11,12 +12,12 @@ use crate::{
 };
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
-    Batch, Change, Error, Protected, Repository, Result, Shipment, SystemHost, ship,
+    Batch, Change, Error, Protected, Reached, Repository, Result, Shipment, SystemHost, ship,
 };
 use holdfast_engine::runtime::CommitBatch;
 use holdfast_io::BootClock;
 use holdfast_meta::{BackupChange, BackupKind, Catalogue, TargetName, Volume};
-use holdfast_types::{BLOCK_BYTES, VolumeId};
+use holdfast_types::{BLOCK_BYTES, HistoryId, VolumeId};
 use std::{
     sync::{
         Arc,
@@ -43,14 +44,15 @@ fn destination(volume: &Volume) -> Option<(TargetName, VolumeId)> {
     wanted(volume).map(|target| (target.clone(), volume.repository(target)))
 }
 
-/// Starts to copy the engine's commits. The feed ends with the engine, or when the protection does.
+/// Starts to copy the engine's commits. The feed ends with the engine, the protection or the branch.
 pub(super) async fn open_feed(engine: &Engine, unchanged: bool) -> mpsc::Receiver<Batch> {
     let (batches, receiver) = mpsc::channel(1);
     let Engine { volume, epoch, .. } = *engine;
     let cluster = &engine.backups.cluster;
     let catalogues = cluster.meta.catalogue();
-    let first = cluster.volume(volume).as_ref().and_then(destination);
-    let is_wanted = move || catalogues.borrow().volume(volume).and_then(destination) == first;
+    let route = |it: &Volume| Some((destination(it)?, it.backups.branch));
+    let first = cluster.volume(volume).as_ref().and_then(route);
+    let is_wanted = move || catalogues.borrow().volume(volume).and_then(route) == first;
     // Without an engine, the feed is simply empty.
     if let Some(mut feed) = cluster.shard.commit_feed(volume, epoch, unchanged).await {
         tokio::spawn(async move {
@@ -124,23 +126,41 @@ pub(super) async fn follow(
         if backups.cluster.volume(engine.volume).is_none_or(|it| wanted(&it).is_none()) {
             feed = None;
         }
-        let found = |it: &Volume| Some((destination(it)?, backups.cluster.catalogue().history(it)));
-        let ((target, id), history) = engine.wait_for(&mut touched, found).await;
+        let found = |it: &Volume| {
+            let history = backups.cluster.catalogue().history(it);
+            Some((
+                destination(it)?,
+                history,
+                it.backups.stored_epoch(engine.epoch),
+                it.backups.branch,
+            ))
+        };
+        let ((target, id), history, epoch, branch) = engine.wait_for(&mut touched, found).await;
         let feed = match feed.take() {
             Some(feed) => feed,
             None => open_feed(engine, false).await,
         };
+        // The feed only notices a branch that begins after it was opened.
+        if backups.cluster.volume(engine.volume).is_some_and(|it| it.backups.branch != branch) {
+            continue;
+        }
         let (owner, host) = (backups.owner(engine.volume), Arc::new(SystemHost));
-        let shipment =
-            Shipment::new(owner, history, engine.epoch.get(), host, backups.budget.clone());
+        let shipment = Shipment::new(owner, history, epoch, host, backups.budget.clone());
         let transfer = backups.registry.add(
             engine.volume,
             TransferRole::Shipper,
             Transfer::shipping(shipment),
         );
         let (repository, keep_ms) = (OnceCell::new(), AtomicU64::new(u64::MAX));
-        let shipper =
-            Shipper { engine: engine.clone(), target: target.clone(), id, repository, keep_ms };
+        let shipper = Shipper {
+            engine: engine.clone(),
+            target: target.clone(),
+            id,
+            history,
+            epoch,
+            repository,
+            keep_ms,
+        };
         shipper.keep_ms();
         let (running, mut ended) = watch::channel(());
         {
@@ -166,6 +186,9 @@ struct Shipper {
     engine: Engine,
     target: TargetName,
     id: VolumeId,
+    history: HistoryId,
+    /// The engine's epoch as the target stores it.
+    epoch: u64,
     repository: OnceCell<Repository>,
     /// The last known retention, for a volume that is no longer protected.
     keep_ms: AtomicU64,
@@ -259,6 +282,10 @@ impl Protected for Shipper {
     fn has_ended(&self) -> bool {
         let catalogue = self.engine.backups.cluster.catalogue();
         catalogue.volume(self.engine.volume).and_then(wanted) != Some(&self.target)
+    }
+
+    fn check_history(&self, reached: Reached) -> BoxFuture<'_, Result<()>> {
+        Box::pin(rollback::check_log(&self.engine, self.history, self.epoch, reached))
     }
 
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>> {

@@ -1,6 +1,6 @@
 //! Uploads the backups of the snapshot views whose engines run on this node.
 
-use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, settings};
+use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer, retention, rollback, settings};
 use crate::{cluster::SnapshotCallError, peer::TransferRole};
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{
@@ -161,6 +161,7 @@ impl Upload<'_> {
         let target = backups.targets.open(&job.target).await?;
         let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
+        rollback::check_backup(self.engine, &repository, &mut new).await?;
         let result = loop {
             let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
             // The name of a scheduled backup may have been taken by a run under another clock, or by

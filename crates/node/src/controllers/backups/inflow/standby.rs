@@ -94,7 +94,9 @@ impl Task<'_> {
                 // The marker, an internal snapshot, is deleted before clients may write. While it
                 // exists, an interrupted promotion can safely resume.
                 if is_promoted || self.is_marked {
-                    follower.promote(me, engine.epoch.get()).await?;
+                    let state = engine.backups.cluster.volume(engine.volume).map(|it| it.backups);
+                    let epoch = state.unwrap_or_default().stored_epoch(engine.epoch);
+                    follower.promote(me, epoch).await?;
                 }
                 repository.root().await.map(Some)
             };
