@@ -94,16 +94,17 @@ fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
     cluster.identical(0).unwrap();
     cluster.run_at(0, "volume detach demo");
     let recover_group = |node: usize| {
-        (0..3).for_each(|node| cluster.kill(node).unwrap());
         let args = ["cluster", "recover", "--majority-is-lost"].map(Into::into);
         cluster.offline(node, &args).unwrap().exits(0, "");
         cluster.start(node).unwrap();
     };
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
     recover_group(2);
     soon("a recovery", || accept_loss(cluster, 2, "node3").code == 0);
     cluster.attach(2).unwrap();
     write(cluster, 2, 0..1, 2);
     cluster.run_at(2, "volume detach demo");
+    cluster.stop(2).unwrap();
     // The incarnations of two recoveries differ by a random offset of up to a second.
     std::thread::sleep(std::time::Duration::from_secs(1));
 

@@ -147,6 +147,7 @@ fn one_replica_chooses_the_history_of_all_stripes() {
     let (cluster, replica) = &forked_stripes(&BLOCKS);
     accept_loss(cluster, 0, replica["id"].as_str().unwrap()).exits(0, "stripe 1: ");
     assert_eq!(contents(cluster, 0), [BEFORE; 2]);
+    cluster.until_volume(0, |it| it["health"]["state"] == "healthy");
     cluster.identical(0).unwrap();
 }
 

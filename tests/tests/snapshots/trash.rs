@@ -195,18 +195,18 @@ fn the_trash_gives_way_only_to_a_volume_that_then_fits() {
 #[test]
 fn the_trash_gives_way_to_a_rebuild_and_moves_off_a_drained_node() {
     let rig = with_small_disks(2);
+    // The fuller disk is filled last, while no other is open, so that balancing moves nothing off it.
+    rig.run(&format!("node cordon {}", rig.name(0)));
+    rig.create_with_sevens("live", 40, "--replicas 1");
+    rig.create_with_sevens("small", 2, "--replicas 1");
     rig.run(&format!("node cordon {}", rig.name(1)));
+    rig.run(&format!("node uncordon {}", rig.name(0)));
     for name in ["older", "newer"] {
         rig.create_with_sevens(name, 40, "--replicas 1");
         rig.trash(name, "1h");
     }
-    rig.run(&format!("node uncordon {}", rig.name(1)));
-    rig.run(&format!("node cordon {}", rig.name(0)));
-    rig.create_with_sevens("live", 40, "--replicas 1");
-    rig.create_with_sevens("small", 2, "--replicas 1");
     rig.trash("small", "1h");
     rig.until("volume show live", |it| it["replicas"][0]["used_bytes"] == 40 * MIB);
-    rig.run(&format!("node uncordon {}", rig.name(0)));
     rig.run(&format!("node drain {}", rig.name(1)));
     let is_empty = |disk: &Value| disk["replicas"] == 0;
     rig.until("disk list", |disks| disks.as_array().unwrap().iter().any(is_empty));

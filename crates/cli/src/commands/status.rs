@@ -48,6 +48,9 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
         let _ =
             writeln!(out, "UPGRADE: {} {}", printable(&change.summary), printable(&change.remedy));
     }
+    for note in status.conditions.iter().flatten().filter(|it| it.cause == Cause::Orphans) {
+        let _ = writeln!(out, "UNLISTED: {} {}", printable(&note.summary), printable(&note.remedy));
+    }
     for listener in &status.listeners {
         let _ = writeln!(out, "listening at {listener}");
     }
