@@ -18,7 +18,9 @@ has_only_new_tokens() { [ "$(holdfast token list -o json | jq -r '.[].name' | gr
 # The step erases the cluster's objects, including the examples and the snapshot CRDs, so it has to come last.
 step_rebuild() {
     [ -z "$home" ] || fail "rebuild cannot follow the steps that start the examples"
-    local name i cluster before mounted=(files recreated pending shared)
+    local name i cluster before original mounted=(files recreated pending shared)
+    # Earlier steps may have deleted claims of the same names.
+    for name in $(deleted_volumes id); do holdfast volume purge "$name"; done
     for name in files recreated pending; do claim $name ReadWriteOnce; done
     claim shared ReadWriteMany
     claim raw ReadWriteMany holdfast 'volumeMode: Block'
@@ -29,6 +31,7 @@ step_rebuild() {
     inside raw0 'echo kept | dd of=/disk conv=fsync status=none'
     for name in "${mounted[@]}" raw; do eventually is_recorded "$name"; done
     cluster=$(holdfast status -o json | jq -r .cluster.id)
+    original=$(volume_of recreated)
 
     bash -c "$rebuild"
     is_gone persistentvolumes || fail "the rebuild has kept Kubernetes' objects"
@@ -48,7 +51,12 @@ step_rebuild() {
     name=$(volume_of recreated)
     remove {pod,pvc}/recreated
     delete_volumes "$name"
-    rebind
+    # A cluster that was upgraded from an earlier chart has no trash.
+    if [ -n "$(deleted_volumes id)" ]; then
+        if rebind; then fail "rebind did not report the claim's volume in the trash"; fi
+        rebind_said "$name (in the trash"
+    fi
+    rebind --volume "$original"
 
     for name in "${mounted[@]}"; do pod "$name" "$refuge" "$(claimed "$name")"; done
     ready_pod raw "$spared" "$(claimed raw)" "$RAW"

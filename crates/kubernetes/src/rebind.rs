@@ -8,7 +8,7 @@ mod undelete;
 use crate::{DRIVER, record::Record, succession::Link};
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{Expect, VolumePhase, VolumeStatus},
+    types::{DeletedVolume, Expect, VolumePhase, VolumeStatus},
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
@@ -17,6 +17,8 @@ use serde_json::{Value, from_value};
 
 /// Kubernetes sets this annotation when it asks for a new volume for a claim.
 const PROVISIONING: &str = "volume.kubernetes.io/storage-provisioner";
+/// Marks a PersistentVolume whose volume the user has named, so that a repeated run needs no choice.
+const CHOSEN: &str = "csi.holdfast.internal/chosen";
 
 /// A request to bind volumes to their recorded claims again.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +73,7 @@ pub enum RebindError {
     /// A newer claim has the name.
     #[error(
         "the claim has been created again with another volume; to go back to this one, stop the \
-         claim's pods, delete the claim, and run this command again"
+         claim's pods, delete the claim, and name this volume with --volume"
     )]
     ClaimTaken,
     /// The PersistentVolume of this name belongs to another volume.
@@ -82,8 +84,8 @@ pub enum RebindError {
     Ambiguous(String),
     /// The claim has moved on to this PersistentVolume, which cannot take it.
     #[error(
-        "the claim has since used the PersistentVolume {0}; restore that one, or choose this older \
-         volume with --volume"
+        "the claim has since used the PersistentVolume {0}; undelete or restore that one, or choose \
+         this older volume with --volume"
     )]
     Outdated(String),
     /// The volume has clients, and is attached to these nodes.
@@ -122,13 +124,26 @@ impl ExistingObjects {
         })
     }
 
+    /// The PersistentVolume that the recorded claim uses, if the user has chosen it.
+    fn chosen(&self, record: &Record) -> Option<String> {
+        let name = self.claim(record)?.spec.as_ref()?.volume_name.as_ref()?;
+        self.named(name)?.annotations().contains_key(CHOSEN).then(|| name.clone())
+    }
+
+    fn named(&self, name: &str) -> Option<&PersistentVolume> {
+        self.volumes.iter().find(|it| it.metadata.name.as_deref() == Some(name))
+    }
+
+    fn claim(&self, record: &Record) -> Option<&PersistentVolumeClaim> {
+        self.claims
+            .iter()
+            .find(|it| record.is_of(it.metadata.namespace.as_deref(), it.metadata.name.as_deref()))
+    }
+
     /// Whether the recorded claim exists and has or awaits another volume. A claim that still waits
     /// for its first pod is not taken, and binds to the old volume.
     fn is_claim_taken(&self, record: &Record) -> bool {
-        let is_it = |it: &&PersistentVolumeClaim| {
-            record.is_of(it.metadata.namespace.as_deref(), it.metadata.name.as_deref())
-        };
-        self.claims.iter().find(is_it).is_some_and(|claim| {
+        self.claim(record).is_some_and(|claim| {
             match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_ref()) {
                 Some(name) => *name != record.volume,
                 None => claim.annotations().contains_key(PROVISIONING),
@@ -138,6 +153,7 @@ impl ExistingObjects {
 }
 
 type Recorded = (VolumeStatus, Option<Record>);
+type Planned = (Recorded, Result<Rebound, RebindError>);
 
 impl Rebind {
     /// Ends stale attachments, and returns a description and an outcome for each selected volume.
@@ -149,19 +165,37 @@ impl Rebind {
         client: &Client,
         existing: &ExistingObjects,
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
-        let (selected, mut all) = (self.select(client.volumes().await?), Vec::new());
-        for recorded @ (volume, record) in &selected {
-            let mut outcome = plan(self, recorded, &selected, existing, false);
+        let (volumes, trash) = (client.volumes().await?, client.trash().await?);
+        let mut all = Vec::new();
+        for ((volume, record), mut outcome) in self.plan_survivors(volumes, &trash, existing) {
             // The attachment ends before the PersistentVolume exists. From then on, only Kubernetes
             // attaches and detaches the volume, so a repeated run disturbs no pod.
             if matches!(&outcome, Ok(Rebound::Bind { detached, .. }) if !detached.is_empty()) {
-                outcome = self.detach(client, volume).await.and(outcome);
+                outcome = self.detach(client, &volume).await.and(outcome);
             }
             let claim =
                 record.as_ref().map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
             all.push((format!("volume {}{}", volume.name, claim.unwrap_or_default()), outcome));
         }
         Ok(all)
+    }
+
+    /// A volume in the trash cannot take a claim here, but it rivals one that can.
+    fn plan_survivors(
+        &self,
+        volumes: Vec<VolumeStatus>,
+        trash: &[DeletedVolume],
+        existing: &ExistingObjects,
+    ) -> Vec<Planned> {
+        let all = self.select(undelete::with_trash(volumes, trash));
+        let live: Vec<_> = all.iter().filter(|it| !is_in(trash, &it.0)).cloned().collect();
+        let outcome = |it: &Recorded| match plan(self, it, &live, existing, trash) {
+            Ok(Rebound::Bind { .. }) if self.volume.is_none() => {
+                plan(self, it, &all, existing, trash)
+            }
+            other => other,
+        };
+        live.iter().map(|it| (it.clone(), outcome(it))).collect()
     }
 
     fn select(&self, volumes: Vec<VolumeStatus>) -> Vec<Recorded> {
@@ -210,7 +244,7 @@ fn plan(
     (volume, record): &Recorded,
     selected: &[Recorded],
     existing: &ExistingObjects,
-    is_in_trash: bool,
+    trash: &[DeletedVolume],
 ) -> Result<Rebound, RebindError> {
     let own = existing.persistent_volume(volume);
     let record = match (record, own) {
@@ -219,6 +253,11 @@ fn plan(
         (Some(record), Some(own)) if awaits_claim(own, record) => record,
         (_, Some(_)) => return Ok(Rebound::Exists),
     };
+    if let Some(chosen) =
+        existing.chosen(record).filter(|_| own.is_none() && request.volume.is_none())
+    {
+        return Ok(Rebound::Replaced(chosen));
+    }
     let link = |volume: &VolumeStatus, record: &Record| Link::new(record, &volume.labels, None);
     let has_same_claim = |it: &Record| it.is_of(Some(&record.namespace), Some(&record.claim));
     let links = selected.iter().filter_map(|(other, its)| {
@@ -234,11 +273,16 @@ fn plan(
     if existing.is_claim_taken(record) {
         return Err(RebindError::ClaimTaken);
     }
-    let objects = record.objects(&handle(volume), volume.size_bytes, None).into();
+    let [namespace, mut persistent, claim] =
+        record.objects(&handle(volume), volume.size_bytes, None);
+    if request.volume.is_some() {
+        persistent["metadata"]["annotations"][CHOSEN] = "true".into();
+    }
+    let objects = vec![namespace, persistent, claim];
     if own.is_some() {
         return Ok(Rebound::Bind { objects, detached: Vec::new() });
     }
-    if existing.volumes.iter().any(|it| it.metadata.name.as_ref() == Some(&record.volume)) {
+    if existing.named(&record.volume).is_some() {
         return Err(RebindError::NameTaken(record.volume.clone()));
     }
     // A released volume may be the latest of a deleted claim, so it rivals those in the trash.
@@ -248,14 +292,23 @@ fn plan(
                 && (its.volume == record.volume || has_same_claim(its))
                 && !link(other, its).ends_in(&this, &links)
                 && (existing.persistent_volume(other).is_none_or(|it| awaits_claim(it, its))
-                    || is_in_trash && !undelete::is_bound(existing, other))
+                    || (is_in(trash, volume) || is_in(trash, other))
+                        && !undelete::is_bound(existing, other))
         })
     };
-    let rivals: Vec<_> = selected.iter().filter(is_rival).map(|(it, _)| &*it.name).collect();
+    let describe = |(it, _): &Recorded| match is_in(trash, it) {
+        true => format!("{} (in the trash; `undelete --volume {}`)", it.name, it.id),
+        false => it.name.clone(),
+    };
+    let rivals: Vec<_> = selected.iter().filter(is_rival).map(describe).collect();
     match rivals.is_empty() {
         false => Err(RebindError::Ambiguous(rivals.join(", "))),
         true => Ok(Rebound::Bind { objects, detached: users(volume) }),
     }
+}
+
+fn is_in(trash: &[DeletedVolume], volume: &VolumeStatus) -> bool {
+    trash.iter().any(|it| it.id == volume.id)
 }
 
 /// Whether an interrupted run has left this object, which has never been bound.
@@ -284,10 +337,30 @@ mod tests {
     /// The outcome for the first of these volumes, which all had the claim `shop/data` on node `a`.
     /// `old>new` is a volume with its successor.
     fn outcome(rebind: &Rebind, names: &[&str], items: &[Value]) -> String {
-        planned(rebind, names, items, false)
+        show(&rebind.plan_survivors(volumes(names), &[], &existing(items))[0])
     }
 
-    fn planned(rebind: &Rebind, names: &[&str], items: &[Value], is_in_trash: bool) -> String {
+    /// The outcomes of an undelete, for the detached volumes `live` and then for those in the trash.
+    fn undeleted(rebind: &Rebind, live: &[&str], deleted: &[&str], items: &[Value]) -> Vec<String> {
+        let live = volumes(live).into_iter().map(|it| VolumeStatus { attached: None, ..it });
+        rebind
+            .plan_undelete(live.collect(), &trash(deleted), &existing(items))
+            .iter()
+            .map(show)
+            .collect()
+    }
+
+    fn trash(names: &[&str]) -> Vec<DeletedVolume> {
+        let deleted = |it: VolumeStatus| DeletedVolume {
+            name: it.name,
+            id: it.id,
+            labels: it.labels,
+            ..DeletedVolume::default()
+        };
+        volumes(names).into_iter().map(deleted).collect()
+    }
+
+    fn volumes(names: &[&str]) -> Vec<VolumeStatus> {
         let volume = |text: &&str| {
             let (name, successor) =
                 text.split_once('>').map_or((*text, None), |(a, b)| (a, Some(b)));
@@ -306,9 +379,15 @@ mod tests {
                 ..VolumeStatus::default()
             }
         };
-        let existing = ExistingObjects::parse(&json!({"items": items}).to_string()).unwrap();
-        let selected = rebind.select(names.iter().map(volume).collect());
-        match plan(rebind, &selected[0], &selected, &existing, is_in_trash) {
+        names.iter().map(volume).collect()
+    }
+
+    fn existing(items: &[Value]) -> ExistingObjects {
+        ExistingObjects::parse(&json!({"items": items}).to_string()).unwrap()
+    }
+
+    fn show((_, outcome): &Planned) -> String {
+        match outcome {
             Ok(Rebound::Bind { detached, .. }) => format!("Bind({})", detached.concat()),
             Ok(other) => format!("{other:?}"),
             Err(error) => format!("{error:?}").replace('"', ""),
@@ -354,10 +433,48 @@ mod tests {
 
     #[test]
     fn a_released_volume_rivals_one_in_the_trash_until_that_is_chosen() {
-        let (both, released) = (["old", "new"], [persistent("new", "new", Some("1"))]);
-        assert_eq!(planned(&Rebind::default(), &both, &released, true), "Ambiguous(new)");
+        let released = [persistent("new", "new", Some("1"))];
+        assert_eq!(
+            undeleted(&Rebind::default(), &["new"], &["old"], &released),
+            ["Released", "Ambiguous(new)"]
+        );
         let by_id = Rebind { volume: Some("id-old".into()), ..Rebind::default() };
-        assert_eq!(planned(&by_id, &both, &released, true), "Bind(a)");
+        assert_eq!(undeleted(&by_id, &["new"], &["old"], &released), ["Bind()"]);
+    }
+
+    #[test]
+    fn an_undelete_reports_retained_volumes() {
+        let all = Rebind::default();
+        assert_eq!(undeleted(&all, &["old"], &[], &[claim(Some("new"))]), ["ClaimTaken"]);
+        assert_eq!(undeleted(&all, &["a", "b"], &[], &[]), ["Ambiguous(b)", "Ambiguous(a)"]);
+        assert_eq!(show(&all.plan_undelete(volumes(&["old"]), &[], &existing(&[]))[0]), "InUse(a)");
+        for items in [vec![], vec![persistent("old", "old", Some("1"))]] {
+            let outcomes = undeleted(&all, &["old>new"], &["new"], &items);
+            assert_eq!(outcomes, [r#"Replaced("new")"#, "Bind()"]);
+        }
+    }
+
+    #[test]
+    fn a_volume_in_the_trash_rivals_a_survivor() {
+        let rebound = |rebind: &Rebind, live: &str, deleted: &str| {
+            show(&rebind.plan_survivors(volumes(&[live]), &trash(&[deleted]), &existing(&[]))[0])
+        };
+        let all = Rebind::default();
+        assert!(rebound(&all, "old", "new").starts_with("Ambiguous(new (in the trash"));
+        assert_eq!(rebound(&all, "old>new", "new"), "Outdated(new)");
+        assert_eq!(rebound(&all, "new", "old>new"), "Bind(a)");
+        assert_eq!(rebound(&Rebind { volume: Some("old".into()), ..all }, "old", "new"), "Bind(a)");
+    }
+
+    #[test]
+    fn a_repeated_run_accepts_an_earlier_choice() {
+        let named = |name: &str| Rebind { volume: Some(name.into()), ..Rebind::default() };
+        let planned = named("a").plan_undelete(Vec::new(), &trash(&["a", "b"]), &existing(&[]));
+        let Ok(Rebound::Bind { objects, .. }) = &planned[0].1 else { panic!("{planned:?}") };
+        let (all, items) = (Rebind::default(), &objects[1..]);
+        assert_eq!(undeleted(&all, &["a"], &["b"], items)[1], r#"Replaced("a")"#);
+        assert_eq!(outcome(&all, &["b", "a"], items), r#"Replaced("a")"#);
+        assert_eq!(undeleted(&named("b"), &["a"], &["b"], items), ["ClaimTaken"]);
     }
 
     #[test]

@@ -56,7 +56,9 @@ pub(super) async fn run(args: RebindArgs, source: Source) -> Result<ExitCode, Fa
             }
             Ok(Rebound::Exists) => "has a PersistentVolume already, and is left as it is".into(),
             Ok(Rebound::NoClaim) => "has no recorded claim, and is left as it is".into(),
-            Ok(Rebound::Replaced(by)) => format!("was replaced by {by}, and is left as it is"),
+            Ok(Rebound::Replaced(by)) => {
+                format!("was replaced by {by}, and is left as it is unless --volume names it")
+            }
             Err(cause) => {
                 code = ExitCode::FAILURE;
                 format!("cannot be bound: {cause}")

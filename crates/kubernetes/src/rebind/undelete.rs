@@ -1,6 +1,6 @@
 //! Takes the volumes of deleted claims out of the trash, and describes their objects.
 
-use super::{ExistingObjects, Rebind, RebindError, Rebound, Recorded, plan};
+use super::{ExistingObjects, Planned, Rebind, RebindError, Rebound, is_in, plan};
 use holdfast_api::{
     client::{Client, ClientError},
     types::{DeletedVolume, UndeleteVolume, VolumeStatus},
@@ -17,22 +17,17 @@ impl Rebind {
         client: &Client,
         existing: &ExistingObjects,
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
-        let deleted = client.trash().await?;
-        let is_deleted = |volume: &VolumeStatus| deleted.iter().any(|it| it.id == volume.id);
-        let mut volumes = client.volumes().await?;
-        volumes.retain(|it| !is_deleted(it));
-        volumes.extend(deleted.iter().map(undeleted));
-        let (selected, mut all) = (self.select(volumes), Vec::new());
-        for recorded @ (volume, record) in &selected {
-            let planned = plan(self, recorded, &selected, existing, is_deleted(volume));
-            let outcome = match planned {
-                _ if is_deleted(volume) => self.take_out(client, recorded, planned, existing).await,
-                // An interrupted run has left this volume without its objects.
-                Ok(Rebound::Bind { .. }) if volume.attached.is_none() => planned,
-                Ok(Rebound::Exists) if !is_bound(existing, volume) => Err(RebindError::Released),
-                Ok(Rebound::Exists) => planned,
-                _ => continue,
-            };
+        let (volumes, trash) = (client.volumes().await?, client.trash().await?);
+        let mut all = Vec::new();
+        for ((volume, record), mut outcome) in self.plan_undelete(volumes, &trash, existing) {
+            if matches!(outcome, Ok(Rebound::Bind { .. }))
+                && is_in(&trash, &volume)
+                && !self.dry_run
+            {
+                let taken_out =
+                    client.undelete_volume(&volume.id, &UndeleteVolume::default()).await;
+                outcome = taken_out.map_err(RebindError::from).and(outcome);
+            }
             let claim =
                 record.as_ref().map(|it| format!(" of claim {}/{}", it.namespace, it.claim));
             all.push((format!("volume {}{}", volume.name, claim.unwrap_or_default()), outcome));
@@ -40,26 +35,63 @@ impl Rebind {
         Ok(all)
     }
 
-    async fn take_out(
+    /// Live volumes count too, because the policy Retain or an interrupted run leaves them without
+    /// their objects.
+    pub(super) fn plan_undelete(
         &self,
-        client: &Client,
-        (volume, _): &Recorded,
-        planned: Result<Rebound, RebindError>,
+        volumes: Vec<VolumeStatus>,
+        trash: &[DeletedVolume],
         existing: &ExistingObjects,
-    ) -> Result<Rebound, RebindError> {
-        let outcome = match planned? {
-            // The volume was deleted behind the back of Kubernetes, whose objects still fit it.
-            Rebound::Exists if is_bound(existing, volume) => {
-                Rebound::Bind { objects: Vec::new(), detached: Vec::new() }
-            }
-            Rebound::Exists => return Err(RebindError::Released),
-            other => other,
-        };
-        if matches!(outcome, Rebound::Bind { .. }) && !self.dry_run {
-            client.undelete_volume(&volume.id, &UndeleteVolume::default()).await?;
+    ) -> Vec<Planned> {
+        let (selected, mut all) = (self.select(with_trash(volumes, trash)), Vec::new());
+        for recorded @ (volume, record) in &selected {
+            let plan_with =
+                |objects: &ExistingObjects| match plan(self, recorded, &selected, objects, trash) {
+                    // The claim has moved to other storage.
+                    Err(RebindError::Outdated(by)) if existing.named(&by).is_some() => {
+                        Ok(Rebound::Replaced(by))
+                    }
+                    other => other,
+                };
+            let outcome = match plan_with(existing) {
+                Ok(Rebound::NoClaim) if !is_in(trash, volume) => continue,
+                // A released PersistentVolume is no obstacle if its volume is not wanted.
+                Ok(Rebound::Exists) if !is_bound(existing, volume) => {
+                    let chosen = record.as_ref().and_then(|it| existing.chosen(it));
+                    match (chosen, plan_with(&ExistingObjects::default())) {
+                        (Some(by), _) | (None, Ok(Rebound::Replaced(by)))
+                            if self.volume.is_none()
+                                && record.as_ref().is_some_and(|it| it.volume != by) =>
+                        {
+                            Ok(Rebound::Replaced(by))
+                        }
+                        _ => Err(RebindError::Released),
+                    }
+                }
+                // The volume was deleted behind the back of Kubernetes, whose objects still fit it.
+                Ok(Rebound::Exists) if is_in(trash, volume) => {
+                    Ok(Rebound::Bind { objects: Vec::new(), detached: Vec::new() })
+                }
+                bind @ Ok(Rebound::Bind { .. }) => match &volume.attached {
+                    Some(attached) => Err(RebindError::InUse(attached.node.clone())),
+                    None => bind,
+                },
+                other => other,
+            };
+            all.push((recorded.clone(), outcome));
         }
-        Ok(outcome)
+        all
     }
+}
+
+/// Adds the volumes in the trash to the live ones.
+pub(super) fn with_trash(
+    mut volumes: Vec<VolumeStatus>,
+    trash: &[DeletedVolume],
+) -> Vec<VolumeStatus> {
+    volumes.retain(|it| !is_in(trash, it));
+    volumes.extend(trash.iter().map(undeleted));
+    volumes
 }
 
 /// Whether the volume's PersistentVolume has a claim that is not being deleted.
