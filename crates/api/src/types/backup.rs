@@ -254,10 +254,10 @@ impl StoredVolume {
         !self.settings.former_names_ms.is_empty()
     }
 
-    /// For a volume that was renamed to `name`, lists the candidates if another one of `all` may have
-    /// had that name at the backup or the time. The newest state is never in doubt.
+    /// Lists the candidates if another one of `all` may have had `name` at the backup or the time.
+    /// Without either, each volume that a rename has taken the name from is a candidate.
     #[must_use]
-    pub fn earlier_holders<'a>(
+    pub fn other_holders<'a>(
         &self,
         name: &str,
         all: impl IntoIterator<Item = &'a Self>,
@@ -270,15 +270,13 @@ impl StoredVolume {
             let had_name = |time_ms: u64| it.settings.name == name || until_ms >= Some(time_ms);
             it.id != self.id
                 && it.has(backup, at_ms)
-                && at_ms.or(taken.map(|it| it.taken_ms)).is_some_and(had_name)
+                && at_ms.or(taken.map(|it| it.taken_ms)).map_or(until_ms.is_some(), had_name)
         };
-        let ids: Vec<_> = all.into_iter().filter(is_rival).map(|it| it.id.as_str()).collect();
-        (!ids.is_empty()).then(|| {
-            format!(
-                "several volumes have had the name {name}: {}, and {}, which was renamed to it",
-                ids.join(", "),
-                self.id
-            )
+        let describe = |it: &Self| format!("{} (stored as {})", it.id, it.settings.name);
+        let rivals: Vec<_> = all.into_iter().filter(is_rival).map(describe).collect();
+        (!rivals.is_empty()).then(|| {
+            let rivals = rivals.join(", ");
+            format!("several volumes have had the name {name}: {rivals}, {}", describe(self))
         })
     }
 

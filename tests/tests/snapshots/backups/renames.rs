@@ -43,6 +43,38 @@ fn a_backup_from_before_a_rename_needs_an_id() {
 }
 
 #[test]
+fn a_name_that_was_renamed_away_does_not_fall_to_an_older_volume() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let first = backed_up(&rig, "db", 1);
+    rig.run("volume delete db");
+    let second = backed_up(&rig, "db", 2);
+    rig.run("volume delete db --trash 1h");
+    rig.run("volume undelete db --as old");
+    await_name(&rig, &second, "old");
+    let export = format!("export db@v1 image --url {}", access(&store));
+    for line in
+        ["restore db@v1", "restore db", "restore --all", "verify db@v1", "delete db@v1", &export]
+    {
+        rig.refuses(&format!("backup {line}"), &format!("{second} (stored as old)"));
+    }
+    assert_eq!(rig.show(&format!("backup restore {first} --wait"))["size_bytes"], MIB);
+}
+
+#[test]
+fn a_restore_under_the_stored_name_makes_its_source_the_last_holder() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let good = backed_up(&rig, "db", 1);
+    rig.run("volume delete db");
+    let empty = backed_up(&rig, "db", 2);
+    rig.run("volume delete db");
+    rig.run(&format!("backup restore {good} --wait"));
+    rig.run(&format!("backup restore {empty} --as copy --wait"));
+    let other = second_cluster(&store);
+    other.run("backup restore --all");
+    assert_eq!(other.show("volume show db")["size_bytes"], MIB);
+}
+
+#[test]
 fn unconfirmed_settings_hide_neither_a_rename_nor_a_successor() {
     let (rig, store) = cluster_with_store(nodes(1), BYTES);
     let first = backed_up(&rig, "db", 1);

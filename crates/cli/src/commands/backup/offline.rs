@@ -147,11 +147,10 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     let target = open(url, &args.key_file, &args.store).await?;
     let all = read(&target, url, Some(&source.volume)).await?;
     let (id, point) = choose(&all, source, at_ms).await?;
-    if let Some(chosen) = all.iter().find(|it| it.id == id && it.volume.is_renamed()) {
+    if let Some(chosen) = all.iter().find(|it| it.id == id && it.volume.id != source.volume) {
         let others = read(&target, url, None).await?;
         let (others, backup) = (others.iter().map(|it| &it.volume), source.backup.as_deref());
-        if let Some(holders) = chosen.volume.earlier_holders(&source.volume, others, backup, at_ms)
-        {
+        if let Some(holders) = chosen.volume.other_holders(&source.volume, others, backup, at_ms) {
             return Err(format!("{holders}; give one of these ids instead").into());
         }
     }

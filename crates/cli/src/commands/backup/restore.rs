@@ -15,6 +15,8 @@ use holdfast_api::{
 use serde::Serialize;
 use std::{cmp::Reverse, process::ExitCode};
 
+const RESTORE_BY_ID: &str = "restore one with `holdfast backup restore ID --with-schedules`";
+
 /// What `--all` did with one stored volume.
 #[derive(Serialize)]
 struct Outcome {
@@ -99,7 +101,9 @@ async fn restore_all(
         a.error.is_none() && b.error.is_none() && a.settings.name == b.settings.name
     };
     for namesakes in stored.chunk_by(are_namesakes) {
-        let (stored, ambiguity) = (&namesakes[0], ambiguity(namesakes, backup, at_ms));
+        let ambiguity = ambiguity(namesakes, backup, at_ms)
+            .or_else(|| later_holders(&namesakes[0], &stored, backup, at_ms));
+        let stored = &namesakes[0];
         let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
         let (result, reason) = match backup {
             _ if stored.error.is_some() => ("failed", stored.error.clone()),
@@ -167,8 +171,21 @@ fn ambiguity(
     let may_overlap = |it: &StoredVolume| first.is_renamed() || !first.begins_after(it);
     others.iter().any(|it| !first.outlasts(it) || is_past && may_overlap(it)).then(|| {
         let meant: Vec<_> = meant.iter().copied().map(describe).collect();
-        format!("several volumes have had this name: {}; restore one with `holdfast backup restore ID --with-schedules`", meant.join(", "))
+        format!("several volumes have had this name: {}; {RESTORE_BY_ID}", meant.join(", "))
     })
+}
+
+/// Lists the renamed volumes that seem to have had the name of `chosen` after it.
+fn later_holders(
+    chosen: &StoredVolume,
+    all: &[StoredVolume],
+    backup: Option<&str>,
+    at_ms: Option<u64>,
+) -> Option<String> {
+    let later =
+        all.iter().filter(|it| it.is_renamed() && it.begins_after(chosen) && !chosen.outlasts(it));
+    let holders = chosen.other_holders(&chosen.settings.name, later, backup, at_ms)?;
+    chosen.has(backup, at_ms).then(|| format!("{holders}; {RESTORE_BY_ID}"))
 }
 
 fn table(outcomes: &[Outcome]) -> String {

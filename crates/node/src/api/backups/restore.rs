@@ -9,7 +9,7 @@ use crate::{
     api::{errors, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
-        backups::{detached, stored_settings},
+        backups::{detached, settings::note_restored, stored_settings},
         snapshots::create::create,
     },
     peer::{BackupQuery, TransferRole},
@@ -30,6 +30,8 @@ const FLUSH_MAX: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for the first marker of its inflow.
 const MARKER_MAX: Duration = Duration::from_secs(3);
+/// How long a request waits for the target to record that a name has returned to a stored volume.
+const SUCCESSION_MAX: Duration = Duration::from_secs(3);
 /// The most recent spans that an error lists.
 const SPANS_SHOWN: usize = 5;
 
@@ -134,7 +136,9 @@ pub(super) async fn restore(
             context.cluster.events.record(format!("volume {name}: {what}"));
             let is_newest = backup.is_none() && at_ms.is_none();
             let lacking = lacks_changes(opened, &stored, &point).filter(|_| is_newest);
-            volumes::both(volumes::both(Some(what), lacking), created)
+            let unrecorded =
+                if *standby { None } else { record_succession(opened, &stored, &name).await };
+            volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
         }
     };
     apply_settings(opened, &errors::volume(&context.cluster, &name)?, &settings, &request).await?;
@@ -146,6 +150,21 @@ pub(super) async fn restore(
         .unread
         .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
     Ok((name, volumes::both(volumes::both(notice, damage), unread)))
+}
+
+/// Makes `stored` the last holder of its name, if it is restored under that name. It returns a
+/// warning on failure, because a restore must not depend on writing to the target.
+async fn record_succession(opened: &Opened<'_>, stored: &Stored, name: &str) -> Option<String> {
+    // A restore leaves a repository with lost objects as it is.
+    if opened.writable().is_err() || stored.timeline.uncertainty().is_some() {
+        return None;
+    }
+    let note =
+        note_restored(&opened.context.backups, &stored.repository, &stored.timeline.root, name);
+    let is_noted = matches!(timeout(SUCCESSION_MAX, note).await, Ok(Ok(())));
+    (!is_noted).then(|| {
+        format!("the target has not recorded which volume is now named {name}; back it up soon")
+    })
 }
 
 /// Whether `held` is the result of the same request. This compares the restored state too, because

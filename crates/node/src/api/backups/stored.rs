@@ -56,6 +56,14 @@ impl Opened<'_> {
         Ok(all)
     }
 
+    /// The repository that this cluster's `volume` writes to or, as a standby, follows.
+    fn local_repository(&self, volume: &str) -> Option<VolumeId> {
+        self.context.cluster.catalogue().find_volume(volume).map(|it| match it.stored_inflow() {
+            Some(inflow) if it.is_standby() => inflow.repository,
+            _ => it.repository(&self.name),
+        })
+    }
+
     /// Finds the stored volume that has the name or id `volume` and satisfies `has`. It prefers the
     /// repository of this cluster's volume of that name. If no match satisfies `has`, it returns
     /// one that does not.
@@ -64,12 +72,7 @@ impl Opened<'_> {
         volume: &str,
         has: impl Fn(&Timeline) -> bool,
     ) -> Result<Stored, ErrorBody> {
-        let local = self.context.cluster.catalogue().find_volume(volume).map(|it| {
-            match it.stored_inflow() {
-                Some(inflow) if it.is_standby() => inflow.repository,
-                _ => it.repository(&self.name),
-            }
-        });
+        let local = self.local_repository(volume);
         if let Some(id) = local {
             let stored = self.read(id).await.map_err(failed)?;
             if !stored.timeline.root.is_empty() && has(&stored.timeline) {
@@ -117,8 +120,8 @@ impl Opened<'_> {
             .ok_or_else(|| not_found(&self.name, &format!("volume {volume}")))
     }
 
-    /// Refuses a past state of `stored` if a rename has given it the name `volume`, and another
-    /// volume has such a state under that name.
+    /// Refuses `stored` if, because of a rename, the name `volume` can also mean another volume. This
+    /// cluster's own volume is in doubt only for a past state, and only if it was renamed itself.
     pub(super) async fn check_rename(
         &self,
         volume: &str,
@@ -136,15 +139,24 @@ impl Opened<'_> {
         // The target learns of a rename a few seconds late.
         let is_renamed = chosen.is_renamed() || is_undeleted && chosen.settings.name != volume;
         let is_past = backup.is_some() || at_ms.is_some();
-        if !is_renamed || !is_past || chosen.id == volume {
+        let is_own = self.local_repository(volume) == Some(stored.repository.id());
+        let is_in_doubt = !is_own || is_renamed && is_past;
+        if !is_in_doubt || chosen.id == volume {
             return Ok(());
         }
         let all = list(self, None).await?;
         let remedy = "give one of these ids instead of the name; see `holdfast backup list`";
-        match chosen.earlier_holders(volume, &all, backup, at_ms) {
+        match chosen.other_holders(volume, &all, backup, at_ms) {
             Some(message) => Err(ErrorBody::new(ErrorCode::Conflict, message, remedy)),
             None => Ok(()),
         }
+    }
+
+    /// Like [`Self::find_backup`], but refuses a name that a rename has made ambiguous.
+    pub(super) async fn find_only_backup(&self, text: &str) -> Result<(Stored, Backup), ErrorBody> {
+        let (stored, backup) = self.find_backup(text).await?;
+        self.check_rename(split(text)?.0, &stored, Some(&backup.name), None).await?;
+        Ok((stored, backup))
     }
 
     /// Finds the complete backup `VOLUME@NAME`.
@@ -339,8 +351,7 @@ async fn cancel(
 
 async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBody> {
     opened.writable()?;
-    let (stored, backup) = opened.find_backup(text).await?;
-    opened.check_rename(split(text)?.0, &stored, Some(&backup.name), None).await?;
+    let (stored, backup) = opened.find_only_backup(text).await?;
     let (backups, id) = (&opened.context.backups, stored.repository.id());
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;

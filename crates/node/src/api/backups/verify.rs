@@ -9,7 +9,7 @@ use holdfast_backup::{Check, Image, Reading};
 use holdfast_types::VolumeId;
 
 pub(super) async fn backup(opened: &Opened<'_>, text: &str) -> Result<BackupVerified, ErrorBody> {
-    let (stored, backup) = opened.find_backup(text).await?;
+    let (stored, backup) = opened.find_only_backup(text).await?;
     let image = Image::open(&stored.repository, (&backup).into()).await.map_err(failed)?;
     let verified = image.verify().await.map_err(failed)?;
     let is_intact = verified.problems.is_empty();
@@ -76,6 +76,10 @@ async fn find(opened: &Opened<'_>, volume: &str) -> Result<VolumeId, ErrorBody> 
     let record = catalogue.find_volume(volume).and_then(|it| it.backup_check(&opened.name));
     match volume.parse().ok().or(record.map(|it| it.repository)) {
         Some(id) => Ok(id),
-        None => Ok(opened.find(volume, |_| true).await?.repository.id()),
+        None => {
+            let stored = opened.find(volume, |_| true).await?;
+            opened.check_rename(volume, &stored, None, None).await?;
+            Ok(stored.repository.id())
+        }
     }
 }

@@ -3,7 +3,7 @@
 use super::Backups;
 use crate::{clock::now_ms, controllers::schedules};
 use holdfast_api::types::{CataloguePosition, StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
-use holdfast_backup::{Result, Root};
+use holdfast_backup::{Repository, Result, Root};
 use holdfast_meta::{
     Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume, ZonePolicy,
 };
@@ -179,6 +179,28 @@ pub(crate) async fn note_unprotected(
         stored.get_mut(PROTECTION).map(serde_json::Value::take);
     };
     repository.update_settings(backups.owner(volume.id), clear).await
+}
+
+/// Records that a restore has given `name` back to the data of a repository, because the restored
+/// volume has no position before its first backup. It changes only this cluster's repositories.
+pub(crate) async fn note_restored(
+    backups: &Backups,
+    repository: &Repository,
+    root: &Root,
+    name: &str,
+) -> Result<()> {
+    // With the label, the position would also say that the volume has its claim back.
+    let applies =
+        |it: &serde_json::Value| it["name"] == name && it["labels"][CLAIM_LABEL].is_null();
+    let owner = root.owner.filter(|it| *it == backups.owner(it.volume) && applies(&root.settings));
+    let Some(owner) = owner else { return Ok(()) };
+    let as_of = position(backups);
+    let advance = |stored: &mut serde_json::Value| {
+        if applies(stored) {
+            stored[AS_OF] = serde_json::json!(as_of);
+        }
+    };
+    repository.update_settings(owner, advance).await
 }
 
 fn stored_schedules(
