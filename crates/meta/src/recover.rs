@@ -135,10 +135,16 @@ pub fn catalogue_from_labels(
     if all.is_empty() {
         return Ok(None);
     }
-    for (disk, reported) in all {
+    for &(disk, reported) in &all {
         let member = ReplicaMember { replica: reported.replica, node, disk, ready: true };
         let (boxed, floor) = (Box::new(reported.clone()), Epoch::ZERO);
         catalogue.apply(&Command::Adopt { report: boxed, member, floor })?;
+        for stripe in reported.volume.stripes() {
+            if catalogue.volume(stripe).is_none() && all.iter().all(|(_, it)| it.volume != stripe) {
+                let (report, member) = reported.placeholder(stripe, member);
+                catalogue.apply(&Command::Adopt { report: Box::new(report), member, floor })?;
+            }
+        }
         if let Some(restore) = catalogue.lineage_to_restore(reported) {
             catalogue.apply(&restore)?;
         }

@@ -4,7 +4,7 @@
 //! disk store treats it as opaque bytes: a version byte, followed by the encoding of
 //! [`holdfast_types::codec`].
 
-use crate::{Catalogue, Incarnation, Lineage, ReplicaSet, Volume, VolumeName};
+use crate::{Catalogue, Incarnation, Lineage, ReplicaMember, ReplicaSet, Volume, VolumeName};
 use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId, codec};
 use serde::{Deserialize, Serialize};
 
@@ -135,10 +135,28 @@ pub struct LabelReport {
     pub replica_label: Option<ReplicaLabel>,
 }
 
+impl LabelReport {
+    /// What to adopt for another `stripe` of this replica's volume, of which no replica was found. The
+    /// stripe gets one missing replica on the disk of `beside`, so the volume is reported as unavailable
+    /// and can be deleted. It stays unconfirmed, and the label of any real replica replaces its set.
+    #[must_use]
+    pub fn placeholder(&self, stripe: VolumeId, beside: ReplicaMember) -> (Self, ReplicaMember) {
+        let (replica, history) = (ReplicaId::random(), self.history.on(stripe.stripe()));
+        let member = ReplicaMember { replica, ..beside };
+        let replica_label = self.replica_label.clone().map(|label| ReplicaLabel {
+            incarnation: Incarnation::FIRST,
+            history,
+            set: ReplicaSet { generation: Generation::ZERO, ..ReplicaSet::first(vec![member]) },
+            nodes: Vec::new(),
+            ..label
+        });
+        (Self { volume: stripe, replica, history, replica_label, ..*self }, member)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ReplicaMember;
     use holdfast_types::DiskId;
 
     /// The space for a label in the fullest volume page

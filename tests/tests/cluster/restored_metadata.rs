@@ -62,7 +62,7 @@ fn learns_what_the_disks_hold(setup: Setup) {
 
 #[test]
 fn a_single_node_learns_what_its_disk_holds() {
-    learns_what_the_disks_hold(Setup { nodes: 1, ..Setup::three() });
+    learns_what_the_disks_hold(single_node());
 }
 
 #[test]
@@ -119,4 +119,98 @@ fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
     cluster.wait_served(0).unwrap();
     assert_eq!(read(cluster, 0, 0..1), [2]);
     wait_healthy(cluster, 0, 3);
+}
+
+fn single_node() -> Setup {
+    Setup { nodes: 1, ..Setup::three() }
+}
+
+fn metadata_image(cluster: &Cluster) -> Image {
+    restart(cluster, 0..1, || Image::of([cluster.dir(0).join("meta")]).unwrap())
+}
+
+#[test]
+fn a_snapshot_that_was_deleted_since_the_image_is_not_used() {
+    let cluster = &demo_cluster(single_node());
+    cluster.run_at(0, "snapshot create demo old");
+    // Without a restart, the epoch stays the same, and only the snapshot shows the catalogue's age.
+    cluster.freeze(0).unwrap();
+    let image = Image::of([cluster.dir(0).join("meta")]).unwrap();
+    cluster.signal(0, rustix::process::Signal::CONT).unwrap();
+    cluster.run_at(0, "snapshot delete demo@old");
+    // No command shows when the engine has logged the deletion.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    write(cluster, 0, 0..1, 9);
+
+    restart(cluster, 0..1, || image.restore().unwrap());
+    cluster.wait_served(0).unwrap();
+    cluster.run_at(0, "volume detach demo");
+    assert_ne!(cluster.ask(0, "snapshot revert demo@old --accept-data-loss").code, 0);
+    assert_ne!(cluster.ask(0, "volume clone demo@old copy").code, 0);
+    cluster.until_at(0, "snapshot list", |it| names(it).is_empty());
+    assert_eq!(names(&cluster.show_at(0, "volume list")), ["demo"]);
+    cluster.attach(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..1), [9]);
+}
+
+#[test]
+fn a_disk_that_was_added_since_the_image_is_used() {
+    let cluster = &demo_cluster(single_node());
+    let image = metadata_image(cluster);
+    let added = cluster.root().join("added");
+    std::fs::create_dir(&added).unwrap();
+    cluster.run_at(0, &format!("disk add {}", added.display()));
+    cluster.run_at(0, "volume create wide --size 8MiB --stripes 2");
+    cluster.run_at(0, "volume attach wide");
+    cluster.wait_served(0).unwrap();
+
+    restart(cluster, 0..1, || image.restore().unwrap());
+    soon("the gap", || cluster.run_at(0, "events").contains("the catalogue is older"));
+    cluster.run_at(0, "volume adopt wide");
+    cluster.until_status_is_healthy(0);
+    assert!(!cluster.run_at(0, "events").contains("before it was removed"));
+}
+
+#[test]
+fn a_volume_that_is_adopted_without_a_stripe_is_in_danger_and_can_be_deleted() {
+    let cluster = &Cluster::formed(single_node());
+    let added = cluster.root().join("added");
+    std::fs::create_dir(&added).unwrap();
+    cluster.run_at(0, &format!("disk add {}", added.display()));
+    cluster.run_at(0, "volume create wide --size 8MiB --stripes 2");
+    cluster.run_at(0, "volume attach wide");
+    cluster.run_at(0, "volume detach wide");
+    cluster.stop(0).unwrap();
+    let images = [cluster.image(0, false).unwrap(), Image::of([added]).unwrap()];
+    cluster.start(0).unwrap();
+    let delete = || {
+        soon("the deletion", || cluster.ask(0, "volume delete wide").code == 0);
+        cluster.until_at(0, "volume list", |it| names(it).is_empty());
+        cluster.until_at(0, "disk list", |all| {
+            all.as_array().unwrap().iter().all(|it| it["replicas"] == 0)
+        });
+    };
+    delete();
+    for image in images {
+        restart(cluster, 0..1, || image.restore().unwrap());
+        cluster.until_at(0, "volume adopt", |it| names(it) == ["wide"]);
+        cluster.run_at(0, "volume adopt wide");
+        soon("the alarm", || cluster.run_at(0, "volume list").contains("in-danger"));
+        delete();
+    }
+}
+
+#[test]
+fn an_adopted_volume_names_its_missing_key() {
+    let cluster = &Cluster::formed(Setup { secure: true, ..single_node() });
+    let image = metadata_image(cluster);
+    cluster.run_at(0, "volume create secret --size 8MiB --encrypted");
+    cluster.run_at(0, "volume attach secret");
+    assert_eq!(nbd(cluster, 0, "secret").write(0, &[7; 4096]), 0);
+    restart(cluster, 0..1, || image.restore().unwrap());
+    cluster.run_at(0, "volume adopt secret");
+    soon("the cause", || {
+        cluster.ask(0, "volume attach secret");
+        cluster.run_at(0, "volume list").contains("lacks its key")
+    });
 }

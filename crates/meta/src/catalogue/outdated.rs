@@ -102,6 +102,13 @@ impl Catalogue {
             self.volumes.put(volume);
         }
         for newer in replicas {
+            // The first stripe holds the intent, which the replicas may have carried out long ago.
+            if let Some(mut first) =
+                self.active(newer.volume.whole()).ok().filter(|it| it.revert.is_some())
+            {
+                self.mark_snapshots_unchecked(&mut first);
+                self.volumes.put(first);
+            }
             let Ok(mut volume) = self.active(newer.volume) else { continue };
             // A running engine learns of the promise from the replica.
             if self.engine_node(&volume).is_none() {

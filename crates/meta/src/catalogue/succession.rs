@@ -80,6 +80,8 @@ impl Catalogue {
             // A recovered catalogue may lack any disk.
             Some(_) if incarnation != Incarnation::FIRST => DiskClaim::Register,
             Some(_) if ours().any(|it| it.incarnation > incarnation) => DiskClaim::Foreign,
+            // A catalogue that was restored from an image lacks the disks that were added since.
+            Some(_) if self.last_gap(incarnation) != Incarnation::FIRST => DiskClaim::Register,
             Some(_) if ours().any(was_forgotten) => DiskClaim::Register,
             Some(_) => DiskClaim::Removed,
         }

@@ -88,7 +88,7 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
             || replica_labels().any(|replica_label| replica_label.name.as_str() == which)
     };
     let mut found = collect(context).await.into_iter().filter(is_requested);
-    let (id, mut orphans) = match (found.next(), found.next()) {
+    let (id, orphans) = match (found.next(), found.next()) {
         (Some(only), None) => only,
         (None, _) if context.cluster.last_gap() == Incarnation::FIRST => {
             let message = format!("there is nothing to adopt: no disk has such a volume: {which}");
@@ -102,9 +102,15 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
             );
         }
     };
-    orphans.dedup_by_key(|(_, orphan)| orphan.label.volume);
-    for (node, OrphanReplica { disk, label: report }) in orphans {
-        let member = Copy { replica: report.replica, node, disk, ready: true };
+    // The first stripe goes first, because only its record lets an operator see and delete the others.
+    for stripe in id.stripes() {
+        let own = orphans.iter().find(|(_, orphan)| orphan.label.volume == stripe);
+        let (node, OrphanReplica { disk, label }) = own.unwrap_or(&orphans[0]);
+        let member = Copy { replica: label.replica, node: *node, disk: *disk, ready: true };
+        let (report, member) = match own {
+            Some(_) => (label.clone(), member),
+            None => label.placeholder(stripe, member),
+        };
         let command = Command::Adopt { report: Box::new(report), member, floor };
         context
             .cluster
@@ -114,7 +120,7 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
     }
     errors::catch_up(&context.cluster).await?;
     let Some(volume) = context.cluster.volume(id) else {
-        return no(ErrorCode::NotFound, format!("no disk has the first stripe of {which}"));
+        return no(ErrorCode::NotFound, format!("volume {which} was deleted meanwhile"));
     };
     context
         .cluster

@@ -2,10 +2,11 @@
 
 use super::{Cluster, PROPOSE_MAX};
 use crate::clock::now_ms;
+use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Incarnation, LabelReport, NewerReplica, ProgressChange,
-    ProposeError,
+    ProposeError, ReplicaMember, SnapshotChange, Volume,
 };
 use holdfast_reconcile::label_report;
 use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, VolumeId};
@@ -57,6 +58,75 @@ impl Cluster {
                 && own.volume(volume).is_some_and(|it| own.bounds(it).commit.1 < lsn)
         });
         is_after_start || self.last_gap() != Incarnation::FIRST
+    }
+
+    /// Requests a snapshot check if `voter` has deleted a snapshot that the catalogue lists as ready.
+    /// Returns whether it has, or `None` if the replica or the metadata group did not answer.
+    pub(crate) async fn check_listed_snapshots(
+        &self,
+        volume: &Volume,
+        voter: &ReplicaMember,
+    ) -> Option<bool> {
+        let state = || self.surviving_state(voter.node, volume.id, voter.replica);
+        let before = state().await.ok()?;
+        let held = self.replica_snapshots(volume.id, voter).await.ok()?;
+        let held: BTreeSet<_> = held.iter().map(|it| it.id).collect();
+        let lacks_one = |catalogue: &Catalogue| {
+            let absent = catalogue.snapshots_of(volume.id).filter(|it| !held.contains(&it.id));
+            let mut lsns = absent.filter_map(|it| it.lsn());
+            lsns.any(|lsn| lsn != Lsn::ZERO && before.holds(volume.history, lsn))
+        };
+        // The replica may have been reset while it was read.
+        if !lacks_one(&self.catalogue())
+            || !state().await.ok()?.holds(volume.history, before.commit)
+        {
+            return Some(false);
+        }
+        // The metadata group commits every deletion before an engine logs it.
+        self.meta.read_barrier(PROPOSE_MAX).await.ok()?;
+        if !lacks_one(&self.catalogue()) {
+            return Some(false);
+        }
+        let request = SnapshotChange::RequestCheck(volume.id.whole());
+        self.propose(Command::Snapshot(request)).await.ok().map(|_| true)
+    }
+
+    /// Cancels a pending revert if a replica knows an epoch that the catalogue has not granted, such as
+    /// `promised`. The revert may have ended long ago, and repeating it would discard the later writes.
+    pub(crate) async fn cancel_outdated_revert(
+        &self,
+        id: VolumeId,
+        promised: Epoch,
+    ) -> Result<(), ProposeError> {
+        let catalogue = self.catalogue();
+        if catalogue.volume(id).is_none_or(|it| it.revert.is_none() || it.keeps_only_snapshots()) {
+            return Ok(());
+        }
+        let mut asked = Vec::new();
+        for stripe in catalogue.stripes(id) {
+            for voter in &stripe.set.members {
+                asked.push(self.surviving_state(voter.node, stripe.id, voter.replica));
+            }
+        }
+        let states = join_all(asked).await;
+        let seen = states.into_iter().flatten().map(|it| it.last.epoch).fold(promised, Epoch::max);
+        self.meta.read_barrier(PROPOSE_MAX).await?;
+        let Some(volume) = self.volume(id).filter(|it| it.epoch < seen) else { return Ok(()) };
+        let Some(snapshot) = volume.revert else { return Ok(()) };
+        // The check completes a revert that has reached only some stripes.
+        self.propose(Command::Snapshot(SnapshotChange::RequestCheck(id))).await?;
+        let end = SnapshotChange::EndRevert {
+            volume: id,
+            epoch: volume.epoch,
+            snapshot,
+            succeeded: false,
+        };
+        self.propose(Command::Snapshot(end)).await?;
+        self.events.record(format!(
+            "volume {}: its pending revert is cancelled, because its replicas are newer than the catalogue",
+            volume.name
+        ));
+        Ok(())
     }
 
     /// Returns once the catalogue knows of each replica in `status` that is newer than its record. With

@@ -285,6 +285,9 @@ impl AttachmentTask {
         };
         if let Err(AttachError::Stopped { reason, .. }) = &attached {
             self.note_stop(reason);
+            if held.wrapped_key.is_none() && failure::is_about_encryption(reason) {
+                return Err(AttachFailure::KeyLost);
+            }
         }
         attached?;
         cluster.record_progress_soon();

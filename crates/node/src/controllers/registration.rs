@@ -144,7 +144,15 @@ async fn register_disk(
     if disks.is_leaving(disk.disk) {
         return true;
     }
-    let command = match disk_claim(cluster, catalogue, disk) {
+    let mut claim = disk_claim(cluster, catalogue, disk);
+    if claim == DiskClaim::Removed {
+        // The disk may instead be newer than the catalogue.
+        if cluster.meta.status().leader.is_none() || cluster.check_rollback().await.is_err() {
+            return false;
+        }
+        claim = disk_claim(cluster, &cluster.catalogue(), disk);
+    }
+    let command = match claim {
         DiskClaim::Inherit(from) if cluster.summary(from).await.is_err() => {
             Command::MoveDisk { disk: entry, from }
         }

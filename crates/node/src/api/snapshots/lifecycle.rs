@@ -82,6 +82,11 @@ pub(super) async fn revert(
     };
     match catalogue.volume(volume.id).filter(|it| !it.is_retained()) {
         Some(now) if now.reverted_to == Some(snapshot.id) => Ok(volume.name),
+        Some(_) if catalogue.snapshot(snapshot.id).is_none() => {
+            let message =
+                format!("the replicas of volume {} no longer have the snapshot", volume.name);
+            Err(ErrorBody::new(ErrorCode::NotFound, message, "see `holdfast events`"))
+        }
         Some(now) if now.revert.is_none() && !now.snapshots_unchecked => {
             Err(failed(&context.cluster, CreateError::NoSpace(volume.name)))
         }

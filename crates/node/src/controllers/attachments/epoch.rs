@@ -95,6 +95,7 @@ impl AttachmentTask {
             _ = catalogues.wait_for(may_start) => {}
             _ = self.desired.changed() => return Ok(None),
         }
+        self.cluster.cancel_outdated_revert(id, self.promised).await?;
         let Some(volume) = self.cluster.volume(self.volume) else { return Ok(None) };
         self.skip_epochs(&volume).await?;
         let mut expected: Epoch = volume.epoch;

@@ -18,6 +18,11 @@ const RETRY_SUSPECT_MAX: Duration = Duration::from_secs(30);
 pub(super) enum AttachFailure {
     #[error("is waiting for its key: {0}")]
     Key(#[from] holdfast_keys::KeyError),
+    #[error(
+        "is encrypted, but this catalogue lacks its key; recover the cluster from an export that has \
+         the volume, or restore a backup"
+    )]
+    KeyLost,
     #[error(transparent)]
     Epoch(#[from] ProposeError),
     #[error("has replicas with diverged histories; choose one with `holdfast volume recover {0}`")]
@@ -43,6 +48,12 @@ impl AttachFailure {
             _ => RETRY_MAX,
         }
     }
+}
+
+/// Whether the replicas have refused an engine because only one side expects encrypted blocks.
+pub(super) fn is_about_encryption(reason: &StopReason) -> bool {
+    let refusal = holdfast_wire::Refusal::Encryption.to_string();
+    matches!(reason, StopReason::NoQuorum { cause, .. } if *cause == refusal)
 }
 
 #[cfg(test)]

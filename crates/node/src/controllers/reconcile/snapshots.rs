@@ -92,8 +92,8 @@ impl Reconciler {
         !matches!(result, Err(ProposeError::Unavailable(_) | ProposeError::Unknown))
     }
 
-    /// Requests a check if a replica has snapshots that the catalogue has forgotten. Returns
-    /// whether the metadata group answered, or was not needed.
+    /// Requests a check if a replica has snapshots that the catalogue has forgotten, or lacks some
+    /// that it lists. Returns whether the metadata group answered, or was not needed.
     pub(super) async fn search_for_snapshots(
         &mut self,
         catalogue: &Catalogue,
@@ -119,6 +119,13 @@ impl Reconciler {
                     || has_forgotten(&self.cluster.catalogue()) && !self.propose(request).await)
             {
                 return false;
+            }
+            if catalogue.snapshots_of(volume.id).next().is_some()
+                && let Some(voter) = volume.set.members.iter().find(|it| it.replica == replica)
+                && self.cluster.check_listed_snapshots(volume, voter).await.is_none()
+            {
+                // A later pass searches again.
+                return true;
             }
         }
         self.searched.insert(replica);

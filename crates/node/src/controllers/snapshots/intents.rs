@@ -88,7 +88,16 @@ impl Worker<'_> {
     ) -> Result<(), StepError> {
         let succeeded = match self.unreported.take() {
             Some((target, succeeded)) if target == snapshot => succeeded,
-            _ => self.log_revert(catalogue, volume, snapshot).await?,
+            _ => {
+                // A replica cannot apply a revert to a snapshot that it lacks. The check removes the
+                // snapshot from the catalogue, and the revert with it.
+                let held = self.engine.snapshots().await?;
+                if held.whole().iter().all(|it| it.id != snapshot) {
+                    let check = SnapshotChange::RequestCheck(volume.id);
+                    return Ok(propose(self.engine.cluster, check).await?);
+                }
+                self.log_revert(catalogue, volume, snapshot).await?
+            }
         };
         self.unreported = Some((snapshot, succeeded));
         let (volume, epoch) = (volume.id, self.engine.epoch);

@@ -148,5 +148,8 @@ async fn holders(
     if holders.is_empty() {
         return Err(CreateError::NoHolder(source.name.clone()));
     }
+    if cluster.check_listed_snapshots(source, &holders[0]).await == Some(true) {
+        return Err(busy().into());
+    }
     Ok(holders)
 }
