@@ -209,8 +209,10 @@ fn an_adopted_volume_names_its_missing_key() {
     assert_eq!(nbd(cluster, 0, "secret").write(0, &[7; 4096]), 0);
     restart(cluster, 0..1, || image.restore().unwrap());
     cluster.run_at(0, "volume adopt secret");
-    soon("the cause", || {
-        cluster.ask(0, "volume attach secret");
-        cluster.run_at(0, "volume list").contains("lacks its key")
-    });
+    cluster.until_at(0, "volume recover secret", |it| it["needed"] == false);
+    let mut attach =
+        cluster.cli_command(0, &["volume", "attach", "secret"]).unwrap().spawn().unwrap();
+    soon("the cause", || cluster.run_at(0, "volume list").contains("lacks its key"));
+    attach.kill().unwrap();
+    attach.wait().unwrap();
 }

@@ -127,3 +127,43 @@ fn the_operator_keeps_the_history_from_before_a_rollback() {
 fn the_operator_keeps_the_history_since_a_rollback() {
     diverges_until_the_operator_chooses("node1", [OLD, 3]);
 }
+
+#[test]
+fn a_restored_disk_that_is_mounted_late_is_checked() {
+    let cluster = &Cluster::temporary(Setup::three());
+    let (disk, away) = (cluster.root().join("mount"), cluster.root().join("away"));
+    std::fs::create_dir(&disk).unwrap();
+    cluster.exchange_disk(2, disk.clone());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.run_at(0, "volume create demo --size 64MiB");
+    cluster.attach(0).unwrap();
+    write(cluster, 0, 0..8, OLD);
+    cluster.identical(0).unwrap();
+    cluster.stop(2).unwrap();
+    let image = cluster.image(2, false).unwrap();
+    cluster.start(2).unwrap();
+    write(cluster, 0, 0..8, NEW);
+    wait_healthy(cluster, 0, 3);
+    cluster.identical(0).unwrap();
+    cluster.run_at(0, "volume detach demo");
+    cluster.stop(2).unwrap();
+    image.restore().unwrap();
+    std::fs::rename(&disk, &away).unwrap();
+    cluster.start(2).unwrap();
+    until_event(cluster, "is out of service");
+    std::fs::rename(&away, &disk).unwrap();
+    until_event(cluster, "one of its disks was rolled back");
+}
+
+#[test]
+fn a_history_without_writes_is_named() {
+    let (cluster, image) = &with_lagging_third(Setup::three(), true);
+    cluster.stop(1).unwrap();
+    image.restore().unwrap();
+    [0, 2].into_iter().for_each(|node| cluster.start(node).unwrap());
+    cluster.wait_served(0).unwrap();
+    cluster.start(1).unwrap();
+    cluster.until_at(0, "volume recover demo", |it| {
+        it["reason"].to_string().contains("the others have logged no write")
+    });
+}

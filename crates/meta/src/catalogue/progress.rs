@@ -148,6 +148,23 @@ impl Catalogue {
         spans.iter().any(|span| span.epoch > last_epoch && span.first <= commit)
     }
 
+    /// The first recorded epoch after `epoch`, if a log that ends at `end` has had nothing but the starts
+    /// of epochs since then.
+    #[must_use]
+    pub fn idle_since(
+        &self,
+        volume: &Volume,
+        epoch: Epoch,
+        end: (Epoch, Lsn),
+    ) -> Option<EpochSpan> {
+        let VolumeProgress { mut spans, commit, .. } = self.progress_of(volume);
+        // Without an earlier span, the first later one may have been dropped.
+        let later = spans.split_off(spans.iter().rposition(|it| it.epoch <= epoch)? + 1);
+        let is_idle = later.windows(2).all(|pair| pair[0].first.next() == pair[1].first)
+            && later.last().is_some_and(|it| (it.epoch, it.first) == end && commit <= it.first);
+        later.first().copied().filter(|_| is_idle)
+    }
+
     /// An index that the metadata log of `node` has reached.
     #[must_use]
     pub fn log_bound(&self, node: NodeId) -> u64 {

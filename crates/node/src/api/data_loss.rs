@@ -99,8 +99,9 @@ pub(super) fn rollback(
     if copies.iter().any(SurvivingReplica::has_diverged) {
         return Some(format!(
             "its histories have diverged after a rollback: the replica on {} has acknowledged \
-             writes that the others lack",
-            nodes_with(Doubt::Diverged)
+             writes that the others lack{}",
+            nodes_with(Doubt::Diverged),
+            idle_history(catalogue, volume, copies).unwrap_or_default()
         ));
     }
     if volume.has_doubt(Doubt::Diverged) {
@@ -131,6 +132,30 @@ pub(super) fn rollback(
             nodes_with(Doubt::RolledBack)
         )
     })
+}
+
+/// A clause for the verdict, if the current history has only started engines since the other one ended.
+fn idle_history(
+    catalogue: &Catalogue,
+    volume: &Volume,
+    copies: &[SurvivingReplica],
+) -> Option<String> {
+    let end_of = |has_diverged: bool| {
+        let side = copies.iter().filter(|it| it.has_diverged() == has_diverged);
+        let ends = side.map(|copy| {
+            let found = copy.found.as_ref().ok()?;
+            (copy.is_authoritative() && found.history == volume.history).then_some(found.last)
+        });
+        ends.collect::<Option<Vec<_>>>()?.into_iter().max()
+    };
+    let (other, current) = (end_of(true)?, end_of(false)?);
+    let span = catalogue.idle_since(volume, other.epoch, (current.epoch, current.lsn))?;
+    // The engines of the other stripes may have logged writes.
+    let scope = if volume.id.is_striped() { " to this stripe" } else { "" };
+    Some(format!(
+        "; the others have logged no write{scope} since they continued at LSN {}",
+        span.first
+    ))
 }
 
 /// Returns the usable replica with the highest recoverable (epoch, LSN). The first one wins a tie.
@@ -185,7 +210,7 @@ fn loss_by_choice(copy: &SurvivingReplica, copies: &[SurvivingReplica]) -> Strin
     let nodes: Vec<_> = known.chain(unknown).collect();
     match nodes.is_empty() {
         true => "the acknowledged writes of the other history".to_owned(),
-        false => format!("the acknowledged writes that are only on {}", nodes.join(", ")),
+        false => format!("any acknowledged writes that are only on {}", nodes.join(", ")),
     }
 }
 

@@ -69,6 +69,10 @@ impl Cluster {
     ) -> Option<bool> {
         let state = || self.surviving_state(voter.node, volume.id, voter.replica);
         let before = state().await.ok()?;
+        // A replica that has missed an epoch may know a commit LSN, but hold other records below it.
+        if before.last.epoch < self.catalogue().bounds(volume).commit.0 {
+            return Some(false);
+        }
         let held = self.replica_snapshots(volume.id, voter).await.ok()?;
         let held: BTreeSet<_> = held.iter().map(|it| it.id).collect();
         let lacks_one = |catalogue: &Catalogue| {

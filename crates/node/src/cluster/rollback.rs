@@ -8,18 +8,21 @@ use holdfast_engine::runtime::{ShardGone, ShardStatus};
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
 use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, VolumeId};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use tokio::sync::OnceCell;
 
 /// The replicas in one command, which keeps it below the size limit.
 const REPLICAS_MAX: usize = 1024;
 
-/// The state of the check, which succeeds once in each process.
+/// The state of the check, which runs at the node's start and for each disk that opens later.
 #[derive(Default)]
 pub(super) struct RollbackCheck {
     /// The replicas that were below their bounds in the node's own catalogue, before any engine
     /// could bring them up to date.
     found_at_start: Mutex<Vec<LocalReplica>>,
     done: OnceCell<()>,
+    /// The disks that have been working since they were checked.
+    checked: Mutex<BTreeSet<DiskId>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,8 +71,46 @@ impl Cluster {
         found.extend(self.rollback.found_at_start.lock().iter());
         found.sort();
         found.dedup();
-        let _ = self.restore_promises(&found).await;
-        if !found.is_empty() && catalogue.feature_level() >= FeatureLevel::V8 {
+        self.mark_rolled_back(&found, is_whole_node).await?;
+        *self.rollback.checked.lock() = working_disks(&status);
+        let name = &self.me.name;
+        if self.meta.has_left_fork() {
+            self.events.record(format!(
+                "node {name}: the metadata group had lost changes that this node knew, as after \
+                 another voter was restored from an image; its former catalogue is in the file \
+                 meta/diverged-*.json of its data directory"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the disks in `open` that were missing or out of service at the last check.
+    pub(crate) async fn check_opened_disks(&self, open: &ShardStatus) -> Result<(), ProposeError> {
+        let working = working_disks(open);
+        self.rollback.checked.lock().retain(|disk| working.contains(disk));
+        if !self.rollback.done.initialized() || self.meta.status().leader.is_none() {
+            return Ok(());
+        }
+        let checked = self.rollback.checked.lock().clone();
+        if working.is_subset(&checked) {
+            return Ok(());
+        }
+        self.meta.read_barrier(PROPOSE_MAX).await?;
+        let catalogue = self.catalogue();
+        let mut status = self.shard.status().await.unwrap_or_default();
+        status.disks.retain(|it| !checked.contains(&it.disk));
+        self.mark_rolled_back(&rolled_back(&catalogue, &status, false), false).await?;
+        self.rollback.checked.lock().extend(working_disks(&status));
+        Ok(())
+    }
+
+    async fn mark_rolled_back(
+        &self,
+        found: &[LocalReplica],
+        is_whole_node: bool,
+    ) -> Result<(), ProposeError> {
+        let _ = self.restore_promises(found).await;
+        if !found.is_empty() && self.catalogue().feature_level() >= FeatureLevel::V8 {
             for batch in found.chunks(REPLICAS_MAX) {
                 let replicas = batch.iter().map(|it| (it.volume, it.replica)).collect();
                 self.propose(Command::Progress(ProgressChange::RolledBack(replicas))).await?;
@@ -84,13 +125,6 @@ impl Cluster {
 
     fn record_rollback(&self, is_whole_node: bool, replicas: usize) {
         let name = &self.me.name;
-        if self.meta.has_left_fork() {
-            self.events.record(format!(
-                "node {name}: the metadata group had lost changes that this node knew, as after \
-                 another voter was restored from an image; its former catalogue is in the file \
-                 meta/diverged-*.json of its data directory"
-            ));
-        }
         if is_whole_node || replicas > 0 {
             let what = if is_whole_node { "its machine" } else { "one of its disks" };
             let event = format!(
@@ -115,6 +149,10 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+fn working_disks(status: &ShardStatus) -> BTreeSet<DiskId> {
+    status.disks.iter().filter(|it| it.failure.is_none()).map(|it| it.disk).collect()
 }
 
 /// The undamaged voters that are below their bounds. If the `whole_node` was rolled back, so is any

@@ -261,3 +261,23 @@ fn snapshots_survive_the_stored_format_with_their_indexes() {
     let read = crate::raft::snapshot::decode(&crate::raft::snapshot::encode(&state)).unwrap();
     assert_eq!(read.catalogue, state.catalogue);
 }
+
+#[test]
+fn a_replica_with_a_forgotten_epoch_cancels_a_pending_revert() {
+    let mut catalogue = sample();
+    catalogue.cluster_mut().id = Some(ClusterId::from_u128(1));
+    take(&mut catalogue, 1, named("a"));
+    apply(&mut catalogue, SnapshotChange::Revert { snapshot: id(1), engine: node_id(1) });
+    let (volume, incarnation) = (demo(&catalogue), crate::Incarnation::FIRST);
+    let held = crate::LabelReport {
+        volume: VOLUME,
+        replica: volume.set.members[0].replica,
+        history: volume.history,
+        promised: volume.epoch.next(),
+        blocks: 1,
+        replica_label: crate::ReplicaLabel::of(&catalogue, volume, incarnation),
+    };
+    let newer = catalogue.newer_replica(incarnation, &held).unwrap();
+    catalogue.mark_outdated(incarnation, 1, &[newer]);
+    assert!(demo(&catalogue).revert.is_none() && demo(&catalogue).snapshots_unchecked);
+}

@@ -43,6 +43,9 @@ impl Reconciler {
                 self.registered.send_if_modified(|registered| !std::mem::replace(registered, true));
             }
             let status = self.status_of(&[]).await?;
+            if let Err(error) = self.cluster.check_opened_disks(&status).await {
+                tracing::debug!(%error, "cannot check a disk for a rollback yet");
+            }
             let open: Vec<_> =
                 status.disks.iter().map(|it| (it.disk, it.failure.is_some())).collect();
             if open != disks {
