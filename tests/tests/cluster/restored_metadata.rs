@@ -129,14 +129,34 @@ fn metadata_image(cluster: &Cluster) -> Image {
     restart(cluster, 0..1, || Image::of([cluster.dir(0).join("meta")]).unwrap())
 }
 
+/// Without a restart, the epochs stay the same, and do not show the catalogue's age.
+fn live_metadata_image(cluster: &Cluster) -> Image {
+    cluster.freeze(0).unwrap();
+    let image = Image::of([cluster.dir(0).join("meta")]).unwrap();
+    cluster.signal(0, rustix::process::Signal::CONT).unwrap();
+    image
+}
+
+#[test]
+fn a_forgotten_snapshot_suspends_retention_before_it_is_listed() {
+    let cluster = &demo_cluster(single_node());
+    // The restart makes sure that the stored catalogue has the volume.
+    restart(cluster, 0..1, || ());
+    cluster.wait_served(0).unwrap();
+    let image = live_metadata_image(cluster);
+    cluster.run_at(0, "snapshot create demo later");
+    cluster.stop(0).unwrap();
+    image.restore().unwrap();
+    cluster.start(0).unwrap();
+    cluster.until_at(0, "snapshot list", |it| names(it) == ["later"]);
+    assert!(cluster.run_at(0, "volume show demo").contains("holdfast.io/recovered-ms"));
+}
+
 #[test]
 fn a_snapshot_that_was_deleted_since_the_image_is_not_used() {
     let cluster = &demo_cluster(single_node());
     cluster.run_at(0, "snapshot create demo old");
-    // Without a restart, the epoch stays the same, and only the snapshot shows the catalogue's age.
-    cluster.freeze(0).unwrap();
-    let image = Image::of([cluster.dir(0).join("meta")]).unwrap();
-    cluster.signal(0, rustix::process::Signal::CONT).unwrap();
+    let image = live_metadata_image(cluster);
     cluster.run_at(0, "snapshot delete demo@old");
     // No command shows when the engine has logged the deletion.
     std::thread::sleep(std::time::Duration::from_secs(2));

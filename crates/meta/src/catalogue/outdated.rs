@@ -101,6 +101,12 @@ impl Catalogue {
             volume.hold_in_trash();
             self.volumes.put(volume);
         }
+        // The deletion of a snapshot changes no label, so any volume may have lost one.
+        for volume in self.select(|it| it.phase == LifecyclePhase::Active) {
+            if self.snapshots_of(volume.id).next().is_some() {
+                self.volumes.put(Volume { snapshots_unchecked: true, ..volume });
+            }
+        }
         for newer in replicas {
             // The first stripe holds the intent, which the replicas may have carried out long ago.
             if let Some(mut first) =

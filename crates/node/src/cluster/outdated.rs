@@ -6,10 +6,11 @@ use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Incarnation, LabelReport, NewerReplica, ProgressChange,
-    ProposeError, ReplicaMember, SnapshotChange, Volume,
+    ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, Volume,
 };
 use holdfast_reconcile::label_report;
 use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, VolumeId};
+use holdfast_wire::snapshot::SnapshotReport;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,6 +59,30 @@ impl Cluster {
                 && own.volume(volume).is_some_and(|it| own.bounds(it).commit.1 < lsn)
         });
         is_after_start || self.last_gap() != Incarnation::FIRST
+    }
+
+    /// Records a gap if a current replica has `held` a snapshot that the catalogue has forgotten, so that
+    /// no outdated schedule deletes it. The catalogue `before` was read before the replica.
+    pub(crate) async fn report_forgotten_snapshots(
+        &self,
+        before: &Catalogue,
+        volume: &Volume,
+        held: &[SnapshotReport],
+    ) -> Result<(), ProposeError> {
+        // After `volume recover`, the survivor may instead have missed the snapshot's deletion.
+        let own = self.outdated.at_start.get().and_then(|(own, _)| own.volume(volume.id));
+        if own.is_none_or(|it| it.history != volume.history) {
+            return Ok(());
+        }
+        // A gap protects the snapshots that are dated before it.
+        let gap_ms = self.last_gap().0 / 1000;
+        let is_exposed = |label: SnapshotLabel| label.name.is_some() && label.created_ms > gap_ms;
+        let has_forgotten = held.iter().any(|it| {
+            before.snapshot(it.id).is_none()
+                && it.history == volume.history
+                && SnapshotLabel::from_bytes(&it.label).is_some_and(is_exposed)
+        });
+        self.check_catalogue(&ShardStatus::default(), has_forgotten).await
     }
 
     /// Requests a snapshot check if `voter` has deleted a snapshot that the catalogue lists as ready.

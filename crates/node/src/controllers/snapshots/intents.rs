@@ -145,6 +145,7 @@ impl Worker<'_> {
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
         let held = self.engine.snapshots().await?;
+        self.engine.cluster.report_forgotten_snapshots(catalogue, volume, held.whole()).await?;
         self.engine.reconcile_markers(volume, &held).await?;
         for partial in &held.partial {
             // A running inflow may be creating this marker, and deletes its own.
