@@ -77,3 +77,24 @@ fn the_disk_of_a_removed_node_waits_for_the_operator_and_is_then_used_again() {
     wait_healthy(cluster, 0, 3);
     cluster.identical(0).unwrap();
 }
+
+#[test]
+fn an_unknown_volume_on_the_disk_of_a_removed_node_is_kept() {
+    let cluster = &demo_cluster(Setup::three().with(["--shrink-after-ms", "1000"]));
+    let disk = reinstall(cluster);
+    write(cluster, 0, 0..8, 2);
+    soon("the removal", || {
+        cluster.ask(0, &format!("node remove {} --force", cluster.name(2))).code == 0
+    });
+    // The catalogue cannot tell this volume from one whose creation it has lost.
+    cluster.run_at(0, "volume detach demo");
+    cluster.run_at(0, "volume delete demo");
+    cluster.until_at(0, "volume list", |it| items(it).len() == 0);
+    cluster.start(2).unwrap();
+    let advice = format!("disk add {} --take-over", disk.display());
+    soon("the advice", || cluster.log(2).contains(&advice));
+    cluster.run_at(2, &advice);
+    // The reconciler examines an unlisted replica every second.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert_eq!(cluster.show_at(0, "volume adopt")[0]["name"], "demo");
+}

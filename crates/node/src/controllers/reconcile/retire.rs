@@ -38,10 +38,12 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
     let is_mine = catalogue.disk(disk).is_some_and(|it| it.node == me);
     let is_left_behind = |held: &VolumeReport| {
         ReplicaLabel::from_bytes(&held.replica_label).is_some_and(|label| {
-            // After a gap, other volumes and histories may be newer than the catalogue.
+            // An unknown volume may be the only sign that the catalogue is outdated, so it stays as an
+            // orphan. After a gap, another history may be newer than the catalogue too.
             catalogue.is_left_behind(disk, &label)
-                && (cluster.last_gap() == Incarnation::FIRST
-                    || catalogue.volume(held.volume).is_some_and(|it| it.history == held.history))
+                && catalogue.volume(held.volume).is_some_and(|it| {
+                    it.history == held.history || cluster.last_gap() == Incarnation::FIRST
+                })
         })
     };
     let unlisted = status.replicas.iter().filter(|held| {
