@@ -93,7 +93,8 @@ pub enum Rejected {
     /// The node or disk to remove still holds replicas.
     #[error(
         "it holds replicas of {0}; move them first (holdfast node drain, or holdfast disk drain) or, \
-         if it is permanently lost, wait until they are served without it (holdfast volume show)"
+         if it is permanently lost, wait until they are served without it (holdfast volume show); \
+         a volume in the trash can also be purged (holdfast volume purge)"
     )]
     HoldsReplicas(String),
     /// The node serves a volume.

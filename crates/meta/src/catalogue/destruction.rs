@@ -54,8 +54,10 @@ impl Catalogue {
         }
         let is_dropped = self.dropped.get(replica).is_some();
         let Some(volume) = self.volume(found.volume) else {
-            // A catalogue without a gap has known every volume of its cluster.
-            let was_deleted = is_dropped || self.last_gap(incarnation) == Incarnation::FIRST;
+            // A damaged log can lose a deletion. An intact replica may show that the catalogue is old.
+            let may_have_reappeared =
+                !found.state.intact && self.last_gap(incarnation) == Incarnation::FIRST;
+            let was_deleted = is_dropped || may_have_reappeared;
             let is_spare = was_deleted || self.is_spare_view(found);
             return if is_spare { Ok(()) } else { Err(RetainReason::Unknown) };
         };

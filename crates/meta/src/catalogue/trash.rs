@@ -1,5 +1,6 @@
 //! The trash: deleted volumes that keep their data for a time, and can be undeleted (ADR 0105).
 
+use super::unconfirmed::name_with_id;
 use super::{Catalogue, IndexKey, RoleChange, TrashEntry, TrashTerm};
 use crate::{
     CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, Volume,
@@ -273,8 +274,10 @@ impl Catalogue {
         volume.deletion_protection &= !is_in_trash;
         self.volumes.put(volume);
         self.put_in_trash(id, None)?;
-        // If the label's name is in use, the volume keeps its place and its name.
-        for name in [name].into_iter().chain((!was_in_trash).then_some(&known_name)) {
+        // The holder of the label's name may have yet to report its own deletion.
+        let interim = name_with_id(name.as_str(), id);
+        let others = [(!is_in_trash).then_some(&interim), (!was_in_trash).then_some(&known_name)];
+        for name in [name].into_iter().chain(others.into_iter().flatten()) {
             let mut next = self.clone();
             let correct = if is_in_trash { Self::rename } else { Self::undelete };
             if correct(&mut next, id, name).is_ok() {
@@ -282,7 +285,22 @@ impl Catalogue {
                 break;
             }
         }
+        self.return_name(&known_name);
         self.update(id, |it| it.trash_version = version | u32::from(it.is_in_trash())).map(drop)
+    }
+
+    /// Gives a free name to the undeleted volume that has waited for it, unless that one is in use.
+    fn return_name(&mut self, name: &VolumeName) {
+        let waits = |it: &&Volume| {
+            it.trash_version > 0
+                && it.is_listed()
+                && it.attached.is_none()
+                && it.name == name_with_id(name.as_str(), it.id)
+        };
+        let (waiting, mut next) = (self.whole_volumes().find(waits).map(|it| it.id), self.clone());
+        if self.by_name(name).is_none() && waiting.is_some_and(|id| next.rename(id, name).is_ok()) {
+            *self = next;
+        }
     }
 }
 

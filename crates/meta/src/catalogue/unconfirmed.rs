@@ -253,17 +253,21 @@ impl Catalogue {
         if let Some(name) = old.as_ref().filter(|name| self.by_name(name).is_none()) {
             return name.clone();
         }
-        let id = volume.to_string();
-        let id = &id[..8];
-        let old = old.as_ref().map_or("found", VolumeName::as_str);
-        let old = old.replace('@', "-");
-        // A name has at most 63 characters, all of them ASCII.
-        let old = &old[..old.len().min(54)];
-        let Ok(name) = format!("{old}-{id}").parse() else {
-            unreachable!("a valid name with an id suffix is always valid")
-        };
-        name
+        name_with_id(old.as_ref().map_or("found", VolumeName::as_str), volume)
     }
+}
+
+/// The name of a recovered volume whose own name, `old`, is taken.
+pub(super) fn name_with_id(old: &str, volume: VolumeId) -> VolumeName {
+    let id = volume.to_string();
+    let id = &id[..8];
+    let old = old.replace('@', "-");
+    // A name has at most 63 characters, all of them ASCII.
+    let old = &old[..old.len().min(54)];
+    let Ok(name) = format!("{old}-{id}").parse() else {
+        unreachable!("a valid name with an id suffix is always valid")
+    };
+    name
 }
 
 fn reported(unconfirmed: &UnconfirmedVolume, set: &ReplicaSet) -> usize {

@@ -102,6 +102,9 @@ fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_fo
         );
     }
     let unknown = FoundReplica { volume: VolumeId::from_u128(2), ..found(4) };
+    assert_eq!(verdict(first, Delete, unknown.clone()), Some(RetainReason::Unknown));
+    let unknown =
+        FoundReplica { state: ReplicaState { intact: false, ..unknown.state }, ..unknown };
     assert_eq!(verdict(first, Delete, unknown.clone()), None);
     assert_eq!(verdict(later, Delete, unknown), Some(RetainReason::Unknown));
 }

@@ -96,6 +96,25 @@ fn labels_alone_restore_the_trash_and_leave_the_name_to_the_live_volume() {
 }
 
 #[test]
+fn namesakes_that_swapped_places_are_recovered_in_either_order() {
+    let mut saved = sample();
+    saved.apply(&PUT).unwrap();
+    add_other_volume(&mut saved, "demo");
+    let (undeleted, deleted) = ((VOLUME, 2), (saved.find_volume("demo").unwrap().id, 1));
+    for reports in [[undeleted, deleted], [deleted, undeleted]] {
+        let mut catalogue = saved.restored(Incarnation::FIRST, Incarnation(1));
+        for (volume, version) in reports {
+            let (name, lineage) = ("demo".parse().unwrap(), Box::default());
+            catalogue
+                .apply(&Command::Trash(TrashChange::Recover { volume, name, lineage, version }))
+                .unwrap();
+        }
+        assert_eq!(catalogue.find_volume("demo").map(|it| it.id), Some(VOLUME));
+        assert!(catalogue.trash().map(|it| it.id).eq([deleted.0]));
+    }
+}
+
+#[test]
 fn only_the_snapshots_that_a_purge_deletes_count_as_free_space() {
     let scheduled =
         |name: &str| SnapshotLabel { schedule: Some(name.parse().unwrap()), ..named("a") };
