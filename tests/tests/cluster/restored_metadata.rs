@@ -70,12 +70,33 @@ fn three_nodes_with_stripes_learn_what_their_disks_hold() {
     learns_what_the_disks_hold(Setup::three().striped(2));
 }
 
-#[test]
-fn a_running_compute_node_follows_a_restored_voter() {
-    let cluster = &Cluster::temporary(Setup { nodes: 2, secure: true, ..Setup::three() });
+fn with_compute_node() -> Cluster {
+    let cluster = Cluster::temporary(Setup { nodes: 2, secure: true, ..Setup::three() });
     cluster.found(|first| cluster.start(first)).unwrap();
     cluster.start_as(1, |command| command.args(["--role", "compute"])).unwrap();
     soon("the compute node", || cluster.log(1).contains("ready node"));
+    cluster
+}
+
+#[test]
+fn a_compute_node_does_not_serve_its_volume_from_a_restored_machine() {
+    let cluster = &with_compute_node();
+    cluster.run_at(0, "volume create demo --size 8MiB");
+    let image = restart(cluster, 0..1, || cluster.image(0, true).unwrap());
+    cluster.run_at(0, "volume attach demo --node node2");
+    write(cluster, 1, 0..1, 9);
+    cluster.run_at(1, "volume detach demo");
+    restart(cluster, 0..1, || image.restore().unwrap());
+    cluster.until_at(0, "volume recover demo", |it| it["needed"] == true);
+    soon("an event", || cluster.ask(1, "events").out.contains("had lost changes"));
+    accept_loss(cluster, 0, "node1").exits(0, "continues from");
+    cluster.attach(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..1), [0]);
+}
+
+#[test]
+fn a_running_compute_node_follows_a_restored_voter() {
+    let cluster = &with_compute_node();
     let image = restart(cluster, 0..1, || cluster.image(0, true).unwrap());
     create_with_sevens(cluster, "lost");
     cluster.until_at(1, "volume list", |it| names(it) == ["lost"]);

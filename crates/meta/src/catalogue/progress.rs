@@ -7,7 +7,8 @@
 use super::{Catalogue, LifecyclePhase, NewerReplica, Volume};
 use crate::{CommandOutcome, Incarnation, Rejected, record::fields};
 use holdfast_types::{
-    Epoch, EpochSpan, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport, ReplicaId, VolumeId,
+    Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport,
+    ReplicaId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -169,6 +170,22 @@ impl Catalogue {
     #[must_use]
     pub fn log_bound(&self, node: NodeId) -> u64 {
         self.node_progress.get(node).map_or(0, |progress| progress.log_index)
+    }
+
+    /// The commit that only the catalogue `lost` has recorded, unless `volume` has continued without it.
+    #[must_use]
+    pub fn lost_commit(&self, lost: &Self, volume: &Volume) -> Option<ProgressReport> {
+        let (now, then) = (self.progress_of(volume), lost.progress_of(volume));
+        let is_prefix = now.spans.last().is_none_or(|span| then.spans.contains(span));
+        (is_prefix && then.commit > now.commit).then_some(ProgressReport {
+            volume: volume.id,
+            history: volume.history,
+            // No engine of the current set has made this report, so it ends no doubt.
+            generation: Generation::ZERO,
+            span: *then.spans.last()?,
+            commit: then.commit,
+            held: Vec::new(),
+        })
     }
 
     /// Whether recording `report` would change anything.

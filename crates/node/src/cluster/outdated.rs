@@ -5,8 +5,8 @@ use crate::clock::now_ms;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, NewerReplica, ProgressChange,
-    ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, Volume,
+    Catalogue, Command, FeatureLevel, Incarnation, LabelReport, MEMBERS_MAX, NewerReplica,
+    ProgressChange, ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, Volume,
 };
 use holdfast_reconcile::label_report;
 use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, VolumeId};
@@ -187,7 +187,7 @@ impl Cluster {
         }
         if reported.is_empty() {
             let event = format!(
-                "node {}: the catalogue is older than this node's disks, as after metadata was \
+                "node {}: the catalogue is older than what this node has seen, as after metadata was \
                  restored from an image; check the volumes' settings, the tokens and the trash, and \
                  run `holdfast volume adopt` to list missing volumes",
                 self.me.name
@@ -196,6 +196,34 @@ impl Cluster {
             self.events.record(event);
         }
         reported.extend(newer.iter().map(|it| it.replica));
+        Ok(())
+    }
+
+    /// Gives the group back the commits that it has lost, so that no engine starts without them.
+    pub(super) async fn restore_lost_commits(&self) -> Result<(), ProposeError> {
+        let (catalogue, node) = (self.catalogue(), self.me.id);
+        let own = self.outdated.at_start.get();
+        let Some((own, _)) = own.filter(|_| catalogue.feature_level() >= FeatureLevel::V8) else {
+            return Ok(());
+        };
+        let mut lost = Vec::new();
+        for volume in catalogue.volumes() {
+            // An engine on another node may have begun to serve.
+            if catalogue.engine_node(volume).is_none_or(|it| it == node) {
+                lost.extend(catalogue.lost_commit(own, volume).map(|report| (volume, report)));
+            }
+        }
+        for batch in lost.chunks(REPLICAS_MAX / MEMBERS_MAX) {
+            let (mut reports, mut voters) = (Vec::new(), Vec::new());
+            for (volume, report) in batch {
+                let others = volume.set.members.iter().filter(|it| it.node != node);
+                voters.extend(others.map(|it| (volume.id, it.replica)));
+                reports.push(report.clone());
+            }
+            self.propose(Command::Progress(ProgressChange::RolledBack(voters))).await?;
+            let record = ProgressChange::Record { node, log_index: 0, reports };
+            self.propose(Command::Progress(record)).await?;
+        }
         Ok(())
     }
 

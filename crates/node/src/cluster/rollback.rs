@@ -50,7 +50,8 @@ impl Cluster {
 
     /// Returns once the catalogue marks all of this node's replicas that were rolled back.
     pub(crate) async fn check_rollback(&self) -> Result<(), ProposeError> {
-        if self.rollback.done.initialized() || self.meta.is_compute() {
+        if self.rollback.done.initialized() || self.meta.is_compute() && !self.meta.has_left_fork()
+        {
             return Ok(());
         }
         // Each caller has its own barrier, so that none queues behind the others' timeouts.
@@ -65,6 +66,9 @@ impl Cluster {
         let status = self.shard.status().await.unwrap_or_default();
         if is_whole_node {
             self.meta.note_rollback().await;
+        }
+        if self.meta.has_left_fork() {
+            self.restore_lost_commits().await?;
         }
         self.check_catalogue(&status, self.meta.has_left_fork()).await?;
         let mut found = rolled_back(&catalogue, &status, is_whole_node);
