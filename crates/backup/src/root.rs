@@ -249,6 +249,18 @@ impl Root {
         first_ms.max(self.taken_over.map(|(time_ms, _)| time_ms))
     }
 
+    /// The epoch of the owner's last engine that has written the log or taken the repository over.
+    #[must_use]
+    pub fn owner_epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether the log has a run of `history`.
+    #[must_use]
+    pub fn has_log_of(&self, history: HistoryId) -> bool {
+        self.runs.iter().any(|run| run.history == history)
+    }
+
     /// The epoch of the engine that has last worked on an unfinished backup.
     #[must_use]
     pub fn writer_epoch(&self, backup: u64) -> Option<u64> {

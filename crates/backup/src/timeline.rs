@@ -6,6 +6,7 @@ use crate::{
     overlay::LogRange,
     root::{Contents, Mark, Run},
 };
+use holdfast_types::HistoryId;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -174,6 +175,12 @@ impl Timeline {
     fn span(&self, run: &Run) -> Option<RangeInclusive<u64>> {
         let from_ms = self.bases(run).map(|base| base.taken_ms).min()?.max(run.start.time_ms);
         (from_ms <= run.head.time_ms).then_some(from_ms..=run.head.time_ms)
+    }
+
+    /// The last LSN of `history` in the log.
+    #[must_use]
+    pub fn logged_lsn(&self, history: HistoryId) -> Option<u64> {
+        self.runs.iter().filter(|run| run.history == history).map(|run| run.head.lsn).max()
     }
 
     /// The time and the epoch of the last engine, if that stopped with all its writes shipped.

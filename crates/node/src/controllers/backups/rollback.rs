@@ -1,11 +1,12 @@
 //! Recognises a target that is ahead of its volume, because the metadata and the disks were restored
 //! from images. The backups then continue under a new history (ADR 0102).
 
-use super::{Engine, start};
+use super::{Engine, protect, start};
 use crate::{clock::now_ms, cluster::PROPOSE_MAX};
+use futures_util::future::join_all;
 use holdfast_backup::{Error, NewBackup, Reached, Repository, Result, Root};
-use holdfast_meta::{BACKUP_LABEL, BackupChange, Catalogue, FeatureLevel, Volume};
-use holdfast_types::HistoryId;
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
+use holdfast_types::{HistoryId, VolumeId};
 use std::sync::Arc;
 
 /// Fails unless the shipper with this history and stored epoch may append to its repository.
@@ -38,17 +39,40 @@ pub(super) async fn check_log(
     Err(Error::Superseded)
 }
 
+/// Returns whether a standby's promotion was refused because of an engine that a rollback has lost.
+/// The promotion can then be repeated, and copies what that engine has stored.
+pub(super) async fn check_promotion(engine: &Engine, repository: &Repository) -> Result<bool> {
+    let root = repository.root().await?;
+    let catalogue = latest(engine).await?;
+    let Some(volume) = catalogue.volume(engine.volume) else { return Ok(false) };
+    let is_rolled_back = root.owner == Some(engine.backups.owner(volume.id))
+        && volume.epoch == engine.epoch
+        && root.owner_epoch() > volume.backups.stored_epoch(volume.epoch);
+    if is_rolled_back {
+        branch(engine, volume, root.owner_epoch()).await?;
+        // The caller reads the new epoch offset from this node's catalogue.
+        latest(engine).await?;
+    }
+    Ok(is_rolled_back)
+}
+
 /// Corrects the history and the epoch of a backup that the view's `engine` is about to upload.
 pub(super) async fn check_backup(
     engine: &Engine,
+    target: &TargetName,
     repository: &Repository,
     new: &mut NewBackup,
 ) -> Result<()> {
     let (cluster, root) = (&engine.backups.cluster, repository.root().await?);
     let writer = root.writer_epoch(new.backup.id).filter(|it| *it > new.epoch);
-    if root.check_owner(new.owner).is_err()
-        || writer.is_none() && !has_lost_backup(&cluster.catalogue(), &root, new)
-    {
+    if root.check_owner(new.owner).is_err() {
+        return Ok(());
+    }
+    // A shipper compares the log itself.
+    let has_shipper =
+        cluster.volume(new.owner.volume).is_some_and(|it| protect::wanted(&it) == Some(target));
+    let stored = stored_position(repository, &root, new.backup.history, !has_shipper).await?;
+    if writer.is_none() && stored <= known_position(&cluster.catalogue(), new) {
         return Ok(());
     }
     let mut catalogue = latest(engine).await?;
@@ -58,7 +82,10 @@ pub(super) async fn check_backup(
     }
     let Some(volume) = catalogue.volume(new.owner.volume).cloned() else { return Ok(()) };
     // Below level 8, a backup in the wrong order is better than none.
-    if has_lost_backup(&catalogue, &root, new) && catalogue.feature_level() >= FeatureLevel::V8 {
+    let is_ahead = catalogue.feature_level() >= FeatureLevel::V8
+        && stored > known_position(&catalogue, new)
+        && present_position(engine, &catalogue, volume.id).await.is_some_and(|it| stored > it);
+    if is_ahead {
         if catalogue.history(&volume) == new.backup.history {
             branch(engine, &volume, 0).await?;
             catalogue = latest(engine).await?;
@@ -68,20 +95,55 @@ pub(super) async fn check_backup(
     Ok(())
 }
 
-/// Whether `root` has a backup beyond every state that the volume is known to have reached.
-fn has_lost_backup(catalogue: &Catalogue, root: &Root, new: &NewBackup) -> bool {
-    // A user's snapshot can have any age, so it does not show the volume's present position.
-    let is_recent = catalogue
-        .snapshot(new.backup.snapshot)
-        .is_some_and(|it| it.label.labels.contains_key(BACKUP_LABEL));
+/// The last position of `history` in the repository's backups, and optionally in its log.
+async fn stored_position(
+    repository: &Repository,
+    root: &Root,
+    history: HistoryId,
+    with_log: bool,
+) -> Result<u64> {
+    let mut last = root.complete().filter(|it| it.history == history).map(|it| it.lsn).max();
+    if with_log && root.has_log_of(history) {
+        match repository.timeline().await {
+            Ok(timeline) => last = last.max(timeline.logged_lsn(history)),
+            Err(error @ Error::Unreachable(..)) => return Err(error),
+            // A log that cannot be read must not prevent new backups.
+            Err(_) => {}
+        }
+    }
+    Ok(last.unwrap_or(0))
+}
+
+/// A lower bound of the volume's position. It can lag, so it only rules a rollback out.
+fn known_position(catalogue: &Catalogue, new: &NewBackup) -> u64 {
     let stripes = catalogue.stripes(new.owner.volume);
     let recorded: u64 =
         stripes.map(|it| it.id.stripe().position(catalogue.bounds(it).commit.1)).sum();
     let snapshots = catalogue.snapshots_of(new.owner.volume);
-    let known = snapshots
+    snapshots
         .filter_map(|it| catalogue.position(it.id))
-        .fold(recorded.max(new.backup.lsn), u64::max);
-    is_recent && root.complete().any(|it| it.history == new.backup.history && it.lsn > known)
+        .fold(recorded.max(new.backup.lsn), u64::max)
+}
+
+/// An upper bound of every position that the volume had committed before the call. It needs the
+/// intact logs of a majority of each stripe's voters.
+async fn present_position(engine: &Engine, catalogue: &Catalogue, id: VolumeId) -> Option<u64> {
+    let (cluster, mut position) = (&engine.backups.cluster, 0);
+    let stripes: Vec<_> = catalogue.stripes(id).collect();
+    for stripe in stripes {
+        let voters = &stripe.set.members;
+        let asked: Vec<_> = voters
+            .iter()
+            .map(|it| cluster.surviving_state(it.node, stripe.id, it.replica))
+            .collect();
+        let mut states: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        states.retain(|it| it.history == stripe.history && !it.damaged && !it.mixed);
+        if states.len() <= voters.len() / 2 {
+            return None;
+        }
+        position += stripe.id.stripe().position(states.iter().map(|it| it.last.lsn).max()?);
+    }
+    Some(position)
 }
 
 /// A catalogue that has every change from before the target was read.
@@ -96,7 +158,7 @@ async fn branch(engine: &Engine, volume: &Volume, stored_epoch: u64) -> Result<(
     let cluster = &engine.backups.cluster;
     let cause = "its backup target holds later states, which a rollback has lost";
     if cluster.catalogue().feature_level() < FeatureLevel::V8 {
-        return Err(Error::Volume(format!("{cause}; the protection resumes at feature level 8")));
+        return Err(Error::Volume(format!("{cause}; the transfer resumes at feature level 8")));
     }
     let (from, to) = (volume.backups.branch, start::random());
     let change =

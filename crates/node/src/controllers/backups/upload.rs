@@ -161,7 +161,7 @@ impl Upload<'_> {
         let target = backups.targets.open(&job.target).await?;
         let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
-        rollback::check_backup(self.engine, &repository, &mut new).await?;
+        rollback::check_backup(self.engine, &job.target, &repository, &mut new).await?;
         let result = loop {
             let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
             // The name of a scheduled backup may have been taken by a run under another clock, or by

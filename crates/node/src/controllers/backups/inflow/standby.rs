@@ -4,7 +4,9 @@
 use super::{Task, markers::Start};
 use crate::{
     clock::format_time,
-    controllers::backups::{Engine, RETRY_FIRST, RETRY_MAX, inheritance, stored_settings, witness},
+    controllers::backups::{
+        Engine, RETRY_FIRST, RETRY_MAX, inheritance, rollback, stored_settings, witness,
+    },
 };
 use futures_util::future::BoxFuture;
 use holdfast_backup::{
@@ -94,9 +96,7 @@ impl Task<'_> {
                 // The marker, an internal snapshot, is deleted before clients may write. While it
                 // exists, an interrupted promotion can safely resume.
                 if is_promoted || self.is_marked {
-                    let state = engine.backups.cluster.volume(engine.volume).map(|it| it.backups);
-                    let epoch = state.unwrap_or_default().stored_epoch(engine.epoch);
-                    follower.promote(me, epoch).await?;
+                    self.take_over(repository, follower).await?;
                 }
                 repository.root().await.map(Some)
             };
@@ -132,6 +132,26 @@ impl Task<'_> {
                 follower.forget_root();
             }
         }
+    }
+
+    /// Makes the standby the owner of the backups, and brings it to their newest state.
+    async fn take_over(
+        &self,
+        repository: &Repository,
+        follower: &mut Follower<'_>,
+    ) -> Result<Held> {
+        let (engine, backups) = (self.engine, &self.engine.backups);
+        let me = backups.owner(engine.volume);
+        let epoch = || {
+            let state = backups.cluster.volume(engine.volume).map(|it| it.backups);
+            state.unwrap_or_default().stored_epoch(engine.epoch)
+        };
+        let result = follower.promote(me, epoch()).await;
+        if result == Err(Error::Superseded) && rollback::check_promotion(engine, repository).await?
+        {
+            return follower.promote(me, epoch()).await;
+        }
+        result
     }
 
     fn report(&self, held: Held) {
