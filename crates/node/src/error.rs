@@ -179,6 +179,17 @@ pub enum NodeError {
         /// An additional remedy, which may be empty.
         or: String,
     },
+    /// A divided drive that is new to this node has a damaged part.
+    #[error("the disk {} has a damaged part, but its other parts may hold intact replicas; to use \
+         them, start with the disk's own --data-dir, or run `holdfast disk add --take-over` on a \
+         running node of its cluster (if the metadata is permanently lost: holdfast cluster recover \
+         --disk). The cause: {cause}", path.display())]
+    DamagedPart {
+        /// The directory or device.
+        path: PathBuf,
+        /// Why the drive cannot be used as a whole.
+        cause: String,
+    },
     /// The path is blank, but previously held a disk that may return.
     #[error(
         "{} is blank, and disk {disk} of this node was there; mount or reconnect that disk, or give its new path (--disk); `holdfast disk add` formats a replacement",

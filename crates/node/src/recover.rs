@@ -85,8 +85,8 @@ pub enum VoterStatus {
 /// What a stopped node knows about the catalogue and the old group.
 #[derive(Debug)]
 pub struct RecoverySurvey {
-    /// Whether the node's metadata store can be read.
-    has_store: bool,
+    /// Whether the node has a readable metadata store that the operator does not mean to replace.
+    keeps_store: bool,
     /// The id of the surveyed node.
     pub node: NodeId,
     /// All catalogue sources that were found. A new group would start from the first.
@@ -192,8 +192,21 @@ pub async fn survey(
     let written = written.and_then(|at: jiff::Timestamp| at.as_duration().try_into().ok());
     let earliest =
         recover::earliest(disks.iter().map(|found| &found.disk)).max(written.unwrap_or_default());
-    let has_store = matches!(recover::load(&data.meta(), node), Ok(Some(_)));
-    Ok(RecoverySurvey { node, has_store, sources, voters, uncertain, earliest })
+    let stored = recover::load(&data.meta(), node).ok().flatten().map(|it| it.export);
+    // The store decides who votes, because the export may predate the other voters.
+    let replaced = stored.as_ref().filter(|it| {
+        let is_sole_voter = it.voters().into_keys().eq([node]);
+        search_paths.file.is_some() && is_sole_voter && it.cluster == export.cluster
+    });
+    if let Some(replaced) = replaced {
+        uncertain.push(format!(
+            "--majority-is-lost replaces this node's working catalogue ({} changes) with the \
+             export; settings and keys of encrypted volumes that the export lacks are dropped",
+            replaced.log_index
+        ));
+    }
+    let keeps_store = stored.is_some() && replaced.is_none();
+    Ok(RecoverySurvey { node, keeps_store, sources, voters, uncertain, earliest })
 }
 
 impl RecoverySurvey {
@@ -221,9 +234,9 @@ impl RecoverySurvey {
                 "the metadata group is working without this node; start the node and it will rejoin".to_owned(),
             );
         }
-        // Allow the recovery of a sole voter that has lost its store, because no peer can restore
-        // it.
-        (there > all / 2 && (self.has_store || all > 1)).then(|| {
+        // Allow the recovery of a sole voter that has lost its store or has an outdated one, because
+        // no peer can restore it.
+        (there > all / 2 && (self.keeps_store || all > 1)).then(|| {
             format!(
                 "{there} of {all} voters are available, which is a majority; start this node \
                  and the group will resume"

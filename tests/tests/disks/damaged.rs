@@ -99,3 +99,44 @@ fn another_node_does_not_take_a_disk_without_superblocks_for_an_empty_one() {
         }
     }
 }
+
+#[test]
+fn the_intact_parts_of_a_device_outlive_its_data_directory() {
+    for (offset, has_export) in [(0, true), (16 * MIB, true), (0, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let device = LoopDevice::new(&dir.path().join("device"), 1 << 30).unwrap();
+        let (path, cluster) = (device.path(), &start(Some(device.path()), "--rebalance asked"));
+        let (volumes, export) = (fill(cluster), dir.path().join("export"));
+        let (disk, export) = (path.display(), export.display());
+        restart(cluster, 3);
+        for name in ["a", "b", "c"] {
+            cluster.run_at(0, &format!("volume detach {name}"));
+        }
+        cluster.run_at(0, &format!("cluster export {export}"));
+        cluster.stop(0).unwrap();
+        replace(path, offset, &[0; 8192]);
+        let found = cluster.ask(0, &format!("replica inspect --disk {disk}")).out;
+        std::fs::remove_dir_all(cluster.dir(0)).unwrap();
+        let recover = format!("cluster recover --majority-is-lost --disk {disk}");
+        if has_export {
+            cluster.run_at(0, &format!("{recover} --from {export}"));
+            cluster.exchange_disk(0, dir.path().join("new"));
+            cluster.start(0).unwrap();
+            cluster.until_at(0, "disk list", |all| items(all).count() == 2);
+            cluster.ask(0, &format!("disk add {disk}")).exits(1, "--take-over");
+            let said = cluster.run_at(0, &format!("disk add {disk} --take-over"));
+            assert!(said.contains("superblocks") && !said.contains("--take-over"), "{said}");
+        } else {
+            cluster.run_at(0, &recover);
+            cluster.start(0).unwrap();
+            cluster.until_at(0, "disk list", |all| all[0]["replicas"] == 2);
+        }
+        let named = ["a", "b", "c"].into_iter().zip(&volumes);
+        let intact: Vec<_> = named.filter(|(_, (id, _))| found.contains(id)).collect();
+        assert_eq!(intact.len(), 2, "{found}");
+        for (name, (_, uri)) in intact {
+            cluster.run_at(0, &format!("volume attach {name}"));
+            qemu_io(uri, &["read -P 7 0 1M"]);
+        }
+    }
+}

@@ -225,3 +225,26 @@ fn an_encrypted_volume_is_recovered_from_an_export_a_disk_and_the_wrapping_key()
     soon("the volume", || rig.is_filled(0));
     expect_success(rig.with_token(&rig.run_ok("token create --role viewer"), "status"));
 }
+
+#[test]
+fn a_restored_sole_voter_gets_the_key_of_a_newer_volume_from_an_export() {
+    let rig = SecureCluster::prepare(secure(1));
+    let export = rig.path("export");
+    rig.exchange_disk(0, rig.path("disk").into());
+    rig.bootstrap(|node| rig.start(node)).unwrap();
+    rig.stop(0).unwrap();
+    let image = holdfast_tests::cluster::image::Image::of([rig.dir(0).to_owned()]).unwrap();
+    rig.start(0).unwrap();
+    rig.wait_formed().unwrap();
+    rig.create_volume(&["--size", "1MiB"]).unwrap();
+    rig.fill(0);
+    rig.run_ok(&format!("cluster export {export}"));
+    rig.stop(0).unwrap();
+    image.restore().unwrap();
+    rig.ask(0, "cluster recover --majority-is-lost").exits(1, "is a majority");
+    let said = rig.run_ok(&format!("cluster recover --majority-is-lost --from {export}"));
+    assert_contains(&said, "replaces this node's working catalogue");
+    rig.start(0).unwrap();
+    rig.wait_served(0).unwrap();
+    soon("the volume", || rig.is_filled(0));
+}

@@ -129,6 +129,13 @@ fn usable(path: &Path, device: Option<&BlockDevice>, may_overwrite: bool) -> io:
     if !disk_ids_at(path)?.is_empty() {
         return Ok(Verdict::ok("the device is a Holdfast disk"));
     }
+    if holdfast_node::drive_without_first_part(path).is_some() {
+        return Ok(Verdict::new(
+            Severity::Warning,
+            "the device is a Holdfast disk whose first part is damaged".to_owned(),
+            "keep it until the replicas on its other parts have moved",
+        ));
+    }
     let mut file = File::open(path)?;
     let size = file.seek(io::SeekFrom::End(0))?;
     let ends = HeadAndTail::read(size, |at, bytes| {

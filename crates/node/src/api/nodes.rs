@@ -180,10 +180,16 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
         let remedy = match &error {
             // These errors already include their remedy.
             NodeError::Disk { source: DiskStoreError::Occupied { .. }, .. }
+            | NodeError::DamagedPart { .. }
             | NodeError::DuplicateDisk { .. }
             | NodeError::NotMounted { .. } => "",
             NodeError::ControlCharacter { .. } => {
                 return ErrorBody::new(ErrorCode::Invalid, error.to_string(), "");
+            }
+            NodeError::Disk { path, .. } | NodeError::DiskOpen { path, .. }
+                if context.disks.is_partly_open(path) =>
+            {
+                "keep the disk; to use the replicas on its other parts, add --take-over"
             }
             _ => "fix the cause, or give another path",
         };
@@ -210,6 +216,16 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
                 added.add(&new_disk).map_err(cannot)
             });
             remembered.await.map_err(failed)?;
+            // The answer must not repeat the rejection that the takeover has just resolved.
+            let _ = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
+            if context
+                .cluster
+                .catalogue()
+                .disk(disk)
+                .is_some_and(|it| it.node == context.cluster.me.id)
+            {
+                context.disks.set_unregistered(disk, None);
+            }
             return Ok(disk);
         }
     }
@@ -225,10 +241,14 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     let level = context.cluster.meta.feature_level();
     // A disk often replaces another, so it gets the share that each of the present ones has.
     let cpus = context.cpus_for_drives.div_ceil(context.disks.open_disks().len().max(1));
+    let accepts_damage = add.take_over;
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
         let parts = disks::parts_of_new(&config, &format_config, cpus, level);
-        disks::format_if_needed(&prepared, &format_config, parts)?;
+        match disks::format_if_needed(&prepared, &format_config, parts) {
+            Err(NodeError::DamagedPart { .. }) if accepts_damage => {}
+            other => other?,
+        }
         let prepared = prepared.find_parts()?;
         // Once the disk is recorded, the next start opens it even if this request fails.
         let remembered = added.add(&config);
@@ -236,9 +256,9 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
         Ok((prepared, remembered.map_err(cannot)?))
     });
     let (prepared, is_new) = prepared.await.map_err(failed)?;
-    let disk = match disks::add_to_shards(&context.cluster.shard, prepared, &store, &context.disks)
-        .await
-    {
+    let shards = &context.cluster.shard;
+    let opened = disks::add_to_shards(shards, prepared, &store, &context.disks, accepts_damage);
+    let disk = match opened.await {
         Ok(disk) => disk,
         Err(error) => {
             if is_new {
@@ -290,7 +310,10 @@ async fn blocking<T: Send + 'static>(
 
 /// Removes a disk from the persistent disk lists, so that the next start does not open it.
 async fn forget(context: &NodeContext, path: PathBuf) {
-    context.disks.forget_unopened(&path);
+    // The parts that stay open must keep reporting the damaged one.
+    if !context.disks.is_partly_open(&path) {
+        context.disks.forget_unopened(&path);
+    }
     let (added, opened, disk) =
         (context.added_disks.clone(), context.known_disks.clone(), path.clone());
     let forgotten = tokio::task::spawn_blocking(move || {

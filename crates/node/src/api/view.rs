@@ -165,11 +165,14 @@ impl ClusterView {
         // A disk whose registration was rejected is listed only by its own node.
         if let Some(report) = self.report(self.me.id) {
             let unknown = |disk: &&crate::peer::DiskReport| {
-                disk.disk.is_drive() && self.catalogue.disk(disk.disk).is_none()
+                let drive = disk.disk.drive();
+                let first_open =
+                    report.disks.iter().map(|it| it.disk).find(|it| it.drive() == drive);
+                first_open == Some(disk.disk) && self.catalogue.disk(drive).is_none()
             };
             all.extend(report.disks.iter().filter(unknown).map(|disk| {
                 self.disk(&Disk {
-                    id: disk.disk,
+                    id: disk.disk.drive(),
                     node: self.me.id,
                     path: disk.path.clone(),
                     capacity_bytes: disk.capacity_bytes,

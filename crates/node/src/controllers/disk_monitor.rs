@@ -8,13 +8,16 @@ use crate::{
     cluster::{Cluster, Scope},
     peer::NodeReport,
     storage::{
-        disks::{DiskInventory, DiskSize, UnopenedDisk, add_to_shards, log_disk, prepare_known},
+        disks::{
+            DiskInventory, DiskSize, UnopenedDisk, add_to_shards, drive_without_first_part,
+            log_disk, prepare_known,
+        },
         known_disks::KnownDisks,
     },
 };
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::DiskChangeError;
-use holdfast_io::{BackingFault, BackingFile};
+use holdfast_io::{BackingFault, BackingFile, Disk};
 use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
 use holdfast_types::DiskId;
 use rustix::io::Errno;
@@ -218,7 +221,11 @@ impl DiskMonitor {
     async fn reopen(self, config: DiskConfig, store: StoreConfig) {
         let (path, expected) = (config.path.clone(), self.known_disks.at(&config.path));
         let probed = path.clone();
-        let Ok(Ok(ids)) = spawn_blocking(move || disk_ids_at(&probed)).await else { return };
+        let identify = move || match drive_without_first_part(&probed) {
+            Some(id) if expected == Some(id) && !probed.is_dir() => Ok(vec![id]),
+            _ => disk_ids_at(&probed),
+        };
+        let Ok(Ok(ids)) = spawn_blocking(identify).await else { return };
         let is_back = |id: &DiskId| {
             expected.is_none_or(|expected| expected == *id)
                 && self.disks.capacity_and_open_time(*id).is_none()
@@ -230,7 +237,11 @@ impl DiskMonitor {
         let store = StoreConfig { overwrite: Vec::new(), ..store };
         match self.try_open(config, store).await {
             Ok(disk) => {
-                self.cluster.events.record(format!("disk {}: is back in service", path.display()));
+                let what =
+                    if self.disks.has_all_parts(disk) { "is" } else { "its intact parts are" };
+                self.cluster
+                    .events
+                    .record(format!("disk {}: {what} back in service", path.display()));
                 let opened = self.known_disks.clone();
                 if let Ok(Err(error)) = spawn_blocking(move || opened.record([(path, disk)])).await
                 {
@@ -253,13 +264,19 @@ impl DiskMonitor {
         let trial = spawn_blocking(move || {
             let prepared = prepare_known(&config, &store).map_err(Box::new)?;
             let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
-            for part in Drive::at(&config.path, None)?.open_each(log) {
+            let read = |part: io::Result<Box<dyn Disk>>| -> Result<(), ReopenError> {
                 left_on(&mut *part?)?;
+                Ok(())
+            };
+            let parts: Vec<_> = Drive::at(&config.path, None)?.open_each(log).map(read).collect();
+            // A directory needs all its parts, because somebody may still be copying it back.
+            if config.path.is_dir() || parts.iter().all(Result::is_err) {
+                parts.into_iter().collect::<Result<(), _>>()?;
             }
             Ok::<_, ReopenError>((prepared.find_parts().map_err(Box::new)?, store))
         });
         let (prepared, store) = trial.await.map_err(io::Error::from)??;
-        Ok(add_to_shards(&self.cluster.shard, prepared, &store, &self.disks)
+        Ok(add_to_shards(&self.cluster.shard, prepared, &store, &self.disks, true)
             .await
             .map_err(Box::new)?)
     }

@@ -11,7 +11,7 @@ use holdfast_meta::{
     REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
-use holdfast_types::NodeId;
+use holdfast_types::{DiskId, NodeId};
 use std::{path::Path, time::Duration};
 
 /// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
@@ -99,12 +99,20 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
     }
     let mut all = true;
     // A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
+    // A damaged drive is judged by its intact parts, if they hold replicas or are in the catalogue.
+    let is_identified = |drive: DiskId| {
+        let mut parts = status.disks.iter().filter(|it| it.disk.drive() == drive);
+        disks.failure(drive).is_some()
+            && parts.any(|it| !it.replicas.is_empty() || catalogue.disk(it.disk).is_some())
+    };
     let is_open = |part| status.disks.iter().any(|it| it.disk == part);
     let partial: Vec<_> = status
         .disks
         .iter()
         .map(|it| it.disk.drive())
-        .filter(|it| catalogue.disk(*it).is_none() && !it.parts().all(is_open))
+        .filter(|it| {
+            catalogue.disk(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
+        })
         .collect();
     for disk in status.with_whole_drives().disks.iter().filter(|it| !partial.contains(&it.disk)) {
         all &= register_disk(cluster, &catalogue, disks, disk).await;

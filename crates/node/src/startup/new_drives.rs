@@ -55,7 +55,8 @@ async fn open(
         disks::divide(candidate, &store, parts)
     });
     let drive = divided.await.map_err(|error| failed(error.into()))??;
-    let added = disks::add_to_shards(&context.cluster.shard, drive, &context.store, &context.disks);
+    let added =
+        disks::add_to_shards(&context.cluster.shard, drive, &context.store, &context.disks, false);
     let id = added.await.map_err(|error| match error {
         DiskChangeError::Build(error) => error,
         error => failed(io::Error::other(error.to_string())),

@@ -97,7 +97,7 @@ pub(super) async fn start(
             for (drive, index, config, is_required) in parts {
                 match disks::open(&drive, index, &store, &pool, &inventory) {
                     Ok(disk) => disks.push(disk),
-                    Err(error) if is_required => return Err(error),
+                    Err(error) if is_required => return Err(disks::with_salvage_advice(error)),
                     // The node may have stopped waiting.
                     Err(error) => drop(report.send((config, error))),
                 }

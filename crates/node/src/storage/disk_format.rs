@@ -1,6 +1,6 @@
 //! Formats a disk that is blank, or that the operator has allowed to be overwritten.
 
-use crate::{DiskConfig, WalLayout};
+use crate::{DiskConfig, WalLayout, storage::disks::drive_without_first_part};
 use holdfast_io::{
     Disk,
     signature::{DeviceInstance, Fingerprint, WipeConsent, forget_partitions},
@@ -68,13 +68,13 @@ fn announce(config: &DiskConfig, id: DiskId) {
 }
 
 /// Returns an error message suffix with the fingerprint of another cluster's disk. It is
-/// empty unless the disk is a block device.
+/// empty unless the disk is a block device whose first superblock names it.
 pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
     let device = device_instance(path);
-    if device == DeviceInstance::default() {
+    if device == DeviceInstance::default() || drive_without_first_part(path).is_some() {
         return String::new();
     }
-    let fingerprint = Fingerprint::of_id(disk.to_bytes(), device);
+    let fingerprint = Fingerprint::of_id(disk.drive().to_bytes(), device);
     format!(
         ". It may hold the only copy of a volume, so it is destroyed only with --overwrite {fingerprint}"
     )

@@ -9,7 +9,7 @@ pub(crate) use inventory::{DiskInventory, UnopenedDisk};
 pub(crate) use prepare::{
     CandidateDisk, PreparedDrive, is_device_name, log_disk, prepare, prepare_all, prepare_known,
 };
-pub use prepare::{check_new_disk, check_path};
+pub use prepare::{check_new_disk, check_path, drive_without_first_part};
 
 use self::prepare::PreparedDisk;
 use crate::{
@@ -19,7 +19,8 @@ use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault, limits};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{
-    DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, drive_of_further_parts,
+    DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, disk_ids_at,
+    drive_of_further_parts,
 };
 use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
 use std::{
@@ -41,6 +42,7 @@ const ARENA_DIVISOR: u64 = 8;
 const PAYLOAD_DIVISOR: usize = 2;
 /// By default, all map caches together are limited to the process's memory limit divided by this.
 const MAP_CACHE_DIVISOR: u64 = 16;
+const NO_SUPERBLOCKS: &str = "a part has lost both of its superblocks";
 
 /// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
 /// that of its shard with io_uring.
@@ -64,9 +66,13 @@ pub(crate) fn format_if_needed(
     parts: u8,
 ) -> Result<(), NodeError> {
     let path = &prepared.config.path;
+    let damaged = |cause| NodeError::DamagedPart { path: path.clone(), cause };
     // A new first part would cut off the parts in the subdirectories.
     if path.is_dir() && drive_of_further_parts(path).is_some() {
-        return Ok(());
+        return match drive_without_first_part(path) {
+            Some(_) => Err(damaged(NO_SUPERBLOCKS.to_owned())),
+            None => Ok(()),
+        };
     }
     let open_failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     // The buffers that could be registered belong to the shard, so none are registered here.
@@ -84,6 +90,11 @@ pub(crate) fn format_if_needed(
     };
     match formatted {
         Ok(()) | Err(DiskStoreError::AlreadyFormatted) => Ok(()),
+        Err(source @ DiskStoreError::Occupied { .. })
+            if drive_without_first_part(path).is_some() =>
+        {
+            Err(damaged(source.to_string()))
+        }
         Err(source) => Err(NodeError::Disk { path: path.clone(), source }),
     }
 }
@@ -208,7 +219,7 @@ pub(crate) fn open(
             DiskStore::open(&mut *disk, pool.clone(), options())
         }
         Err(DiskStoreError::NotFormatted) if parts > 1 => {
-            Err(DiskStoreError::Damaged("a part has lost both of its superblocks".to_owned()))
+            Err(DiskStoreError::Damaged(NO_SUPERBLOCKS.to_owned()))
         }
         other => other,
     };
@@ -257,6 +268,19 @@ pub(crate) fn volumes_with_missing_replicas(
     away.map(|volume| volume.id).collect()
 }
 
+/// Adds the remedy to the error that refuses a new disk, if only a part of it is damaged. This call
+/// blocks.
+pub(crate) fn with_salvage_advice(error: NodeError) -> NodeError {
+    match error {
+        NodeError::Disk { path, source: DiskStoreError::Damaged(cause) }
+            if disk_ids_at(&path).is_ok_and(|ids| ids.iter().any(|id| id.is_divided())) =>
+        {
+            NodeError::DamagedPart { path, cause }
+        }
+        other => other,
+    }
+}
+
 /// Finds the parts of a disk at startup. A new drive is first formatted with that many `parts`. This call blocks.
 pub(crate) fn divide(
     candidate: CandidateDisk,
@@ -271,29 +295,44 @@ pub(crate) fn divide(
     let is_new = if is_damaged { candidate.is_required } else { is_blank && parts > 1 };
     // Overwriting cannot wait for the open, which would accept another cluster's disk.
     if prepared.may_format && (is_new || !store.overwrite.is_empty()) {
-        format_if_needed(&prepared, store, parts)?;
+        match format_if_needed(&prepared, store, parts) {
+            // The fingerprints are meant for other disks.
+            Err(NodeError::DamagedPart { .. }) if !is_new => {}
+            other => other?,
+        }
     }
     prepared.find_parts()
 }
 
-/// Opens all parts of a drive on running shards, and returns the drive's id.
+/// Opens the parts of a drive on running shards, and returns the drive's id. If only some parts open,
+/// they stay open, and the drive counts as failed. That is an error unless `accepts_damage` is set.
 pub(crate) async fn add_to_shards(
     shards: &ShardHandle,
     drive: Arc<PreparedDrive>,
     store: &StoreConfig,
     inventory: &DiskInventory,
+    accepts_damage: bool,
 ) -> Result<DiskId, DiskChangeError<NodeError>> {
     let add = |index| {
         let (drive, store, inventory) = (drive.clone(), store.clone(), inventory.clone());
         shards.add_disk(move |pool: &BufPool| open(&drive, index, &store, pool, &inventory))
     };
-    let id = add(0).await?;
-    for index in 1..drive.parts.parts() {
-        add(index).await.inspect_err(|error| {
-            inventory.add_unopened(drive.disk.config.clone(), error.to_string())
-        })?;
+    let (mut opened, mut failure) = (None, None);
+    for index in 0..drive.parts.parts() {
+        match add(index).await {
+            Ok(part) => opened = Some(part.drive()),
+            Err(error) => failure = failure.or(Some(error)),
+        }
     }
-    Ok(id)
+    match (opened, failure) {
+        (Some(id), None) => Ok(id),
+        (Some(id), Some(error)) => {
+            inventory.add_unopened(drive.disk.config.clone(), error.to_string());
+            if accepts_damage { Ok(id) } else { Err(error) }
+        }
+        (None, Some(error)) => Err(error),
+        (None, None) => unreachable!("a drive has at least one part"),
+    }
 }
 
 #[cfg(test)]

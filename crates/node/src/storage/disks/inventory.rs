@@ -134,6 +134,11 @@ impl DiskInventory {
         self.fault(disk).or_else(|| self.unregistered(disk)).or_else(of_another_part)
     }
 
+    /// Whether only some parts of the drive at `path` are open.
+    pub(crate) fn is_partly_open(&self, path: &Path) -> bool {
+        self.open_disks().iter().any(|(disk, it)| it.path == path && !self.has_all_parts(*disk))
+    }
+
     pub(crate) fn has_all_parts(&self, disk: DiskId) -> bool {
         self.disks
             .lock()

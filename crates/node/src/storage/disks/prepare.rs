@@ -11,11 +11,17 @@ use crate::{
     storage::known_disks::KnownDisks,
     storage::mounts,
 };
-use holdfast_io::{DirLock, LOG_DISK_PREFIX, crashsafe, dirlock::LOCK_FILE};
+use holdfast_io::{
+    DirLock, LOG_DISK_PREFIX, crashsafe,
+    dirlock::LOCK_FILE,
+    signature::{self, HeadAndTail},
+};
 use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at, drive_of_further_parts};
 use holdfast_types::DiskId;
 use std::{
-    io,
+    fs::File,
+    io::{self, Seek as _},
+    os::unix::fs::FileExt as _,
     path::{Path, absolute},
     sync::Arc,
 };
@@ -59,6 +65,27 @@ impl CandidateDisk {
     pub(crate) fn id(&self) -> Option<DiskId> {
         disk_ids_at(&self.prepared.as_ref().ok()?.config.path).ok()?.first().copied()
     }
+}
+
+/// Identifies a divided drive whose first part has no superblock. A device with another program's
+/// signature does not count, because a part's superblock can survive `mkfs`. This call blocks.
+#[must_use]
+pub fn drive_without_first_part(path: &Path) -> Option<DiskId> {
+    if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
+        return None;
+    }
+    drive_of_further_parts(path)
+        .filter(|_| path.is_dir() || has_signature(path).is_ok_and(|found| !found))
+}
+
+fn has_signature(device: &Path) -> io::Result<bool> {
+    let mut file = File::open(device)?;
+    let size = file.seek(io::SeekFrom::End(0))?;
+    let ends = HeadAndTail::read(size, |at, bytes| {
+        let mut data = vec![0; bytes.min(size.saturating_sub(at) as usize)];
+        file.read_exact_at(&mut data, at).map(|()| data)
+    })?;
+    Ok(!signature::find(&ends).is_empty())
 }
 
 /// Prepares the disks of the settings and those that were added later. This call blocks.
