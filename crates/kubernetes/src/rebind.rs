@@ -79,6 +79,12 @@ pub enum RebindError {
     /// The PersistentVolume of this name belongs to another volume.
     #[error("the PersistentVolume {0} belongs to another volume; delete one of the two")]
     NameTaken(String),
+    /// A live volume has the name of the one in the trash, whose id this is.
+    #[error(
+        "another volume has its name; delete that one, or run `kubectl holdfast volume undelete {0} \
+         --as NAME`, and run this command again"
+    )]
+    VolumeNameTaken(String),
     /// Other volumes, named here, have recorded the same claim.
     #[error("other volumes have had the same claim: {0}; choose one with --volume")]
     Ambiguous(String),

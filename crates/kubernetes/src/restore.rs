@@ -9,7 +9,9 @@ use crate::{claims, record::Record};
 use choice::{Candidate, Doubt};
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{Reason, RestoreVolume, StoredVolume, VolumeFilter, VolumePhase, VolumeStatus},
+    types::{
+        DeletedVolume, Reason, RestoreVolume, StoredVolume, VolumeFilter, VolumePhase, VolumeStatus,
+    },
 };
 use std::collections::BTreeMap;
 
@@ -84,6 +86,7 @@ impl Restore {
         let stored = client.stored_volumes(&self.target, VolumeFilter::default()).await?;
         let mut existing = client.volumes().await?;
         existing.retain(|it| it.phase == VolumePhase::Active);
+        let trash = client.trash().await?;
         let (claims, mut all) = self.candidates(stored);
         for (candidates, choice) in claims.iter().zip(choice::choose_all(self, &claims)) {
             let choice = choice.or_else(|doubt| choice::in_use(candidates, &existing).ok_or(doubt));
@@ -100,13 +103,14 @@ impl Restore {
                 record.objects(&format!("{}.{}", it.name, it.id), it.size_bytes, pending)
             });
             let subject = format!("claim {}/{}", record.namespace, record.claim);
-            let is_released = self.at_ms.is_none() && !claims::is_bound(&stored.settings.labels);
-            let warning = (is_released && matches!(outcome, Outcome::Restored(_))).then(|| {
+            let released = (!claims::is_bound(&stored.settings.labels)).then(|| {
                 format!(
                     "{subject} had released the volume {}, and may have used another one since",
                     stored.settings.name
                 )
             });
+            let gets_newest = self.at_ms.is_none() && matches!(outcome, Outcome::Restored(_));
+            let warning = in_trash(&trash, record).or(released).filter(|_| gets_newest);
             all.push(RestoredClaim { subject, outcome, warning, objects: objects.collect() });
         }
         Ok(all)
@@ -192,4 +196,11 @@ impl Restore {
         let restored = client.restore_volume(&self.target, &request).await;
         Ok((Outcome::Restored(state.time_ms), Some(restored?.volume)))
     }
+}
+
+/// A warning, if the trash has a volume of the claim. It names the last one deleted.
+fn in_trash(trash: &[DeletedVolume], record: &Record) -> Option<String> {
+    let has_claim = |it: Record| it.namespace == record.namespace && it.claim == record.claim;
+    let last = trash.iter().rfind(|it| Record::from_labels(&it.labels).is_some_and(has_claim))?;
+    Some(DeletedVolume::restore_warning(&last.name, &last.id, "kubectl holdfast undelete --volume"))
 }

@@ -29,7 +29,7 @@ impl CliCluster {
         }
     }
 
-    fn create_with_sevens(&self, name: &str, mib: usize, flags: &str) {
+    pub(super) fn create_with_sevens(&self, name: &str, mib: usize, flags: &str) {
         self.run(&format!("volume create {name} --size 1GiB {flags}"));
         self.run(&format!("volume attach {name}"));
         self.write_sevens(name, 0..mib);
@@ -297,4 +297,15 @@ fn a_repeated_deletion_says_what_became_of_the_volume_in_the_trash() {
     let output = rig.try_run(&format!("volume delete {id} --if-id {id} --trash none"));
     assert!(output.code == 0 && !output.err.contains("nothing to do"), "{output:?}");
     assert_eq!(rig.show(DELETED), json!([]));
+    rig.refuses(&format!("volume delete {id} --trash 7d"), "cannot get a new time");
+}
+
+#[test]
+fn the_undelete_hint_has_an_id_if_the_name_is_ambiguous() {
+    let rig = formed(nodes(1));
+    rig.run("volume create db --size 1MiB");
+    rig.try_run("volume delete db --trash 1h").exits(0, "volume undelete db`");
+    let second = rig.show("volume create db --size 1MiB");
+    let hint = format!("volume undelete {}`", second["id"].as_str().unwrap());
+    rig.try_run("volume delete db --trash 1h").exits(0, &hint);
 }

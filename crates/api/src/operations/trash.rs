@@ -110,6 +110,18 @@ pub struct DeletedVolume {
     pub labels: BTreeMap<String, String>,
 }
 
+impl DeletedVolume {
+    /// The warning of a restore that passes over the volume `id` in the trash. `undelete` is the
+    /// command that takes this id.
+    #[must_use]
+    pub fn restore_warning(name: &str, id: &str, undelete: &str) -> String {
+        format!(
+            "the deleted volume {name} is in the trash, and may have later changes; `{undelete} \
+             {id}` brings it back until it expires or its space is needed, which a restore can cause"
+        )
+    }
+}
+
 impl PageKey for DeletedVolume {
     fn page_key(&self) -> String {
         format!("{:020}", self.number)

@@ -9,11 +9,14 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    client::ClientError,
-    types::{DeletedVolume, Expect, Reason, SetDeletionProtection, TrashVolume, UndeleteVolume},
+    client::{Client, ClientError},
+    types::{
+        DeletedVolume, Expect, ProtectionState, Reason, SetDeletionProtection, TrashVolume,
+        UndeleteVolume,
+    },
 };
 use holdfast_meta::VolumeName;
-use holdfast_types::size;
+use holdfast_types::{VolumeId, size};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeletionCommand {
@@ -117,12 +120,32 @@ async fn delete(
         Some(id) => client.volumes().await?.iter().all(|it| it.id != *id).then(|| id.clone()),
         None => None,
     };
+    let keep_s = match trash_s {
+        None => client.defaults().await.ok().and_then(|it| it.trash_s),
+        given => given,
+    };
+    let protection = match keep_s {
+        Some(1..) => client.protection(name).await.ok(),
+        _ => None,
+    };
     let client = client.expecting(expect);
     let answer = match trash_s {
         None => client.delete_volume(name).await,
         Some(0) => client.delete_volume_for_good(name).await,
         keep_s => client.trash_volume(name, &TrashVolume { keep_s }).await.map_err(needs_trash),
     };
+    let is_missing = match &answer {
+        Err(ClientError::Refused(error)) => error.reason == Reason::NoVolume,
+        other => other.is_ok() && gone.is_some(),
+    };
+    let is_id = name.parse::<VolumeId>().is_ok() && trashed.iter().all(|it| it.name != name);
+    if is_missing && is_id && matches!(trash_s, Some(1..)) {
+        return Err(format!(
+            "there is no volume {name} in the trash, so it cannot get a new time; see `holdfast \
+             events` for purged volumes"
+        )
+        .into());
+    }
     let is_deleted = unless_gone(answer, &[Reason::NoVolume])?.is_some();
     if !is_deleted || gone.is_some() {
         for DeletedVolume { id, .. } in trashed.iter().filter(|it| it.name == name) {
@@ -134,20 +157,31 @@ async fn delete(
     }
     if let Some(id) = gone {
         nothing_to_do(&format!("there is no volume {name} with the id {id}"));
-    } else if is_deleted {
-        let keep_s = match trash_s {
-            None => client.defaults().await.ok().and_then(|it| it.trash_s),
-            given => given,
-        };
-        if let Some(keep_s @ 1..) = keep_s {
+    } else if is_deleted && let Some(keep_s @ 1..) = keep_s {
+        let unique = name_in_trash(&client, name).await;
+        remark(&format!(
+            "volume {name} stays in the trash for {}, unless its space is needed; \
+             `holdfast volume undelete {unique}` brings it back",
+            duration(keep_s)
+        ));
+        if let Some(protection) = protection.filter(|it| it.state != ProtectionState::Idle) {
             remark(&format!(
-                "volume {name} stays in the trash for {}, unless its space is needed; \
-                 `holdfast volume undelete {name}` brings it back",
-                duration(keep_s)
+                "target {} may lack the last writes of {name}, so the trash may have their only copy",
+                protection.target
             ));
         }
     }
     Ok(())
+}
+
+/// Selects the last deleted volume `name` in the trash: by its id, if the name is ambiguous.
+async fn name_in_trash(client: &Client, name: &str) -> String {
+    let mut namesakes = client.trash().await.unwrap_or_default();
+    namesakes.retain(|it| it.name == name);
+    match namesakes.as_slice() {
+        [_, .., last] => last.id.clone(),
+        _ => name.to_owned(),
+    }
 }
 
 /// Explains the answer of a node that does not know the trash's operations.

@@ -3,8 +3,9 @@
 use super::{ExistingObjects, Planned, Rebind, RebindError, Rebound, is_in, plan};
 use holdfast_api::{
     client::{Client, ClientError},
-    types::{DeletedVolume, UndeleteVolume, VolumeStatus},
+    types::{DeletedVolume, UndeleteVolume, VolumePhase, VolumeStatus},
 };
+use std::collections::BTreeSet;
 
 impl Rebind {
     /// Like [`Self::run`], for the volumes in the trash. A volume leaves the trash only if it can get
@@ -18,12 +19,16 @@ impl Rebind {
         existing: &ExistingObjects,
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
         let (volumes, trash) = (client.volumes().await?, client.trash().await?);
+        let live =
+            volumes.iter().filter(|it| it.phase == VolumePhase::Active && !is_in(&trash, it));
+        let mut names: BTreeSet<_> = live.map(|it| it.name.clone()).collect();
         let mut all = Vec::new();
         for ((volume, record), mut outcome) in self.plan_undelete(volumes, &trash, existing) {
-            if matches!(outcome, Ok(Rebound::Bind { .. }))
-                && is_in(&trash, &volume)
-                && !self.dry_run
-            {
+            let leaves_trash =
+                matches!(outcome, Ok(Rebound::Bind { .. })) && is_in(&trash, &volume);
+            if leaves_trash && !names.insert(volume.name.clone()) {
+                outcome = Err(RebindError::VolumeNameTaken(volume.id.clone()));
+            } else if leaves_trash && !self.dry_run {
                 let taken_out =
                     client.undelete_volume(&volume.id, &UndeleteVolume::default()).await;
                 outcome = taken_out.map_err(RebindError::from).and(outcome);

@@ -126,6 +126,8 @@ fn a_superseded_volume_forks_its_backups_and_its_protection() {
     new.run("standby promote demo --accept-data-loss");
     old.change(0, "demo", &mut model, 1);
     old.until("volume protection demo", |status| status["state"] == "superseded");
+    // The catalogue has the failure, so it is also reported while the volume has no engine.
+    old.until("volume show demo", |it| it["backups"]["errors"]["vault"].is_string());
     old.refuses("backup create demo", "--fork");
 
     old.run("backup create demo --fork --name own");

@@ -97,3 +97,33 @@ fn unconfirmed_settings_hide_neither_a_rename_nor_a_successor() {
     assert_eq!(other.show("volume show old")["size_bytes"], MIB);
     assert_eq!(other.show("volume show db")["size_bytes"], 2 * MIB);
 }
+
+#[test]
+fn a_repeated_deletion_spares_the_backup_of_a_namesake() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let other = second_cluster(&store);
+    let theirs = format!("{}@v1", backed_up(&other, "db", 1));
+    backed_up(&rig, "db", 2);
+    rig.run("backup delete db@v1");
+    rig.refuses("backup delete db@v1", &theirs);
+    rig.run("backup create db --name v2");
+    rig.run("volume delete db");
+    rig.refuses("backup delete db@v1", &theirs);
+    rig.run(&format!("backup delete {theirs}"));
+    assert_eq!(rig.backups(), ["db@v2"]);
+}
+
+#[test]
+fn a_promotion_under_another_name_is_a_rename() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    backed_up(&rig, "db", 1);
+    rig.run("volume delete db");
+    let second = backed_up(&rig, "db", 2);
+    let other = second_cluster(&store);
+    other.run(&format!("standby create {second} --as spare"));
+    other.run("standby promote spare --accept-data-loss");
+    await_name(&other, &second, "spare");
+    for line in ["backup restore db", "backup restore --all"] {
+        other.refuses(line, &format!("{second} (stored as spare)"));
+    }
+}

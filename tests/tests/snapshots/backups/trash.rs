@@ -5,6 +5,8 @@ use super::{
     second_cluster, standby::wait_for_standby,
 };
 use crate::snapshots::rig::{BYTES, MIB, WAIT, nodes};
+use holdfast_tests::tools::ToolOutput;
+use std::{fs, thread::sleep, time::Duration};
 
 #[test]
 fn schedules_protection_and_a_standby_pause_in_the_trash() {
@@ -97,4 +99,57 @@ fn a_recovered_catalogue_learns_of_later_deletions_and_undeletes() {
     rig.check_attached("later", &cloned);
     rig.run(&format!("volume delete {held} --trash 1s"));
     rig.until("volume list --deleted", is_empty);
+}
+
+#[test]
+fn every_restore_names_the_volume_in_the_trash() {
+    let (rig, _) = cluster_with_directory();
+    let record = r#"{"namespace":"shop","claim":"data","volume":"demo"}"#;
+    rig.run(&format!("volume label demo kubernetes-claim=data kubernetes-objects={record}"));
+    rig.run("backup create demo");
+    let id = rig.trash("demo", "1h");
+    rig.try_run("kubernetes restore --dry-run").exits(0, &format!("undelete --volume {id}"));
+    for line in ["backup restore --all --dry-run", "backup restore demo --wait"] {
+        rig.try_run(line).exits(0, &format!("volume undelete {id}"));
+    }
+
+    let objects = rig.root().join("objects");
+    fs::write(&objects, r#"{"items":[]}"#).unwrap();
+    let mut undelete = rig.command(&format!("kubernetes undelete --volume {id} --dry-run"));
+    let output: ToolOutput =
+        undelete.stdin(fs::File::open(objects).unwrap()).output().unwrap().into();
+    assert!(output.code == 1 && output.out.contains("another volume has its name"), "{output:?}");
+}
+
+#[test]
+fn the_last_writes_of_a_volume_in_the_trash_are_shipped_after_an_outage() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let mut model = rig.fill();
+    rig.protect();
+    store.set(|faults| faults.full = true);
+    rig.write("demo", &mut model, 0, MIB);
+    let written_ms = moment().as_millisecond();
+    rig.protection_is("behind");
+    rig.run("volume detach demo");
+    rig.try_run("volume delete demo --trash 1h").exits(0, "may lack the last writes");
+    // A failing shipper decides every five seconds whether to drop its backlog.
+    sleep(Duration::from_secs(7));
+    store.set(|faults| faults.full = false);
+    rig.until("backup list", |all| {
+        let spans = all[0]["restorable"].as_array().unwrap();
+        spans.iter().any(|it| it["until_ms"].as_i64() >= Some(written_ms))
+    });
+    rig.check_restore("demo", &model);
+}
+
+#[test]
+fn a_stalled_base_backup_does_not_keep_the_space_of_a_purged_volume() {
+    let (rig, store) = cluster_with_store(nodes(1).with(["--capacity", "128MiB"]), MIB);
+    rig.create_with_sevens("old", 60, "");
+    store.set(|faults| faults.hold_from_bytes = Some(1));
+    rig.run("volume protect old --keep 1h");
+    WAIT.until("the upload", || store.counts().held > 0);
+    rig.trash("old", "1h");
+    rig.create_with_sevens("live", 90, "");
+    assert!(is_empty(&rig.show("backup status")));
 }

@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_api::{
     client::Client,
-    types::{RestoreVolume, StoredVolume, Transfer, TransferKind, VolumeFilter},
+    types::{DeletedVolume, RestoreVolume, StoredVolume, Transfer, TransferKind, VolumeFilter},
 };
 use serde::Serialize;
 use std::{cmp::Reverse, process::ExitCode};
@@ -90,7 +90,7 @@ async fn restore_all(
         let of = cluster.map(|id| format!(" of cluster {id}")).unwrap_or_default();
         return Err(format!("target {target} has no {what}{of}; see `holdfast backup list`").into());
     }
-    let existing = client.volumes().await?;
+    let (existing, trash) = (client.volumes().await?, client.trash().await?);
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
     stored.sort_by_cached_key(|it| {
         let index = it.settings.as_of.as_ref().map(|as_of| as_of.index);
@@ -122,6 +122,11 @@ async fn restore_all(
                 }
             }
         };
+        let gets_newest = reason.is_none() && backup.is_none() && at_ms.is_none();
+        let deleted = trash.iter().rfind(|it| it.name == *name || it.id == stored.id);
+        if let Some(it) = deleted.filter(|_| gets_newest) {
+            remark(&DeletedVolume::restore_warning(&it.name, &it.id, "holdfast volume undelete"));
+        }
         stored.damage.iter().take(1).for_each(|it| remark(&format!("volume {name}: {it}")));
         if let ("failed", Some(reason)) = (result, &reason) {
             let name = if name.is_empty() { &stored.id } else { name };

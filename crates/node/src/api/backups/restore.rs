@@ -15,7 +15,8 @@ use crate::{
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
-    CreateVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume, VolumeSettings,
+    CreateVolume, DeletedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume,
+    VolumeSettings,
 };
 use holdfast_backup::{Point, Timeline, is_future};
 use holdfast_meta::{
@@ -135,7 +136,9 @@ pub(super) async fn restore(
             };
             context.cluster.events.record(format!("volume {name}: {what}"));
             let is_newest = backup.is_none() && at_ms.is_none();
-            let lacking = lacks_changes(opened, &stored, &point).filter(|_| is_newest);
+            let lacking =
+                volumes::both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored))
+                    .filter(|_| is_newest);
             let unrecorded =
                 if *standby { None } else { record_succession(opened, &stored, &name).await };
             volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
@@ -209,6 +212,17 @@ async fn check_cluster(
         )),
         None => Ok(()),
     }
+}
+
+/// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
+fn in_trash(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
+    let (catalogue, name) = (opened.context.cluster.catalogue(), stored.name());
+    let is_related = |it: &&Volume| {
+        it.name.as_str() == name || it.repository(&opened.name) == stored.repository.id()
+    };
+    let last = catalogue.trash().filter(is_related).last()?;
+    let id = last.id.to_string();
+    Some(DeletedVolume::restore_warning(last.name.as_str(), &id, "holdfast volume undelete"))
 }
 
 /// A warning, if the source is known to have changed after the target's newest restorable state.

@@ -130,14 +130,8 @@ impl Opened<'_> {
         at_ms: Option<u64>,
     ) -> Result<(), ErrorBody> {
         let chosen = stored_volume("", stored.repository.id(), Ok(&stored.timeline));
-        let is_undeleted = self
-            .context
-            .cluster
-            .catalogue()
-            .find_volume(volume)
-            .is_some_and(|it| it.trash_version > 0);
         // The target learns of a rename a few seconds late.
-        let is_renamed = chosen.is_renamed() || is_undeleted && chosen.settings.name != volume;
+        let is_renamed = chosen.is_renamed() || chosen.settings.name != volume;
         let is_past = backup.is_some() || at_ms.is_some();
         let is_own = self.local_repository(volume) == Some(stored.repository.id());
         let is_in_doubt = !is_own || is_renamed && is_past;
@@ -322,6 +316,9 @@ pub(super) async fn delete(
     let (target, (volume, name)): (TargetName, _) = (errors::parse(target)?, split(text)?);
     errors::catch_up(&context.cluster).await?;
     let done = match running(&context.cluster.catalogue(), &target, volume, name) {
+        Some(running) if means_another(context, &target, volume, running.repository) => {
+            Err(needs_id(volume, name, running.repository))
+        }
         Some(running) => cancel(context, &target, running).await.map(|()| "cancelled"),
         None => {
             delete_complete(&open(context, target.as_str()).await?, text).await.map(|()| "deleted")
@@ -329,6 +326,31 @@ pub(super) async fn delete(
     }?;
     context.cluster.events.record(format!("backup {text}: {done} in {target}"));
     Ok(())
+}
+
+/// Whether `volume` names a volume of this cluster that uses another repository of `target` than
+/// `found`. A repeated deletion would otherwise go on to the backup of a namesake.
+fn means_another(
+    context: &NodeContext,
+    target: &TargetName,
+    volume: &str,
+    found: VolumeId,
+) -> bool {
+    let is_elsewhere = |it: &Volume| match it.stored_inflow() {
+        Some(inflow) if it.is_standby() => inflow.repository != found,
+        _ => it.backups.targets.contains_key(target) && it.repository(target) != found,
+    };
+    let catalogue = context.cluster.catalogue();
+    volume.parse::<VolumeId>().is_err() && catalogue.find_volume(volume).is_some_and(is_elsewhere)
+}
+
+fn needs_id(volume: &str, name: &str, found: VolumeId) -> ErrorBody {
+    let message = format!(
+        "several volumes have had the name {volume}, and the backup {name} belongs to {found}, \
+         which is not this cluster's current one"
+    );
+    let remedy = format!("check `holdfast backup list`; to delete it, name it as {found}@{name}");
+    ErrorBody::new(ErrorCode::Conflict, message, remedy)
 }
 
 /// This must work without the store, because a target cannot be removed while a job waits for it.
@@ -353,6 +375,14 @@ async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBod
     opened.writable()?;
     let (stored, backup) = opened.find_only_backup(text).await?;
     let (backups, id) = (&opened.context.backups, stored.repository.id());
+    let (volume, name) = split(text)?;
+    if opened.local_repository(volume) != Some(id) {
+        let all = opened.read_all(Some(volume)).await?;
+        let has_namesake = all.iter().any(|(other, read)| *other != id && read.is_ok());
+        if has_namesake || means_another(opened.context, &opened.name, volume, id) {
+            return Err(needs_id(volume, name, id));
+        }
+    }
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;
     backups.record_listing(&opened.name, id).await;

@@ -201,11 +201,30 @@ impl Shipper {
             shipped = ship(shipment, self, feed) => if let Err(error @ Error::NotOwner(_)) = shipped {
                 *transfer.time_ms.lock() = Some(now_ms());
                 self.engine.note(format!("its protection has stopped: {error}"));
+                self.record_refusal(error.to_string()).await;
                 // If this proposal fails, the volume only keeps an idle maintenance engine.
                 let _ = self.set_needs_base(false).await;
             },
             () = self.watch(shipment) => {}
         }
+    }
+
+    /// Stores the error in the catalogue, so that it is still reported after the engine has stopped.
+    async fn record_refusal(&self, error: String) {
+        let (volume, target) = (self.engine.volume, self.target.clone());
+        let current = self.engine.backups.cluster.volume(volume).as_ref().and_then(destination);
+        if current == Some((target.clone(), self.id)) {
+            // If this proposal fails, the event still records the error.
+            let _ = self.engine.propose(BackupChange::NoteError { volume, target, error }).await;
+        }
+    }
+
+    /// Whether the protection only pauses in the trash, so that the target still needs the backlog.
+    fn is_paused(&self) -> bool {
+        let catalogue = self.engine.backups.cluster.catalogue();
+        let entry = catalogue.volume(self.engine.volume).and_then(Volume::trash_entry);
+        entry.and_then(|it| it.protection.as_ref()).is_some_and(|it| it.target == self.target)
+            && catalogue.writable_target(&self.target).is_ok()
     }
 
     /// Records events about shipping failures. Returns if shipping fails while the volume is no
@@ -234,7 +253,7 @@ impl Shipper {
                 tracing::warn!(volume = %self.engine.volume, error, "protection is falling behind");
                 self.engine.note(format!("its protection is falling behind: {error}"));
             }
-            if self.has_ended() {
+            if self.has_ended() && !self.is_paused() {
                 return;
             }
         }

@@ -141,8 +141,7 @@ pub(super) fn update(
     if let Some(names) = stored.get(FORMER_NAMES).filter(|it| it.is_object()) {
         current[FORMER_NAMES] = names.clone();
     }
-    let former = stored["name"].as_str().filter(|it| current["name"] != *it);
-    if let Some(name) = former.filter(|_| volume.trash_version > 0) {
+    if let Some(name) = stored["name"].as_str().filter(|it| current["name"] != *it) {
         current[FORMER_NAMES][name] = now_ms().into();
     }
     match stored.as_object_mut() {

@@ -11,7 +11,7 @@ use crate::{
     storage::space,
 };
 use holdfast_engine::runtime::ShardGone;
-use holdfast_meta::{Catalogue, FillLimits};
+use holdfast_meta::{BackupChange, BackupKind, Catalogue, Command, FillLimits, Volume};
 use holdfast_types::{DiskId, VolumeId};
 use std::{
     collections::BTreeMap,
@@ -131,13 +131,35 @@ async fn give_way(
     };
     let cause = format!("early, because {} on {} of {}", need.cause, disk.path, cluster.me.name);
     for id in trash.choose(catalogue, space, &need, Instant::now()) {
+        let Some(volume) = catalogue.volume(id) else { continue };
         // A rejection shows that the choice is outdated. The next check makes a new one.
-        if let Some(volume) = catalogue.volume(id)
-            && let Err(error) = purge(cluster, volume, &cause).await
-        {
+        if let Err(error) = purge(cluster, volume, &cause).await {
             tracing::debug!(volume = %id, %error, "cannot purge a volume from the trash");
             break;
         }
+        cancel_backups(cluster, catalogue, volume).await;
     }
     Ok(())
+}
+
+/// Cancels the automatic backups of a purged volume, whose snapshots would keep its space. A backup
+/// that a user has requested stays, as a user's snapshot does.
+async fn cancel_backups(cluster: &Cluster, catalogue: &Catalogue, volume: &Volume) {
+    for target in volume.backups.targets.keys() {
+        for (view, job) in catalogue.backup_jobs(volume.id, target) {
+            if job.kind == BackupKind::Manual {
+                continue;
+            }
+            // Garbage collection closes the abandoned upload.
+            let end = BackupChange::End { view: view.id, job: job.id, is_complete: false };
+            if let Err(error) = cluster.propose(Command::Backup(end)).await {
+                tracing::warn!(volume = %volume.id, %error, "cannot cancel a purged volume's backup");
+                return;
+            }
+            cluster.events.record(format!(
+                "backup {}@{}: cancelled in {target}, because its space is needed",
+                volume.name, job.name
+            ));
+        }
+    }
 }
