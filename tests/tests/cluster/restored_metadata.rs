@@ -15,6 +15,14 @@ fn restart<T>(cluster: &Cluster, nodes: Range<usize>, meanwhile: impl FnOnce() -
     result
 }
 
+/// Restores `image` after a clean stop, because a crash can lose the labels of the last seconds.
+fn restore_with_labels(cluster: &Cluster, image: &Image) {
+    (0..cluster.len()).for_each(|node| cluster.stop(node).unwrap());
+    image.restore().unwrap();
+    (0..cluster.len()).for_each(|node| cluster.start(node).unwrap());
+    soon("a quorum", || cluster.ask(0, "node tag node1 back").code == 0);
+}
+
 fn create_with_sevens(cluster: &Cluster, name: &str) {
     cluster.run_at(0, &format!("volume create {name} --size 8MiB"));
     cluster.run_at(0, &format!("volume attach {name}"));
@@ -47,7 +55,7 @@ fn learns_what_the_disks_hold(setup: Setup) {
     create_with_sevens(cluster, "newer");
     assert!(!cluster.run_at(0, "events").contains("is older"), "a crash loses no metadata");
 
-    restart(cluster, all(), || image.restore().unwrap());
+    restore_with_labels(cluster, &image);
     cluster.until_volume(0, |it| it["size_bytes"] == 128 << 20);
     cluster.wait_served(0).unwrap();
     assert_eq!(read(cluster, 0, 20_000..20_001), [9]);
@@ -139,6 +147,8 @@ fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
     accept_loss(cluster, 0, "node3").exits(0, "continues from the replica on node3");
     cluster.wait_served(0).unwrap();
     assert_eq!(read(cluster, 0, 0..1), [2]);
+    let mut saved = std::fs::read_dir(cluster.dir(2).join("meta")).unwrap().flatten();
+    assert!(saved.any(|it| it.file_name().to_string_lossy().starts_with("replaced-")));
     wait_healthy(cluster, 0, 3);
 }
 
@@ -205,7 +215,7 @@ fn a_disk_that_was_added_since_the_image_is_used() {
     cluster.run_at(0, "volume attach wide");
     cluster.wait_served(0).unwrap();
 
-    restart(cluster, 0..1, || image.restore().unwrap());
+    restore_with_labels(cluster, &image);
     soon("the gap", || cluster.run_at(0, "events").contains("the catalogue is older"));
     cluster.run_at(0, "volume adopt wide");
     cluster.until_status_is_healthy(0);
@@ -248,7 +258,7 @@ fn an_adopted_volume_names_its_missing_key() {
     cluster.run_at(0, "volume create secret --size 8MiB --encrypted");
     cluster.run_at(0, "volume attach secret");
     assert_eq!(nbd(cluster, 0, "secret").write(0, &[7; 4096]), 0);
-    restart(cluster, 0..1, || image.restore().unwrap());
+    restore_with_labels(cluster, &image);
     cluster.run_at(0, "volume adopt secret");
     cluster.until_at(0, "volume recover secret", |it| it["needed"] == false);
     let mut attach =

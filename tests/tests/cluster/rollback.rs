@@ -158,6 +158,13 @@ fn a_restored_disk_that_is_mounted_late_is_checked() {
 #[test]
 fn a_history_without_writes_is_named() {
     let (cluster, image) = &with_lagging_third(Setup::three(), true);
+    // These elections give the lost history a later term than the restored majority will reach.
+    for _ in 0..3 {
+        cluster.kill(1).unwrap();
+        [0, 1].into_iter().for_each(|node| cluster.start(node).unwrap());
+        soon("a quorum", || cluster.ask(1, "node tag node2 back").code == 0);
+        cluster.kill(0).unwrap();
+    }
     cluster.stop(1).unwrap();
     image.restore().unwrap();
     [0, 2].into_iter().for_each(|node| cluster.start(node).unwrap());

@@ -63,7 +63,7 @@ fn a_disk_is_full() {
     let mut client = nbd(&it.cluster, 0, "filler");
     let full_at = (0..128).find(|mib| client.write(mib << 20, &vec![1; 1 << 20]) != 0).unwrap();
     it.shows(0, "status", "full disks");
-    for line in ["disk list", "volume list", "node list"] {
+    for line in ["disk list", "volume list", "volume list --deleted", "node list"] {
         it.run(0, line);
     }
     it.ask(0, "disk add PATH --capacity 1GiB", &[("PATH", &it.spare("spare"))]).exits(0, "");

@@ -10,6 +10,7 @@ use super::observer::RESPONSE_MAX;
 use crate::raft::{Entry, LogId, Types, Vote};
 use crate::{CatalogueExport, FeatureLevel};
 use holdfast_io::crashsafe;
+use holdfast_types::NodeId;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{EntryPayload, RaftLogReader as _};
 use std::{sync::Arc, time::Duration};
@@ -112,6 +113,64 @@ impl GroupInner {
         }
     }
 
+    /// Whether this node must compare the logs before its higher vote deposes the leader of `vote`. A
+    /// node with a lost history could otherwise take over from the majority that has continued.
+    pub(super) fn defers_rejection(&self, vote: Vote) -> bool {
+        if vote >= self.metrics().vote
+            || self.is_active_member()
+            || self.feature_level() < FeatureLevel::V8
+        {
+            return false;
+        }
+        self.lower_leader.send_if_modified(|held| {
+            let is_new = held.is_none_or(|(known, _)| known < vote);
+            if is_new {
+                *held = Some((vote, false));
+            }
+            is_new
+        });
+        *self.lower_leader.borrow() == Some((vote, false))
+    }
+
+    /// Makes one attempt for each such leader, which fails if it has really been superseded.
+    pub(super) async fn compare_with_lower_leaders(self: Arc<Self>) {
+        let mut leaders = self.lower_leader.subscribe();
+        loop {
+            let next = leaders.wait_for(|it| matches!(it, Some((_, false)))).await.map(|it| *it);
+            let Ok(Some((vote, _))) = next else { return };
+            let leader = self.member_addresses().remove_entry(&vote.leader_id.node_id.0);
+            if self.check_for_fork(self.export(String::new()).as_ref(), leader).await == Some(true)
+            {
+                return;
+            }
+            self.lower_leader.send_modify(|held| *held = held.map(|(it, _)| (it, it == vote)));
+        }
+    }
+
+    /// Whether a candidate whose log ends at `last`, in a term that this node has missed, lacks an
+    /// entry that this node has applied. Raft would take its log for the better one.
+    pub(super) async fn has_other_history(&self, candidate: NodeId, last: Option<LogId>) -> bool {
+        let Some((applied, last)) = self.metrics().last_applied.zip(last) else { return false };
+        if last.leader_id <= applied.leader_id || self.feature_level() < FeatureLevel::V8 {
+            return false;
+        }
+        if last.index <= applied.index || self.log_id_at(last.index).await == Some(last) {
+            return last.index <= applied.index;
+        }
+        let Some(address) = self.member_addresses().remove(&candidate) else { return false };
+        // A candidate that this node cannot call must still get its vote in time.
+        let within = Duration::from_millis(self.shared.config.heartbeat_ms);
+        let request = GroupRequest::LogIdAt { index: applied.index };
+        let answer = self.shared.ask(Some(candidate), &address, request, within).await;
+        matches!(answer, Ok(GroupResponse::Recalled { last: Some(id), .. }) if LogId::from(id) != applied)
+    }
+
+    /// The id of this node's entry at `index`, if its log holds one.
+    pub(super) async fn log_id_at(&self, index: u64) -> Option<LogId> {
+        let entries = self.log.clone().try_get_log_entries(index..=index).await.ok()?;
+        entries.first().map(|it| it.log_id)
+    }
+
     /// Whether a current leader has another entry at an index that this node has applied.
     pub(super) async fn contradicts_applied(&self, append: &AppendEntriesRequest<Types>) -> bool {
         let metrics = self.metrics();
@@ -122,11 +181,7 @@ impl GroupInner {
         let ids = append.prev_log_id.into_iter().chain(append.entries.iter().map(|it| it.log_id));
         let theirs: Option<LogId> = ids.take_while(|id| id.index <= applied.index).last();
         let Some(theirs) = theirs.filter(|theirs| *theirs != applied) else { return false };
-        let own = self.log.clone().try_get_log_entries(theirs.index..=theirs.index).await;
-        match own.as_deref() {
-            Ok([own]) => own.log_id != theirs,
-            _ => theirs > applied,
-        }
+        self.log_id_at(theirs.index).await.map_or(theirs > applied, |own| own != theirs)
     }
 
     /// Saves this node's catalogue, and then has the node rejoin its group with an empty log, as it

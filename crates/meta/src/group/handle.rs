@@ -71,6 +71,7 @@ impl GroupInner {
             | GroupRequest::Recall
             | GroupRequest::Observe { .. }
             | GroupRequest::Presence
+            | GroupRequest::LogIdAt { .. }
             | GroupRequest::RaiseLevel { .. } => true,
         };
         let mine = *self.shared.cluster.borrow();
@@ -136,6 +137,9 @@ impl GroupInner {
                     self.leave_fork(own).await;
                     return stopped("it has applied entries that the leader lacks");
                 }
+                if self.defers_rejection(rpc.vote) {
+                    return stopped("it is comparing its log with the leader's");
+                }
                 match self.raft.append_entries(rpc).await {
                     Ok(response) => {
                         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -160,6 +164,9 @@ impl GroupInner {
                 if !self.may_vote_for(rpc.last_log_id) {
                     let cause = "both this voter and the candidate have lost metadata that this voter had acknowledged";
                     return stopped(cause);
+                }
+                if self.has_other_history(from, rpc.last_log_id).await {
+                    return stopped("it has applied entries that the candidate lacks");
                 }
                 match self.raft.vote(rpc).await {
                     Ok(response) => GroupResponse::Voted {
@@ -204,6 +211,10 @@ impl GroupInner {
                 self.serve_observer(next).await
             }
             GroupRequest::Presence => GroupResponse::Presence(self.presence.lock().clone()),
+            GroupRequest::LogIdAt { index } => peer_history::answer(ReportedRaftState {
+                last: self.log_id_at(index).await,
+                vote: None,
+            }),
             GroupRequest::Support => GroupResponse::Support(self.own_support()),
             GroupRequest::RaiseLevel { without } => {
                 self.raise_level_here(Trigger::Operator { without }).await

@@ -50,6 +50,8 @@ pub(crate) struct GroupInner {
     pub(crate) silent_at_start: BTreeSet<NodeId>,
     /// See `MetaGroup::has_left_fork`.
     pub(crate) has_left_fork: bool,
+    /// The last leader with a lower vote than this node's, and whether the logs have been compared.
+    pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
     pub(crate) levels: LevelState,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
@@ -105,6 +107,9 @@ impl GroupInner {
         };
         let later = shared.later.borrow().or(stored_later.filter(|_| has_left_fork));
         if let Some(later) = later {
+            if !has_left_fork {
+                stored.save_catalogue(&shared)?;
+            }
             stored = stored.reset_for_new_group(later, found).await?;
             shared.switch_group(later);
         }
@@ -142,6 +147,7 @@ impl GroupInner {
             opened_at,
             silent_at_start,
             has_left_fork,
+            lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
             stop: watch::Sender::new(false),
         };

@@ -79,6 +79,8 @@ pub(crate) enum GroupRequest {
     Observe { next: u64, version: String },
     /// Asks the leader what it has heard from each node.
     Presence,
+    /// Asks a candidate for the id of its entry at `index`, which it returns like a recalled one.
+    LogIdAt { index: u64 },
 }
 
 impl GroupRequest {
@@ -100,7 +102,8 @@ impl GroupRequest {
             | Self::Support => FeatureLevel::V1,
             Self::Process | Self::Fetch { .. } | Self::Succeed | Self::Recall => FeatureLevel::V2,
             Self::RaiseLevel { .. } => FeatureLevel::V3,
-Self::Observe { .. } | Self::Presence => FeatureLevel::V6,
+            Self::Observe { .. } | Self::Presence => FeatureLevel::V6,
+            Self::LogIdAt { .. } => FeatureLevel::V8,
         }
     }
 }

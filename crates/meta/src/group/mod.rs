@@ -108,6 +108,7 @@ impl MetaGroup {
             spawn(Box::pin(inner.clone().run_discovery()));
             spawn(Box::pin(inner.clone().manage(tuning)));
             spawn(Box::pin(inner.clone().watch_for_fork()));
+            spawn(Box::pin(inner.clone().compare_with_lower_leaders()));
         }
         spawn(Box::pin(inner.clone().run_level_controller()));
         let leaving = inner.clone();

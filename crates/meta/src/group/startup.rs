@@ -3,8 +3,10 @@
 use super::inner::Bootstrap;
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, snapshot_fetch};
+use crate::CatalogueExport;
 use crate::raft::{LogId, RaftId, StorageError, Vote};
 use crate::store::{LogStore, MetaStore, StateMachine, key};
+use holdfast_io::crashsafe;
 use holdfast_types::NodeId;
 use openraft::StorageHelper;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
@@ -38,6 +40,22 @@ impl StartupState {
         }
         let contacts = store.get(key::CONTACTS)?.unwrap_or_default();
         Ok(Self { store, log, machine, bootstrap, members, contacts })
+    }
+
+    /// Exports the catalogue before a recovered group replaces it, because that group may have started
+    /// from an older one, which lacks the keys of later volumes.
+    pub(super) fn save_catalogue(&self, shared: &NetworkContext) -> Result<(), MetaError> {
+        // A log that cannot be replayed must not keep the node out of the new group.
+        let Ok(state) = self.store.replay_log().map(|it| it.state) else { return Ok(()) };
+        let Some((cluster, last)) = state.catalogue.cluster().zip(state.last) else {
+            return Ok(());
+        };
+        let (node, incarnation) = (shared.config.node, *shared.incarnation.borrow());
+        let (written, log_index) = (String::new(), last.index);
+        let export = CatalogueExport { cluster, written, node, incarnation, log_index, state };
+        let path = shared.config.dir.join(format!("replaced-{incarnation}-{log_index}.json"));
+        crashsafe::atomic_write(&path, export.to_text().as_bytes())
+            .map_err(|error| MetaError::Store { path, cause: error.to_string() })
     }
 
     /// Resets the store to join the incarnation `later`, whose addresses are `found`. The old
