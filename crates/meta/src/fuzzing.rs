@@ -110,6 +110,7 @@ pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), BadMessage> {
         message::GroupRequest::RaiseLevel { .. } => "raise level",
         message::GroupRequest::Observe { .. } => "observe",
         message::GroupRequest::Presence => "presence",
+        message::GroupRequest::LogIdAt { .. } => "log id",
     };
     Ok((name, again))
 }
