@@ -16,6 +16,8 @@ fn schedules_protection_and_a_standby_pause_in_the_trash() {
     rig.run("backup schedule set demo weekly --keep 4");
     rig.protect();
     other.run("standby create demo");
+    // An idle volume advances the time of its log only once a minute.
+    rig.change(0, "demo", &mut model, 2);
     wait_for_standby(&other, moment());
     other.run("volume delete demo --trash 1h");
     rig.trash("demo", "1h");
@@ -27,6 +29,7 @@ fn schedules_protection_and_a_standby_pause_in_the_trash() {
     rig.change(0, "demo", &mut model, 1);
     other.run("volume undelete demo");
     other.refuses("volume attach demo", "promote it first");
+    rig.change(0, "demo", &mut model, 3);
     wait_for_standby(&other, moment());
     other.run("standby promote demo --accept-data-loss");
     other.check_attached("demo", &model);

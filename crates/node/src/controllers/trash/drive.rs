@@ -46,6 +46,8 @@ pub(super) struct DriveTrash {
     leaving: BTreeMap<VolumeId, Instant>,
     /// When the drive was last seen freeing their space.
     freeing_at: Option<Instant>,
+    /// When their space was last awaited. It may have met all requests until then.
+    settled_at: Option<Instant>,
     /// The least used space since the last of them. Growth beyond it shows that clients need space.
     least_used_bytes: Option<u64>,
     shortages: Option<u64>,
@@ -125,7 +127,8 @@ impl DriveTrash {
                 is_urgent: false,
             });
         }
-        drive.parts().filter_map(|part| requests.get(&part)).find_map(|(room, volume, _)| {
+        let asked = drive.parts().filter_map(|part| requests.get(&part));
+        asked.filter(|(_, _, at)| Some(*at) > self.settled_at).find_map(|(room, volume, _)| {
             let (bytes, what) = match *room {
                 Room::Replica(bytes) => {
                     (shortfall_bytes(space, measured.limits, bytes), "a new replica")
@@ -155,7 +158,7 @@ impl DriveTrash {
         let pause = if drive.parts().len() > 1 { SETTLE_DIVIDED } else { SETTLE };
         let is_recent = self.freeing_at.is_some_and(|at| now - at < pause);
         self.leaving.retain(|_, since| is_recent && now - *since < FREEING_MAX);
-        self.least_used_bytes = None;
+        (self.least_used_bytes, self.settled_at) = (None, Some(now));
     }
 
     /// The oldest volumes that together meet the `need`. `space` lists all replicas. Volumes that
