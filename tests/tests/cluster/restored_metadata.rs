@@ -89,7 +89,7 @@ fn with_compute_node() -> Cluster {
 #[test]
 fn a_compute_node_does_not_serve_its_volume_from_a_restored_machine() {
     let cluster = &with_compute_node();
-    cluster.run_at(0, "volume create demo --size 8MiB");
+    cluster.run_at(0, "volume create demo --size 8MiB --replicas 1");
     let image = restart(cluster, 0..1, || cluster.image(0, true).unwrap());
     cluster.run_at(0, "volume attach demo --node node2");
     write(cluster, 1, 0..1, 9);

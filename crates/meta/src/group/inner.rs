@@ -48,8 +48,8 @@ pub(crate) struct GroupInner {
     pub(crate) opened_at: Option<LogId>,
     /// See `MetaGroup::was_silent_at_start`.
     pub(crate) silent_at_start: BTreeSet<NodeId>,
-    /// See `MetaGroup::has_left_fork`.
-    pub(crate) has_left_fork: bool,
+    /// See `MetaGroup::lost_catalogue`.
+    pub(crate) lost_catalogue: Option<Arc<Catalogue>>,
     /// The last leader with a lower vote than this node's, and whether the logs have been compared.
     pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
     pub(crate) levels: LevelState,
@@ -106,6 +106,9 @@ impl GroupInner {
             found => found?,
         };
         let later = shared.later.borrow().or(stored_later.filter(|_| has_left_fork));
+        // The state machine holds only its snapshot until Raft starts.
+        let lost_catalogue = has_left_fork
+            .then(|| store.replay_log().map(|it| it.state.catalogue).unwrap_or_default());
         if let Some(later) = later {
             if !has_left_fork {
                 stored.save_catalogue(&shared)?;
@@ -146,7 +149,7 @@ impl GroupInner {
             rolled_back_from: OnceLock::new(),
             opened_at,
             silent_at_start,
-            has_left_fork,
+            lost_catalogue,
             lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
             stop: watch::Sender::new(false),

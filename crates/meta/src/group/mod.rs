@@ -225,7 +225,13 @@ impl MetaGroup {
     /// without some of its committed entries.
     #[must_use]
     pub fn has_left_fork(&self) -> bool {
-        self.inner.has_left_fork
+        self.lost_catalogue().is_some()
+    }
+
+    /// The catalogue that this node had before it [left a fork](Self::has_left_fork).
+    #[must_use]
+    pub fn lost_catalogue(&self) -> Option<&Catalogue> {
+        self.inner.lost_catalogue.as_deref()
     }
 
     /// Whether this node is a compute node.

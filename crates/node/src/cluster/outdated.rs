@@ -202,8 +202,8 @@ impl Cluster {
     /// Gives the group back the commits that it has lost, so that no engine starts without them.
     pub(super) async fn restore_lost_commits(&self) -> Result<(), ProposeError> {
         let (catalogue, node) = (self.catalogue(), self.me.id);
-        let own = self.outdated.at_start.get();
-        let Some((own, _)) = own.filter(|_| catalogue.feature_level() >= FeatureLevel::V8) else {
+        let own = self.meta.lost_catalogue();
+        let Some(own) = own.filter(|_| catalogue.feature_level() >= FeatureLevel::V8) else {
             return Ok(());
         };
         let mut lost = Vec::new();

@@ -67,9 +67,7 @@ impl Cluster {
         if is_whole_node {
             self.meta.note_rollback().await;
         }
-        if self.meta.has_left_fork() {
-            self.restore_lost_commits().await?;
-        }
+        self.restore_lost_commits().await?;
         self.check_catalogue(&status, self.meta.has_left_fork()).await?;
         let mut found = rolled_back(&catalogue, &status, is_whole_node);
         found.extend(self.rollback.found_at_start.lock().iter());
