@@ -25,6 +25,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Backups => BACKUPS,
         Scenario::Nvme => NVME,
         Scenario::Stripes => STRIPES,
+        Scenario::Calm => CALM,
     }
 }
 
@@ -224,6 +225,9 @@ const STRIPES: &[(&str, u64)] = &[
     ("reverts", 1_000),
     ("resizes", 1_000),
 ];
+
+const CALM: &[(&str, u64)] =
+    &[("simulated_ms", 100_000_000), ("scrubs", 1_500), ("operations", 100_000)];
 
 const NVME: &[(&str, u64)] = &[
     ("writes_acked", 100_000),

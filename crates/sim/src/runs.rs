@@ -39,6 +39,8 @@ pub enum Scenario {
     Nvme,
     /// The engines of a striped volume, whose threads run in any order.
     Stripes,
+    /// A cluster without faults, whose clients rest most of the time.
+    Calm,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -48,7 +50,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -59,6 +61,7 @@ impl Scenario {
         Self::Backups,
         Self::Nvme,
         Self::Stripes,
+        Self::Calm,
     ];
 
     /// Runs one seed.
@@ -80,6 +83,7 @@ impl Scenario {
             Self::Backups => scenario::backup::plan(seed, trim),
             Self::Nvme => scenario::nvme::plan(trim),
             Self::Stripes => scenario::stripes::plan(trim),
+            Self::Calm => scenario::cluster::calm::plan(trim),
             Self::EveryCut => Plan {
                 steps: trim.steps_of(EVERY_CUT_TURNS * EVERY_CUT_TEARS, "a cut"),
                 until: EVERY_CUT_TURNS,
@@ -105,6 +109,7 @@ impl Scenario {
             Self::Backups => scenario::backup::run_seed(seed, trim, trace),
             Self::Nvme => scenario::nvme::run_seed(seed, trim, trace),
             Self::Stripes => scenario::stripes::run_seed(seed, trim, &trace),
+            Self::Calm => scenario::cluster::calm::run_seed(seed, trim, trace),
             Self::EveryCut => {
                 let size = (EVERY_CUT_TURNS, EVERY_CUT_TEARS);
                 scenario::replica::enumerate(seed, size, trim, trace)
@@ -126,6 +131,7 @@ impl fmt::Display for Scenario {
             Self::Backups => "backups",
             Self::Nvme => "nvme",
             Self::Stripes => "stripes",
+            Self::Calm => "calm",
         })
     }
 }

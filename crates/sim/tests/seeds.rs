@@ -65,6 +65,7 @@ scenarios! {
     backups_and_restorable_times_survive_crashes_moves_and_collectors: Backups, 100;
     a_write_from_a_lost_nvme_controller_never_lands_after_its_retry: Nvme, 100;
     snapshots_and_the_shipped_log_of_a_striped_volume_are_cuts: Stripes, 200;
+    a_cluster_without_faults_repairs_nothing: Calm, 60;
 }
 
 /// In this seed, the engine of a standby is deposed during a promotion, and then tries to resume it.

@@ -9,6 +9,7 @@ pub mod i13_last_copy_is_kept;
 pub mod i14_snapshots_are_exact;
 pub mod i15_space_is_freed_once;
 pub mod i1_one_writer;
+pub mod i20_nothing_without_a_cause;
 pub mod i2_log_matching;
 pub mod i3_commit_is_forever;
 pub mod i4_acked_means_committed;
@@ -44,6 +45,7 @@ pub enum Invariant {
     I17BackupsAreComplete,
     I18CopiesAreExact,
     I19StripesAreOneVolume,
+    I20NothingWithoutACause,
     Liveness,
 }
 
@@ -69,6 +71,7 @@ impl fmt::Display for Invariant {
             Self::I17BackupsAreComplete => "I17 Backups are complete",
             Self::I18CopiesAreExact => "I18 Copies are exact",
             Self::I19StripesAreOneVolume => "I19 Stripes are one volume",
+            Self::I20NothingWithoutACause => "I20 Nothing without a cause",
             Self::Liveness => "Liveness",
         })
     }

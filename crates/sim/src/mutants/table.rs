@@ -101,7 +101,7 @@ pub const CASES: &[MutantCase] = &[
     (SuspectLogCounted, Epochs, I3CommitIsForever, 0),
     (ProposedIncomplete, Epochs, I3CommitIsForever, 1),
     (RecordedCommitIgnored, Epochs, I3CommitIsForever, 2),
-    (RestCountsAsLag, Epochs, Liveness, 3),
+    (RestCountsAsLag, Calm, I20NothingWithoutACause, 0),
     (StripesCutApart, Stripes, I19StripesAreOneVolume, 0),
     (StripeResumesEarly, Stripes, I16RestorableTimesAreExact, 0),
     (StripeShipsForeignDiscard, Stripes, I16RestorableTimesAreExact, 1),

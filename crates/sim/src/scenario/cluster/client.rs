@@ -497,6 +497,14 @@ impl World {
         self.plan(index, 1..MS);
     }
 
+    /// Lets the stopped clients issue requests again.
+    pub(super) fn resume_clients(&mut self) {
+        for index in 0..self.clients.len() {
+            self.clients[index].stopped = false;
+            self.plan(index, 1..MS);
+        }
+    }
+
     /// Stops all clients from issuing requests, and returns whether all requests have been
     /// answered.
     pub(super) fn stop_clients(&mut self) -> bool {

@@ -56,7 +56,16 @@ impl World {
         trim: &Trim,
         trace: Trace,
     ) -> Result<Self, Violation> {
-        let params = ClusterParams::of(seed, disk_capacity, trim);
+        Self::with_params(seed, ClusterParams::of(seed, disk_capacity, trim), trim, trace)
+    }
+
+    /// Like [`Self::new`], with parameters that the caller has chosen.
+    pub(super) fn with_params(
+        seed: u64,
+        params: ClusterParams,
+        trim: &Trim,
+        trace: Trace,
+    ) -> Result<Self, Violation> {
         let plan = plan::draw(seed, &params, trim);
         let (mut machines, mut ids) = (Vec::new(), SimRng::of(seed, "disk ids"));
         for node in 0..params.nodes {

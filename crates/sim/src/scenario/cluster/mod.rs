@@ -22,8 +22,10 @@
 //! - `scrub` compares replicas, and `bit_rot` corrupts them.
 //! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
 //! - `checker` checks the invariants during a run, and `quiescence` checks its end.
+//! - [`calm`] runs a cluster without faults.
 
 mod bit_rot;
+pub mod calm;
 mod checker;
 mod client;
 mod clones;
@@ -279,7 +281,7 @@ pub fn run_scrubbed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(),
 
 fn run(
     world: Result<World, Violation>,
-    body: fn(&mut World) -> Result<(), Violation>,
+    body: impl FnOnce(&mut World) -> Result<(), Violation>,
 ) -> (Counts, Result<(), Violation>) {
     let mut world = match world {
         Ok(world) => world,

@@ -240,7 +240,7 @@ impl World {
     }
 
     /// The volume's engine on the node to which it is attached.
-    fn home_engine(&self, index: usize) -> Option<&EngineCore> {
+    pub(super) fn home_engine(&self, index: usize) -> Option<&EngineCore> {
         let volume = &self.volumes[index];
         let core = &self.machines[volume.home].process.as_ref()?.core;
         core.engine(core.attached_volume_of(volume.id)?)

@@ -1,7 +1,7 @@
 //! A volume without any fault that is idle most of the time. Its replica set must never change.
 
 use super::World;
-use crate::invariants::{Violation, liveness};
+use crate::invariants::{Violation, i20_nothing_without_a_cause::unexplained};
 use std::ops::Range;
 
 const WRITES: u32 = 12;
@@ -20,7 +20,7 @@ impl World {
             (0..members).try_for_each(|member| self.deliver_all(0, member))?;
             (0..self.rng.within(REST_TICKS)).try_for_each(|_| self.time_passes())?;
             if self.engines[0].proposed.is_some() {
-                return Err(liveness::refused("a replica is demoted", false));
+                return Err(unexplained("a replica is demoted"));
             }
         }
         Ok(())
