@@ -242,9 +242,22 @@ impl Stress {
         Ok(())
     }
 
-    /// Stops the nodes and the client, and inspects the disks.
+    /// Requires a snapshot to succeed while a replica is away. [`Self::finish`] checks its contents.
+    pub(crate) async fn snapshot_under_a_fault(&mut self) -> Result<()> {
+        if self.injector.campaign.snapshots {
+            self.snapshots.create_degraded().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the snapshots once more, stops the nodes and the client, and inspects the disks.
     pub(crate) async fn finish(self) -> Result<CampaignOutcome> {
-        let Stress { injector, client, snapshots, mut outcome, .. } = self;
+        let Stress { injector, client, mut snapshots, mut outcome, .. } = self;
+        if injector.campaign.snapshots {
+            outcome.blocks_compared +=
+                quiescence::recover_and_verify(&injector, &client, true).await?;
+            snapshots.verify().await?;
+        }
         let show = |injector: &FaultInjector| injector.cluster.json(0, &["volume", "show", VOLUME]);
         let volume = injector::blocking(&injector, show).await?;
         outcome.epochs = volume["epoch"].as_u64().unwrap_or(0);

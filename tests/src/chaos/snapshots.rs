@@ -1,6 +1,7 @@
 //! Snapshots, clones and deletions among the faults, and the check of their contents afterwards.
 
-use super::injector::{FaultInjector, blocking};
+use super::injector::{FaultEdge, FaultInjector, blocking};
+use super::plan::FaultKind;
 use crate::cluster::{COME_UP_MAX, VOLUME};
 use crate::nbd::{Connection, Request, wire};
 use crate::verify::SECTOR_BYTES;
@@ -30,6 +31,8 @@ const READ_BYTES: u32 = 1 << 20;
 pub struct SnapshotCounts {
     /// Snapshots whose creation was acknowledged.
     pub created: u64,
+    /// Those of them that were requested and acknowledged while a replica was certainly away.
+    pub degraded: u64,
     /// Clones whose creation was acknowledged.
     pub cloned: u64,
     /// Snapshots whose deletion was acknowledged among the faults.
@@ -42,10 +45,10 @@ pub struct SnapshotCounts {
 
 impl fmt::Display for SnapshotCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { created, cloned, deleted, failed, verified } = self;
+        let Self { created, degraded, cloned, deleted, failed, verified } = self;
         write!(
             f,
-            "{created} created, {cloned} cloned, {deleted} deleted, {failed} operations failed, {verified} verified"
+            "{created} created ({degraded} without a replica), {cloned} cloned, {deleted} deleted, {failed} operations failed, {verified} verified"
         )
     }
 }
@@ -122,6 +125,38 @@ impl Snapshots {
         Ok(())
     }
 
+    /// Takes a replica away from the healthy volume, and requires a snapshot to succeed before that
+    /// fault ends. Overlapping faults may refuse every snapshot, but a single one leaves a quorum.
+    pub(super) async fn create_degraded(&mut self) -> Result<()> {
+        if self.snapshots.len() == SNAPSHOTS_MAX
+            && let Some((name, _)) = self.snapshots.pop_first()
+        {
+            self.run(format!("snapshot delete {name}")).await?;
+        }
+        let Some((engine, _)) = self.injector.attached().await else {
+            return Err(Error::Server(format!("{VOLUME} is not attached")));
+        };
+        blocking(&self.injector, move |injector| {
+            let node = injector.cluster.holders(engine)?.into_iter().find(|it| *it != engine);
+            let node =
+                node.ok_or_else(|| Error::Server(format!("{VOLUME} has no remote replica")))?;
+            let faults = [FaultKind::Pause(node), FaultKind::Kill(node), FaultKind::Isolate(node)];
+            let choice = injector.campaign.seed.wrapping_add(injector.campaign.number);
+            let fault = &faults[choice as usize % faults.len()];
+            println!("a snapshot must succeed during: {fault}");
+            injector.apply_edge(fault, FaultEdge::Begins)
+        })
+        .await?;
+        let create = self.run_at(engine, format!("snapshot create {VOLUME} degraded"));
+        let (created, expected) = self.client.point_in_time(create).await;
+        blocking(&self.injector, FaultInjector::heal).await?;
+        created?;
+        self.counts.created += 1;
+        self.counts.degraded += u64::from(expected.is_some());
+        self.snapshots.insert(format!("{VOLUME}@degraded"), expected.map(Rc::new));
+        Ok(())
+    }
+
     /// Checks every snapshot and the clone on a cluster without faults, each through a random node.
     /// Deletes the clone, and whatever a failed command may have left.
     pub(super) async fn verify(&mut self) -> Result<()> {
@@ -144,16 +179,6 @@ impl Snapshots {
             self.run(format!("volume delete {name}")).await?;
         }
         self.snapshots.retain(|_, expected| expected.is_some());
-        // The faults may have refused every attempt. Without them, a snapshot must succeed.
-        if self.snapshots.is_empty() && self.counts.verified == 0 {
-            self.serial += 1;
-            let name = format!("s{}", self.serial);
-            let create = self.run(format!("snapshot create {VOLUME} {name}"));
-            let (created, expected) = self.client.point_in_time(create).await;
-            created?;
-            self.counts.created += 1;
-            self.snapshots.insert(format!("{VOLUME}@{name}"), expected.map(Rc::new));
-        }
         for (name, expected) in self.snapshots.clone() {
             let Some(expected) = expected else { continue };
             self.check("snapshot", &name, &expected).await?;
@@ -203,13 +228,18 @@ impl Snapshots {
         Ok(blocking(&self.injector, run).await?.code == 0)
     }
 
+    async fn run(&self, line: String) -> Result<()> {
+        self.run_at(0, line).await
+    }
+
     /// Repeats an idempotent command, because the cluster may still be recovering. Replicas that
     /// differ (exit code 3) end the attempts.
-    async fn run(&self, line: String) -> Result<()> {
+    async fn run_at(&self, node: usize, line: String) -> Result<()> {
         let deadline = Instant::now() + COME_UP_MAX;
         blocking(&self.injector, move |injector| {
             loop {
-                let output = injector.cluster.try_cli(0, &line.split(' ').collect::<Vec<_>>())?;
+                let output =
+                    injector.cluster.try_cli(node, &line.split(' ').collect::<Vec<_>>())?;
                 match output.code {
                     0 => return Ok(()),
                     1 | 4 if Instant::now() < deadline => std::thread::sleep(RETRY_PAUSE),

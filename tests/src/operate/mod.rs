@@ -110,6 +110,7 @@ async fn phases(
             stress.inject(&phase, true).await?;
             stress.check(&phase).await?;
         }
+        stress.snapshot_under_a_fault().await?;
         return Ok(stress.finish().await?);
     };
     println!(
@@ -142,6 +143,8 @@ async fn phases(
         world.wait_healthy().await?;
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
     }
+    stress.snapshot_under_a_fault().await?;
+    world.wait_healthy().await?;
     let outcome = stress.finish().await?;
     world.delete_everything(&mut tenants).await?;
     Ok(outcome)

@@ -27,7 +27,8 @@ fn survive(scenario: &Scenario) -> Totals {
         assert!(outcome.epochs > 1, "the engine never restarted: {outcome}");
         assert!(outcome.blocks_compared > 0, "{outcome}");
         let snapshots = outcome.snapshots;
-        assert!(snapshots.created > 0 && snapshots.verified > 0, "{outcome}");
+        assert!(snapshots.degraded > 0, "no snapshot succeeded under a fault: {outcome}");
+        assert!(snapshots.verified > 0, "{outcome}");
         for (kind, planned) in FaultKind::KINDS.iter().zip(planned(campaign)) {
             let injected = outcome.fault_counts.get(kind).copied().unwrap_or(0);
             assert_eq!(injected, planned, "{kind}: {outcome}");
