@@ -2,6 +2,7 @@
 //!
 //! These modules support the tests in `tests/` and the binary `holdfast-verify`.
 
+pub mod calm;
 pub mod chaos;
 pub mod cluster;
 pub mod daemon;

@@ -2,6 +2,7 @@
 //! checks every byte. One command; see `--help`.
 
 use clap::{ArgGroup, Parser, ValueEnum};
+use holdfast_tests::calm;
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
 use holdfast_tests::janitor::{self, Janitor};
@@ -86,7 +87,12 @@ struct Args {
     /// drained and restarted, until the time is over.
     #[arg(long, value_enum, conflicts_with_all = ["cluster", "campaigns", "rounds", "backend", "fault", "disk", "block_size"])]
     upkeep: Option<Upkeep>,
-    /// The duration of --operate, --chaos or --upkeep. The running campaign or task still finishes.
+    /// Inject no fault: three nodes with default settings serve dozens of mostly idle volumes, with
+    /// schedules and scrubs. Any repair, warning, condition or leak is a failure. HOLDFAST_BIN
+    /// should name a release build.
+    #[arg(long, conflicts_with_all = ["cluster", "campaigns", "upkeep", "rounds", "backend", "fault", "disk", "block_size", "volume_mib", "connections", "depth", "rest_ms", "output"])]
+    calm: bool,
+    /// The duration of --operate, --chaos, --calm or --upkeep. The running campaign or task still finishes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// With --upkeep: seconds from one node to the next, at least.
@@ -170,6 +176,9 @@ fn run(args: &Args) -> Result<(), String> {
         rest: Duration::from_millis(args.rest_ms),
         ..Load::default()
     };
+    if args.calm {
+        return run_calm(args, dir);
+    }
     if args.operate || args.chaos {
         return run_campaigns(args, dir);
     }
@@ -211,6 +220,21 @@ fn run(args: &Args) -> Result<(), String> {
         let log = server.log();
         format!("{message}\nlog of the last process:\n{log}\ndata kept in {}", kept.display())
     })
+}
+
+fn run_calm(args: &Args, dir: TempDir) -> Result<(), String> {
+    let duration = Duration::from_secs(60 * args.minutes);
+    if duration < calm::DURATION_MIN {
+        return Err(format!(
+            "--calm needs --minutes {} or more",
+            calm::DURATION_MIN.as_secs() / 60
+        ));
+    }
+    let outcome = calm::run(dir.path(), args.seed, duration, &args.daemon_args);
+    let summary = outcome
+        .map_err(|error| format!("{error}\ndata and logs kept in {}", dir.keep().display()))?;
+    println!("{summary}");
+    Ok(())
 }
 
 fn run_cluster(args: &Args, load: Load, dir: TempDir) -> Result<(), String> {

@@ -1,6 +1,7 @@
 //! Real processes killed, stopped, cut off and denied space at random, under the
 //! verifying client.
 
+mod calm;
 mod chaos;
 mod interrupted;
 mod one_node;
