@@ -94,4 +94,5 @@ part_reinstalled() {
     hf node tag "$id" machine-reinstalled &>/dev/null
     eventually id_of node4
     has_single
+    eventually has_healthy_status hf
 }

@@ -120,7 +120,7 @@ is_listed() { says "member.$(id_of "node$1")" k get configmap holdfast-founder -
 
 is_whole() {
     eventually hf kubernetes check healthy
-    eventually says ^healthy hf status
+    eventually has_healthy_status hf
     eventually hf volume export db back.raw --overwrite
     cmp db.raw back.raw
 }

@@ -265,6 +265,7 @@ fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(
         let run_result = faults::repeat_blocking(&cluster, load, fault, every, duration);
         let (report, seen) = run_result.map_err(|error| format!("{error}\n{}", cluster.logs()))?;
         println!("{} nodes worked on", seen.len());
+        cluster.wait_status_healthy(0).map_err(|error| error.to_string())?;
         args.conclude(&report).map_err(|message| format!("{message}\n{}", cluster.logs()))
     });
     outcome.map_err(|message| format!("{message}\ndata kept in {}", dir.keep().display()))

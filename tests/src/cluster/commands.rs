@@ -1,6 +1,6 @@
 //! Runs `holdfast` commands against a cluster's nodes, and polls their output.
 
-use super::Cluster;
+use super::{COME_UP_MAX, Cluster};
 use crate::daemon::binary;
 use crate::{Error, Result, tools};
 use holdfast_testkit::Wait;
@@ -102,6 +102,19 @@ impl Cluster {
             Ok(Ok(Ok(answer))) => Ok(answer),
             failure => Err(Error::Server(format!("{failure:?}"))),
         }
+    }
+
+    /// Waits until `status` calls the cluster healthy, and lists no condition but notes on an upgrade.
+    ///
+    /// # Errors
+    /// The wait times out.
+    pub fn wait_status_healthy(&self, index: usize) -> Result<()> {
+        let is_note = |it: &Value| it["severity"] == "info" && it["cause"] == "upgrade";
+        let is_healthy = |status: &Value| {
+            status["conditions"].as_array().is_some_and(|all| all.iter().all(is_note))
+                && self.cli(index, &["status"]).is_ok_and(|out| out.starts_with("healthy"))
+        };
+        self.wait(index, &["status"], COME_UP_MAX, "a healthy status", is_healthy).map(drop)
     }
 
     /// Repeats a command until its JSON output satisfies `done`.

@@ -67,14 +67,12 @@ impl Cluster {
         self.until_at(node, &format!("volume show {VOLUME}"), done)
     }
 
-    /// Waits until `status` calls the cluster healthy, and lists no condition but notes on an upgrade.
+    /// Like [`Self::wait_status_healthy`].
     #[track_caller]
     pub fn until_status_is_healthy(&self, node: usize) {
-        let is_note = |it: &Value| it["severity"] == "info" && it["cause"] == "upgrade";
-        self.until_at(node, "status", |status| {
-            status["conditions"].as_array().is_some_and(|all| all.iter().all(is_note))
-                && self.ask(node, "status").out.starts_with("healthy")
-        });
+        if let Err(error) = self.wait_status_healthy(node) {
+            panic!("{error}");
+        }
     }
 
     /// Returns the NBD URI of a volume at a node's Unix socket.

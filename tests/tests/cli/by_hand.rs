@@ -91,4 +91,5 @@ fn a_node_is_removed_only_once_it_holds_no_replica() {
     cluster.run_at(0, "node remove node3");
     let two = |nodes: &Value| nodes.as_array().is_some_and(|nodes| nodes.len() == 2);
     cluster.until_at(0, "node list", two);
+    cluster.until_status_is_healthy(0);
 }

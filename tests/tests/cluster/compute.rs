@@ -130,6 +130,7 @@ fn a_compute_node_is_reinstalled_and_promoted_but_a_storage_node_is_not_demoted(
     cluster.start(1).unwrap();
     cluster.wait_formed().unwrap();
     assert_eq!(node(&cluster.show_at(0, "node list"), "node2")["compute"], false);
+    cluster.until_status_is_healthy(0);
     cluster.stop(1).unwrap();
     start_compute(cluster, 1);
     await_log(cluster, 1, "a storage node cannot become a compute node");

@@ -140,6 +140,8 @@ fn a_voter_that_the_minimum_keeps_in_the_set_is_replaced() {
     let gone = cluster.holders(0).unwrap().into_iter().find(|node| *node != 0).unwrap();
     cluster.kill(gone).unwrap();
     wait_without(cluster, 0, &format!("node{}", gone + 1));
+    cluster.start(gone).unwrap();
+    cluster.until_status_is_healthy(0);
 }
 
 /// The volume is detached before its engine demotes the absent voter.

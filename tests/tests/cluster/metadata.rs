@@ -50,6 +50,7 @@ fn a_voter_that_stays_away_is_replaced_and_does_not_look_healthy() {
         let node = role_of(nodes, lost_name).unwrap();
         node["online"] == true && node["role"] == "learner"
     });
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

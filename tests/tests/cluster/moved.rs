@@ -34,6 +34,7 @@ fn every_node_comes_back_at_a_new_address_and_serves_its_data() {
     cluster.attach(1).unwrap();
     write_on(cluster, 1, 4);
     cluster.identical(1).unwrap();
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -53,6 +53,7 @@ fn a_new_node_inherits_the_replicas_and_returns_them_if_the_old_directory_turns_
         write(cluster, 0, 0..8, round);
         cluster.identical(0).unwrap();
         until_untagged(cluster);
+        cluster.until_status_is_healthy(0);
         cluster.stop(2).unwrap();
         if round == 2 {
             fs::remove_dir_all(cluster.dir(2)).unwrap();
@@ -76,6 +77,7 @@ fn the_disk_of_a_removed_node_waits_for_the_operator_and_is_then_used_again() {
     cluster.run_at(2, &advice);
     wait_healthy(cluster, 0, 3);
     cluster.identical(0).unwrap();
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -58,6 +58,11 @@ fn a_disk_whose_files_are_deleted_fails_and_is_replaced() {
     });
     cluster.run_at(1, &format!("disk remove {failed}"));
     cluster.identical(0).unwrap();
+    let disks = cluster.show_at(0, "disk list");
+    for disk in items(&disks).filter(|it| it["failure"].is_string()) {
+        cluster.run_at(2, &format!("disk remove {}", disk["id"].as_str().unwrap()));
+    }
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -148,6 +148,7 @@ fn a_divided_disk_is_added_tagged_drained_and_removed_as_one() {
             .all(|it| it["disk"] == new["id"])
     );
     qemu_io(&cluster.unix(0, "demo"), &["read -P 7 0 32M"]);
+    cluster.until_status_is_healthy(0);
     cluster.stop(0).unwrap();
 }
 

@@ -136,6 +136,7 @@ impl Incident {
     fn end(self) {
         assert!(self.left.borrow().is_empty(), "the test has not run {:?}", self.left);
         self.shows(0, "status", "healthy: ");
+        self.cluster.until_status_is_healthy(0);
         self.save("after");
         // A new device has no cache, so the files come from the volume.
         self.run(0, "device detach db");

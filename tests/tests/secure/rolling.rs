@@ -34,6 +34,7 @@ fn a_client_notices_neither_securing_nor_rotating() {
         expect_success(run(&mut command!("nbdinfo", rig.uri(&client, "demo"))));
     });
     rig.identical(0).unwrap();
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
@@ -61,6 +62,7 @@ fn a_change_of_keys_waits_for_a_node_that_is_down() {
         }
     });
     rig.identical(0).unwrap();
+    rig.until_status_is_healthy(0);
 }
 
 /// Captures the second node's traffic. Returns whether it reveals a client's data, and whether it

@@ -64,6 +64,7 @@ fn a_rebuild_and_a_drain_carry_snapshots_and_clones_and_keep_their_sharing() {
             rig.check(node, volume, expected);
         }
     }
+    rig.until_status_is_healthy(0);
     rig.inspect();
     assert_eq!(copies(&rig, 1, &shared).len(), 1);
     // A clone that arrives before its origin's volume does not share the older data (ADR 0052).

@@ -269,6 +269,7 @@ fn a_drain_does_not_wait_for_the_trash_to_displace_itself() {
     rig.run(&purge);
     rig.run(&drain);
     assert_eq!(rig.names(DELETED), ["stays"]);
+    rig.until_status_is_healthy(0);
 }
 
 #[test]

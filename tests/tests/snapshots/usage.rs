@@ -93,6 +93,7 @@ fn clones_of_a_deleted_volume_keep_their_sharing_in_a_drain_and_a_split_is_annou
     assert_eq!(rig.show("volume show d")["replicas"][0]["used_bytes"], 2 * MIB);
     rig.run("volume attach d");
     rig.check(0, "d", &vec![1; BYTES]);
+    rig.until_status_is_healthy(0);
 
     let disks = rig.show("disk list");
     let new = items(&disks).find(|it| it["replicas"] == 4).unwrap()["id"].as_str().unwrap();

@@ -66,6 +66,11 @@ fn a_detached_volume_heals_one_stripe_and_follows_a_drain_with_all() {
     });
     rig.check_replicas();
     rig.check_attached("demo", &model);
+    let disks = rig.show("disk list");
+    for disk in items(&disks).filter(|it| it["failure"].is_string()) {
+        rig.run(&format!("disk remove {}", disk["id"].as_str().unwrap()));
+    }
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
