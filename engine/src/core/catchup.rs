@@ -13,7 +13,9 @@ use super::{
     CatchUp, CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members,
     ReplicaSet, VoteChange,
 };
-use super::{Lifecycle, LogSender, StateName, Time, VolumeSettings, member::MemberProgress};
+use super::{
+    Lifecycle, LogSender, StateName, Time, VolumeSettings, hedge::Hedges, member::MemberProgress,
+};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_wire::catchup::CatchUpError;
@@ -38,6 +40,7 @@ pub(super) struct CatchUpDriver<'a> {
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
     pub(super) set: &'a ReplicaSet,
+    pub(super) hedges: &'a Hedges,
     pub(super) members: &'a mut Members,
     pub(super) out: &'a mut CommandBuffer,
 }
@@ -57,8 +60,10 @@ impl CatchUpDriver<'_> {
             return;
         }
         let settle = self.log.commit();
-        let complete = self.members.iter().filter(|member| member.is_complete(settle));
-        let sources: Vec<MemberId> = complete.map(|member| member.id).collect();
+        let mut complete: Vec<_> =
+            self.members.iter().filter(|member| member.is_complete(settle)).collect();
+        complete.sort_by_key(|member| self.hedges.rank(member));
+        let sources: Vec<MemberId> = complete.into_iter().map(|member| member.id).collect();
         if sources.is_empty() {
             return;
         }

@@ -124,6 +124,9 @@ impl EngineCore {
             let votes = self.set_changer().change_set();
             self.after_abandoned_change(votes);
         }
+        if self.requests.hedges.is_due(&self.time) {
+            self.reader().hedge_late_fetches();
+        }
         self.poller().send_polls();
         let drained = self.requests.are_drained() && self.log.all_is_committed();
         if self.state.name() == StateName::Draining && drained {
@@ -141,7 +144,7 @@ impl EngineCore {
         self.volume.bounds.clone_from(&attach.bounds);
         self.set.attach(attach);
         self.members.attach(&attach.members, attach.now);
-        self.time = Time { now: Some(attach.now), boot_ms: attach.boot_ms };
+        self.time = Time { now: Some(attach.now), boot_ms: attach.boot_ms, awake_ms: 0 };
     }
 
     /// Handles [`EngineEvent::Credits`].
@@ -163,13 +166,14 @@ impl EngineCore {
         if self.state.name() == StateName::Stopped {
             return;
         }
-        let before = std::mem::replace(&mut self.time, Time { now: Some(now), boot_ms });
+        self.time.now = Some(now);
+        let gap_ms = (boot_ms != self.time.boot_ms).then(|| self.time.advance(boot_ms));
         self.requests.measure_load(now, &self.members, &mut self.out);
         if self.requests.timeout_timer.is_due(now) {
             self.io_timeout().expire(now);
         }
-        if boot_ms != before.boot_ms {
-            self.review_members(now, Duration::from_millis(boot_ms.saturating_sub(before.boot_ms)));
+        if let Some(gap_ms) = gap_ms {
+            self.review_members(now, Duration::from_millis(gap_ms));
         }
         if self.state.is_overdue(now) {
             self.stop(StopReason::Detached);

@@ -74,8 +74,8 @@ impl EngineCore {
     }
 
     pub(super) fn catch_up_driver(&mut self) -> CatchUpDriver<'_> {
-        let Self { volume, state, time, log, set, members, out, .. } = self;
-        CatchUpDriver { volume, state, time, log, set, members, out }
+        let Self { volume, state, time, log, set, members, requests, out, .. } = self;
+        CatchUpDriver { volume, state, time, log, set, hedges: &requests.hedges, members, out }
     }
 
     pub(super) fn set_changer(&mut self) -> SetChanger<'_> {

@@ -73,7 +73,7 @@ pub struct CatchUp {
     /// The commit LSN when the catch-up was ordered. The engine retains later records for as long
     /// as its window allows.
     pub settle: Lsn,
-    /// The members that hold every record up to `settle`, nearest first.
+    /// The members that hold every record up to `settle`, nearest first and late ones last.
     pub sources: Vec<MemberId>,
 }
 

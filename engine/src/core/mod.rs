@@ -21,7 +21,7 @@
 //!
 //! A read (`read`) goes to the nearest member that holds every committed record, and only while
 //! leases (`lease`) guarantee that no other engine is serving. If it finds a corrupt copy of a
-//! block, `repair` rewrites it.
+//! block, `repair` rewrites it. If the member is late, `hedge` asks another one too.
 //!
 //! `fencing` and `recovery` take the engine from a newly granted epoch to serving. `catchup`
 //! resynchronizes members that fell behind, and `convergence` slows writes down for those that do
@@ -48,6 +48,7 @@ mod epoch_history;
 mod fencing;
 mod full;
 mod handlers;
+mod hedge;
 mod io_timeout;
 mod lag;
 mod latency;

@@ -66,6 +66,10 @@ pub(super) enum OpPart {
     Tail,
 }
 
+impl OpPart {
+    pub(super) const ALL: [Self; 3] = [Self::Whole, Self::Head, Self::Tail];
+}
+
 /// The index and generation of a slab entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct OpId {
@@ -117,13 +121,20 @@ pub(super) enum InFlightKind {
     Flush(Lsn),
 }
 
-/// A read from one member, which is retried on other members if it fails.
+/// A read from one member, which is retried on other members if it fails or is late.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) offset: u64,
     pub(super) len: u64,
-    /// The member being asked, or `None` while the read is waiting for one.
-    pub(super) on: Option<MemberId>,
+    /// The members whose answer is awaited. The first answer supersedes the others.
+    pub(super) on: MemberSet,
+    /// The members that owe an answer, even a superseded one. None of them can be asked again,
+    /// because a stream allows one outstanding request for each tag.
+    pub(super) unanswered: MemberSet,
+    /// The member that received the latest hedge.
+    pub(super) hedge: Option<MemberId>,
+    /// When a member was last asked, on the engine's awake clock.
+    pub(super) asked_ms: u64,
     /// The members that have failed this read.
     pub(super) tried: MemberSet,
     /// A block that a member in `tried` reported as corrupt.
@@ -136,7 +147,10 @@ impl Fetch {
         Self {
             offset,
             len,
-            on: None,
+            on: MemberSet::EMPTY,
+            unanswered: MemberSet::EMPTY,
+            hedge: None,
+            asked_ms: 0,
             tried: MemberSet::EMPTY,
             bad: None,
             expected: ExpectedVersions::default(),

@@ -4,8 +4,8 @@
 
 use super::ops::{Fetch, InFlightKind, OpId, OpPart, Write};
 use super::{
-    CommandBuffer, EngineCommand, LinkState, Log, MemberId, Members, OpTag, ReplicaSet, Requests,
-    Responder,
+    CommandBuffer, EngineCommand, LinkState, Log, MemberId, MemberSet, Members, OpTag, ReplicaSet,
+    Requests, Responder,
 };
 use super::{EncryptionState, StopReason, Time, VolumeSettings, member::MemberProgress};
 use holdfast_block::{BlockError, Extent, Reply, Segments};
@@ -34,54 +34,67 @@ impl ReadHandler<'_> {
     /// Sends a request's read to the best member not yet tried. Without a lease or a suitable
     /// member the read is queued, and it fails once no candidate is left.
     pub(super) fn fetch(&mut self, id: OpId, part: OpPart) {
-        let (at, epoch) = (self.log.commit(), self.volume.epoch);
-        // A read-modify-write needs no lease for its reads: if another engine has taken over, the
-        // write cannot commit.
-        let waits =
-            part == OpPart::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms);
-        if !waits && !self.expect_versions(id, part) {
-            return;
-        }
-        let voters = self.set.quorums().voters();
-        let Some(op) = self.requests.ops.get_mut(id) else { return };
-        if waits {
-            self.requests.queues.stalled.push_back((id, part));
-            return;
-        }
-        let is_status = matches!(op.kind, InFlightKind::Status { .. });
-        let Some(fetch) = fetch_of(&mut op.kind, part) else { return };
-        let complete = |member: &&MemberProgress| {
-            let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
-            (member.is_complete(at) || lags) && !fetch.tried.contains(member.id)
-        };
-        let responsive =
-            |member: &&MemberProgress| complete(member) && !member.lag_tracker.is_slow();
-        let nearest =
-            self.members.iter().find(responsive).or_else(|| self.members.iter().find(complete));
-        let Some(member) = nearest.map(|member| member.id) else {
-            let tried = fetch.tried;
-            // Queue the read while an untried member may still catch up or reconnect. A client that
-            // cannot wait sets a timeout.
-            let may_answer = |member: &MemberProgress| {
-                let waits = member.is(LinkState::Streaming) || voters.contains(member.id);
-                waits && !member.is(LinkState::Lost) && !tried.contains(member.id)
-            };
-            if self.members.iter().any(may_answer) {
+        if self.lacks_lease(part) {
+            if self.requests.ops.get(id).is_some() {
                 self.requests.queues.stalled.push_back((id, part));
-            } else if self.encryption.is_locked() {
-                self.write_copy(id);
-            } else {
-                self.responder().finish(id, Err(BlockError::Io));
             }
-            return;
-        };
-        fetch.on = Some(member);
-        let (tag, range) = (id.tag(part), fetch.blocks());
+        } else if self.expect_versions(id, part) && self.ask_next(id, part).is_none() {
+            self.wait_or_fail(id, part);
+        }
+    }
+
+    /// A read-modify-write needs no lease for its reads: if another engine has taken over, the
+    /// write cannot commit.
+    #[inline]
+    pub(super) fn lacks_lease(&self, part: OpPart) -> bool {
+        part == OpPart::Whole && !self.members.is_leased(self.set.quorums(), self.time.boot_ms)
+    }
+
+    /// Sends a fetch to the best member that has neither failed it nor owes an answer to it.
+    #[inline]
+    pub(super) fn ask_next(&mut self, id: OpId, part: OpPart) -> Option<MemberId> {
+        let (at, epoch) = (self.log.commit(), self.volume.epoch);
+        let op = self.requests.ops.get_mut(id)?;
+        let is_status = matches!(op.kind, InFlightKind::Status { .. });
+        let fetch = fetch_of(&mut op.kind, part)?;
+        let (used, hedges) = (fetch.tried.union(fetch.unanswered), &self.requests.hedges);
+        let able = self.members.iter().filter(|member| {
+            let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
+            (member.is_complete(at) || lags) && used.and(member.alone).is_empty()
+        });
+        let prompt = able.clone().find(|member| hedges.is_prompt(member));
+        let best = prompt.or_else(|| able.min_by_key(|member| hedges.rank(member)))?;
+        fetch.on = fetch.on.union(best.alone);
+        fetch.unanswered = fetch.unanswered.union(best.alone);
+        fetch.asked_ms = self.time.awake_ms;
+        let (member, tag, range) = (best.id, id.tag(part), fetch.blocks());
         self.out.push(if is_status {
             EngineCommand::Status { member, tag, epoch, at, range }
         } else {
             EngineCommand::Read { member, tag, epoch, at, range }
         });
+        Some(member)
+    }
+
+    /// Queues a fetch while an untried member may still catch up, reconnect or become free for it.
+    /// A client that cannot wait sets a timeout.
+    #[cold]
+    fn wait_or_fail(&mut self, id: OpId, part: OpPart) {
+        let Some(fetch) = self.requests.ops.get(id).and_then(|op| peek(&op.kind, part)) else {
+            return;
+        };
+        let (tried, voters) = (fetch.tried, self.set.quorums().voters());
+        let may_answer = |member: &MemberProgress| {
+            let waits = member.is(LinkState::Streaming) || voters.contains(member.id);
+            waits && !member.is(LinkState::Lost) && !tried.contains(member.id)
+        };
+        if self.members.iter().any(may_answer) {
+            self.requests.queues.stalled.push_back((id, part));
+        } else if self.encryption.is_locked() {
+            self.write_copy(id);
+        } else {
+            self.responder().finish(id, Err(BlockError::Io));
+        }
     }
 
     /// Retries the reads that were waiting for a lease or an up-to-date member.
@@ -170,11 +183,16 @@ impl ReadHandler<'_> {
     /// Matches a reply to its pending read. Returns `None` if the read is no longer waiting for
     /// `member`.
     fn answered(&mut self, member: MemberId, id: OpId, part: OpPart) -> Option<&Fetch> {
+        self.requests.hedges.settle(member, self.time);
         let fetch = fetch_of(&mut self.requests.ops.get_mut(id)?.kind, part)?;
-        if fetch.on != Some(member) {
+        fetch.unanswered.remove(member);
+        if !fetch.on.contains(member) {
             return None;
         }
-        fetch.on = None;
+        fetch.on = MemberSet::EMPTY;
+        if fetch.hedge == Some(member) {
+            self.requests.hedges.won(fetch, self.time);
+        }
         self.requests.timeout_timer.note_progress(self.time.now);
         Some(fetch)
     }
@@ -219,20 +237,24 @@ impl ReadHandler<'_> {
 
     /// Reissues the reads that were pending on a member that has become unavailable.
     pub(super) fn reissue_fetches_of(&mut self, member: MemberId) {
+        self.requests.hedges.settle(member, self.time);
         let mut left = Vec::new();
         for (id, op) in self.requests.ops.iter() {
-            for part in [OpPart::Whole, OpPart::Head, OpPart::Tail] {
-                if peek(&op.kind, part).is_some_and(|fetch| fetch.on == Some(member)) {
+            for part in OpPart::ALL {
+                if peek(&op.kind, part).is_some_and(|fetch| fetch.unanswered.contains(member)) {
                     left.push((id, part));
                 }
             }
         }
         for (id, part) in left {
             let Some(op) = self.requests.ops.get_mut(id) else { continue };
-            if let Some(fetch) = fetch_of(&mut op.kind, part) {
-                fetch.on = None;
+            let Some(fetch) = fetch_of(&mut op.kind, part) else { continue };
+            let was_awaited = fetch.on.contains(member);
+            fetch.on.remove(member);
+            fetch.unanswered.remove(member);
+            if was_awaited && fetch.on.is_empty() {
+                self.fetch(id, part);
             }
-            self.fetch(id, part);
         }
     }
 
@@ -246,7 +268,7 @@ impl ReadHandler<'_> {
     }
 }
 
-fn peek(kind: &InFlightKind, part: OpPart) -> Option<&Fetch> {
+pub(super) fn peek(kind: &InFlightKind, part: OpPart) -> Option<&Fetch> {
     match (kind, part) {
         (InFlightKind::Read(fetch) | InFlightKind::Status { fetch, .. }, OpPart::Whole) => {
             Some(fetch)

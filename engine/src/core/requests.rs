@@ -2,8 +2,8 @@
 
 use super::ops::{OpId, OpPart, OpTable, WriteBody, WriteStage};
 use super::{
-    Barrier, CommandBuffer, EngineCommand, conflict::Conflicts, io_timeout::TimeoutTimer,
-    repair::RepairQueue,
+    Barrier, CommandBuffer, EngineCommand, conflict::Conflicts, hedge::Hedges,
+    io_timeout::TimeoutTimer, repair::RepairQueue,
 };
 use super::{Members, qos::Throttle, queues::Queues, sessions::SessionQueues, stats::VolumeStats};
 use holdfast_types::BlockRange;
@@ -17,6 +17,7 @@ pub(super) struct Requests {
     pub(super) ops: OpTable,
     pub(super) conflicts: Conflicts,
     pub(super) queues: Queues,
+    pub(super) hedges: Hedges,
     pub(super) repairs: RepairQueue,
     pub(super) timeout_timer: TimeoutTimer,
     pub(super) stats: VolumeStats,

@@ -28,6 +28,7 @@ mod returned_replica;
 mod rollback;
 mod scrub;
 mod shards;
+mod sick_disks;
 mod stale;
 mod successor;
 mod top;

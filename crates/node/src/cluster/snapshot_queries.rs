@@ -2,7 +2,7 @@
 
 use super::{Cluster, Scope};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_meta::{ReplicaMember, Volume};
 use holdfast_types::{Backoff, DiskId, Epoch, NodeId, VolumeId};
@@ -17,6 +17,8 @@ use tokio::{
 const LOOKUP_MAX: Duration = super::REPORT_MAX;
 /// The timeout for a request that waits until the snapshot is applied, and then reads its map.
 const REQUEST_MAX: Duration = Duration::from_secs(60);
+/// The time after which a request that any replica can answer goes to a second replica too.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// How long a data file is given to grow before a snapshot is refused for lack of space.
 const GROWTH_MAX: Duration = Duration::from_secs(2);
 /// How long a snapshot waits for a node that is only busy, or for a slow disk with [`AMPLE_BYTES`].
@@ -112,7 +114,8 @@ impl Cluster {
     }
 
     /// Sends a request to each voter in turn until one replies, or returns the last error. The local
-    /// replica is first, and those on silent nodes are last.
+    /// replica is first, and those on silent nodes are last. A late replica does not hold up the
+    /// next, but at most two work at once.
     pub(crate) async fn snapshot_request_any(
         &self,
         volume: &Volume,
@@ -125,10 +128,19 @@ impl Cluster {
         }
         members.sort_by_key(|(order, _)| *order);
         let mut result = Err(SnapshotCallError::NoSnapshot);
-        for (_, member) in members {
-            result = self.snapshot_request(volume.id, member, request.clone()).await;
-            if result.is_ok() {
-                break;
+        let mut asked = FuturesUnordered::new();
+        let mut members = members.into_iter();
+        while result.is_err() {
+            if let Some((_, member)) = members.next() {
+                asked.push(self.snapshot_request(volume.id, member, request.clone()));
+            }
+            let may_hedge = asked.len() == 1 && !members.as_slice().is_empty();
+            tokio::select! {
+                answer = asked.next() => match answer {
+                    Some(answer) => result = answer,
+                    None => break,
+                },
+                () = sleep(HEDGE_AFTER), if may_hedge => {}
             }
         }
         result

@@ -5,6 +5,7 @@ mod attach;
 mod catchup;
 mod convergence;
 mod full;
+mod hedge;
 mod history;
 mod lease;
 mod max_wait;

@@ -319,6 +319,17 @@ impl TestEngine {
         self.core.handle(EngineEvent::Tick { now: self.now, boot_ms: self.boot_ms });
     }
 
+    /// Ends the turn, and then ticks like a shard for `ms`. Returns all commands but load reports.
+    pub(super) fn run_for(&mut self, ms: u64) -> Vec<String> {
+        let mut commands = self.turn();
+        for _ in 0..ms / 100 {
+            self.tick(Duration::from_millis(100));
+            commands.extend(self.turn());
+        }
+        commands.retain(|line| !line.starts_with("load"));
+        commands
+    }
+
     /// Ends a turn without the usual delay of commit notices, and returns its commands as text.
     pub(super) fn turn(&mut self) -> Vec<String> {
         for member in 0..self.members {

@@ -58,7 +58,10 @@ impl ComparedReplica {
                 (PeerQuery::Snapshot { volume, query }, READ_MAX)
             }
         };
-        match self.cluster.query(self.node, ask, within).await {
+        // A query to this node has no timeout of its own, and its disk may hang.
+        let answer = tokio::time::timeout(within, self.cluster.query(self.node, ask, within)).await;
+        let timed_out = crate::peer::QueryError::TimedOut { within_ms: within.as_millis() };
+        match answer.unwrap_or(Err(timed_out)) {
             Ok(PeerResponse::Held(ReplicaReport { blocks, last, commit, fetched, .. })) => {
                 scrub::WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
             }

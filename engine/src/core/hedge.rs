@@ -1,0 +1,138 @@
+//! Hedged reads: a late fetch goes to another member too, and the first answer counts (ADR 0106).
+//!
+//! Later fetches avoid the late member. Nothing else follows from lateness, so a wrong suspicion
+//! costs only a network hop.
+
+use super::ops::{Fetch, OpId, OpPart};
+use super::read::{fetch_of, peek};
+use super::{MEMBERS_MAX, MemberId, MemberSet, ReadHandler, Time, member::MemberProgress};
+
+/// The age at which a fetch is late. A client then waits for at most one more tick and the second
+/// read, which stays below half a second.
+const LATE_MS: u64 = 200;
+/// The shortest interval between searches for late fetches, each of which visits all requests.
+const SEARCH_EVERY_MS: u64 = 50;
+/// How long fetches still avoid a late member after it has answered. A disk that stays slow thus
+/// delays a client for a few percent of the time.
+const AVOID_MS: u64 = 5000;
+/// The time in which the budget recovers from one small hedge that did not help. This bounds what a
+/// volume adds to an overload of all its replicas.
+const COST_MS: u64 = 1000;
+/// A hedge costs as much again for each multiple of this length.
+const COST_BYTES: u64 = 1 << 20;
+/// The budget covers a usual queue depth at once.
+const BUDGET_MS: u64 = 128 * COST_MS;
+
+/// A volume's budget for hedges, and the members that have been late.
+#[derive(Debug, Default)]
+pub(super) struct Hedges {
+    /// The time of the next search, on the awake clock.
+    search_ms: u64,
+    /// The boot clock time at which the budget is full again.
+    repaid_ms: u64,
+    /// The members that fetches use only as a last resort.
+    avoided: MemberSet,
+    /// The avoided members that have answered nothing since they were late.
+    silent: MemberSet,
+    /// The boot clock time at which each member ceased to be silent.
+    settled_ms: [u64; MEMBERS_MAX as usize],
+}
+
+impl Hedges {
+    pub(super) fn is_due(&self, time: &Time) -> bool {
+        time.awake_ms >= self.search_ms
+    }
+
+    /// Returns whether neither the member's reads nor its acknowledgements have been late.
+    pub(super) fn is_prompt(&self, member: &MemberProgress) -> bool {
+        self.avoided.and(member.alone).is_empty() && !member.lag_tracker.is_slow()
+    }
+
+    /// Orders members as sources of data. The lowest rank is the best.
+    pub(super) fn rank(&self, member: &MemberProgress) -> (bool, bool) {
+        (self.silent.contains(member.id), !self.is_prompt(member))
+    }
+
+    /// Records that a member has answered a fetch, or owes no answer because its stream has ended.
+    #[inline]
+    pub(super) fn settle(&mut self, member: MemberId, time: &Time) {
+        if self.silent.contains(member) {
+            self.silent.remove(member);
+            self.settled_ms[usize::from(member.0)] = time.boot_ms;
+        }
+    }
+
+    /// Refunds a hedge that was answered first and in time, because its member had spare capacity.
+    #[cold]
+    pub(super) fn won(&mut self, fetch: &mut Fetch, time: &Time) {
+        fetch.hedge = None;
+        if !is_late(fetch, time) {
+            self.repaid_ms = self.repaid_ms.saturating_sub(cost_ms(fetch));
+        }
+    }
+
+    fn begin_search(&mut self, time: &Time) {
+        self.search_ms = time.awake_ms + SEARCH_EVERY_MS;
+        self.repaid_ms = self.repaid_ms.max(time.boot_ms);
+        for member in self.avoided.without(self.silent).iter() {
+            if time.boot_ms >= self.settled_ms[usize::from(member.0)] + AVOID_MS {
+                self.avoided.remove(member);
+            }
+        }
+    }
+}
+
+fn is_late(fetch: &Fetch, time: &Time) -> bool {
+    time.awake_ms >= fetch.asked_ms + LATE_MS
+}
+
+fn cost_ms(fetch: &Fetch) -> u64 {
+    COST_MS * (1 + fetch.len / COST_BYTES)
+}
+
+impl ReadHandler<'_> {
+    /// Sends the late fetches to one more member each, the oldest first, while the budget lasts.
+    ///
+    /// A hedge of an encrypted read keeps the versions that the first attempt expects. Both answers
+    /// reflect a moment between then and now, which is all that their verification assumes.
+    #[cold]
+    pub(super) fn hedge_late_fetches(&mut self) {
+        self.requests.hedges.begin_search(self.time);
+        // A repair without the key needs the copy of every member.
+        if self.encryption.is_locked() {
+            return;
+        }
+        for (_, id, part) in self.find_late_fetches() {
+            if self.requests.hedges.repaid_ms >= self.time.boot_ms + BUDGET_MS {
+                return;
+            }
+            if !self.lacks_lease(part)
+                && let Some(member) = self.ask_next(id, part)
+                && let Some(op) = self.requests.ops.get_mut(id)
+                && let Some(fetch) = fetch_of(&mut op.kind, part)
+            {
+                fetch.hedge = Some(member);
+                self.requests.hedges.repaid_ms += cost_ms(fetch);
+            }
+        }
+    }
+
+    /// Lists the late fetches by the time at which they were sent, and avoids their members.
+    fn find_late_fetches(&mut self) -> Vec<(u64, OpId, OpPart)> {
+        let (mut late, hedges) = (Vec::new(), &mut self.requests.hedges);
+        for (id, op) in self.requests.ops.iter() {
+            for part in OpPart::ALL {
+                if let Some(fetch) = peek(&op.kind, part)
+                    && !fetch.on.is_empty()
+                    && is_late(fetch, self.time)
+                {
+                    hedges.silent = hedges.silent.union(fetch.on);
+                    hedges.avoided = hedges.avoided.union(fetch.on);
+                    late.push((fetch.asked_ms, id, part));
+                }
+            }
+        }
+        late.sort_by_key(|(asked_ms, ..)| *asked_ms);
+        late
+    }
+}

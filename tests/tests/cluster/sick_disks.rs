@@ -1,0 +1,34 @@
+//! A disk stops completing requests, without an error. The engine's tests check the exact bounds.
+
+use super::volume::{admitted, read_block, wait_healthy, write_mib};
+use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use tokio::time::timeout;
+
+/// Returns a cluster with `replicas` replicas, whose first node runs the engine and has `fault`.
+fn with_fault(replicas: usize, fault: &str) -> Cluster {
+    let cluster = Cluster::temporary(Setup::three());
+    let start = |node| match node {
+        0 => cluster.start_with(node, &["--fault", fault].map(Into::into)),
+        _ => cluster.start(node),
+    };
+    cluster.bootstrap(start).unwrap();
+    if replicas == 2 {
+        cluster.run_at(0, "node cordon node3");
+    }
+    cluster.run_at(0, &format!("volume create demo --size 64MiB --replicas {replicas}"));
+    cluster.attach(0).unwrap();
+    wait_healthy(&cluster, 0, replicas);
+    cluster
+}
+
+#[tokio::test]
+async fn reads_continue_when_the_local_disk_hangs() {
+    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+    write_mib(cluster, VOLUME, 16);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    let client = admitted(cluster, 0, VOLUME).await;
+    for block in 0..4096 {
+        let fill = timeout(COME_UP_MAX, read_block(&client, block)).await.expect("the read hangs");
+        assert_eq!(u64::from(fill.unwrap()), block / 256 + 1);
+    }
+}
