@@ -79,7 +79,13 @@ impl EngineCore {
                 self.snapshot_sequencer().call(tag, epoch, action)
             }
             EngineEvent::SessionClosed { session } => self.responder().session_closed(session),
-            EngineEvent::MemberUp { member } => self.fencer().member_up(member),
+            EngineEvent::MemberUp { member } => {
+                self.set.stopping.returned(member);
+                self.fencer().member_up(member);
+            }
+            EngineEvent::MemberStopping { member } => {
+                self.set.stopping.announce(member, &self.time)
+            }
             EngineEvent::MemberDown { member } => {
                 let verdict = self.fencer().member_down(member);
                 self.apply_verdict(member, verdict);
@@ -118,6 +124,7 @@ impl EngineCore {
         }
         self.send();
         if self.state.name() != StateName::Serving || !self.set.is_steady(&self.members) {
+            self.set.stopping.expire(&self.time);
             self.choose_after_waiting()?;
             self.catch_up_driver().drive_catch_up();
             self.recovery().begin_to_serve();

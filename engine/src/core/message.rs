@@ -221,6 +221,11 @@ pub enum EngineEvent {
         /// The member that became unreachable.
         member: MemberId,
     },
+    /// A member's node has announced that it is shutting down.
+    MemberStopping {
+        /// The member that is about to become unreachable.
+        member: MemberId,
+    },
     /// A member has failed permanently.
     MemberLost {
         /// The member that failed.

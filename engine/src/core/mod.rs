@@ -79,6 +79,7 @@ mod split;
 mod state;
 mod stats;
 mod status;
+mod stopping;
 mod tap;
 mod time;
 mod volume;

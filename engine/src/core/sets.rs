@@ -8,6 +8,7 @@
 //!
 //! - A member that has not streamed for `shrink_after`, or is persistently slow (`lag`), is
 //!   removed, so that the set can survive another failure.
+//! - A member whose node is shutting down is removed as soon as a request depends on it.
 //! - A member whose disk is full stays while the others have a quorum. Otherwise it may be removed
 //!   together with the absent members, regardless of `min_replicas` (`full`).
 //! - A learner that has caught up is added while the set is smaller than wanted.
@@ -21,11 +22,11 @@
 //! set. The promise of `min_replicas` does not rest on the size of the set: a write is acknowledged
 //! only when that many members hold it (ADR 0086).
 
-use super::member::MemberProgress;
 use super::{
     Attach, CommandBuffer, EngineCommand, Lifecycle, LinkState, Log, MEMBERS_MAX, MemberId,
     MemberSet, Members, Quorums, ReplicaTarget, StateName, StopReason, Time, VoteChange,
 };
+use super::{member::MemberProgress, stopping::StoppingMembers};
 use holdfast_types::mutant::{Mutant, active};
 use holdfast_types::{Generation, Lsn};
 use holdfast_wire::Refusal;
@@ -47,6 +48,7 @@ pub(super) struct ReplicaSet {
     target: ReplicaTarget,
     /// Members that were dropped from the volume but are still in the current or the proposed set.
     dropped: MemberSet,
+    pub(super) stopping: StoppingMembers,
     shrink_after: Duration,
     quorums: Quorums,
     change: Option<PendingSetChange>,
@@ -61,6 +63,7 @@ impl ReplicaSet {
             generation: Generation::ZERO,
             target,
             dropped: MemberSet::EMPTY,
+            stopping: StoppingMembers::default(),
             shrink_after: Duration::from_millis(shrink_after_ms),
             quorums: Quorums::new([MemberId(0)].into_iter().collect(), None),
             change: None,
@@ -110,7 +113,9 @@ impl ReplicaSet {
 
     /// Returns whether every member is a responsive voter, and no change is wanted or under way.
     pub(super) fn is_steady(&self, members: &Members) -> bool {
-        !self.is_changing() && self.matches_target(members, members.responsive_members())
+        !self.is_changing()
+            && self.stopping.members().is_empty()
+            && self.matches_target(members, members.responsive_members())
     }
 
     /// The number of members that must hold a write before it is acknowledged.
@@ -238,6 +243,8 @@ impl PendingSetChange {
 
 /// Decides which set change to propose, and when.
 pub(super) struct SetChanger<'a> {
+    /// Whether a request or a record is in flight.
+    pub(super) is_in_use: bool,
     pub(super) state: &'a Lifecycle,
     pub(super) time: &'a Time,
     pub(super) log: &'a Log,
@@ -296,6 +303,7 @@ impl SetChanger<'_> {
         let members = self
             .smaller_set(streaming, failed)
             .or_else(|| self.set_with_learner(streaming))
+            .or_else(|| self.set_without_stopping(streaming))
             .or_else(|| self.set_with_room_for_learner(streaming))
             .or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
         if let Some(members) = members {
@@ -335,6 +343,20 @@ impl SetChanger<'_> {
         smaller.or_else(|| slow.iter().map(without).find(suffices))
     }
 
+    /// Returns the set without a stopping member, if requests would otherwise wait for it. An idle
+    /// volume keeps its set, so that the shutdown of a whole cluster costs no redundancy.
+    fn set_without_stopping(&self, streaming: MemberSet) -> Option<MemberSet> {
+        let (current, stopping) = (self.set.quorums.current(), self.set.stopping.members());
+        let staying = streaming.without(stopping);
+        if !self.is_in_use || self.set.acknowledges(staying) {
+            return None;
+        }
+        let candidates = self.set.removable(MemberSet::EMPTY).and(stopping).iter();
+        candidates
+            .map(|id| current.without(MemberSet::from_iter([id])))
+            .find(|rest| Quorums::new(*rest, None).commits_on(staying, self.set.minimum()))
+    }
+
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers
     /// one that is leaving, and then the farthest.
     fn surplus_member(&self, streaming: MemberSet) -> Option<MemberId> {
@@ -351,8 +373,9 @@ impl SetChanger<'_> {
 
     /// The learners that have caught up and may become voters, the nearest first.
     fn ready_learners(&self) -> impl Iterator<Item = &MemberProgress> {
-        let ReplicaSet { quorums, target, dropped, .. } = &*self.set;
-        let unwanted = quorums.current().union(target.leaving).union(*dropped);
+        let ReplicaSet { quorums, target, dropped, stopping, .. } = &*self.set;
+        let unwanted =
+            quorums.current().union(target.leaving).union(*dropped).union(stopping.members());
         let commit = self.log.commit().get();
         self.members.iter().filter(move |member| {
             !unwanted.contains(member.id)

@@ -220,6 +220,11 @@ impl Shard {
         true
     }
 
+    /// Tells this shard's engines that another node is shutting down.
+    pub fn node_is_stopping(&self, node: NodeId) {
+        self.inner.core.borrow().node_is_stopping(node);
+    }
+
     /// See [`super::ShardHandle::set_cluster`].
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.inner.set_cluster(cluster);

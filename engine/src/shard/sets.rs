@@ -1,8 +1,9 @@
-//! Delivers the metadata group's answer to a replica set proposal.
+//! Delivers the metadata group's answer to a replica set proposal, and other nodes' announcements
+//! of a shutdown.
 
 use super::{AttachedVolumeNo, ShardCore, ShardObserver};
 use crate::core::{EngineEvent, MemberId, MemberSet};
-use holdfast_types::{Epoch, Generation, ReplicaId};
+use holdfast_types::{Epoch, Generation, NodeId, ReplicaId};
 
 /// The metadata group's answer to a replica set proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,15 @@ pub enum SetAnswer {
 }
 
 impl ShardCore {
+    /// Tells the engines with a member on `node` that it is shutting down.
+    pub fn node_is_stopping(&self, node: NodeId) {
+        for volume in self.attached_volumes.iter() {
+            for (member, _) in volume.remotes().filter(|(_, spec)| spec.node == node) {
+                volume.request_queue.queue_event(EngineEvent::MemberStopping { member });
+            }
+        }
+    }
+
     /// Delivers the answer to [`super::ShardIo::propose_set`].
     pub fn set_answered(
         &mut self,

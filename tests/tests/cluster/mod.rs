@@ -19,6 +19,7 @@ mod moved;
 mod network;
 mod node_failures;
 mod placement;
+mod planned_stop;
 mod qos;
 mod recover;
 mod reinstalled;

@@ -83,6 +83,12 @@ impl Cluster {
         asked.join_all().await.into_iter().collect()
     }
 
+    /// Tells the other nodes that this one is shutting down. A node that misses the announcement, or
+    /// runs an earlier release, treats the shutdown as a failure.
+    pub(crate) async fn announce_stop(&self) {
+        self.query_active(PeerQuery::Stopping { node: self.me.id }, REPORT_MAX).await;
+    }
+
     /// A lower bound on how long another node has been silent, or `None` while it is alive.
     pub(crate) async fn silent_ms(&self, node: NodeId) -> Option<u64> {
         self.shard

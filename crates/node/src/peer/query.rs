@@ -100,6 +100,8 @@ pub(crate) enum PeerQuery {
     ReadView { view: VolumeId, read: super::ViewRead },
     /// Makes the node apply the volume's latest reservations to its initiators.
     RefreshReservations { volume: VolumeId },
+    /// Announces that `node` is shutting down, so that no engine waits for its replicas.
+    Stopping { node: NodeId },
 }
 
 impl PeerQuery {
@@ -142,7 +144,9 @@ impl PeerQuery {
                 | DiagnosticsQuery::MapCaches,
             ) => FeatureLevel::V6,
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
-            Self::SharedSpace(super::SpaceQuery::MakeRoom(..)) => FeatureLevel::V8,
+            Self::Stopping { .. } | Self::SharedSpace(super::SpaceQuery::MakeRoom(..)) => {
+                FeatureLevel::V8
+            }
             Self::AddDisk { .. } | Self::SharedSpace(_) | Self::Portals => FeatureLevel::V6,
         }
     }

@@ -80,6 +80,13 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
                 |()| PeerResponse::Done,
             ))
         }
+        PeerQuery::Stopping { node } => {
+            if node != context.cluster.me.id {
+                let shards = &context.cluster.shard;
+                shards.each(move |shard| async move { shard.node_is_stopping(node) }).await?;
+            }
+            Ok(PeerResponse::Done)
+        }
         PeerQuery::Backup(query) => {
             Ok(PeerResponse::Transfers(context.backups.answer(query).await?))
         }

@@ -462,6 +462,8 @@ impl RunningNode {
         handover::evacuate_engines(&self.context.cluster).await;
         self.context.cluster.record_last_progress().await;
         self.context.cluster.meta.resign().await;
+        // The set changes that follow go to the new leader, and so wait for no election.
+        self.context.cluster.announce_stop().await;
         // No receiver left means that every task has ended already.
         let _ = self.stopping.send(true);
         // The controllers stop first, or they would reattach the volumes that are detached below.

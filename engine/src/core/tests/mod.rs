@@ -25,5 +25,6 @@ mod serve;
 mod sets;
 mod snapshots;
 mod space;
+mod stopping;
 mod tap;
 mod world;

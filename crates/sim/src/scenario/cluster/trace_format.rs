@@ -21,6 +21,7 @@ fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
         EngineEvent::Lease { member, until_ms } => of(4, *member, *until_ms),
         EngineEvent::MemberUp { member } => of(5, *member, 0),
         EngineEvent::MemberDown { member } => of(6, *member, 0),
+        EngineEvent::MemberStopping { member } => of(34, *member, 0),
         EngineEvent::MemberLost { member, .. } => of(7, *member, 0),
         EngineEvent::SetDecided { generation, accepted, .. } => {
             [8 | u64::from(*accepted) << 8, generation.get()]
