@@ -192,6 +192,9 @@ impl EngineCore {
     fn review_members(&mut self, now: Instant, gap: Duration) {
         self.refence(self.members.due_for_fence(self.time.now));
         self.members.update_slow_flags(now, gap, self.set.shrink_after());
+        if !self.log.all_is_committed() && !self.set.is_changing() {
+            self.members.flag_blocking_member(self.log.commit(), &self.set, &self.time);
+        }
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);
         let limit = self.members.converge(
             &self.log,

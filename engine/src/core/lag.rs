@@ -5,8 +5,10 @@
 //! receives every record, and is promoted again once it has kept up for the same length of time.
 //!
 //! Lateness is measured relative to the quorum, so no member counts as slow when all of them are.
+//! A member without which there is no quorum, as in a set of two, never trails it. Such a member is
+//! slow once it alone has blocked the commit for `shrink_after`.
 
-use super::{LinkState, MemberSet, Members};
+use super::{LinkState, MemberSet, Members, Quorums, ReplicaSet, Time};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use std::time::{Duration, Instant};
@@ -28,6 +30,8 @@ pub(super) struct LagTracker {
     /// The total lateness since the member was last on time.
     late_for: Duration,
     last_late: Option<Instant>,
+    /// The commit LSN that only this member keeps from advancing, and since when on the awake clock.
+    blocks: Option<(Lsn, u64)>,
     is_slow: bool,
 }
 
@@ -38,7 +42,7 @@ impl LagTracker {
 
     /// Abandons the current measurement, because the stream has ended.
     pub(super) fn interrupted(&mut self) {
-        self.awaited = None;
+        (self.awaited, self.blocks) = (None, None);
     }
 
     /// Resets the accumulated lateness, because the member is working off a backlog.
@@ -107,6 +111,27 @@ impl Members {
                 *since += gap;
             }
             member.lag_tracker.update(member.matched, now, shrink_after);
+        }
+    }
+
+    /// Marks a voter as slow if the others could long have acknowledged a write in a set without it.
+    pub(super) fn flag_blocking_member(&mut self, commit: Lsn, set: &ReplicaSet, time: &Time) {
+        let current = set.quorums().current();
+        let ahead = self.which(|member| member.matched > commit).and(current);
+        if ahead.is_empty() {
+            return;
+        }
+        let behind = current.and(self.streaming()).without(ahead);
+        let Some(id) = behind.iter().next().filter(|_| behind.len() == 1) else { return };
+        let is_only_obstacle = !set.quorums().commits(ahead)
+            && Quorums::new(current.without(behind), None).commits_on(ahead, set.minimum());
+        let Some(member) = self.get_mut(id).filter(|_| is_only_obstacle) else { return };
+        let tracker = &mut member.lag_tracker;
+        let earlier = tracker.blocks.filter(|(at, _)| *at == commit);
+        let since_ms = earlier.map_or(time.awake_ms, |(_, since_ms)| since_ms);
+        tracker.blocks = Some((commit, since_ms));
+        if Duration::from_millis(time.awake_ms - since_ms) >= set.shrink_after() {
+            (tracker.is_slow, tracker.last_late) = (true, time.now);
         }
     }
 

@@ -1,6 +1,6 @@
 //! A disk stops completing requests, without an error. The engine's tests check the exact bounds.
 
-use super::volume::{admitted, read_block, wait_healthy, write_mib};
+use super::volume::{admitted, read_block, replicas, wait_healthy, write_block, write_mib};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
 use tokio::time::timeout;
 
@@ -31,4 +31,20 @@ async fn reads_continue_when_the_local_disk_hangs() {
         let fill = timeout(COME_UP_MAX, read_block(&client, block)).await.expect("the read hangs");
         assert_eq!(u64::from(fill.unwrap()), block / 256 + 1);
     }
+}
+
+#[tokio::test]
+async fn writes_continue_when_one_of_two_disks_hangs() {
+    let cluster = &with_fault(2, "slow-write=1000..1000000,hold=100000000");
+    let client = admitted(cluster, 0, VOLUME).await;
+    for block in 0..1200 {
+        timeout(COME_UP_MAX, write_block(&client, block, 7))
+            .await
+            .expect("the write hangs")
+            .unwrap();
+    }
+    cluster.until_volume(0, |volume| {
+        replicas(volume).iter().all(|it| it["voter"] == (it["node"] == "node2"))
+    });
+    assert_eq!(read_block(&client, 1199).await.unwrap(), 7);
 }

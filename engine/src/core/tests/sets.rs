@@ -359,3 +359,20 @@ fn the_mutant_that_proposes_an_incomplete_set_is_caught() {
     let test = a_new_member_is_proposed_once_it_has_all_committed_records;
     assert_caught(Mutant::ProposedIncomplete, test);
 }
+
+#[test]
+fn a_hung_member_of_two_is_removed_unless_the_minimum_needs_it() {
+    for minimum in [1, 2] {
+        let mut rig = TestEngine::with(2, |config| config.target.min_replicas = minimum).serve();
+        rig.send_write(1, 0, 4096, 7);
+        assert_eq!(rig.run_for(20_000), [""; 0], "neither member is ahead");
+        rig.ack(1, 12);
+        assert_eq!(rig.run_for(4900), [""; 0]);
+        if minimum == 1 {
+            assert_eq!(rig.run_for(300), ["propose 1 after generation 1"]);
+            rig.decided(2, &[1], true);
+            assert_eq!(rig.turn()[0], "reply 1 1 done");
+        }
+        assert_eq!(rig.run_for(60_000), [""; 0]);
+    }
+}
