@@ -162,6 +162,11 @@ impl DiskBackends {
         self.iter().any(|(_, device)| !device.ended.is_empty() || device.disk.wants_poll())
     }
 
+    /// Returns the number of operations that the disks have completed.
+    pub(super) fn completed(&self) -> u64 {
+        self.iter().map(|(_, device)| device.work.operations).sum()
+    }
+
     pub(super) fn in_flight(&self) -> usize {
         self.iter().map(|(_, device)| device.disk.in_flight()).sum()
     }

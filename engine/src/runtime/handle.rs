@@ -455,7 +455,12 @@ impl ShardHandle {
         // shard's replica and the first shard's leases.
         let detached = self.each(|shard| async move { shard.detach_all().await }).await;
         let drained = self.each(|shard| async move { shard.drain().await }).await;
-        let stopped = self.stop().await;
+        // A thread cannot release a disk while the kernel still uses its buffers.
+        let stopped = tokio::time::timeout(super::SHUTDOWN_STALL_MAX, self.stop()).await;
+        let stopped = stopped.unwrap_or_else(|_| {
+            tracing::warn!("a disk has not completed its requests; stopping without closing it");
+            Ok(())
+        });
         detached.and(drained).and(stopped)
     }
 

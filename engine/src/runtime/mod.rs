@@ -72,6 +72,8 @@ pub const DETACH_DRAIN_MAX: Duration = Duration::from_secs(10);
 /// The timeout for disks to apply their logs and checkpoint at shutdown. The next start replays
 /// whatever remains.
 pub const SHUTDOWN_DRAIN_MAX: Duration = Duration::from_secs(20);
+/// How long a shutdown waits for disks that complete nothing. Their logs are durable already.
+const SHUTDOWN_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The maximum bytes queued for one peer. A returning replica may be sent the engine's whole window
 /// at once, and other messages need space beside it.

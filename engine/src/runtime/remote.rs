@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 /// The time that a replica gets to read the last frames after the engine has stopped. A detach
 /// waits for that so that the next engine need not wait out the lease. The limit is therefore only
-/// half of the default lease.
-const FINISH_MAX: Duration = Duration::from_millis(500);
+/// a quarter of the default lease, which is also all that a hung follower adds to a detach.
+const FINISH_MAX: Duration = Duration::from_millis(250);
 
 /// One remote member of an attached volume.
 pub(super) struct RemoteMember {

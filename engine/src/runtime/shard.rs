@@ -2,7 +2,7 @@
 
 use super::{
     ATTACH_MAX, AttachError, AttachVolume, DETACH_DRAIN_MAX, DetachError, ReplicaList, ResizeError,
-    ShardParts, SpawnError,
+    SHUTDOWN_STALL_MAX, ShardParts, SpawnError,
     attached::VolumeRuntime,
     driver::ShardState,
     local,
@@ -32,7 +32,7 @@ use tokio::{
     runtime,
     sync::{mpsc, oneshot, watch},
     task::{JoinSet, LocalSet, spawn_local},
-    time::{MissedTickBehavior, interval, timeout},
+    time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
 /// The interval between ticks, a fraction of the shortest timeout.
@@ -273,11 +273,28 @@ impl Shard {
     /// Waits for the disks to apply the rest of their logs and write a checkpoint.
     pub(super) async fn drain(&self) {
         self.inner.core.borrow_mut().drain(None);
-        if !self.drained(None).await {
+        let is_drained = tokio::select! {
+            is_drained = self.drained(None) => is_drained,
+            () = self.disks_hang() => false,
+        };
+        if !is_drained {
             tracing::warn!(
                 shard = self.index(),
                 "stopping before the log is fully applied; it will be replayed at the next start"
             );
+        }
+    }
+
+    /// Resolves once the disks have had work but completed none for [`SHUTDOWN_STALL_MAX`]. It counts
+    /// ticks, so that a pause of this thread is not held against them.
+    async fn disks_hang(&self) {
+        let (mut completed, mut stalled) = (0, Duration::ZERO);
+        while stalled < SHUTDOWN_STALL_MAX {
+            sleep(TICK).await;
+            let devices = self.inner.devices.borrow();
+            let is_stalled = devices.in_flight() > 0 && devices.completed() == completed;
+            stalled = if is_stalled { stalled + TICK } else { Duration::ZERO };
+            completed = devices.completed();
         }
     }
 

@@ -31,6 +31,8 @@ async fn reads_continue_when_the_local_disk_hangs() {
         let fill = timeout(COME_UP_MAX, read_block(&client, block)).await.expect("the read hangs");
         assert_eq!(u64::from(fill.unwrap()), block / 256 + 1);
     }
+    drop(client);
+    cluster.stop(0).unwrap();
 }
 
 #[tokio::test]
