@@ -5,13 +5,15 @@ use crate::shard::DiskIndex;
 use holdfast_io::{Completion, Disk, DiskError, OpResult};
 use holdfast_replica::{DiskStore, RecoveryReport};
 use holdfast_types::{DiskId, VolumeId};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
 /// The completed read data that one turn takes from a disk. The limit keeps the data in the CPU
 /// cache while it is verified and sent, and lets clients drain their sockets while the next batch
 /// is verified.
 const TURN_READ_BYTES: usize = 512 << 10;
+/// A running shard polls at every tick. The rest of a longer gap is its own pause, not disk latency.
+const POLL_GAP_MAX: Duration = Duration::from_millis(500);
 
 /// A disk's I/O backend and its statistics.
 pub(super) struct DiskBackend {
@@ -57,7 +59,7 @@ impl DiskBackend {
     /// in flight are assumed to have been in flight since the previous call.
     pub(super) fn poll(&mut self, now: Instant, done: &mut Vec<Completion>) {
         if let Some(before) = self.polled.replace(now) {
-            let each = now.saturating_duration_since(before);
+            let each = now.saturating_duration_since(before).min(POLL_GAP_MAX);
             // The count always fits in a `u32`.
             self.work.took += each * u32::try_from(self.disk.in_flight()).unwrap_or(u32::MAX);
         }

@@ -103,6 +103,7 @@ pub struct ShardCore {
     inbound: ServerConnections,
     last_call: u64,
     ticks: u32,
+    pauses: tick::Pauses,
     /// The work that calls and completions have left for the disk stores since the last turn.
     touched: turn::PendingWork,
     timers: timers::EngineTimers,
@@ -138,6 +139,7 @@ impl ShardCore {
             inbound: ServerConnections::default(),
             last_call: 0,
             ticks: 0,
+            pauses: tick::Pauses::default(),
             touched: turn::PendingWork::Nothing,
             timers: timers::EngineTimers::default(),
             buffers: ScratchBuffers::default(),

@@ -58,9 +58,10 @@ impl MemberStream {
         StreamTag(tag.0)
     }
 
-    /// Returns a reason to close the stream if a fence has timed out.
-    pub(super) fn fence_timeout(&self, now_ms: u64) -> Option<String> {
-        let since_ms = self.fenced_ms?;
+    /// Returns a reason to close the stream if a fence has timed out. Time before `from_ms` does not
+    /// count.
+    pub(super) fn fence_timeout(&self, from_ms: u64, now_ms: u64) -> Option<String> {
+        let since_ms = self.fenced_ms?.max(from_ms);
         let late = now_ms.saturating_sub(since_ms) > FENCE_ANSWER_MAX_MS;
         late.then(|| {
             format!("the replica did not answer a fence request within {FENCE_ANSWER_MAX_MS} ms")

@@ -243,6 +243,19 @@ fn a_stream_is_cut_when_its_node_is_silent_or_answers_no_fence() {
 }
 
 #[test]
+fn a_pause_of_the_shard_cuts_no_stream() {
+    let mut rig = TestShard::new();
+    rig.core.member_up(rig.attached_volume, MemberId(0), 100);
+    rig.turn(100);
+    for now_ms in [200, 30_000, 30_400, 30_800] {
+        rig.core.tick(now_ms, &mut rig.io);
+    }
+    assert!(rig.io.cut.is_empty());
+    rig.core.tick(31_100, &mut rig.io);
+    assert_eq!(rig.io.cut.len(), 1, "the node has stayed silent since the pause");
+}
+
+#[test]
 fn an_unsolicited_reply_from_a_member_is_rejected() {
     let mut rig = TestShard::new();
     rig.core.member_up(rig.attached_volume, MemberId(0), 0);
