@@ -121,7 +121,9 @@ async fn inspect(
 fn check_routine_work(cluster: &Cluster, scrubs: usize) -> Result<()> {
     for (kind, distance) in SCHEDULES {
         for name in (0..VOLUMES).step_by(distance).map(name) {
-            if items(&cluster.json(0, &[kind, "list", &name])?).is_empty() {
+            let listed = cluster.json(0, &[kind, "list", &name])?;
+            let made = if kind == "backup" { &listed[0]["backups"] } else { &listed };
+            if items(made).is_empty() {
                 return Err(Error::Server(format!("the schedule of {name} has made no {kind}")));
             }
         }
