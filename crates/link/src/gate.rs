@@ -135,6 +135,15 @@ impl PeerGate {
         std::mem::take(&mut self.state().met_stranger)
     }
 
+    /// Resets the connections with `peer` that are in TCP's retransmission backoff, which lasts up
+    /// to two minutes. Call it when the path works again, so that their owners reconnect at once.
+    pub fn reset_backed_off(&self, peer: NodeId) {
+        let connections = self.state().open.with_peer(peer);
+        for connection in connections.iter().filter(|it| it.is_backing_off()) {
+            connection.reset();
+        }
+    }
+
     /// Closes the connections that `me` dialled to `peer` without the next generation's keys.
     /// Returns whether there were any.
     #[must_use]

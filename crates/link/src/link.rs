@@ -185,6 +185,7 @@ impl Link {
             self.kill(format!(
                 "the peer accepted no data for {SEND_STALL_MS} ms; {bytes} bytes are queued for it"
             ));
+            self.stream.cutter().reset();
         }
         self.watched.get()
     }

@@ -4,6 +4,7 @@ mod clocks;
 pub(crate) mod events;
 mod failures;
 mod outdated;
+mod paths;
 mod progress;
 mod queries;
 mod reports;

@@ -103,6 +103,9 @@ impl Diagnostics {
                     (history.at_ms != known_ms).then(|| (*history).clone()),
                 )
             }
+            DiagnosticsQuery::PathFaults => {
+                DiagnosticsResponse::PathFaults(cluster.own_path_faults())
+            }
             DiagnosticsQuery::Throttled(volume) => {
                 let engine = cluster
                     .shard

@@ -9,7 +9,9 @@ mod error;
 mod golden;
 mod health_query;
 mod listener;
+mod paths;
 mod pool;
+mod prober;
 mod query;
 mod records;
 mod snapshot_query;
@@ -26,7 +28,9 @@ pub(crate) use diagnostics_query::{
 pub(crate) use error::QueryError;
 pub(crate) use health_query::{HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
+pub(crate) use paths::PathFault;
 pub(crate) use pool::PeerPool;
+pub(crate) use prober::probe_paths;
 pub(crate) use query::{
     ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
     OrphanReplica, PeerQuery, PeerResponse, RebuildReport, ReplicaReport, ScrubRecord,

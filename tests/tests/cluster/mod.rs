@@ -30,6 +30,7 @@ mod rollback;
 mod scrub;
 mod shards;
 mod sick_disks;
+mod sick_paths;
 mod stale;
 mod successor;
 mod top;

@@ -1,8 +1,12 @@
 //! Shuts down a connection that another task or thread owns.
 
-use super::{Hangup, stream::socket_hangup};
-use rustix::net::{Shutdown, shutdown};
-use std::{os::fd::OwnedFd, sync::Weak};
+use super::{Hangup, silence::is_backing_off, stream::socket_hangup};
+use rustix::net::{Shutdown, shutdown, sockopt};
+use std::{
+    os::fd::{AsFd as _, OwnedFd},
+    sync::Weak,
+    time::Duration,
+};
 
 /// A handle that shuts down one connection, on whichever thread it runs. It does not keep the
 /// socket open.
@@ -23,6 +27,22 @@ impl ShutdownHandle {
             // Fails only if the connection has ended already.
             let _ = shutdown(&socket, Shutdown::Both);
         }
+    }
+
+    /// Like [`Self::cut`], but the peer gets a reset when the owner closes the socket. An orderly
+    /// close would queue behind the data that the network does not deliver.
+    pub fn reset(&self) {
+        if let Some(socket) = self.0.upgrade() {
+            // If the option cannot be set, the connection closes normally.
+            let _ = sockopt::set_socket_linger(&socket, Some(Duration::ZERO));
+        }
+        self.cut();
+    }
+
+    /// Returns whether TCP has retransmitted so often that its next attempt may be seconds away.
+    #[must_use]
+    pub fn is_backing_off(&self) -> bool {
+        self.0.upgrade().is_some_and(|socket| is_backing_off(socket.as_fd()))
     }
 
     /// Returns whether the connection's owner has closed the socket.

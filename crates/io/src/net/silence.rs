@@ -11,9 +11,27 @@ use std::{
     time::Duration,
 };
 
+/// After this many doublings, the shortest retransmission timeout of 200 ms has grown to 3.2 s.
+const LONG_BACKOFF: u8 = 4;
+
 /// Returns the time since the peer's last acknowledgement if a retransmission or probe is
 /// outstanding, and zero otherwise. Returns `None` if the socket is not TCP.
 pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
+    let info = tcp_info(socket)?;
+    let silent_ms = if awaits_ack(&info) { info.tcpi_last_ack_recv } else { 0 };
+    Some(Duration::from_millis(silent_ms.into()))
+}
+
+/// Whether data is unacknowledged, and TCP waits for seconds between its attempts to send it.
+pub(super) fn is_backing_off(socket: BorrowedFd<'_>) -> bool {
+    tcp_info(socket).is_some_and(|info| awaits_ack(&info) && info.tcpi_backoff >= LONG_BACKOFF)
+}
+
+fn awaits_ack(info: &libc::tcp_info) -> bool {
+    info.tcpi_retransmits > 0 || info.tcpi_probes > 0
+}
+
+fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: `info` has room for `len` bytes, and the kernel writes no more than that. The
@@ -32,8 +50,5 @@ pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     }
     // SAFETY: the struct holds only integers and was zeroed, so it is valid however much was
     // written.
-    let info = unsafe { info.assume_init() };
-    let awaits_ack = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
-    let silent_ms = if awaits_ack { info.tcpi_last_ack_recv } else { 0 };
-    Some(Duration::from_millis(silent_ms.into()))
+    Some(unsafe { info.assume_init() })
 }

@@ -40,6 +40,7 @@ async fn echo_across_runtimes(address: Address) {
     let mut back = Vec::new();
     client.read_to_end(&mut back).await.unwrap();
     assert_eq!(back, b"holdfast");
+    assert!(!client.cutter().is_backing_off());
     let is_responsive = client.silence().map(|silence| silence < Duration::from_secs(5));
     assert_eq!(is_responsive, matches!(address, Address::Tcp(_)).then_some(true));
     server.join().unwrap();

@@ -32,6 +32,11 @@ impl OpenConnections {
         self.0.push(connection);
     }
 
+    /// The connections to and from `peer`.
+    pub(super) fn with_peer(&self, peer: NodeId) -> Vec<ShutdownHandle> {
+        self.0.iter().filter(|it| it.peer == peer).map(|it| it.cutter.clone()).collect()
+    }
+
     /// Closes the connections that match `which`, and returns whether there were any.
     pub(super) fn cut(&mut self, which: impl Fn(&TrackedConnection) -> bool) -> bool {
         self.0.retain(|it| !it.cutter.is_gone());

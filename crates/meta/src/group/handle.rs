@@ -7,6 +7,7 @@ use super::level::Trigger;
 use super::message::{
     self, AppendResultRepr, Envelope, GroupRequest, GroupResponse, RefusalReason,
 };
+use super::network::ISOLATED;
 use super::peer_history::{self, ReportedRaftState};
 use super::receive::ChunkOutcome;
 use crate::FeatureLevel;
@@ -116,6 +117,14 @@ impl GroupInner {
         request: GroupRequest,
     ) -> GroupResponse {
         match request {
+            // This node's term rises while it is isolated, and an answer would depose the leader.
+            GroupRequest::Append { .. }
+            | GroupRequest::Vote { .. }
+            | GroupRequest::Snapshot { .. }
+                if self.shared.is_isolated() =>
+            {
+                stopped(ISOLATED)
+            }
             GroupRequest::Succeed => self.succeed(from).await,
             GroupRequest::Append { vote, prev, entries, commit } => {
                 let rpc = match append_request(prev, entries) {

@@ -234,6 +234,12 @@ impl MetaGroup {
         self.inner.lost_catalogue.as_deref()
     }
 
+    /// Says whether a working majority of the voters cannot reach this node. Such a node exchanges
+    /// no Raft messages, because its heartbeats would keep them from electing a usable leader.
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.inner.shared.set_isolated(is_isolated);
+    }
+
     /// Whether this node is a compute node.
     #[must_use]
     pub fn is_compute(&self) -> bool {

@@ -18,12 +18,15 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, SnapshotSegmentId};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 /// The backoff for an unreachable follower. It is below the election timeout, so that a returning
 /// follower gets a heartbeat in time.
 const UNREACHABLE_MS: u64 = 200;
+/// Why an isolated node neither sends nor accepts Raft's messages.
+pub(super) const ISOLATED: &str = "a majority of the voters cannot reach the node";
 
 /// The shared state for sending requests to other nodes.
 pub(crate) struct NetworkContext {
@@ -49,6 +52,8 @@ pub(crate) struct NetworkContext {
     /// The last contact with a leader. Raft alone is not enough, because a learner remembers its
     /// last leader indefinitely.
     pub(crate) leader_contact: LeaderContact,
+    /// See [`MetaGroup::set_isolated`](super::MetaGroup::set_isolated).
+    isolated: AtomicBool,
 }
 
 /// A failed call: its description, and the peer's reason if it refused.
@@ -83,6 +88,22 @@ impl NetworkContext {
             peer_history: PeerHistory::default(),
             responders: RecentResponders::default(),
             leader_contact: LeaderContact::default(),
+            isolated: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolated.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_isolated(&self, is_isolated: bool) {
+        match (self.isolated.swap(is_isolated, Ordering::Relaxed), is_isolated) {
+            (false, true) => tracing::warn!(
+                "a majority of the voters cannot reach this node, so it neither leads nor votes; \
+                 check its firewall and its MTU"
+            ),
+            (true, false) => tracing::info!("this node takes part in the metadata group again"),
+            _ => {}
         }
     }
 
@@ -196,6 +217,10 @@ impl RaftPeer {
         request: GroupRequest,
         within: Duration,
     ) -> Result<GroupResponse, RpcError<E>> {
+        if self.shared.is_isolated() {
+            let error = CallError(ISOLATED.to_owned(), None);
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         let to = Some(self.target.0);
         match self.shared.ask(to, &self.address, request, within).await {
             Ok(answer) => {

@@ -40,7 +40,7 @@ impl Cluster {
         }
         let silent = async {
             tokio::time::sleep(SILENT_REPORT_MAX).await;
-            self.silent_ms(node).await.filter(|ms| *ms >= SILENT_MS)
+            self.silent_ms(node).await.filter(|ms| *ms >= SILENT_MS && !self.has_detour(node))
         };
         tokio::select! {
             biased;

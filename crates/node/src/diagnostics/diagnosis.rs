@@ -13,6 +13,7 @@ mod latency;
 mod load;
 mod measurements;
 mod orphans;
+mod paths;
 mod replicas;
 mod report;
 mod tasks;

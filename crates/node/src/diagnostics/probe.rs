@@ -126,7 +126,8 @@ async fn shortest_round_trip(cluster: &Cluster, peer: NodeId) -> Option<(NodeId,
     let (start, mut round_trips) = (Instant::now(), Vec::new());
     while let Some(left) = WINDOW.checked_sub(start.elapsed()) {
         let sent = Instant::now();
-        if cluster.query(peer, PeerQuery::Clock, left).await.is_ok() {
+        // A forwarded ping would say nothing about the direct path.
+        if !cluster.has_detour(peer) && cluster.query(peer, PeerQuery::Clock, left).await.is_ok() {
             round_trips.push(micros(sent.elapsed()));
         }
         sleep(PING_PAUSE).await;

@@ -27,6 +27,8 @@ pub(crate) enum DiagnosticsQuery {
     VitalsAndFiles,
     /// Like `VitalsAndFiles`, and also returns [`Vitals::orphans`].
     VitalsAndOrphans,
+    /// Lists the failing paths from the node to running nodes.
+    PathFaults,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -41,6 +43,7 @@ pub(crate) enum DiagnosticsResponse {
     MapCaches(Vec<MapCacheSample>),
     VitalsAndFiles(Vitals, Vec<(String, String)>),
     VitalsAndOrphans(Vitals, Vec<(String, String)>, Vec<String>),
+    PathFaults(Vec<super::PathFault>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

@@ -1,6 +1,6 @@
 //! Accepts and dispatches connections from other nodes.
 
-use super::{NodeIdentity, level_of, query};
+use super::{PeerPool, level_of, query};
 use bytes::Bytes;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
@@ -17,10 +17,13 @@ use holdfast_trust::Fingerprint;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use holdfast_wire::{
     Frame, KindSet,
-    peer::{Hello, HelloPurpose, Welcome},
+    peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
-use tokio::sync::{Semaphore, watch};
+use tokio::{
+    io::AsyncReadExt as _,
+    sync::{Semaphore, watch},
+};
 
 /// The limit on concurrent peer connections. It allows a stream and a catch-up for a thousand
 /// volumes from each of a few nodes, with headroom for connections that are closing.
@@ -66,7 +69,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
 /// Accepts connections until the node stops.
 #[derive(Clone)]
 pub(crate) struct PeerListener {
-    identity: NodeIdentity,
+    links: PeerPool,
     shard: ShardHandle,
     handler: Arc<dyn PeerHandler>,
     slots: Arc<Semaphore>,
@@ -76,13 +79,13 @@ pub(crate) struct PeerListener {
 
 impl PeerListener {
     pub(crate) fn new(
-        identity: NodeIdentity,
+        links: PeerPool,
         shard: ShardHandle,
         handler: Arc<dyn PeerHandler>,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Self { identity, shard, handler, slots, handshakes: HandshakeLimiter::default(), stopped }
+        Self { links, shard, handler, slots, handshakes: HandshakeLimiter::default(), stopped }
     }
 
     pub(crate) async fn accept(self, listener: Listener) {
@@ -117,7 +120,7 @@ impl PeerListener {
         let peer = from.to_string();
         // Only a secure cluster evicts pending handshakes. A plain cluster cannot tell strangers
         // from members, which open thousands of connections at once.
-        let (gate, mut handshake) = (&self.identity.gate, self.handshakes.enter());
+        let (gate, mut handshake) = (&self.links.identity.gate, self.handshakes.enter());
         let arrival = tokio::select! {
             arrival = gate.admit(&mut stream, &peer) => arrival,
             () = handshake.lost(), if gate.is_secure() => return,
@@ -137,7 +140,8 @@ impl PeerListener {
             }
             Err(error) => return tracing::debug!(peer, %error, "peer handshake failed"),
         };
-        let checked = greeting::check(&hello, self.identity.node, self.identity.cluster());
+        let checked =
+            greeting::check(&hello, self.links.identity.node, self.links.identity.cluster());
         // A node without a cluster must be able to discover this one, whatever its release.
         let refusal = checked.err().map(|it| it.to_string()).or_else(|| {
             hello.cluster?;
@@ -176,7 +180,7 @@ impl PeerListener {
 
     /// Serves requests one at a time until the peer closes the connection.
     async fn serve_requests(&self, mut stream: Stream, hello: Hello, peer: String) {
-        let me: NodeId = self.identity.node;
+        let me: NodeId = self.links.identity.node;
         if greeting::welcome(&mut stream, Welcome::Accepted { node: me }).await.is_err() {
             return;
         }
@@ -201,6 +205,26 @@ impl PeerListener {
                 query::PeerRequest::Query(_) => {
                     let reason = "the node must join the cluster first".to_owned();
                     query::encode_response(&super::PeerResponse::Failed(reason))
+                }
+                query::PeerRequest::Echo { padding_bytes } => {
+                    let path = self.links.paths.lock().probed_by(hello.from);
+                    query::encode_echo_answer(path, padding_bytes)
+                }
+                // The receiver takes this node's membership and release for those of the sender.
+                query::PeerRequest::Forward { to, needs, request }
+                    if hello.cluster.is_some() && hello.version == PROTOCOL_VERSION =>
+                {
+                    tokio::select! {
+                        answer = self.links.forward(to, needs, request) => {
+                            query::encode_forwarded(answer)
+                        }
+                        // The sender closes the connection at its own deadline.
+                        _ = stream.read_u8() => return,
+                    }
+                }
+                query::PeerRequest::Forward { .. } => {
+                    let reason = "a node forwards only for members that run its release";
+                    query::encode_forwarded(Err(super::QueryError::Failed(reason.to_owned())))
                 }
                 query::PeerRequest::Malformed(error) => {
                     return tracing::warn!(peer, from = %hello.from, error, "cannot decode a peer request");

@@ -1,8 +1,12 @@
 //! A connection pool for requests to other nodes. Each connection carries one request at a time,
-//! which avoids head-of-line blocking.
+//! which avoids head-of-line blocking. While the path to a node fails, another node forwards them.
 
-use super::{NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of, query};
-use bytes::Buf;
+use super::{
+    NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of,
+    paths::{Endpoint, PathFault, PathTable},
+    query,
+};
+use bytes::{Buf, Bytes};
 use holdfast_io::net::Stream;
 use holdfast_link::greeting::{self, GreetingError};
 use holdfast_meta::{BoxFuture, FeatureLevel, Transport};
@@ -26,7 +30,8 @@ const ADDRESSES_MAX: usize = 2048;
 /// Connections to other nodes. Cloned handles share the same state.
 #[derive(Clone)]
 pub(crate) struct PeerPool {
-    identity: NodeIdentity,
+    pub(super) identity: NodeIdentity,
+    pub(super) paths: Arc<Mutex<PathTable>>,
     idle: Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>,
 }
 
@@ -42,7 +47,13 @@ struct IdleConnection {
 
 impl PeerPool {
     pub(crate) fn new(identity: NodeIdentity) -> Self {
-        Self { identity, idle: Arc::default() }
+        let paths = Arc::new(Mutex::new(PathTable::new(identity.node)));
+        Self { identity, paths, idle: Arc::default() }
+    }
+
+    /// The paths to running nodes that fail.
+    pub(crate) fn path_faults(&self) -> Vec<PathFault> {
+        self.paths.lock().faults()
     }
 
     /// Sends a query to `node` at `address`.
@@ -65,8 +76,48 @@ impl PeerPool {
         }
     }
 
-    /// Every request to another node is sent here, and only if that node supports what it `needs`.
     async fn exchange(
+        &self,
+        to: Option<NodeId>,
+        address: &str,
+        needs: FeatureLevel,
+        request: impl Buf,
+    ) -> Result<Vec<u8>, QueryError> {
+        let detour = to.and_then(|to| self.paths.lock().detour(to, address));
+        match to.zip(detour) {
+            // The rare branch is boxed, to keep the future of every query small.
+            Some((to, via)) => Box::pin(self.exchange_via(&via, to, needs, request)).await,
+            None => self.exchange_directly(to, address, needs, request).await,
+        }
+    }
+
+    /// Lets `via` pass a request on to the node `to`.
+    pub(super) async fn exchange_via(
+        &self,
+        via: &Endpoint,
+        to: NodeId,
+        needs: FeatureLevel,
+        request: impl Buf,
+    ) -> Result<Vec<u8>, QueryError> {
+        let request = query::encode_forward(to, needs, request);
+        let answer = self.exchange_directly(Some(via.0), &via.1, FeatureLevel::V8, request).await?;
+        query::decode_forwarded(&answer)
+    }
+
+    /// Passes on another node's request. The address comes from this node's own catalogue.
+    pub(super) async fn forward(
+        &self,
+        to: NodeId,
+        needs: FeatureLevel,
+        request: Bytes,
+    ) -> Result<Vec<u8>, QueryError> {
+        let endpoint = self.paths.lock().endpoint(to);
+        let (_, address) = endpoint.ok_or(QueryError::NoNode(to))?;
+        self.exchange_directly(Some(to), &address, needs, request).await
+    }
+
+    /// Every request to another node is sent here, and only if that node supports what it `needs`.
+    pub(super) async fn exchange_directly(
         &self,
         to: Option<NodeId>,
         address: &str,

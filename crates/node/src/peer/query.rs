@@ -6,7 +6,7 @@
 
 use super::{
     AuditRecord, DiagnosticsQuery, DiagnosticsResponse, IoCounters, QueryError, RecoveryReport,
-    SnapshotQuery, SnapshotResponse,
+    SnapshotQuery, SnapshotResponse, paths::ReturnPath,
 };
 use crate::storage::space::SpaceReport;
 use bytes::{Buf, Bytes};
@@ -20,11 +20,16 @@ use holdfast_types::{
 };
 use holdfast_wire::snapshot::SnapshotRequest;
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 /// The first byte of a message for the metadata group.
 const META: u8 = 0;
 /// The first byte of a [`PeerQuery`].
 const QUERY: u8 = 1;
+/// The first byte of a probe of the path, at feature level 8. Padding follows.
+const ECHO: u8 = 2;
+/// The first byte of a request that the receiver passes on to another node, at feature level 8.
+const FORWARD: u8 = 3;
 /// The size limit for decoding a query.
 const QUERY_BYTES_MAX: usize = 64 << 10;
 /// The size limit for decoding a response, which fits a report on a few thousand volumes.
@@ -136,7 +141,9 @@ impl PeerQuery {
             | Self::ReadView { .. }
             | Self::RefreshReservations { .. }
             | Self::Diagnostics(DiagnosticsQuery::VitalsAndFiles) => FeatureLevel::V7,
-            Self::Diagnostics(DiagnosticsQuery::VitalsAndOrphans) => FeatureLevel::V8,
+            Self::Diagnostics(
+                DiagnosticsQuery::VitalsAndOrphans | DiagnosticsQuery::PathFaults,
+            ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
                 DiagnosticsQuery::Vitals
@@ -443,6 +450,8 @@ pub(crate) struct ScrubRecord {
 pub(super) enum PeerRequest {
     Meta(Bytes),
     Query(PeerQuery),
+    Echo { padding_bytes: usize },
+    Forward { to: NodeId, needs: FeatureLevel, request: Bytes },
     Malformed(String),
 }
 
@@ -461,7 +470,54 @@ pub(super) fn decode_request(request: Bytes) -> PeerRequest {
             Ok(question) => PeerRequest::Query(question),
             Err(error) => PeerRequest::Malformed(error.to_string()),
         },
+        Some(&ECHO) if request.len() <= QUERY_BYTES_MAX => {
+            PeerRequest::Echo { padding_bytes: request.len() - 1 }
+        }
+        Some(&FORWARD) => decode_forward(&request[1..]),
         first => PeerRequest::Malformed(format!("unexpected request that begins with {first:?}")),
+    }
+}
+
+pub(super) fn encode_echo(padding_bytes: usize) -> Bytes {
+    Bytes::from(vec![ECHO; 1 + padding_bytes])
+}
+
+pub(super) fn encode_echo_answer(path: ReturnPath, padding_bytes: usize) -> Vec<u8> {
+    codec::encode(&(path, ByteBuf::from(vec![0_u8; padding_bytes])))
+}
+
+pub(super) fn decode_echo_answer(bytes: &[u8]) -> Option<ReturnPath> {
+    codec::decode::<(ReturnPath, ByteBuf), QUERY_BYTES_MAX>(bytes).ok().map(|(path, _)| path)
+}
+
+pub(super) fn encode_forward(to: NodeId, needs: FeatureLevel, mut request: impl Buf) -> Bytes {
+    let (request, mut bytes) = (request.copy_to_bytes(request.remaining()), vec![FORWARD]);
+    codec::encode_into(&(to, needs.get(), serde_bytes::Bytes::new(&request)), &mut bytes);
+    bytes.into()
+}
+
+fn decode_forward(bytes: &[u8]) -> PeerRequest {
+    match codec::decode::<(NodeId, u16, ByteBuf), RESPONSE_BYTES_MAX>(bytes) {
+        Ok((_, _, request)) if request.first() == Some(&FORWARD) => {
+            PeerRequest::Malformed("a request may be forwarded only once".to_owned())
+        }
+        Ok((to, needs, request)) => PeerRequest::Forward {
+            to,
+            needs: FeatureLevel::new(needs),
+            request: request.into_vec().into(),
+        },
+        Err(error) => PeerRequest::Malformed(error.to_string()),
+    }
+}
+
+pub(super) fn encode_forwarded(answer: Result<Vec<u8>, QueryError>) -> Vec<u8> {
+    codec::encode(&answer.map(ByteBuf::from).map_err(|error| error.to_string()))
+}
+
+pub(super) fn decode_forwarded(bytes: &[u8]) -> Result<Vec<u8>, QueryError> {
+    match codec::decode::<Result<ByteBuf, String>, RESPONSE_BYTES_MAX>(bytes) {
+        Ok(answer) => answer.map(ByteBuf::into_vec).map_err(QueryError::Connection),
+        Err(error) => Err(QueryError::Malformed(error.to_string())),
     }
 }
 
@@ -499,6 +555,15 @@ mod tests {
         let failed = encode_response(&PeerResponse::Failed("no".to_owned()));
         assert_eq!(decode_response(&failed), Err(QueryError::Failed("no".to_owned())));
         assert!(decode_response(&[200]).is_err());
+    }
+
+    #[test]
+    fn a_request_is_forwarded_only_once() {
+        let forward =
+            |request: Bytes| encode_forward(NodeId::from_u128(2), FeatureLevel::V8, request);
+        let once = forward(encode_echo(3));
+        assert!(matches!(received(once.clone()), PeerRequest::Forward { .. }));
+        assert!(matches!(received(forward(once)), PeerRequest::Malformed(_)));
     }
 
     #[test]

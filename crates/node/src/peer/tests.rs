@@ -68,6 +68,7 @@ impl PeerHandler for Echo {
 
 /// A peer with a running listener.
 struct Other {
+    links: PeerPool,
     identity: NodeIdentity,
     address: String,
     echo: Arc<Echo>,
@@ -99,9 +100,10 @@ impl Other {
         let address = listener.local_addr().to_string();
         let echo = Arc::new(Echo::default());
         let (stopping, stopped) = watch::channel(false);
-        let peers = PeerListener::new(identity.clone(), shard().await, echo.clone(), stopped);
+        let links = PeerPool::new(identity.clone());
+        let peers = PeerListener::new(links.clone(), shard().await, echo.clone(), stopped);
         let accepting = tokio::spawn(peers.accept(listener));
-        Self { identity, address, echo, stopping, accepting }
+        Self { links, identity, address, echo, stopping, accepting }
     }
 
     async fn stop(self) {
@@ -290,4 +292,34 @@ async fn the_greeting_refuses_a_member_below_the_level_and_negotiates_with_a_new
     assert_eq!(dial(hello(1, None)).await, Ok(1));
     assert_eq!(dial(hello(PROTOCOL_VERSION + 1, member)).await, Ok(PROTOCOL_VERSION));
     other.stop().await;
+}
+
+#[tokio::test]
+async fn a_member_forwards_requests_while_the_direct_path_hangs() {
+    let helper = Other::start(2, Some(7), "127.0.0.1:0").await;
+    let target = Other::start(3, Some(7), "127.0.0.1:0").await;
+    let (via, node) = ((helper.identity.node, helper.address.clone()), target.identity.node);
+    prober::run_round(&helper.links, [(node, target.address.clone())].into(), Vec::new()).await;
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = mute.local_addr().unwrap().to_string();
+    let links = PeerPool::new(identity(1, Some(7)));
+    let find_detour = async {
+        while links.path_faults().iter().all(|fault| fault.detour != Some(via.0)) {
+            let peers = [via.clone(), (node, address.clone())];
+            prober::run_round(&links, peers.into(), Vec::new()).await;
+        }
+    };
+    tokio::time::timeout(SOON, find_detour).await.unwrap();
+    assert_eq!(links.query(node, &address, &question(5), SOON).await, Ok(PeerResponse::Corrupt(5)));
+    let meta = links.call(Some(node), &address, FeatureLevel::V1, vec![1, 2]).await;
+    assert_eq!(meta.unwrap(), [2, 1]);
+
+    let newcomer = PeerPool::new(identity(4, None));
+    for (from, to) in [(&newcomer, node), (&links, NodeId::from_u128(9))] {
+        let request = query::encode_query(&question(5));
+        assert!(from.exchange_via(&via, to, FeatureLevel::V1, request).await.is_err());
+    }
+    assert_eq!([&helper, &target].map(|it| it.echo.asked.load(Ordering::Relaxed)), [0, 2]);
+    helper.stop().await;
+    target.stop().await;
 }

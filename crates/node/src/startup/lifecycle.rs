@@ -235,7 +235,7 @@ impl RunningNode {
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
         let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
-        let cluster = Cluster::new(me, meta, shard, links, events);
+        let cluster = Cluster::new(me, meta, shard, links.clone(), events);
         cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;
         let exposure =
@@ -293,8 +293,10 @@ impl RunningNode {
         if let Some(listener) = peer {
             let shard = context.cluster.shard.clone();
             let peers =
-                PeerListener::new(identity.clone(), shard, peer_handler.clone(), stopped.clone());
+                PeerListener::new(links.clone(), shard, peer_handler.clone(), stopped.clone());
             tasks.spawn(async move { peers.accept(listener).await });
+            let probe = crate::peer::probe_paths(links, context.cluster.meta.clone());
+            tasks.spawn_until(&stopped, probe);
         }
         let seeds = watch::Sender::new(config.seeds.clone());
         let registered = watch::Sender::new(false);

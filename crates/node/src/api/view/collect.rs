@@ -122,15 +122,17 @@ impl ClusterView {
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
         // Boxing the two large futures keeps this one small.
-        let (view, transfers, drains, mut vitals) = tokio::join!(
+        let (view, transfers, drains, mut vitals, mut path_faults) = tokio::join!(
             Box::pin(Self::ask_with_details(context, catalogue, &scope)),
             transfers::of_volumes(cluster, catalogue, &with_backups),
             Box::pin(drains::unfinished(context, catalogue)),
-            cluster.vitals(scope.nodes().collect())
+            cluster.vitals(scope.nodes().collect()),
+            cluster.path_faults(scope.nodes().collect())
         );
         let mut evidence = view.to_evidence(context, volumes, only, transfers);
         for (id, node) in &mut evidence.nodes {
             node.vitals = vitals.remove(id);
+            node.path_faults = path_faults.remove(id).unwrap_or_default();
         }
         view.with_conditions(Evidence { focus, drains, ..evidence })
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Component, Draft, Evidence, Report, VolumeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
-    measurements::time, replicas::in_sync,
+    measurements::time, paths, replicas::in_sync,
 };
 use crate::peer::{ProbeReport, Vitals};
 use holdfast_api::types::{Cause, DiskFullness, Severity};
@@ -19,6 +19,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     // it also counts as running if it renews its leases with any other node.
     let is_running = |node: NodeId| {
         evidence.is_up(node)
+            || paths::faults(evidence)
+                .any(|(_, it)| it.to == node && (it.is_lasting || it.drops_only_large))
             || evidence.probes().any(|(_, probe)| answers(probe, node))
             || misses(evidence, evidence.me, node)
                 && unprobed(evidence).any(|(_, it)| it.reachable.contains(&node))
@@ -26,7 +28,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     let voters = || evidence.nodes.iter().filter(|(_, node)| node.is_voter).map(|(id, _)| *id);
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
     // A node that is cut off from the leader sees no leader, although the others have a quorum.
-    let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter));
+    let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter))
+        || paths::faults(evidence).any(|(_, it)| it.to == evidence.me && it.is_lasting);
     let has_quorum =
         (evidence.stale.is_none() || is_cut_off) && lost.len() * 2 < voters().count().max(1);
     for (&id, node) in &evidence.nodes {
@@ -66,6 +69,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
             report.add(draft);
         }
     }
+    paths::links(report);
     partitions(report, is_running);
     if !has_quorum {
         let (summary, remedy) = match voters().next().is_none() {
@@ -192,6 +196,9 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
         evidence.concerns(Component::Node(*to))
             && (evidence.concerns(Component::Node(*from)) || !evidence.is_up(*to))
     });
+    let is_reported =
+        |node: NodeId| report.blames(Component::Node(node), &[Cause::NetworkPartition]);
+    cuts.retain(|(from, to, _)| !is_reported(*from) && !is_reported(*to));
     for (node, others) in common_ends(evidence, cuts.iter().map(|(from, to, _)| (*from, *to))) {
         let (component, name) = (Component::Node(node), evidence.name(node));
         let others = evidence.names(others);
@@ -215,18 +222,14 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
             measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
         }))
         .facts(evidence.subject_volume().map(in_sync))
-        .remedy(format!(
-            "Check the routes, firewalls and network policies between {name} and {others}. \
-                 Each node must be able to connect to the peer address of every other node \
-                 (`holdfast node list`)."
-        ));
+        .remedy(paths::cut_remedy(&name, &others));
         report.add(draft);
     }
 }
 
 /// Explains bad links by as few nodes as possible, and returns each with the other ends of its
-/// links. Of two equally suspect nodes, it blames the one that could not be reached, and otherwise
-/// the one that does not run the subject's engine.
+/// links. Of two equally suspect nodes, it blames the one that could not be reached, then the
+/// one that does not run the subject's engine, and then the one to which this node's path fails.
 pub(super) fn common_ends(
     evidence: &Evidence,
     links: impl Iterator<Item = (NodeId, NodeId)>,
@@ -241,7 +244,9 @@ pub(super) fn common_ends(
         let ends = links.iter().flat_map(|(from, to)| [*from, *to]);
         let suspicion = |node: &NodeId| {
             let inbound = links.iter().filter(|(_, to)| to == node).count();
-            (others(*node).len(), inbound, Some(*node) != engine)
+            let own = evidence.nodes.get(&evidence.me);
+            let is_far_end = own.is_some_and(|me| me.path_faults.iter().any(|it| it.to == *node));
+            (others(*node).len(), inbound, Some(*node) != engine, is_far_end)
         };
         let Some(node) = ends.max_by_key(suspicion) else { return blamed };
         blamed.push((node, others(node)));

@@ -1,7 +1,9 @@
 //! The input of a diagnosis.
 
 use super::{ChangeEvidence, Component};
-use crate::peer::{HealthHistory, MapCacheSample, ProbeReport, Subject, Vitals, VolumeTrace};
+use crate::peer::{
+    HealthHistory, MapCacheSample, PathFault, ProbeReport, Subject, Vitals, VolumeTrace,
+};
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
 };
@@ -58,6 +60,8 @@ pub(crate) struct NodeEvidence {
     pub(crate) address: String,
     /// Absent if the node did not respond, or runs a release before 0.6.
     pub(crate) vitals: Option<Vitals>,
+    /// The failing paths from this node to running nodes.
+    pub(crate) path_faults: Vec<PathFault>,
     /// Whether the node votes in the metadata group.
     pub(crate) is_voter: bool,
     /// Why this node did not respond to the node that gathered the evidence.

@@ -311,6 +311,7 @@ pub(super) fn bandwidth(report: &mut Report<'_>, volume: &VolumeEvidence) {
         let receiver = evidence.probe(member.node).and_then(CpuFractions::of);
         let component = Component::Node(member.node);
         if receiver.is_none_or(|fractions| fractions.demand() >= 0.5)
+            || report.blames(Component::Node(engine), &[Cause::NetworkPartition])
             || report.blames(component, &[Cause::SlowNetwork, Cause::NetworkPartition])
             || report.blames(Component::Disk(member.disk), &[Cause::SlowDisk, Cause::DiskFull])
         {

@@ -297,7 +297,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
     } else if replica.state == ReplicaState::Slow {
         let summary =
             format!("The replica of volume {name} on {node} cannot keep up with the writes.");
-        Draft::new(Cause::ReplicaBehind, severity, component, summary).remedy(format!(
+        Draft::new(Cause::ReplicaBehind, severity, component, summary).symptom(engine_is_cut_off).remedy(format!(
             "Repair the disk or the network of {node}, or limit the writes (`holdfast volume qos \
              {name}`). Meanwhile the replica is a learner where possible, and is replaced after \
              `--replace-after` if another node has space."

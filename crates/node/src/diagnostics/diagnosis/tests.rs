@@ -2,6 +2,7 @@
 
 mod conditions;
 mod endings;
+mod paths;
 
 use super::*;
 use crate::peer::{

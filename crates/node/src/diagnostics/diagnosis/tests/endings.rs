@@ -88,6 +88,7 @@ const FAULTS: &[(Change, Change)] = &[
         |it| node2(it).vitals = Some(Vitals { orphans: vec!["db".into()], ..Vitals::default() }),
         |it| node2(it).vitals = Some(Vitals::default()),
     ),
+    (|it| super::paths::fail(it, 2, 3, true).is_lasting = true, |it| node2(it).path_faults.clear()),
     (|it| it.stale = text(), |it| it.stale = None),
     (
         |it| node2(it).vitals = Some(Vitals { seeds: vec!["a".into(), "b".into()], ..Vitals::default() }),

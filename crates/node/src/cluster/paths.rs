@@ -1,0 +1,30 @@
+//! The faults of the network paths between nodes (ADR 0107).
+
+use super::{Cluster, REPORT_MAX};
+use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse};
+use holdfast_types::NodeId;
+use std::collections::BTreeMap;
+
+impl Cluster {
+    pub(crate) fn own_path_faults(&self) -> Vec<PathFault> {
+        self.links.path_faults()
+    }
+
+    /// Whether another node forwards this node's requests to `node`.
+    pub(crate) fn has_detour(&self, node: NodeId) -> bool {
+        self.own_path_faults().iter().any(|fault| fault.to == node && fault.detour.is_some())
+    }
+
+    /// Fetches the path faults of `nodes`. The answer is small, so that it passes a wrong MTU.
+    pub(crate) async fn path_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vec<PathFault>> {
+        let question = PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults);
+        let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();
+        let faults = answers.filter_map(|(node, answer)| match answer {
+            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::PathFaults(all))) => {
+                Some((node, all))
+            }
+            _ => None,
+        });
+        faults.collect()
+    }
+}

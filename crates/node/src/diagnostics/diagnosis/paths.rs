@@ -1,0 +1,70 @@
+//! The rule for network paths that fail their probes (ADR 0107).
+
+use super::{
+    Component, Draft, Evidence, Report, availability::common_ends, measurement, replicas::in_sync,
+};
+use crate::peer::PathFault;
+use holdfast_api::types::{Cause, Measurement};
+use holdfast_types::NodeId;
+
+/// All failing paths, each with the node at which it begins.
+pub(super) fn faults(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &PathFault)> {
+    evidence.nodes.iter().flat_map(|(id, node)| node.path_faults.iter().map(move |it| (*id, it)))
+}
+
+/// Finds links that are cut, work in one direction, or drop large packets.
+pub(super) fn links(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    let is_starved = |node: NodeId| report.blames(Component::Node(node), &[Cause::Cpu]);
+    // Recent faults count towards the blame, because the paths of one node do not fail in step.
+    let mut left: Vec<_> =
+        faults(evidence).filter(|(from, it)| !is_starved(*from) && !is_starved(it.to)).collect();
+    let blamed = common_ends(evidence, left.iter().map(|(from, it)| (*from, it.to)));
+    for (node, others) in blamed {
+        let own: Vec<_> =
+            left.extract_if(.., |(from, it)| *from == node || it.to == node).collect();
+        let component = Component::Node(node);
+        let is_relevant = evidence.concerns(component) || node == evidence.me;
+        if !is_relevant || !own.iter().any(|(_, it)| it.is_lasting) {
+            continue;
+        }
+        let (name, others) = (evidence.name(node), evidence.names(others));
+        let (state, remedy) = match own.iter().any(|(_, it)| it.drops_only_large) {
+            true => (
+                "drops large packets",
+                format!(
+                    "Set the same MTU on the interfaces, switch ports and tunnels between {name} \
+                     and {others}. Test the path with `ping -M do -s SIZE`."
+                ),
+            ),
+            false => ("is cut", cut_remedy(&name, &others)),
+        };
+        let summary =
+            format!("Node {name} is running, but the network between it and {others} {state}.");
+        let severity = report.severity_of_failure(component);
+        let draft = Draft::new(Cause::NetworkPartition, severity, component, summary)
+            .facts(own.iter().map(|(from, fault)| describe(evidence, *from, fault)))
+            .facts(evidence.stale.as_ref().map(|reason| {
+                measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
+            }))
+            .facts(evidence.subject_volume().map(in_sync))
+            .remedy(remedy);
+        report.add(draft);
+    }
+}
+
+pub(super) fn cut_remedy(name: &str, others: &str) -> String {
+    format!(
+        "Check the routes, firewalls and network policies between {name} and {others}. Each node \
+         must be able to connect to the peer address of every other node (`holdfast node list`)."
+    )
+}
+
+fn describe(evidence: &Evidence, from: NodeId, fault: &PathFault) -> Measurement {
+    let state = if fault.drops_only_large { "only small packets pass" } else { "no answer" };
+    let detour = fault.detour.map(|via| format!("; {} forwards metadata", evidence.name(via)));
+    measurement(
+        format!("connection from {} to {}", evidence.name(from), evidence.name(fault.to)),
+        format!("{state}{}", detour.unwrap_or_default()),
+    )
+}

@@ -1,0 +1,37 @@
+//! Tests of the rule for failing paths.
+
+use super::{assert_problems, conditions::unprobed, healthy, node, silence};
+use crate::{diagnostics::diagnosis::Evidence, peer::PathFault};
+use holdfast_api::types::Cause::NetworkPartition;
+
+/// Adds a fault that has just begun.
+pub(super) fn fail(
+    evidence: &mut Evidence,
+    from: u128,
+    to: u128,
+    drops_only_large: bool,
+) -> &mut PathFault {
+    let faults = &mut evidence.nodes.get_mut(&node(from)).unwrap().path_faults;
+    faults.push(PathFault { to: node(to), drops_only_large, is_lasting: false, detour: None });
+    faults.last_mut().unwrap()
+}
+
+#[test]
+fn a_wrong_mtu_is_blamed_on_the_node_that_all_failing_paths_share() {
+    for mut evidence in [healthy(), unprobed()] {
+        fail(&mut evidence, 1, 2, true);
+        assert_problems(&evidence, &[]);
+        fail(&mut evidence, 1, 3, true).is_lasting = true;
+        // The reports of the healthy nodes may be too large to arrive.
+        (2..=3).for_each(|number| silence(&mut evidence, number));
+        let explanation = assert_problems(&evidence, &[(NetworkPartition, "node1")]);
+        assert!(explanation.findings[0].remedy.contains("MTU"));
+    }
+}
+
+#[test]
+fn a_node_behind_a_firewall_blames_itself_and_not_the_quorum() {
+    let mut evidence = Evidence { stale: Some("no leader".to_owned()), ..unprobed() };
+    (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
+    assert_problems(&evidence, &[(NetworkPartition, "node1")]);
+}

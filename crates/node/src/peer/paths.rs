@@ -1,0 +1,204 @@
+//! What the probes have shown about the network path to each peer (ADR 0107).
+//!
+//! The table performs no I/O. It counts rounds of probes instead of time, so a pause of this
+//! process is never evidence against a path.
+
+#[cfg(test)]
+mod tests;
+
+use holdfast_types::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A fault is reported after this many rounds in which the path failed although the peer was
+/// running. A peer that restarts or pauses causes one or two.
+const LASTING_ROUNDS: u32 = 5;
+/// A peer that shows no sign of life for this many rounds is down, which is not the path's fault.
+const SILENT_ROUNDS: u32 = 3;
+/// A peer must call this node isolated in this many rounds in a row. After a restart of this node,
+/// it does so until its next probe.
+const ISOLATED_ROUNDS: u32 = 3;
+/// The number of healthy paths that a round probes on average, which bounds the idle traffic.
+const HEALTHY_PER_ROUND: usize = 8;
+/// However large the cluster is, every path is probed once in this many rounds.
+const STRIDE_MAX: usize = 3;
+
+/// How a node that answers a probe reaches the sender.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ReturnPath {
+    #[default]
+    Works,
+    Fails,
+    /// Not even a detour works, although the node reaches a majority of the voters.
+    Isolated,
+}
+
+/// A path that fails although the node at its other end is running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PathFault {
+    pub(crate) to: NodeId,
+    /// Whether small packets pass.
+    pub(crate) drops_only_large: bool,
+    /// Whether the fault has lasted for long enough to be reported.
+    pub(crate) is_lasting: bool,
+    /// The node that forwards control plane requests meanwhile.
+    pub(crate) detour: Option<NodeId>,
+}
+
+/// A node and its peer address.
+pub(super) type Endpoint = (NodeId, String);
+
+/// What a round tries on one path.
+#[derive(Debug)]
+pub(super) struct Probe {
+    pub(super) to: Endpoint,
+    /// Whether the last probe failed, so that small packets are tried too.
+    pub(super) has_failed: bool,
+    pub(super) detour: Option<Endpoint>,
+}
+
+/// The parts of a [`Probe`] that were answered.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) large: Option<ReturnPath>,
+    pub(super) small: Option<ReturnPath>,
+    pub(super) detour: Option<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct Path {
+    address: String,
+    failure: Option<Failure>,
+    /// What the peer said in the last round, and in how many rounds in a row.
+    return_path: (ReturnPath, u32),
+}
+
+/// The evidence since full-sized packets last passed.
+#[derive(Debug, Default)]
+struct Failure {
+    last: Outcome,
+    /// A probe from the peer has arrived since the last round.
+    was_heard: bool,
+    alive_rounds: u32,
+    silent_rounds: u32,
+}
+
+/// The paths from this node to its peers.
+#[derive(Debug, Default)]
+pub(super) struct PathTable {
+    me: NodeId,
+    voters: Vec<NodeId>,
+    paths: BTreeMap<NodeId, Path>,
+    round: usize,
+}
+
+impl PathTable {
+    pub(super) fn new(me: NodeId) -> Self {
+        Self { me, ..Self::default() }
+    }
+
+    /// Follows the cluster's membership, and returns the probes that are due.
+    pub(super) fn begin_round(
+        &mut self,
+        peers: BTreeMap<NodeId, String>,
+        voters: Vec<NodeId>,
+    ) -> Vec<Probe> {
+        self.paths.retain(|node, path| peers.get(node) == Some(&path.address));
+        for (node, address) in peers {
+            self.paths.entry(node).or_insert_with(|| Path { address, ..Path::default() });
+        }
+        self.voters = voters;
+        self.round += 1;
+        let working: Vec<NodeId> =
+            self.paths.keys().copied().filter(|it| self.works(*it)).collect();
+        let candidate = working.get(self.round % working.len().max(1)).copied();
+        let stride = self.paths.len().div_ceil(HEALTHY_PER_ROUND).min(STRIDE_MAX);
+        let mut probes = Vec::new();
+        for (at, (node, path)) in self.paths.iter().enumerate() {
+            let has_failed = path.failure.is_some();
+            let is_suspect = has_failed || path.return_path.0 != ReturnPath::Works;
+            if is_suspect || at % stride == self.round % stride {
+                let via = path.failure.as_ref().and_then(|it| it.last.detour.or(candidate));
+                let detour = via.and_then(|via| self.endpoint(via));
+                probes.push(Probe { to: (*node, path.address.clone()), has_failed, detour });
+            }
+        }
+        probes
+    }
+
+    /// Records a probe's outcome, and returns whether the path has just recovered.
+    pub(super) fn record(&mut self, node: NodeId, outcome: Outcome) -> bool {
+        let Some(path) = self.paths.get_mut(&node) else { return false };
+        let said = outcome.large.or(outcome.small).unwrap_or_default();
+        let (before, rounds) = path.return_path;
+        path.return_path = (said, if said == before { rounds.saturating_add(1) } else { 1 });
+        if outcome.large.is_some() {
+            return path.failure.take().is_some();
+        }
+        let failure = path.failure.get_or_insert_default();
+        failure.last = outcome;
+        let was_heard = std::mem::take(&mut failure.was_heard);
+        if was_heard || outcome.small.is_some() || outcome.detour.is_some() {
+            failure.alive_rounds = failure.alive_rounds.saturating_add(1);
+            failure.silent_rounds = 0;
+        } else {
+            failure.silent_rounds = failure.silent_rounds.saturating_add(1);
+            if failure.silent_rounds >= SILENT_ROUNDS {
+                failure.alive_rounds = 0;
+            }
+        }
+        false
+    }
+
+    /// Records a probe from `node`, and returns the answer to it.
+    pub(super) fn probed_by(&mut self, node: NodeId) -> ReturnPath {
+        let reaches_majority = self.is_majority(|voter| voter == self.me || self.works(voter));
+        let Some(failure) = self.paths.get_mut(&node).and_then(|it| it.failure.as_mut()) else {
+            return ReturnPath::Works;
+        };
+        failure.was_heard = true;
+        match reaches_majority && failure.last.detour.is_none() {
+            true => ReturnPath::Isolated,
+            false => ReturnPath::Fails,
+        }
+    }
+
+    /// Whether a majority of the voters can work without this node, but cannot reach it.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.is_majority(|voter| {
+            let said = self.paths.get(&voter).map(|path| path.return_path);
+            matches!(said, Some((ReturnPath::Isolated, rounds)) if rounds >= ISOLATED_ROUNDS)
+        })
+    }
+
+    /// The node that forwards the requests for `node` at `address`, if the direct path fails.
+    pub(super) fn detour(&self, node: NodeId, address: &str) -> Option<Endpoint> {
+        let path = self.paths.get(&node).filter(|path| path.address == address)?;
+        self.endpoint(path.failure.as_ref()?.last.detour?)
+    }
+
+    pub(super) fn endpoint(&self, node: NodeId) -> Option<Endpoint> {
+        Some((node, self.paths.get(&node)?.address.clone()))
+    }
+
+    pub(super) fn faults(&self) -> Vec<PathFault> {
+        let faults = self.paths.iter().filter_map(|(node, path)| {
+            let failure = path.failure.as_ref().filter(|it| it.alive_rounds > 0)?;
+            Some(PathFault {
+                to: *node,
+                drops_only_large: failure.last.small.is_some(),
+                is_lasting: failure.alive_rounds >= LASTING_ROUNDS,
+                detour: failure.last.detour,
+            })
+        });
+        faults.collect()
+    }
+
+    fn works(&self, node: NodeId) -> bool {
+        self.paths.get(&node).is_some_and(|path| path.failure.is_none())
+    }
+
+    fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        self.voters.iter().filter(|voter| counts(**voter)).count() * 2 > self.voters.len()
+    }
+}

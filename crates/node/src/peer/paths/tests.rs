@@ -1,0 +1,80 @@
+//! The paths from one of three voters to the other two.
+
+use super::*;
+
+const ME: NodeId = NodeId::from_u128(1);
+const A: NodeId = NodeId::from_u128(2);
+const B: NodeId = NodeId::from_u128(3);
+const LOST: Outcome = Outcome { large: None, small: None, detour: None };
+const WORKS: Outcome = Outcome { large: Some(ReturnPath::Works), ..LOST };
+const ONLY_SMALL: Outcome = Outcome { small: Some(ReturnPath::Works), ..LOST };
+
+fn begin(table: &mut PathTable) -> Vec<Probe> {
+    table.begin_round([(A, "a".to_owned()), (B, "b".to_owned())].into(), vec![ME, A, B])
+}
+
+fn run(table: &mut PathTable, rounds: u32, to_a: Outcome, to_b: Outcome) {
+    for _ in 0..rounds {
+        begin(table);
+        table.record(A, to_a);
+        table.record(B, to_b);
+    }
+}
+
+#[test]
+fn a_path_that_loses_large_packets_is_reported_until_it_recovers() {
+    let table = &mut PathTable::new(ME);
+    run(table, LASTING_ROUNDS - 1, ONLY_SMALL, WORKS);
+    assert!(!table.faults()[0].is_lasting);
+    run(table, 1, ONLY_SMALL, WORKS);
+    let fault = PathFault { to: A, drops_only_large: true, is_lasting: true, detour: None };
+    assert_eq!(table.faults(), [fault]);
+    assert_eq!([table.record(A, WORKS), table.record(A, WORKS)], [true, false]);
+    assert!(table.faults().is_empty());
+}
+
+#[test]
+fn a_path_is_at_fault_only_while_its_peer_is_running() {
+    let table = &mut PathTable::new(ME);
+    run(table, 100, LOST, WORKS);
+    assert!(table.faults().is_empty());
+    for round in 1..=LASTING_ROUNDS {
+        table.probed_by(A);
+        run(table, 1, LOST, WORKS);
+        assert_eq!(table.faults()[0].is_lasting, round == LASTING_ROUNDS);
+    }
+    run(table, SILENT_ROUNDS, LOST, WORKS);
+    assert!(table.faults().is_empty());
+}
+
+#[test]
+fn a_detour_is_used_once_it_has_worked_and_until_the_path_recovers() {
+    let (table, via_b) = (&mut PathTable::new(ME), Some((B, "b".to_owned())));
+    run(table, 1, LOST, WORKS);
+    assert_eq!(begin(table)[0].detour, via_b);
+    assert_eq!(table.detour(A, "a"), None);
+    run(table, 1, Outcome { detour: Some(B), ..LOST }, WORKS);
+    assert_eq!(table.detour(A, "a"), via_b);
+    assert_eq!(table.detour(A, "moved"), None);
+    assert_eq!(table.probed_by(A), ReturnPath::Fails);
+    run(table, 1, WORKS, WORKS);
+    assert_eq!(table.detour(A, "a"), None);
+}
+
+#[test]
+fn only_a_working_majority_isolates_a_node() {
+    let table = &mut PathTable::new(ME);
+    run(table, 1, ONLY_SMALL, WORKS);
+    assert_eq!(table.probed_by(A), ReturnPath::Isolated);
+    run(table, 1, ONLY_SMALL, ONLY_SMALL);
+    assert_eq!(table.probed_by(A), ReturnPath::Fails, "this node reaches no majority itself");
+
+    let isolated = Outcome { large: Some(ReturnPath::Isolated), ..LOST };
+    run(table, 100, isolated, WORKS);
+    run(table, ISOLATED_ROUNDS - 1, isolated, isolated);
+    assert!(!table.is_isolated());
+    run(table, 1, isolated, isolated);
+    assert!(table.is_isolated());
+    run(table, 1, isolated, LOST);
+    assert!(!table.is_isolated(), "the last other voter needs this node");
+}

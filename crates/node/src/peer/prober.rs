@@ -1,0 +1,95 @@
+//! Probes the paths to the other nodes with full-sized packets, in both directions (ADR 0107).
+
+use super::{
+    PeerPool, QueryError,
+    paths::{Endpoint, Outcome, Probe, ReturnPath},
+    query,
+};
+use futures_util::future::join_all;
+use holdfast_meta::{FeatureLevel, MetaGroup};
+use holdfast_types::NodeId;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{sleep, timeout};
+
+/// The length of a round, and the timeout of its probes. It allows for two retransmissions.
+const ROUND: Duration = Duration::from_secs(1);
+/// The padding of a large probe and of its answer, which exceeds a jumbo frame.
+const PADDING_BYTES: usize = 10 << 10;
+
+/// Keeps the pool's paths up to date. Runs until it is dropped.
+pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
+    loop {
+        let (next_round, status) = (sleep(ROUND), meta.status());
+        let peers = peers(&links, &meta, status.leader.is_some());
+        run_round(&links, peers, status.voters).await;
+        let is_isolated = links.paths.lock().is_isolated();
+        meta.set_isolated(is_isolated);
+        next_round.await;
+    }
+}
+
+/// The nodes to probe. An idle compute node probes only while it may need a detour to the leader.
+fn peers(links: &PeerPool, meta: &MetaGroup, has_leader: bool) -> BTreeMap<NodeId, String> {
+    let catalogue = meta.catalogue().borrow().clone();
+    let Some(me) = catalogue.node(links.identity.node) else { return BTreeMap::new() };
+    let needs_no_paths = catalogue.is_idle(me) && has_leader && links.path_faults().is_empty();
+    if needs_no_paths || catalogue.feature_level() < FeatureLevel::V8 {
+        return BTreeMap::new();
+    }
+    catalogue
+        .active_nodes()
+        .filter(|node| node.id != me.id && !node.peer.is_empty())
+        .filter(|node| !(node.is_compute && me.is_compute))
+        .map(|node| (node.id, node.peer.clone()))
+        .collect()
+}
+
+pub(super) async fn run_round(
+    links: &PeerPool,
+    peers: BTreeMap<NodeId, String>,
+    voters: Vec<NodeId>,
+) {
+    let probes = links.paths.lock().begin_round(peers, voters);
+    let running: Vec<_> = probes.into_iter().map(|probe| run_probe(links, probe)).collect();
+    join_all(running).await;
+}
+
+async fn run_probe(links: &PeerPool, probe: Probe) {
+    let node = probe.to.0;
+    let small = async {
+        match probe.has_failed {
+            true => echo(links, &probe.to, 0).await,
+            false => None,
+        }
+    };
+    let detour = async {
+        let via = probe.detour.as_ref()?;
+        let request = query::encode_echo(PADDING_BYTES);
+        answer(links.exchange_via(via, node, FeatureLevel::V8, request)).await?;
+        Some(via.0)
+    };
+    let large = async {
+        let large = echo(links, &probe.to, PADDING_BYTES).await;
+        // A recovery does not wait for the other two attempts.
+        let outcome = Outcome { large, ..Outcome::default() };
+        let has_recovered = large.is_some() && links.paths.lock().record(node, outcome);
+        if has_recovered {
+            links.identity.gate.reset_backed_off(node);
+        }
+        large
+    };
+    let (large, small, detour) = tokio::join!(large, small, detour);
+    if large.is_none() {
+        links.paths.lock().record(node, Outcome { large, small, detour });
+    }
+}
+
+async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {
+    let request = query::encode_echo(padding_bytes);
+    answer(links.exchange_directly(Some(to.0), &to.1, FeatureLevel::V8, request)).await
+}
+
+async fn answer(exchange: impl Future<Output = Result<Vec<u8>, QueryError>>) -> Option<ReturnPath> {
+    let bytes = timeout(ROUND, exchange).await.ok()?.ok()?;
+    query::decode_echo_answer(&bytes)
+}

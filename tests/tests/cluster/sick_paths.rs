@@ -1,0 +1,116 @@
+//! Links that drop large packets, work in one direction, or are cut between only two nodes.
+
+use super::volume::{read, write};
+use crate::support::{demo_cluster, items};
+use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup};
+use holdfast_tests::tools;
+use serde_json::Value;
+use std::{
+    thread::{scope, sleep},
+    time::{Duration, Instant},
+};
+
+const LARGE: &str = "meta length > 1200";
+
+/// Drops the packets that arrive at `node` and match an nft(8) expression, until the network heals.
+fn drop_at(cluster: &Cluster, node: usize, packets: &str) {
+    let rule = format!("add rule inet cut in iifname eth0 {packets} drop");
+    tools::succeed(cluster.network().command(node, "nft").arg(rule)).unwrap();
+}
+
+fn leader(cluster: &Cluster) -> usize {
+    let find = |status: &Value| {
+        let leader = items(&status["nodes"]).find(|node| node["role"] == "leader")?;
+        (0..cluster.len()).find(|node| leader["name"] == cluster.name(*node))
+    };
+    find(&cluster.until_at(0, "status", |status| find(status).is_some())).unwrap()
+}
+
+/// Waits until `status` blames the network of `sick` with these `words`, and no other node.
+fn until_blamed(cluster: &Cluster, asked: usize, sick: usize, words: &str) {
+    cluster.until_at(asked, "status", |status| {
+        let blamed: Vec<_> = items(&status["conditions"])
+            .filter(|it| it["cause"] == "network-partition" || it["cause"] == "node-down")
+            .collect();
+        blamed.len() == 1
+            && blamed[0]["node"] == cluster.name(sick)
+            && blamed[0]["summary"].to_string().contains(words)
+    });
+}
+
+fn heal(cluster: &Cluster) {
+    cluster.network().heal().unwrap();
+    (0..cluster.len()).for_each(|node| cluster.until_status_is_healthy(node));
+}
+
+#[test]
+fn an_idle_node_that_receives_no_large_packets_is_named_by_every_node() {
+    let cluster = &Cluster::formed(Setup::three().in_namespaces());
+    drop_at(cluster, 2, LARGE);
+    (0..3).for_each(|asked| until_blamed(cluster, asked, 2, "drops large packets"));
+    heal(cluster);
+}
+
+#[test]
+fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
+    // TCP retransmits after about 26 s, and then not before 52 s.
+    const FAULT: Duration = Duration::from_secs(30);
+    const RESUME_MAX: Duration = Duration::from_secs(15);
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    let from_engine = format!("ip saddr {} {LARGE}", cluster.network().address(0));
+    (1..3).for_each(|node| drop_at(cluster, node, &from_engine));
+    let began = Instant::now();
+    let repaired = scope(|scope| {
+        let writer = scope.spawn(|| write(cluster, 0, 0..1, 2));
+        until_blamed(cluster, 0, 0, "drops large packets");
+        let explained = cluster.ask(0, "explain demo").out;
+        assert!(explained.contains("MTU"), "{explained}");
+        sleep(FAULT.saturating_sub(began.elapsed()));
+        assert!(!writer.is_finished());
+        cluster.network().heal().unwrap();
+        Instant::now()
+    });
+    let waited = repaired.elapsed();
+    println!("resumed after {waited:?}");
+    assert!(waited < RESUME_MAX);
+    assert_eq!(read(cluster, 0, 0..1), [2]);
+    heal(cluster);
+}
+
+#[test]
+fn a_leader_behind_a_firewall_gives_way_to_the_majority() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 7);
+    cluster.run_at(0, "volume detach demo");
+    let old = leader(cluster);
+    let other = (old + 1) % 3;
+    drop_at(cluster, old, &format!("tcp dport {PEER_PORT}"));
+    cluster.until_at(other, "status", |status| {
+        items(&status["nodes"]).any(|it| it["role"] == "leader" && it["name"] != cluster.name(old))
+    });
+    cluster.run_at(other, &format!("volume attach demo --node {}", cluster.name(other)));
+    assert_eq!(read(cluster, other, 0..1), [7]);
+    (0..3).for_each(|asked| until_blamed(cluster, asked, old, "is cut"));
+    heal(cluster);
+}
+
+#[test]
+fn a_follower_without_a_link_to_the_leader_stays_current_and_stops_campaigning() {
+    let cluster = &Cluster::formed(Setup::three().in_namespaces());
+    let first = leader(cluster);
+    let follower = (first + 1) % 3;
+    cluster.network().cut(first, follower).unwrap();
+    until_blamed(cluster, first, follower, "is cut");
+    for (from, to) in [(first, follower), (follower, first)] {
+        cluster.run_at(from, &format!("volume create from{from} --size 8MiB --replicas 1"));
+        cluster.until_at(to, "volume list", |all| all.to_string().contains(&format!("from{from}")));
+    }
+    let term = |status: &Value| status["cluster"]["term"].as_u64().unwrap();
+    cluster.until_at(follower, "status", |before| {
+        // A node without a leader campaigns several times in this span.
+        sleep(Duration::from_secs(5));
+        (0..3).all(|node| term(&cluster.show_at(node, "status")) == term(before))
+    });
+    heal(cluster);
+}
