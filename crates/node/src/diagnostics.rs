@@ -4,6 +4,7 @@ pub(crate) mod diagnosis;
 mod exceptions;
 mod forecast;
 pub(crate) mod history;
+pub(crate) mod long_waits;
 mod probe;
 mod rebuild_marks;
 mod sampler;
@@ -105,6 +106,9 @@ impl Diagnostics {
             }
             DiagnosticsQuery::PathFaults => {
                 DiagnosticsResponse::PathFaults(cluster.own_path_faults())
+            }
+            DiagnosticsQuery::LongWaits => {
+                DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
             }
             DiagnosticsQuery::Throttled(volume) => {
                 let engine = cluster

@@ -83,6 +83,7 @@ mod stopping;
 mod tap;
 mod time;
 mod volume;
+mod waiting;
 mod window;
 mod write;
 

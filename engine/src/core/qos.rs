@@ -86,6 +86,8 @@ pub(super) struct Throttle {
     lifted_until: Option<Instant>,
     /// Why the last attempt to start the queued client requests stopped.
     cause: Option<ThrottleCause>,
+    /// The last turn until which client requests had waited for the volume's limits.
+    limited_at: Option<Instant>,
     /// The time at which to retry the queued requests, unless a reply triggers the retry earlier.
     retry_at: Option<Instant>,
     /// Whether a background request has started since the last report.
@@ -125,6 +127,16 @@ impl Throttle {
     /// Returns whether client requests are waiting, which a new one must not overtake.
     pub(super) fn is_holding(&self) -> bool {
         self.cause.is_some()
+    }
+
+    /// Returns the part of a wait until `now` that the volume's own limits cannot explain.
+    pub(super) fn unexplained(&self, waited: Duration, now: Instant) -> Duration {
+        let unlimited = match (self.cause, self.limited_at) {
+            (Some(ThrottleCause::Limit), _) => Duration::ZERO,
+            (_, Some(at)) => now.saturating_duration_since(at),
+            (_, None) => waited,
+        };
+        unlimited.clamp(waited.saturating_sub(THROTTLE_WAIT_MAX + bucket::DEBT_MAX), waited)
     }
 
     /// Begins a new attempt to start the queued requests.
@@ -218,6 +230,9 @@ impl Throttle {
         let elapsed_ns = self.meter.advance(now, demand);
         if let Some(cause) = self.cause {
             stats.throttled(cause, elapsed_ns);
+            if cause == ThrottleCause::Limit {
+                self.limited_at = Some(now);
+            }
         }
         self.meter.is_due()
     }
@@ -267,7 +282,7 @@ impl Throttle {
     }
 }
 
-fn is_background(session: SessionId) -> bool {
+pub(super) fn is_background(session: SessionId) -> bool {
     session.0 & BACKGROUND_SESSION != 0
 }
 

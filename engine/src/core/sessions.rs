@@ -50,6 +50,11 @@ impl SessionQueues {
         self.backlog.is_empty()
     }
 
+    /// The first queued request of each session.
+    pub(super) fn first_waiting(&self) -> impl Iterator<Item = (SessionId, &Request)> {
+        self.backlog.iter().filter_map(|id| Some((*id, self.sessions.get(id)?.queue.front()?)))
+    }
+
     /// Requests in all queues.
     pub(super) fn waiting(&self) -> usize {
         self.waiting

@@ -171,6 +171,18 @@ impl Shard {
         members.filter_map(|member| Some(core.member(no, member)?.disk)).collect()
     }
 
+    /// Lists the engines at which a client request has waited for `at_least`, with that wait.
+    #[must_use]
+    pub fn long_waits(&self, at_least: Duration) -> Vec<(VolumeId, Duration)> {
+        let (core, now) = (self.inner.core.borrow(), self.inner.now().instant);
+        let mut waits = Vec::new();
+        for (volume, no) in core.volumes() {
+            let waited = core.engine(no).map(|engine| engine.longest_wait(now));
+            waits.extend(waited.filter(|it| *it >= at_least).map(|it| (volume, it)));
+        }
+        waits
+    }
+
     /// Summarises the shard's engines and replicas. Unlike [`Self::status`], it builds no report
     /// for a healthy engine.
     #[must_use]

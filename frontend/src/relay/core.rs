@@ -216,6 +216,13 @@ impl RelayCore {
         }
     }
 
+    /// Returns the age of the oldest request that a client still waits for.
+    #[must_use]
+    pub fn longest_wait(&self, now: Instant) -> Duration {
+        let awaited = self.requests.iter().flatten().filter(|it| !it.session.is_closed());
+        awaited.map(|it| now.saturating_duration_since(it.arrived)).max().unwrap_or_default()
+    }
+
     /// Returns whether all requests have been answered.
     #[must_use]
     pub fn is_idle(&self) -> bool {

@@ -395,3 +395,15 @@ fn a_new_generation_waits_for_older_writes_and_ends_with_the_connection_to_the_e
         assert_eq!(core.gather().1, 32, "only the anonymous client's request is sent again");
     }
 }
+
+#[test]
+fn a_request_counts_as_waiting_until_its_client_leaves() {
+    let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
+    let session = Rc::new(Session::new(SessionId(1)));
+    let (arrived, waited) = (Instant::now(), Duration::from_secs(15));
+    let context = Context { arrived, io_timeout: None };
+    core.submit(&session, Request { tag: 0, context, op: Op::Read { offset: 0, len: 4096 } });
+    assert_eq!(core.longest_wait(arrived + waited), waited);
+    session.close();
+    assert_eq!(core.longest_wait(arrived + waited), Duration::ZERO);
+}

@@ -1,8 +1,8 @@
 //! Links that drop large packets, work in one direction, or are cut between only two nodes.
 
-use super::volume::{read, write};
-use crate::support::{demo_cluster, items};
-use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup};
+use super::volume::{admitted, read, write};
+use crate::support::{block_on, demo_cluster, items, nbd};
+use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup, VOLUME};
 use holdfast_tests::tools;
 use serde_json::Value;
 use std::{
@@ -66,6 +66,7 @@ fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
         until_blamed(cluster, 0, 0, "drops large packets");
         let explained = cluster.ask(0, "explain demo").out;
         assert!(explained.contains("MTU"), "{explained}");
+        cluster.until_volume(0, |volume| volume["health"]["state"] != "healthy");
         sleep(FAULT.saturating_sub(began.elapsed()));
         assert!(!writer.is_finished());
         cluster.network().heal().unwrap();
@@ -113,4 +114,19 @@ fn a_follower_without_a_link_to_the_leader_stays_current_and_stops_campaigning()
         (0..3).all(|node| term(&cluster.show_at(node, "status")) == term(before))
     });
     heal(cluster);
+}
+
+#[test]
+fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    cluster.run_at(0, "volume relay demo node3");
+    block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
+    let mut client = nbd(cluster, 2, VOLUME);
+    drop_at(cluster, 0, &format!("ip saddr {} {LARGE}", cluster.network().address(2)));
+    scope(|scope| {
+        scope.spawn(|| assert_eq!(client.write(0, &[3; 4096]), 0));
+        cluster.until_volume(1, |volume| volume["health"].to_string().contains("unanswered"));
+        heal(cluster);
+    });
+    assert_eq!(read(cluster, 0, 0..1), [3]);
 }

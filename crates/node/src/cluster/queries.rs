@@ -68,7 +68,7 @@ impl Cluster {
         self.query_each(self.node_ids(), question, within).await
     }
 
-    pub(super) async fn query_each(
+    pub(crate) async fn query_each(
         &self,
         nodes: Vec<NodeId>,
         question: PeerQuery,

@@ -21,6 +21,7 @@ mod tasks;
 mod tests;
 mod throttling;
 mod upgrades;
+mod waiting;
 
 pub(crate) use availability::FULL_BELOW_BYTES;
 pub(crate) use conditions::Conditions;
@@ -48,6 +49,7 @@ fn apply_rules(report: &mut Report<'_>) {
     for volume in &evidence.volumes {
         latency::bandwidth(report, volume);
         replicas::volume(report, volume);
+        waiting::volume(report, volume);
         tasks::share(report, volume);
         load::volume(report, volume);
         throttling::volume(report, volume);

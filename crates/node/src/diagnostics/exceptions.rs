@@ -13,13 +13,16 @@ use std::time::Instant;
 
 impl Diagnostics {
     pub(super) async fn find_exceptions(&self, cluster: &Cluster) -> Result<Exceptions, ShardGone> {
+        let waits = super::long_waits::local(cluster).await?;
         // The catalogue is read first, so that every replica that it calls ready is in the census.
         let catalogue = cluster.catalogue();
         let census = cluster.shard.each(|shard| async move { shard.census() }).await?;
         let census = census.into_iter().collect();
         let disks = cluster.shard.status_of(Vec::new()).await?.disks;
         let disks = disks.iter().map(|disk| (disk.disk, self.failure(disk).is_some()));
-        Ok(compare(&catalogue, cluster.me.id, census, disks.collect()))
+        let mut found = compare(&catalogue, cluster.me.id, census, disks.collect());
+        found.not_serving.extend(waits.into_iter().map(|(volume, _)| volume));
+        Ok(found)
     }
 
     pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {

@@ -193,6 +193,15 @@ pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<
     cluster.shard.each_stripe(volume, check).await.ok()?.into_iter().min()?
 }
 
+/// Lists the current shard's relays at which a request has waited for `at_least`, with that wait.
+pub(crate) fn long_waits(at_least: Duration) -> Vec<(VolumeId, Duration)> {
+    let now = std::time::Instant::now();
+    ACTIVE_RELAYS.with_borrow(|all| {
+        let waits = all.iter().map(|(id, it)| (*id, it.relay.core().borrow().longest_wait(now)));
+        waits.filter(|(_, waited)| *waited >= at_least).collect()
+    })
+}
+
 /// Resolves when the relay has been withdrawn and only its own task still refers to it.
 async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
     let _ = withdrawn.await;

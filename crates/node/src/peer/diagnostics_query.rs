@@ -29,6 +29,8 @@ pub(crate) enum DiagnosticsQuery {
     VitalsAndOrphans,
     /// Lists the failing paths from the node to running nodes.
     PathFaults,
+    /// Lists the volumes whose clients have long waited at the node's engines and relays.
+    LongWaits,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -44,6 +46,8 @@ pub(crate) enum DiagnosticsResponse {
     VitalsAndFiles(Vitals, Vec<(String, String)>),
     VitalsAndOrphans(Vitals, Vec<(String, String)>, Vec<String>),
     PathFaults(Vec<super::PathFault>),
+    /// The longest wait of each volume, in milliseconds.
+    LongWaits(Vec<(VolumeId, u64)>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.
@@ -193,7 +197,8 @@ pub(crate) struct Exceptions {
     pub(crate) suspect: Vec<ReplicaId>,
     /// The replicas that the node's engines do not stream to, with the name of their state.
     pub(crate) lagging: Vec<(ReplicaId, String)>,
-    /// The volumes that are attached to the node and have no serving engine.
+    /// The volumes that are attached to the node and have no serving engine, or whose clients have
+    /// long waited at the node.
     pub(crate) not_serving: Vec<VolumeId>,
 }
 

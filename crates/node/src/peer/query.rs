@@ -142,7 +142,9 @@ impl PeerQuery {
             | Self::RefreshReservations { .. }
             | Self::Diagnostics(DiagnosticsQuery::VitalsAndFiles) => FeatureLevel::V7,
             Self::Diagnostics(
-                DiagnosticsQuery::VitalsAndOrphans | DiagnosticsQuery::PathFaults,
+                DiagnosticsQuery::VitalsAndOrphans
+                | DiagnosticsQuery::PathFaults
+                | DiagnosticsQuery::LongWaits,
             ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(

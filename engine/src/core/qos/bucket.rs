@@ -11,7 +11,7 @@ const BURST_MIN: Duration = Duration::from_millis(50);
 const SMOOTH_BURST: Duration = Duration::from_millis(3);
 /// Debt beyond this is forgiven. Replies then keep arriving more often than the 5 s after which an
 /// iSCSI initiator suspects its connection.
-const DEBT_MAX: Duration = Duration::from_secs(4);
+pub(super) const DEBT_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Default)]
 pub(super) struct TokenBucket {

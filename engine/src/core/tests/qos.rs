@@ -182,3 +182,19 @@ fn peers_of_an_older_release_get_no_reports() {
         assert_eq!(rig.turn().iter().filter(|line| line.starts_with("load")).count(), expected);
     }
 }
+
+#[test]
+fn a_wait_counts_unless_the_limits_explain_it() {
+    const WAIT: Duration = Duration::from_secs(15);
+    for (session, expected) in [(1, WAIT), (1 | BACKGROUND_SESSION, Duration::ZERO)] {
+        let mut rig = TestEngine::serving(3);
+        rig.request_by(session, 0, Op::Read { offset: 0, len: 4096 }, None);
+        assert_eq!(rig.core.longest_wait(rig.now + WAIT), expected);
+    }
+    let mut client =
+        Client::new(Qos { max_iops: 10, burst_seconds: 0, ..Qos::default() }, 180, 4096);
+    client.run(WAIT);
+    let rig = &client.rig;
+    assert!(rig.core.longest_wait(rig.now) < Duration::from_secs(1));
+    assert!(rig.core.longest_wait(rig.now + 2 * THROTTLE_WAIT_MAX) >= WAIT);
+}

@@ -15,12 +15,15 @@ use crate::{
     api::{backups::transfers, errors, snapshots},
     cluster::{Cluster, SCOPE_VOLUMES_MAX, Scope},
     context::NodeContext,
-    diagnostics::diagnosis::{Conditions, Evidence, Focus},
+    diagnostics::{
+        diagnosis::{Conditions, Evidence, Focus},
+        long_waits,
+    },
 };
 use holdfast_api::types::{ErrorBody, VolumeStatus};
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 impl ClusterView {
     /// Describes every node, disk and volume.
@@ -99,12 +102,14 @@ impl ClusterView {
         let (focus, volumes) =
             (Focus::Cluster(volumes.len() as u64), &with_stripes(catalogue, volumes)[..]);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
-        let (view, transfers) = tokio::join!(
+        let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
+        let (view, transfers, long_waits) = tokio::join!(
             Self::ask(context, catalogue, &scope, portal_nodes),
-            transfers::of_volumes(&context.cluster, catalogue, volumes)
+            transfers::of_volumes(&context.cluster, catalogue, volumes),
+            long_waits::fetch(&context.cluster, serving.into_iter().collect())
         );
         let evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
-        view.with_conditions(Evidence { focus, ..evidence })
+        view.with_conditions(Evidence { focus, long_waits, ..evidence })
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -122,19 +127,20 @@ impl ClusterView {
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
         // Boxing the two large futures keeps this one small.
-        let (view, transfers, drains, mut vitals, mut path_faults) = tokio::join!(
+        let (view, transfers, drains, mut vitals, mut path_faults, long_waits) = tokio::join!(
             Box::pin(Self::ask_with_details(context, catalogue, &scope)),
             transfers::of_volumes(cluster, catalogue, &with_backups),
             Box::pin(drains::unfinished(context, catalogue)),
             cluster.vitals(scope.nodes().collect()),
-            cluster.path_faults(scope.nodes().collect())
+            cluster.path_faults(scope.nodes().collect()),
+            long_waits::fetch(cluster, scope.nodes().collect())
         );
         let mut evidence = view.to_evidence(context, volumes, only, transfers);
         for (id, node) in &mut evidence.nodes {
             node.vitals = vitals.remove(id);
             node.path_faults = path_faults.remove(id).unwrap_or_default();
         }
-        view.with_conditions(Evidence { focus, drains, ..evidence })
+        view.with_conditions(Evidence { focus, drains, long_waits, ..evidence })
     }
 
     fn with_conditions(self, evidence: Evidence) -> Self {

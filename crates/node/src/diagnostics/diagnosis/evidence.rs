@@ -1,6 +1,7 @@
 //! The input of a diagnosis.
 
 use super::{ChangeEvidence, Component};
+use crate::diagnostics::long_waits::LongWaits;
 use crate::peer::{
     HealthHistory, MapCacheSample, PathFault, ProbeReport, Subject, Vitals, VolumeTrace,
 };
@@ -39,6 +40,7 @@ pub(crate) struct Evidence {
     pub(crate) is_catalogue_outdated: bool,
     /// The volumes that were examined, by name. The replicas of all others are in sync.
     pub(crate) volumes: Vec<VolumeEvidence>,
+    pub(crate) long_waits: LongWaits,
     /// The volumes that use a backup target.
     pub(crate) backups: Vec<BackupEvidence>,
     /// The names of the volumes and targets whose tasks in the history are of interest.

@@ -171,3 +171,13 @@ fn a_disk_failure_is_one_event_even_if_its_node_restarts() {
     assert_eq!(events.len(), starts.len(), "{events:?}");
     assert!(events.iter().zip(starts).all(|(event, start)| event.starts_with(start)), "{events:?}");
 }
+
+#[test]
+fn a_long_wait_is_never_healthy_and_blames_no_node() {
+    let mut evidence = unprobed();
+    evidence.long_waits.insert(DB, vec![(node(2), 15_000)]);
+    assert_problems(&evidence, &[(NotServing, "")]);
+    silence(&mut evidence, 3);
+    assert_problems(&evidence, &[(NodeDown, "node3")]);
+    assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
+}

@@ -1,0 +1,30 @@
+//! The rule that a volume whose clients have long been waiting is not healthy (ADR 0107).
+
+use super::{Component, Draft, Report, VolumeEvidence, measurement, measurements::time};
+use holdfast_api::types::{Cause, Severity};
+
+pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+    let (evidence, name) = (report.evidence, &volume.name);
+    // A volume that is not being served has a critical condition already.
+    let waits = evidence.long_waits.get(&volume.id).filter(|_| volume.not_serving.is_none());
+    let Some(waits) = waits else { return };
+    let disks = || volume.replicas.iter().map(|replica| Component::Disk(replica.disk));
+    let source = report.failure_at(volume.nodes().map(Component::Node).chain(disks()));
+    let is_explained = source.is_some() || disks().any(|it| report.blames(it, &[Cause::SlowDisk]));
+    let facts = waits.iter().map(|(node, waited_ms)| {
+        let label = format!("oldest request on {}", evidence.name(*node));
+        measurement(label, time(waited_ms.saturating_mul(1000)))
+    });
+    let summary = format!("Volume {name} leaves client requests unanswered.");
+    // The node at which a request waits may be healthy, so the condition blames none.
+    let draft = Draft::new(Cause::NotServing, Severity::Critical, Component::Cluster, summary)
+        .category("volumes with waiting requests")
+        .symptom(is_explained)
+        .follows(source)
+        .facts(facts)
+        .remedy(format!(
+            "Check the disks of its replicas and the network between its nodes, which `holdfast \
+             explain {name}` measures. The requests complete after the repair."
+        ));
+    report.add_for(volume, draft);
+}

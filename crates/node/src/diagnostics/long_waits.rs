@@ -1,0 +1,46 @@
+//! Finds the client requests that have waited for too long, whatever the cause (ADR 0107).
+
+use crate::{
+    cluster::{Cluster, REPORT_MAX},
+    frontends::relay,
+    peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse},
+};
+use holdfast_engine::runtime::ShardGone;
+use holdfast_types::{NodeId, VolumeId};
+use std::{collections::BTreeMap, time::Duration};
+
+/// A wait of 15 s must show in every report of health, and a summary is cached for up to 4 s.
+const LONG_WAIT: Duration = Duration::from_secs(11);
+/// A relay cannot see whether the engine throttles a request, which it does for less than this.
+const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
+
+/// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
+pub(crate) type LongWaits = BTreeMap<VolumeId, Vec<(NodeId, u64)>>;
+
+/// The long waits at this node's engines and relays, in milliseconds.
+pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(VolumeId, u64)>, ShardGone> {
+    let at_engines = cluster.shard.gather(|shard| shard.long_waits(LONG_WAIT)).await?;
+    let mut at_relays = cluster.shard.gather(|_| relay::long_waits(LONG_WAIT)).await?;
+    let catalogue = cluster.catalogue();
+    at_relays.retain(|(id, waited)| {
+        let qos = catalogue.volume(id.whole()).map(|volume| volume.qos);
+        let has_limits = qos.is_some_and(|qos| qos.max_iops > 0 || qos.max_bytes_per_s > 0);
+        !has_limits || *waited >= LONG_WAIT_UNDER_LIMITS
+    });
+    let all = at_engines.into_iter().chain(at_relays);
+    Ok(all.map(|(id, waited)| (id, waited.as_millis() as u64)).collect())
+}
+
+/// Fetches the long waits at `nodes`. Releases before 0.8 report none.
+pub(crate) async fn fetch(cluster: &Cluster, nodes: Vec<NodeId>) -> LongWaits {
+    let question = PeerQuery::Diagnostics(DiagnosticsQuery::LongWaits);
+    let mut all = LongWaits::new();
+    for (node, answer) in cluster.query_each(nodes, question, REPORT_MAX).await {
+        if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::LongWaits(waits))) = answer {
+            for (volume, waited_ms) in waits {
+                all.entry(volume).or_default().push((node, waited_ms));
+            }
+        }
+    }
+    all
+}
