@@ -211,18 +211,24 @@ impl Client {
     }
 
     async fn connect(&self) -> Result<Stream, ClientError> {
+        let not_running = |source| ClientError::NotRunning { target: self.target.clone(), source };
+        // The lookup has its own deadline.
+        let resolved = match &self.target {
+            ApiEndpoint::Unix(_) => Vec::new(),
+            ApiEndpoint::Tcp(address) => {
+                holdfast_io::net::names::resolve(address).await.map_err(not_running)?
+            }
+        };
         let connect = async {
             match &self.target {
                 ApiEndpoint::Unix(path) => Stream::connect(&Address::Unix(path.clone())).await,
-                ApiEndpoint::Tcp(address) => {
-                    TcpStream::connect(address).await.and_then(Stream::tcp)
+                ApiEndpoint::Tcp(_) => {
+                    TcpStream::connect(&resolved[..]).await.and_then(Stream::tcp)
                 }
             }
         };
         let connected = timeout(CONNECT_TIMEOUT, connect).await;
-        connected
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .map_err(|source| ClientError::NotRunning { target: self.target.clone(), source })
+        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(not_running)
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
 use holdfast_io::{
     net::Address,
     signature::{DeviceInstance, Fingerprint},
+    waits::{self, Dependency},
 };
 use holdfast_node::{
     Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
@@ -37,6 +38,8 @@ const MIB: u64 = 1 << 20;
 /// The longest wait after a signal for a node that is still starting. Formatting and recovery may
 /// take longer, but are safe to interrupt at any point.
 const STARTING_STOP_MAX: Duration = Duration::from_secs(3);
+/// The longest wait for the reader of the `ready` line, during which the node cannot stop.
+const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
 /// The exit code after a second signal, by shell convention: 128 + SIGINT.
 const KILLED: i32 = 130;
 
@@ -79,8 +82,8 @@ async fn run(config: Config, announce: fn(&Ready)) -> Result<ExitCode, Failure> 
             }
         };
         tokio::select! {
-            () = formatting => std::process::exit(0),
-            () = signals.next() => std::process::exit(KILLED),
+            () = formatting => crate::exit(0),
+            () = signals.next() => crate::exit(KILLED),
         }
     });
     let stopped = async move {
@@ -308,9 +311,13 @@ fn announce_node(ready: &Ready) {
     words.extend(ready.peer.iter().map(|peer| format!("peer://{peer}")));
     words.extend(uris("nbd", &ready.nbd));
     words.extend(uris("http", &ready.api));
-    let mut out = std::io::stdout().lock();
-    // A closed standard output is not an error.
-    let _ = writeln!(out, "{}", words.join(" ")).and_then(|()| out.flush());
+    let print = move || {
+        let mut out = std::io::stdout().lock();
+        writeln!(out, "{}", words.join(" ")).and_then(|()| out.flush())
+    };
+    // A closed or blocked standard output is not an error.
+    let _ =
+        waits::bounded(Dependency::LogReader, "standard output".to_owned(), ANNOUNCE_MAX, print);
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ mod inspect;
 mod kubernetes;
 mod layout;
 mod log_fields;
+mod log_writer;
 mod offline;
 mod print;
 mod progress;
@@ -40,9 +41,14 @@ use args::{Cli, ClusterCommand, Command, DeviceCommand, ReplicaCommand, WalComma
 use clap::{ArgMatches, CommandFactory};
 use config_file::ParseFailure;
 use failure::Failure;
+use holdfast_io::output::{self, Importance};
 use holdfast_node::recover::SearchPaths;
 use holdfast_types::text::printable_lines;
-use std::{io::IsTerminal, process::ExitCode};
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    io::IsTerminal,
+    process::ExitCode,
+};
 use tracing_subscriber::EnvFilter;
 
 /// The worker threads for handshakes, the API and the metadata group. Volume I/O runs on the
@@ -96,18 +102,40 @@ pub fn main() -> ExitCode {
         }
         Err(ParseFailure::File(message)) => return Failure::usage(message).report(),
     };
-    match start(cli, &matches) {
-        Ok(code) => code,
-        Err(failure) => failure.report(),
+    let code = start(cli, &matches).unwrap_or_else(|failure| failure.report());
+    output::finish();
+    code
+}
+
+/// Ends the process without waiting for its tasks.
+fn exit(code: i32) -> ! {
+    output::finish();
+    std::process::exit(code)
+}
+
+/// Whether the process may serve clients, which must not wait for the reader of its log.
+fn may_serve(cli: &Cli) -> bool {
+    match &cli.command {
+        Some(Command::Node(node)) => node.command.is_none(),
+        None
+        | Some(Command::Device(_) | Command::Share(_) | Command::Csi(_) | Command::Kubernetes(_)) => {
+            true
+        }
+        Some(_) => false,
     }
 }
 
 /// Aborts on a panic in every profile, as the release profile does. A node with one dead thread is
 /// worse than a dead node.
 fn panics_end_the_process() {
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        print(panic);
+    std::panic::set_hook(Box::new(|panic| {
+        let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+        let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+        if backtrace.status() == BacktraceStatus::Captured {
+            text += &format!("{backtrace}\n");
+        }
+        output::write(Importance::Last, text.into_bytes());
+        output::finish();
         std::process::abort();
     }));
 }
@@ -118,12 +146,15 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     {
         supervisor::die_with(parent)?;
     }
+    if may_serve(&cli) {
+        output::start().map_err(|error| format!("cannot start a thread: {error}"))?;
+    }
     let default = if cli.command.is_none() { LOG_QUICK_START } else { LOG_DEFAULT };
     let log = EnvFilter::try_from_env(LOG_ENV).unwrap_or_else(|_| EnvFilter::new(default));
     tracing_subscriber::fmt()
         .fmt_fields(log_fields::EscapedFields)
         .with_env_filter(log)
-        .with_writer(std::io::stderr)
+        .with_writer(log_writer::LogWriter)
         .with_ansi(std::io::stderr().is_terminal())
         // Reporting a logging error on a closed standard error would fail too, and the node must
         // keep running.

@@ -1,6 +1,7 @@
 //! Prints results on standard output, and remarks on standard error.
 
 use crate::failure::Failure;
+use holdfast_io::output::{self, Importance};
 use holdfast_types::text::printable_lines;
 use std::{
     io::{self, Write},
@@ -26,5 +27,7 @@ pub(crate) fn print_more(
 
 /// Prints a message on standard error, and ignores a failure to write it.
 pub(crate) fn remark(text: &str) {
-    let _ = writeln!(io::stderr(), "holdfast: {}", printable_lines(&holdfast_trust::redact(text)));
+    let line = format!("holdfast: {}\n", printable_lines(&holdfast_trust::redact(text)));
+    output::write(Importance::Record, line.into_bytes());
+    output::flush();
 }

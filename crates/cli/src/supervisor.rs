@@ -34,7 +34,7 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Starts one child for each command.
     pub(crate) fn start(commands: Vec<NodeCommand>) -> Result<Self, Failure> {
-        let lines = LogLines::new()?;
+        let lines = LogLines::new();
         let mut children: Vec<Child> = commands.into_iter().map(Child::new).collect();
         for child in &mut children {
             child.start(&lines)?;
@@ -117,7 +117,7 @@ impl Supervisor {
                 waited = timeout_at(deadline, child.wait()) => waited,
                 () = signals.next() => {
                     // The remaining children die with this process.
-                    std::process::exit(i32::from(KILLED));
+                    crate::exit(i32::from(KILLED));
                 }
             };
             match waited {

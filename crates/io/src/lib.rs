@@ -20,9 +20,11 @@ pub mod mountinfo;
 pub mod net;
 pub mod netlink;
 pub mod netns;
+pub mod output;
 pub mod signature;
 pub mod text;
 pub mod ublk;
+pub mod waits;
 mod watch;
 
 pub use buf::{ArenaId, Buf, BufMut, BufPool, PoolStats};

@@ -6,6 +6,7 @@
 
 mod address;
 mod listener;
+pub mod names;
 mod outbox;
 mod shutdown;
 mod silence;

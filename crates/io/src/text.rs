@@ -2,6 +2,7 @@
 //!
 //! The files may hold secrets, so buffers are allocated once and wiped on drop, and errors never quote the content.
 
+use crate::waits::{self, Dependency};
 use std::{
     fs::File,
     io::{self, ErrorKind, Read as _},
@@ -71,6 +72,17 @@ fn not_text(valid: &[u8]) -> io::Error {
     let line = valid.split(|byte| *byte == b'\n').count();
     let message = format!("line {line} is neither UTF-8 nor UTF-16; save the file as UTF-8");
     io::Error::new(ErrorKind::InvalidData, message)
+}
+
+/// Reads a small file for a thread that has other work. A hung file system delays only the first call.
+///
+/// # Errors
+/// As for [`read`], or the file system does not answer in time.
+pub fn read_promptly(path: &Path) -> io::Result<Zeroizing<String>> {
+    /// A cached file needs microseconds, and a cold one on a busy disk well under this.
+    const READ_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+    let (subject, path) = (path.display().to_string(), path.to_owned());
+    waits::bounded(Dependency::File, subject, READ_MAX, move || read(&path, SMALL_BYTES_MAX))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Secrets in variables and files, read so that they are wiped after use.
 
 use holdfast_io::text;
+use holdfast_io::waits::{self, Dependency};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -27,8 +28,10 @@ impl Environment {
 
 /// The text of a small file, as [`text::read`] decodes it.
 pub(crate) async fn read(path: &Path) -> io::Result<Zeroizing<String>> {
-    let path = path.to_owned();
-    tokio::time::timeout(READ_TIME, tokio::task::spawn_blocking(move || read_now(&path))).await??
+    let (subject, path) = (path.display().to_string(), path.to_owned());
+    let read =
+        move || waits::bounded(Dependency::File, subject, READ_TIME, move || read_now(&path));
+    tokio::task::spawn_blocking(read).await?
 }
 
 fn read_now(path: &Path) -> io::Result<Zeroizing<String>> {

@@ -4,6 +4,7 @@ pub(crate) mod attachments;
 pub(crate) mod backups;
 mod changes;
 pub(crate) mod data_dir_monitor;
+pub(crate) mod dependency_probes;
 pub(crate) mod disk_monitor;
 pub(crate) mod earlier_minimum;
 pub(crate) mod handover;

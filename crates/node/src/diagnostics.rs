@@ -97,6 +97,7 @@ impl Diagnostics {
                 self.vitals(cluster).await?,
                 self.unusable_files(),
                 cluster.orphan_names(),
+                holdfast_io::waits::overdue(),
             ),
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();

@@ -2,7 +2,10 @@
 
 use crate::Error;
 use std::{convert::Infallible, net::Ipv4Addr, process::Stdio, time::Duration};
-use tokio::{process::Command, time::sleep};
+use tokio::{
+    process::Command,
+    time::{sleep, timeout},
+};
 
 /// The kernel removes the address this long after its last renewal, so it cannot outlive a crash.
 const LIFETIME_S: &str = "4";
@@ -10,6 +13,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The address is announced several times, because a neighbour can miss one announcement, or
 /// receive a later one from the previous owner.
 const ANNOUNCEMENTS: &str = "5";
+/// The time after which a program is killed. The announcements take a second each.
+const PROGRAM_MAX: Duration = Duration::from_secs(15);
 
 /// An address that only the current server has.
 #[derive(Clone, Debug)]
@@ -57,11 +62,12 @@ impl FloatingAddress {
 
 async fn run(program: &str, arguments: &[&str]) -> Result<(), Error> {
     let mut command = Command::new(program);
-    let output = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await;
-    let cause = match output {
-        Ok(output) if output.status.success() => return Ok(()),
-        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
-        Err(error) => format!("{error}; install the packages iproute2 and iputils-arping"),
+    let output = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
+    let cause = match timeout(PROGRAM_MAX, output).await {
+        Err(_) => format!("it did not finish within {PROGRAM_MAX:?}"),
+        Ok(Ok(output)) if output.status.success() => return Ok(()),
+        Ok(Ok(output)) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Ok(Err(error)) => format!("{error}; install the packages iproute2 and iputils-arping"),
     };
     Err(Error::Refused(format!("`{program} {}` failed: {cause}", arguments.join(" "))))
 }

@@ -19,6 +19,7 @@ mod rng;
 pub mod size;
 mod stripes;
 pub mod text;
+pub mod waits;
 
 pub use backoff::Backoff;
 pub use checksum::{block_crc, bound_crc, unbind_crc};

@@ -29,6 +29,7 @@ mod returned_replica;
 mod rollback;
 mod scrub;
 mod shards;
+mod sick_dependencies;
 mod sick_disks;
 mod sick_paths;
 mod stale;

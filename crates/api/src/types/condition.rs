@@ -222,6 +222,8 @@ pub enum Cause {
     AccessFile,
     /// A node's disks hold volumes that the catalogue does not list.
     Orphans,
+    /// A node's log reader, name server, key server, metadata store or another of its files hangs.
+    Dependency,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

@@ -19,6 +19,9 @@ use object_store::{
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
+/// The timeout for connecting. It includes the name lookup, which spends 5 s on a dead name server
+/// for each of the search domains.
+const CONNECT_MAX: Duration = Duration::from_secs(25);
 /// Instance metadata services bypass the proxy, which would otherwise fetch the credentials of its
 /// own machine.
 const NEVER_PROXIED: &str = "169.254.0.0/16,fd00:ec2::/32,metadata.google.internal";
@@ -234,7 +237,8 @@ impl Location {
     fn options(&self) -> Result<ClientOptions> {
         // Disable the fixed timeout. `Adapter::within` applies one that scales with the request's
         // size.
-        let mut options = ClientOptions::new().with_timeout_disabled();
+        let mut options =
+            ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_MAX);
         if let Some(endpoint) = self.endpoint() {
             options = options.with_allow_http(check_endpoint(endpoint)?);
         }

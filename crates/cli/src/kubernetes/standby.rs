@@ -48,6 +48,7 @@ pub(super) async fn run(args: StandbyArgs) -> Result<(), Failure> {
         () = stop.next() => return Ok(()),
         waited = standby.wait(prove) => waited?,
     }
+    holdfast_io::output::finish();
     let error = process::Command::new(&args.command[0]).args(&args.command[1..]).exec();
     Err(format!("cannot run {}: {error}", args.command[0].display()).into())
 }

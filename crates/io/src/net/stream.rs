@@ -100,8 +100,8 @@ impl Stream {
         let named = |error: io::Error| {
             io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
         };
-        // Tokio resolves a host name on a blocking thread. An IP address needs no lookup.
-        TcpStream::connect(address).await.and_then(Self::tcp).map_err(named)
+        let resolved = super::names::resolve(address).await.map_err(named)?;
+        TcpStream::connect(&resolved[..]).await.and_then(Self::tcp).map_err(named)
     }
 
     /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects

@@ -3,12 +3,14 @@
 use super::{Transit, VaultError};
 use crate::secret_input::{self, Environment};
 use bytes::Bytes;
-use reqwest::{Certificate, Client, StatusCode, redirect};
+use holdfast_io::net::names;
+use holdfast_io::waits::{Dependency, Wait};
+use reqwest::{Certificate, Client, StatusCode, Url, redirect};
 use std::path::Path;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// The timeout for a whole request, including the name lookup. It is short, because Vault needs
+/// The timeout for a whole request, after the name lookup. It is short, because Vault needs
 /// only milliseconds and a volume is waiting.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit on a response, which normally has a few hundred bytes.
@@ -22,9 +24,11 @@ pub(super) async fn post(
     token: &str,
     body: Zeroizing<String>,
 ) -> Result<(StatusCode, Zeroizing<Vec<u8>>), VaultError> {
-    let mut request = client(to, environment)
-        .await?
-        .post(to.url(verb))
+    let url = Url::parse(&to.url(verb)).map_err(|it| VaultError::Http(it.to_string()))?;
+    let client = client(to, &url, environment).await?;
+    let _wait = Wait::begin(Dependency::KeyServer, url.origin().ascii_serialization());
+    let mut request = client
+        .post(url)
         .header("content-type", "application/json")
         // Vault Agent and Vault Proxy may require this header.
         .header("x-vault-request", "true")
@@ -44,9 +48,14 @@ pub(super) async fn post(
 }
 
 /// Builds a client that uses no proxy and follows no redirect, because both would get the token.
-async fn client(to: &Transit, environment: &Environment) -> Result<Client, VaultError> {
+async fn client(to: &Transit, url: &Url, environment: &Environment) -> Result<Client, VaultError> {
     let tls = |error: &dyn std::error::Error| VaultError::Tls(error.to_string());
-    let builder = Client::builder().no_proxy().redirect(redirect::Policy::none()).http1_only();
+    let mut builder = Client::builder().no_proxy().redirect(redirect::Policy::none()).http1_only();
+    if let Some((host, port)) = url.domain().zip(url.port_or_known_default()) {
+        let resolved = names::resolve(&format!("{host}:{port}")).await;
+        let resolved = resolved.map_err(|it| VaultError::Connect(it.to_string()))?;
+        builder = builder.resolve_to_addrs(host, &resolved);
+    }
     let builder = match environment.get("VAULT_CACERT") {
         // Plain HTTP must also work on a machine without certificate authorities.
         _ if !to.has_tls() => builder.tls_certs_only([]),

@@ -33,6 +33,7 @@ use database::{CACHE_BYTES, DatabaseHandle};
 use error::DatabaseError;
 use file::FreeSpaceGate;
 use holdfast_io::crashsafe;
+use holdfast_io::waits::{Dependency, Wait};
 use holdfast_types::NodeId;
 use redb::{Database, Durability, ReadableDatabase as _, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
@@ -222,6 +223,7 @@ impl MetaStore {
         &self,
         work: impl Fn(&redb::ReadTransaction) -> Result<T, redb::Error>,
     ) -> Result<T, StoreError> {
+        let _wait = Wait::begin(Dependency::MetadataStore, self.path.display());
         self.database.with(|db| work(&db.begin_read()?)).map_err(|cause| self.error(cause))
     }
 
@@ -239,6 +241,7 @@ impl MetaStore {
             txn.commit()?;
             Ok(done)
         };
+        let _wait = Wait::begin(Dependency::MetadataStore, self.path.display());
         self.database.with(write).map_err(|cause| self.error(cause))
     }
 

@@ -139,7 +139,8 @@ impl Cluster {
                 vitals,
                 unusable_files,
                 orphans,
-            ))) => Some((node, Vitals { unusable_files, orphans, ..vitals })),
+                overdue,
+            ))) => Some((node, Vitals { unusable_files, orphans, overdue, ..vitals })),
             _ => None,
         });
         vitals.collect()

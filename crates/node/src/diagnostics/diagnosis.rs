@@ -8,6 +8,7 @@
 mod availability;
 mod backups;
 mod conditions;
+mod dependencies;
 mod evidence;
 mod latency;
 mod load;
@@ -41,6 +42,7 @@ fn apply_rules(report: &mut Report<'_>) {
     availability::nodes(report);
     availability::seeds(report);
     availability::access_files(report);
+    dependencies::nodes(report);
     availability::disks(report);
     tasks::stalled(report);
     tasks::drains(report);

@@ -38,8 +38,8 @@ use tokio::runtime::Handle;
 /// # Errors
 /// The file cannot be read or parsed.
 pub(crate) fn credentials(file: &Path) -> Result<Credentials, SecretsError> {
-    let text = text::read(file, text::SMALL_BYTES_MAX)
-        .map_err(|error| SecretsError::Read(file.to_owned(), error))?;
+    let text =
+        text::read_promptly(file).map_err(|error| SecretsError::Read(file.to_owned(), error))?;
     Credentials::parse(&text).map_err(|error| SecretsError::Parse(file.to_owned(), error))
 }
 

@@ -73,7 +73,7 @@ pub(crate) enum HostsFileError {
 }
 
 pub(crate) fn read_hosts(file: &Path) -> Result<Hosts, HostsFileError> {
-    let text = text::read(file, text::SMALL_BYTES_MAX)
+    let text = text::read_promptly(file)
         .map_err(|error| HostsFileError::Unreadable(file.into(), error))?;
     Hosts::parse(&text).map_err(|error| HostsFileError::Invalid(file.into(), error))
 }

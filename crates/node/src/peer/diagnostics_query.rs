@@ -25,7 +25,7 @@ pub(crate) enum DiagnosticsQuery {
     MapCaches,
     /// Returns the node's [`Vitals`] and its [`Vitals::unusable_files`].
     VitalsAndFiles,
-    /// Like `VitalsAndFiles`, and also returns [`Vitals::orphans`].
+    /// Like `VitalsAndFiles`, and also returns [`Vitals::orphans`] and [`Vitals::overdue`].
     VitalsAndOrphans,
     /// Lists the failing paths from the node to running nodes.
     PathFaults,
@@ -44,7 +44,12 @@ pub(crate) enum DiagnosticsResponse {
     History(Option<HealthHistory>),
     MapCaches(Vec<MapCacheSample>),
     VitalsAndFiles(Vitals, Vec<(String, String)>),
-    VitalsAndOrphans(Vitals, Vec<(String, String)>, Vec<String>),
+    VitalsAndOrphans(
+        Vitals,
+        Vec<(String, String)>,
+        Vec<String>,
+        Vec<holdfast_types::waits::OverdueWait>,
+    ),
     PathFaults(Vec<super::PathFault>),
     /// The longest wait of each volume, in milliseconds.
     LongWaits(Vec<(VolumeId, u64)>),

@@ -307,6 +307,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
     let vitals = super::Vitals {
         unusable_files: Vec::new(),
         orphans: Vec::new(),
+        overdue: Vec::new(),
         reachable: vec![PEER],
         unreachable: vec![(PEER, "a".into())],
         seeds: vec!["b".into()],

@@ -27,6 +27,9 @@ pub(crate) struct Vitals {
     /// Some names of volumes that the node's disks hold and the catalogue lacks. They travel likewise.
     #[serde(skip)]
     pub(crate) orphans: Vec<String>,
+    /// The longest overdue wait for each kind of dependency. They travel likewise.
+    #[serde(skip)]
+    pub(crate) overdue: Vec<holdfast_types::waits::OverdueWait>,
 }
 
 impl Vitals {

@@ -8,6 +8,7 @@ use crate::{
         attachments::{AttachmentHandles, AttachmentSupervisor},
         backups,
         data_dir_monitor::DataDirMonitor,
+        dependency_probes,
         disk_monitor::DiskMonitor,
         earlier_minimum,
         reconcile::Reconciler,
@@ -17,6 +18,7 @@ use crate::{
     security::expiry,
     storage::catalogue_backups,
 };
+use holdfast_io::waits::Dependency;
 use tokio::sync::watch;
 
 /// `registered` turns true when the catalogue knows this node and its disks.
@@ -53,6 +55,9 @@ pub(super) fn spawn(
         fault: node.data_dir_fault.clone(),
     };
     tasks.spawn(data_dir_monitor.run(data));
+    tasks.spawn(dependency_probes::name_servers());
+    tasks.spawn(dependency_probes::directory(Dependency::DataDirectory, data.path.clone()));
+    tasks.spawn(dependency_probes::directory(Dependency::MetadataStore, data.meta()));
     tasks.spawn(cluster().follow_clocks());
     tasks.spawn(cluster().follow_progress());
     tasks.spawn(earlier_minimum::run(cluster()));

@@ -154,6 +154,7 @@ impl RunningNode {
     /// is written.
     async fn open(config: &Config) -> Result<Self, NodeError> {
         let mut data = DataDir::open_or_create(&config.data_dir)?;
+        holdfast_io::output::rescue_into(&config.data_dir);
         let listeners = Listeners::bind(config, &data).await?;
         let advertised = listeners.advertised(config)?;
         preflight::check_client_files(config)?;

@@ -59,6 +59,13 @@ fn add_change(evidence: &mut Evidence) {
     evidence.changes.push(ChangeEvidence { id: DB, name: "db".into(), change });
 }
 
+fn stall_log(evidence: &mut Evidence) {
+    use holdfast_types::waits::{Dependency, OverdueWait};
+    let wait =
+        OverdueWait { dependency: Dependency::LogReader, subject: String::new(), waited_ms: 9000 };
+    node2(evidence).vitals = Some(Vitals { overdue: vec![wait], ..Vitals::default() });
+}
+
 fn heal_replicas(evidence: &mut Evidence) {
     db(evidence).replicas = healthy().volumes.remove(0).replicas;
 }
@@ -80,6 +87,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| node2(it).down = text(), |it| node2(it).down = None),
     (|it| node2(it).down = text(), remove_node2),
     (|it| node2(it).metadata_fault = text(), |it| node2(it).metadata_fault = None),
+    (stall_log, |it| node2(it).vitals = Some(Vitals::default())),
     (
         |it| node2(it).vitals = Some(Vitals { unusable_files: vec![Default::default()], ..Vitals::default() }),
         |it| node2(it).vitals = Some(Vitals::default()),

@@ -1,0 +1,211 @@
+//! A log reader, a name server, a key server or a file hangs (ADR 0108).
+
+use super::volume::{read, write};
+use crate::support::{items, soon};
+use holdfast_tests::{
+    cluster::{Cluster, PEER_PORT, Setup},
+    command,
+    small_disk::SmallDisk,
+    tools,
+};
+use rustix::fs::OFlags;
+use std::{
+    fs::{self, File},
+    io::{Read as _, Write as _},
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    os::unix::fs::{OpenOptionsExt as _, symlink},
+    path::Path,
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+/// Waits until `status` and `explain` at `asked` name that part of the node `sick`.
+fn until_named(cluster: &Cluster, asked: usize, sick: usize, part: &str) {
+    let words = format!("The {part} of node {}", cluster.name(sick));
+    cluster.until_at(asked, "status", |it| it["conditions"].to_string().contains(&words));
+    cluster.until_at(asked, "explain", |it| it["findings"].to_string().contains(&words));
+}
+
+/// Makes a node's command the last arguments of `outer`.
+fn wrap(node: &mut Command, mut outer: Command) -> &mut Command {
+    outer.arg(node.get_program()).args(node.get_args());
+    for (name, value) in node.get_envs() {
+        match value {
+            Some(value) => outer.env(name, value),
+            None => outer.env_remove(name),
+        };
+    }
+    *node = outer;
+    node
+}
+
+#[test]
+fn a_stalled_log_reader_stops_no_volume_and_loses_no_audit_record() {
+    let cluster = &Cluster::temporary(Setup::three());
+    let path = cluster.root().join("pipe");
+    tools::succeed(&mut command!("mkfifo", &path)).unwrap();
+    let flags = OFlags::NONBLOCK.bits() as i32;
+    let mut pipe = File::options().read(true).write(true).custom_flags(flags).open(&path).unwrap();
+    let fill = |pipe: &mut File| while pipe.write_all(b"\n").is_ok() {};
+    let redirect = || command!("sh", "-c", r#"exec "$@" 2>"$0""#, &path);
+    let start = |node: usize| match node {
+        0 => cluster.start_as(0, |it| wrap(it, redirect())),
+        _ => cluster.start(node),
+    };
+    cluster.bootstrap(start).unwrap();
+    cluster.create_volume(&["--size", "64MiB"]).unwrap();
+
+    fill(&mut pipe);
+    cluster.stop(2).unwrap();
+    cluster.start(2).unwrap();
+    write(cluster, 0, 0..8, 1);
+    cluster.run_at(0, "volume create delayed --size 16MiB");
+    until_named(cluster, 1, 0, "log reader");
+    let has_record =
+        |log: &str, name: &str| log.lines().any(|it| it.contains("audit") && it.contains(name));
+    let mut log = Vec::new();
+    soon("the audit record", || {
+        // The read ends with an error when the pipe is empty.
+        let _ = pipe.read_to_end(&mut log);
+        has_record(&String::from_utf8_lossy(&log), "delayed")
+    });
+    cluster.until_status_is_healthy(1);
+
+    fill(&mut pipe);
+    cluster.run_at(0, "volume create rescued --size 16MiB");
+    cluster.stop(0).unwrap();
+    let rescued = fs::read_to_string(cluster.dir(0).join("unwritten.log")).unwrap();
+    assert!(has_record(&rescued, "rescued"), "{rescued}");
+}
+
+/// Answers queries for `nINDEX.test`, unless it `is_down`.
+fn serve_names(socket: &UdpSocket, addresses: &[Ipv4Addr], is_down: &AtomicBool) {
+    let mut query = [0_u8; 512];
+    while let Ok((_, client)) = socket.recv_from(&mut query) {
+        // RFC 1035, 4.1: a header of 12 bytes, the name, and two bytes each of type and class.
+        let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
+        let index = usize::from(query[14].wrapping_sub(b'0'));
+        let address = addresses.get(index).filter(|_| query[end - 3] == 1);
+        let mut answer = query[..end].to_vec();
+        answer[2..12].copy_from_slice(&[
+            0x81,
+            0x80,
+            0,
+            1,
+            0,
+            u8::from(address.is_some()),
+            0,
+            0,
+            0,
+            0,
+        ]);
+        if let Some(address) = address {
+            answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
+            answer.extend_from_slice(&address.octets());
+        }
+        if !is_down.load(Ordering::Relaxed) {
+            socket.send_to(&answer, client).unwrap();
+        }
+    }
+}
+
+#[test]
+fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
+    let cluster = &Cluster::temporary(Setup::three().in_namespaces());
+    let addresses = [0, 1, 2].map(|node| cluster.network().address(node));
+    let outages = ["127.0.0.8:53", "127.0.0.9:53"].map(|server| {
+        let is_down = Arc::new(AtomicBool::new(false));
+        for node in 0..3 {
+            let socket = cluster.network().within(node, || UdpSocket::bind(server)).unwrap();
+            let is_down = is_down.clone();
+            std::thread::spawn(move || serve_names(&socket, &addresses, &is_down));
+        }
+        is_down
+    });
+    let config = cluster.root().join("resolv.conf");
+    fs::write(&config, "nameserver 127.0.0.8\nnameserver 127.0.0.9\n").unwrap();
+    let start = |node: usize| {
+        let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
+        let outer = command!("unshare", "--mount", "sh", "-c", script, &config);
+        let name = format!("--advertise=n{node}.test:{PEER_PORT}");
+        cluster.start_as(node, |it| wrap(it, outer).arg(name))
+    };
+    cluster.bootstrap(start).unwrap();
+    cluster.create_volume(&["--size", "64MiB"]).unwrap();
+    write(cluster, 0, 0..8, 1);
+    for is_down in &outages {
+        cluster.run_at(0, "volume detach demo");
+        is_down.store(true, Ordering::Relaxed);
+        cluster.attach(0).unwrap();
+        assert_eq!(read(cluster, 0, 0..8), [1; 8]);
+        until_named(cluster, 1, 0, "name server");
+    }
+    outages.iter().for_each(|is_down| is_down.store(false, Ordering::Relaxed));
+    cluster.until_status_is_healthy(0);
+}
+
+/// A frozen file system, which is thawed even if the test fails.
+struct Frozen<'a>(&'a Path);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let _ = tools::run(&mut command!("fsfreeze", "--unfreeze", self.0));
+    }
+}
+
+#[test]
+fn a_leader_whose_data_directory_hangs_is_named_and_keeps_serving() {
+    let dir = tempfile::tempdir().unwrap();
+    let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());
+    let cluster = &Cluster::temporary(Setup::three());
+    for (node, mount) in mounts.iter().enumerate() {
+        let (data, disk) = (mount.path().join("data"), cluster.root().join(format!("disk{node}")));
+        fs::create_dir(&data).unwrap();
+        fs::create_dir(&disk).unwrap();
+        symlink(data, cluster.dir(node)).unwrap();
+        cluster.exchange_disk(node, disk);
+    }
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    let status =
+        cluster.until_at(0, "status", |it| items(&it["nodes"]).any(|it| it["role"] == "leader"));
+    let leader = items(&status["nodes"]).find(|it| it["role"] == "leader").unwrap();
+    let sick = (0..3).find(|node| leader["name"] == cluster.name(*node)).unwrap();
+    let other = (sick + 1) % 3;
+    cluster.create_volume(&["--size", "64MiB"]).unwrap();
+    cluster.run_at(0, "volume detach demo");
+    cluster.attach(sick).unwrap();
+    cluster.wait_healthy(sick).unwrap();
+
+    let frozen = Frozen(mounts[sick].path());
+    tools::succeed(&mut command!("fsfreeze", "--freeze", frozen.0)).unwrap();
+    until_named(cluster, other, sick, "metadata store");
+    until_named(cluster, sick, sick, "data directory");
+    cluster.run_at(other, &format!("node tag {} changed", cluster.name(other)));
+    write(cluster, sick, 0..8, 1);
+    assert_eq!(read(cluster, sick, 0..8), [1; 8]);
+    drop(frozen);
+    cluster.until_status_is_healthy(sick);
+}
+
+#[test]
+fn a_hung_access_file_is_named_and_leaves_the_node_manageable() {
+    let cluster = &Cluster::formed(Setup { nodes: 1, nvme: true, ..Setup::three() });
+    let (file, pipe) = (cluster.dir(0).with_extension("hosts"), cluster.root().join("pipe"));
+    tools::succeed(&mut command!("mkfifo", &pipe)).unwrap();
+    fs::rename(pipe, file).unwrap();
+    until_named(cluster, 0, 0, "key or access file");
+}
+
+#[test]
+fn a_silent_key_server_fails_the_request_and_is_named() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let source =
+        format!("--wrapping-key=vault:http://{}/v1/transit/keys/a", server.local_addr().unwrap());
+    let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three().with([source]) });
+    cluster.bootstrap(|node| cluster.start_as(node, |it| it.env("VAULT_TOKEN", "test"))).unwrap();
+    cluster.ask(0, "volume create db --size 16MiB --encrypted").exits(1, "no answer within");
+    until_named(cluster, 0, 0, "key server");
+}
