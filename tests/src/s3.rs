@@ -38,6 +38,8 @@ pub struct Faults {
     pub lose_put_every: u64,
     /// The pause in the middle of every answer.
     pub delay: Duration,
+    /// The further pause for each key of a DeleteObjects request.
+    pub delay_per_delete: Duration,
     /// Requests that transfer at least this many bytes of a pack wait, until they get a pass or this is
     /// `None` again.
     pub hold_from_bytes: Option<usize>,
@@ -176,6 +178,11 @@ impl S3Server {
         found.map(|(key, data)| (key.to_owned(), data.clone())).collect()
     }
 
+    /// Stores an object of one byte.
+    pub fn plant(&self, key: String) {
+        self.lock().bucket.plant(key);
+    }
+
     /// The number of keys whose current version is a delete marker.
     #[must_use]
     pub fn delete_markers(&self) -> usize {
@@ -282,6 +289,10 @@ impl S3Server {
             ("POST", 200) => is_cut = is_due(counts.requests, faults.cut_every),
             _ => {}
         }
-        Some((response, is_cut, faults.delay))
+        let keys = match request.query.contains_key("delete") {
+            true => String::from_utf8_lossy(&request.body).matches("<Key>").count() as u32,
+            false => 0,
+        };
+        Some((response, is_cut, faults.delay + faults.delay_per_delete * keys))
     }
 }

@@ -13,6 +13,10 @@ const KEYS_MAX: usize = 1000;
 pub(super) struct Bucket(BTreeMap<String, Vec<Option<Arc<Vec<u8>>>>>);
 
 impl Bucket {
+    pub(super) fn plant(&mut self, key: String) {
+        self.0.entry(key).or_default().push(Some(Arc::new(vec![0])));
+    }
+
     pub(super) fn current(&self) -> impl Iterator<Item = (&str, &Arc<Vec<u8>>)> {
         self.0.iter().filter_map(|(key, versions)| Some((&**key, versions.last()?.as_ref()?)))
     }

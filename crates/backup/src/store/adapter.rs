@@ -9,7 +9,11 @@ use object_store::{
     list::{PaginatedListOptions, PaginatedListStore},
     path::Path,
 };
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    time::{Duration, Instant},
+};
 
 /// A request may take this long, plus the time for its bytes at [`SLOWEST_RATE`].
 pub(super) const REQUEST_MAX: Duration = Duration::from_secs(30);
@@ -21,6 +25,10 @@ const SLOWEST_RATE: u64 = 64 << 10;
 pub(super) const RETRIES: usize = 5;
 /// The limit of S3 on the keys in one delete request.
 const DELETE_BATCH: usize = 1000;
+/// The keys in the first delete request, before the store's pace is known.
+const DELETE_BATCH_FIRST: usize = 100;
+/// A store answers only after it has deleted every key, so batches are sized to take this long.
+const DELETE_BATCH_TIME: Duration = Duration::from_secs(10);
 /// The errors of S3 and Azure for an object in an archive tier.
 const ARCHIVED: &[&str] = &["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 /// The other errors that a read can get because of the object: MinIO's for a lost read quorum, those
@@ -257,8 +265,19 @@ impl Store for Adapter {
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<'_, ()> {
         Box::pin(async move {
-            for batch in names.chunks(DELETE_BATCH) {
-                repeat_if_cut_off(|| self.delete_batch(batch)).await?;
+            let (mut rest, mut size) = (&names[..], DELETE_BATCH_FIRST);
+            while !rest.is_empty() {
+                let ((batch, later), began) = (rest.split_at(size.min(rest.len())), Instant::now());
+                let deleted = repeat_if_cut_off(|| self.delete_batch(batch)).await;
+                let took = began.elapsed();
+                match deleted {
+                    Ok(()) => (rest, size) = (later, next_batch_size(batch.len(), took)),
+                    // This client or a proxy may have given up on a store that was still working.
+                    Err(StoreError::Failed(_)) if took >= DELETE_BATCH_TIME && batch.len() > 1 => {
+                        size = batch.len().div_ceil(10);
+                    }
+                    Err(error) => return Err(error),
+                }
             }
             Ok(())
         })
@@ -292,6 +311,13 @@ impl Store for Adapter {
     }
 }
 
+/// The number of keys that fit into [`DELETE_BATCH_TIME`]. A batch that has succeeded never shrinks,
+/// because its time may be the latency of the request and not of its keys.
+fn next_batch_size(deleted: usize, took: Duration) -> usize {
+    let fitting = deleted as u128 * DELETE_BATCH_TIME.as_millis() / took.as_millis().max(1);
+    (fitting as usize).clamp(deleted, DELETE_BATCH)
+}
+
 /// Whether the response body was truncated. The library resumes such a download by itself, but
 /// listings and deletions must be retried here.
 fn is_cut_off(error: &StoreError) -> bool {
@@ -313,6 +339,12 @@ async fn repeat_if_cut_off<T, F: Future<Output = Result<T, StoreError>>>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn delete_batches_follow_the_pace_of_the_store() {
+        let sizes = [0, 4, 20].map(|seconds| next_batch_size(100, Duration::from_secs(seconds)));
+        assert_eq!(sizes, [1000, 250, 100]);
+    }
 
     #[test]
     fn an_error_document_is_reduced_to_its_code_and_message() {

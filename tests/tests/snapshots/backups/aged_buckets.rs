@@ -47,3 +47,16 @@ fn a_retention_policy_is_not_taken_for_a_missing_permission() {
         rig.refuses(&format!("backup target add vault {}", access(&store)), "a retention policy");
     }
 }
+
+#[test]
+fn a_collection_may_take_longer_than_one_request() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    rig.fill();
+    rig.run("backup create demo --name one");
+    let pack = store.objects("/packs/").remove(0).0;
+    let garbage = format!("{}/0000000000000001-", pack.rsplit_once('/').unwrap().0);
+    (0..1000).for_each(|number| store.plant(format!("{garbage}{number:08x}")));
+    store.set(|faults| faults.delay_per_delete = Duration::from_millis(32));
+    rig.run("backup collect --grace 0s");
+    assert!(store.objects(&garbage).is_empty());
+}
