@@ -56,7 +56,7 @@ pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{
     BlockReason, Blocker, BootstrapMode, BoxFuture, Incarnation, LevelBlocked, LevelPolicy,
     MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, OutdatedPeer, Presence,
-    ProposeError, Transport,
+    ProposeError, RefetchError, Transport, refetch_store,
 };
 pub use level::FeatureLevel;
 pub use name::{BadName, BadSnapshotName, SnapshotName, VolumeName};

@@ -226,7 +226,14 @@ pub fn rebuild(
     let jitter = uuid::Uuid::new_v4().as_u128() as u64 % JITTER_MICROS;
     let incarnation = Incarnation(above.max(now.as_micros() as u64) + jitter);
     let state = begin(export, node, incarnation);
-    MetaStore::replace(dir, node, export.cluster, incarnation, &state)?;
+    MetaStore::replace(
+        dir,
+        node,
+        export.cluster,
+        incarnation,
+        &state,
+        &format!("before-{incarnation}"),
+    )?;
     Ok(incarnation)
 }
 

@@ -3,6 +3,7 @@
 mod controllers;
 pub(crate) mod lifecycle;
 pub(crate) mod listeners;
+mod metadata;
 mod new_drives;
 pub(crate) mod preflight;
 pub(crate) mod quick_start;

@@ -31,6 +31,7 @@ mod scrub;
 mod shards;
 mod sick_dependencies;
 mod sick_disks;
+mod sick_metadata;
 mod sick_paths;
 mod stale;
 mod successor;

@@ -18,6 +18,7 @@ mod peer_history;
 mod presence;
 mod propose;
 mod receive;
+mod refetch;
 mod resign;
 mod silence;
 mod single_instance;
@@ -33,6 +34,7 @@ pub use incarnation::Incarnation;
 pub use level::{BlockReason, Blocker, LevelBlocked, LevelPolicy, OutdatedPeer};
 pub use message::MESSAGE_BYTES_MAX;
 pub use presence::Presence;
+pub use refetch::{RefetchError, refetch_store};
 pub use types::{
     BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaStatus, ProposeError, Transport,
 };

@@ -114,6 +114,14 @@ pub enum MetaError {
         /// The underlying error message.
         cause: String,
     },
+    /// The store's contents are damaged.
+    #[error("the metadata store {path} is damaged ({cause})", path = path.display())]
+    Damaged {
+        /// The path of the store.
+        path: PathBuf,
+        /// What the check found.
+        cause: String,
+    },
     /// The store belongs to another node.
     #[error("the metadata store {path} belongs to node {held}, not to this one", path = path.display())]
     OtherNode {

@@ -49,3 +49,17 @@ pub(super) enum DatabaseError {
     #[error(transparent)]
     Redb(#[from] redb::Error),
 }
+
+impl DatabaseError {
+    /// Whether the file was read and its contents are wrong. A failure to read it shows no damage.
+    pub(super) fn is_damage(&self) -> bool {
+        use redb::{DatabaseError::Storage, StorageError};
+        match self {
+            Self::Empty | Self::Open(Storage(StorageError::Corrupted(_))) => true,
+            Self::Open(Storage(StorageError::Io(error))) => {
+                matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+            }
+            _ => false,
+        }
+    }
+}

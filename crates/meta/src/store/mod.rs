@@ -103,13 +103,18 @@ impl MetaStore {
     /// Opens the store in `dir`, creating the directory and the store if necessary.
     pub(crate) fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
         let path = dir.join(FILE);
-        let fail = |cause: DatabaseError| StoreError::new(&path, cause);
+        let fail = |cause: DatabaseError| match cause.is_damage() {
+            true => MetaError::Damaged { path: path.clone(), cause: cause.to_string() },
+            false => StoreError::new(&path, cause).into(),
+        };
         crashsafe::create_dir(dir).map_err(|error| fail(error.into()))?;
         if !path.exists() {
             create(dir, &path, |db| fill(db, node)).map_err(fail)?;
         }
         let gate = FreeSpaceGate::default();
-        let db = database::open(&path, &gate).map_err(fail)?;
+        let mut db = database::open(&path, &gate).map_err(fail)?;
+        // By itself, redb verifies its pages only after a crash.
+        db.check_integrity().map_err(DatabaseError::Open).map_err(fail)?;
         let store = Self::of(path.clone(), DatabaseHandle::new(db, Some(path), gate), node)?;
         store.space_gate().allow_waiting(true);
         Ok(store)

@@ -81,20 +81,21 @@ impl MetaStore {
         })
     }
 
-    /// Replaces the store in `dir` with one that holds only `state`. The old store is kept under
-    /// another name.
+    /// Replaces the store in `dir` with one that holds only `state`. The old store is kept, with
+    /// `suffix` after its name.
     pub(crate) fn replace(
         dir: &Path,
         node: NodeId,
         cluster: ClusterId,
         incarnation: Incarnation,
         state: &ReplicatedState,
+        suffix: &str,
     ) -> Result<(), MetaError> {
         let path = dir.join(FILE);
         let fail = |cause: String| MetaError::Store { path: path.clone(), cause };
         crashsafe::create_dir(dir).map_err(|error| fail(error.to_string()))?;
         if path.exists() {
-            let old = dir.join(format!("{FILE}.before-{incarnation}"));
+            let old = dir.join(format!("{FILE}.{suffix}"));
             let kept = std::fs::hard_link(&path, &old).or_else(|_| {
                 std::fs::copy(&path, &old)?;
                 std::fs::File::open(&old)?.sync_all()

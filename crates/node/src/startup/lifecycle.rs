@@ -47,9 +47,7 @@ use crate::{
 };
 use holdfast_engine::runtime::SetProposal;
 use holdfast_io::net::Address;
-use holdfast_meta::{
-    BootstrapMode, BoxFuture, MetaConfig, MetaError, MetaGroup, NodeSpec, ReplicaLabel,
-};
+use holdfast_meta::{BootstrapMode, BoxFuture, MetaConfig, MetaError, NodeSpec, ReplicaLabel};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -220,7 +218,10 @@ impl RunningNode {
             forget_after_ms: config.timing.forget_after_ms,
             replace_after_ms: config.timing.replace_after_ms,
         };
-        let meta = MetaGroup::open(meta, Arc::new(links.clone())).await?;
+        let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
+        let transport = Arc::new(links.clone());
+        let meta =
+            Box::pin(super::metadata::open(meta, transport, &data, &events, &me.name)).await?;
         // Leases are suspended before any peer can connect, because the promises of replicas on a
         // missing disk are unknown.
         let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk.drive()));
@@ -235,7 +236,6 @@ impl RunningNode {
         }
         quick_start::check(&meta.catalogue().borrow(), config.volume.as_ref())?;
 
-        let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
         let cluster = Cluster::new(me, meta, shard, links.clone(), events);
         cluster.check_disks_at_start(&status).await.map_err(|_| NodeError::shard_gone())?;
         let Listeners { nbd, api, peer, iscsi, nvme } = listeners;

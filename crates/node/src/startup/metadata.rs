@@ -1,0 +1,78 @@
+//! Opens the metadata group, after replacing its store if that is damaged (ADR 0108).
+
+use crate::{DataDir, cluster::events::EventLog, storage::catalogue_backups};
+use holdfast_meta::{
+    CatalogueExport, MetaConfig, MetaError, MetaGroup, RefetchError, Transport, refetch_store,
+};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+/// The pause between two attempts, which is about the time of an election.
+const RETRY: Duration = Duration::from_secs(1);
+/// How often the node repeats why it waits.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A node with a damaged store waits here until the other voters have a quorum without it.
+pub(super) async fn open(
+    config: MetaConfig,
+    transport: Arc<dyn Transport>,
+    data: &DataDir,
+    events: &EventLog,
+    name: &str,
+) -> Result<MetaGroup, MetaError> {
+    let damage = match MetaGroup::open(config.clone(), transport.clone()).await {
+        Err(damage @ MetaError::Damaged { .. }) => damage,
+        opened => return opened,
+    };
+    let mut contacts: BTreeSet<String> = config.seeds.iter().cloned().collect();
+    let mut cluster = None;
+    if let Some(copy) = newest_copy(data) {
+        cluster = Some(copy.cluster);
+        let mut peers = copy.voters();
+        peers.extend(copy.catalogue().storage_nodes().map(|it| (it.id, it.peer.clone())));
+        peers.remove(&config.node);
+        contacts.extend(peers.into_values());
+    }
+    contacts.retain(|at| !at.is_empty() && *at != config.advertise);
+    if contacts.is_empty() {
+        return Err(MetaError::Config(format!(
+            "{damage}, and this node knows no other; if the cluster has other nodes, name one with \
+             --seed; otherwise run `holdfast cluster recover --data-dir {}`, which rebuilds the \
+             metadata from the copies of the catalogue and from the disks",
+            data.path.display()
+        )));
+    }
+    let mut logged_at: Option<Instant> = None;
+    loop {
+        let contacts: Vec<String> = contacts.iter().cloned().collect();
+        let cause = match refetch_store(config.clone(), transport.clone(), contacts, cluster).await
+        {
+            Ok(()) => break,
+            Err(RefetchError::Fatal(error)) => return Err(error),
+            Err(RefetchError::Unavailable(cause)) => cause,
+        };
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
+            tracing::error!(
+                cause,
+                "{damage}; this node cannot vote until it has fetched the metadata again; start the \
+                 other voters; if they cannot form a majority, run `holdfast cluster recover` on a \
+                 stopped node, preferably one with an intact store"
+            );
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    let outcome = format!("{damage}; it was kept aside, and the metadata was fetched again");
+    tracing::warn!("{outcome}");
+    events.record(format!("node {name}: {outcome}"));
+    MetaGroup::open(config, transport).await
+}
+
+/// The newest readable copy of the catalogue, which names the cluster and its nodes.
+fn newest_copy(data: &DataDir) -> Option<CatalogueExport> {
+    let copies = catalogue_backups::list(&catalogue_backups::dir(data)).ok()?;
+    copies.iter().find_map(|it| CatalogueExport::from_text(&std::fs::read_to_string(it).ok()?).ok())
+}
