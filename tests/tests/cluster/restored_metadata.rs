@@ -78,6 +78,26 @@ fn three_nodes_with_stripes_learn_what_their_disks_hold() {
     learns_what_the_disks_hold(Setup::three().striped(2));
 }
 
+#[test]
+fn a_restored_node_deletes_the_volumes_that_were_deleted_since_its_image() {
+    let cluster = &demo_cluster(Setup::three());
+    let holds_only_demo = || {
+        cluster.until_at(0, "disk list", |all| {
+            all.as_array().unwrap().iter().all(|it| it["replicas"] == 1)
+        });
+    };
+    create_with_sevens(cluster, "old");
+    let image = restart(cluster, 2..3, || cluster.image(2, true).unwrap());
+    cluster.run_at(0, "volume delete old");
+    holds_only_demo();
+    let deletions = || cluster.log(2).matches("superseded replica deleted").count();
+    let before = restart(cluster, 2..3, || image.restore().map(|()| deletions()).unwrap());
+    soon("the second deletion", || deletions() > before);
+    holds_only_demo();
+    cluster.until_at(0, "volume adopt", |it| names(it).is_empty());
+    cluster.until_status_is_healthy(0);
+}
+
 fn with_compute_node() -> Cluster {
     let cluster = Cluster::temporary(Setup { nodes: 2, secure: true, ..Setup::three() });
     cluster.found(|first| cluster.start(first)).unwrap();
@@ -228,6 +248,7 @@ fn a_volume_that_is_adopted_without_a_stripe_is_in_danger_and_can_be_deleted() {
     let added = cluster.root().join("added");
     std::fs::create_dir(&added).unwrap();
     cluster.run_at(0, &format!("disk add {}", added.display()));
+    let unaware = metadata_image(cluster);
     cluster.run_at(0, "volume create wide --size 8MiB --stripes 2");
     cluster.run_at(0, "volume attach wide");
     cluster.run_at(0, "volume detach wide");
@@ -243,7 +264,7 @@ fn a_volume_that_is_adopted_without_a_stripe_is_in_danger_and_can_be_deleted() {
     };
     delete();
     for image in images {
-        restart(cluster, 0..1, || image.restore().unwrap());
+        restart(cluster, 0..1, || image.restore().and_then(|()| unaware.restore()).unwrap());
         cluster.until_at(0, "volume adopt", |it| names(it) == ["wide"]);
         cluster.run_at(0, "volume adopt wide");
         soon("the alarm", || cluster.run_at(0, "volume list").contains("in-danger"));

@@ -1,8 +1,12 @@
 //! The rule by which a node destroys a replica that it has found on a disk (ADR 0101).
 
 use super::{Catalogue, LifecyclePhase, ReplicaState, RetainReason};
-use crate::{Incarnation, ReplicaLabel};
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use crate::{FeatureLevel, Incarnation, ReplicaLabel};
+use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use std::sync::Arc;
+
+/// The catalogue remembers this many deleted replicas.
+const DELETED_REPLICAS_MAX: usize = 8192;
 
 /// A replica, as a node has just read it from a working disk.
 #[derive(Clone, Debug)]
@@ -52,7 +56,7 @@ impl Catalogue {
         if !is_deleted && label.is_some_and(|it| !self.has_written(incarnation, it)) {
             return Err(RetainReason::Foreign);
         }
-        let is_dropped = self.dropped.get(replica).is_some();
+        let is_dropped = self.dropped.get(replica).is_some() || self.has_returned(replica);
         let Some(volume) = self.volume(found.volume) else {
             // A damaged log can lose a deletion. An intact replica may show that the catalogue is old.
             let may_have_reappeared =
@@ -77,6 +81,23 @@ impl Catalogue {
                 self.check_successors(volume, &found.state, voters)
             }
             Destruction::Reset => Err(RetainReason::Listed),
+        }
+    }
+
+    /// Whether a node has already confirmed the deletion of a replica that was found on a disk. The
+    /// disk was then restored from an image.
+    #[must_use]
+    pub fn has_returned(&self, replica: ReplicaId) -> bool {
+        !self.is_listed(replica) && self.deleted_replicas.contains(&replica)
+    }
+
+    pub(super) fn record_deletion(&mut self, replica: ReplicaId) {
+        if self.feature_level() >= FeatureLevel::V8 {
+            let deleted = Arc::make_mut(&mut self.deleted_replicas);
+            if deleted.len() >= DELETED_REPLICAS_MAX {
+                deleted.pop_front();
+            }
+            deleted.push_back(replica);
         }
     }
 

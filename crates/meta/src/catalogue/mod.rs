@@ -111,6 +111,8 @@ pub struct Catalogue {
     pub(crate) snapshots: SnapshotTable,
     pub(crate) volume_progress: Table<VolumeId, VolumeProgress>,
     pub(crate) node_progress: Table<NodeId, NodeProgress>,
+    /// See [`Self::has_returned`]. The latest is last.
+    pub(crate) deleted_replicas: Arc<std::collections::VecDeque<ReplicaId>>,
 }
 
 impl Catalogue {

@@ -51,7 +51,9 @@ impl Catalogue {
     /// Whether this catalogue knows neither a replica's volume nor that the replica is to be deleted.
     #[must_use]
     pub fn is_orphan(&self, volume: VolumeId, replica: ReplicaId) -> bool {
-        self.volume(volume).is_none() && self.dropped.get(replica).is_none()
+        self.volume(volume).is_none()
+            && self.dropped.get(replica).is_none()
+            && !self.has_returned(replica)
     }
 
     /// Compares a replica with its volume's record. The result proves that changes were lost only if
@@ -96,6 +98,8 @@ impl Catalogue {
         // The nodes notice a new gap by its value, whatever the proposer's clock reads.
         let gap = Incarnation(now_us.max(self.last_gap(incarnation).0.saturating_add(1)));
         self.cluster_mut().outdated_at = gap;
+        // The lost changes may include an adoption.
+        self.deleted_replicas = std::sync::Arc::default();
         self.recover_schedules(gap);
         for mut volume in self.select(Volume::is_in_trash) {
             volume.hold_in_trash();

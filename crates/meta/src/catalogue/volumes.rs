@@ -160,9 +160,14 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         if self.dropped.get(replica).is_some_and(|dropped| dropped.volume == volume) {
             self.dropped.remove(replica);
+            self.record_deletion(replica);
         } else if let Some(mut held) = self.volume(volume).cloned() {
             if held.phase == LifecyclePhase::Active {
                 return Err(Rejected::InUse(volume));
+            }
+            // Every backup deletes a view, and those would displace the replicas that hold data.
+            if !held.name.is_snapshot_view() && held.set.all().any(|it| it.replica == replica) {
+                self.record_deletion(replica);
             }
             held.set.members.retain(|member| member.replica != replica);
             held.set.learners.retain(|member| member.replica != replica);

@@ -20,6 +20,7 @@ const DROPPED_REPLICA: u16 = 9;
 const SNAPSHOT: u16 = 10;
 const VOLUME_PROGRESS: u16 = 11;
 const NODE_PROGRESS: u16 = 12;
+const DELETED_REPLICAS: u16 = 13;
 
 pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     let Catalogue {
@@ -32,6 +33,7 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
         snapshots,
         volume_progress,
         node_progress,
+        deleted_replicas,
     } = state.catalogue.as_ref();
     record::write_optional(out, LAST_LOG_ID, &state.last.map(LogIdRepr::from));
     record::write_value(out, MEMBERSHIP, &StoredMembershipRepr::from(&state.membership));
@@ -45,6 +47,7 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     write_all(out, SNAPSHOT, snapshots.by_id().values());
     write_all(out, VOLUME_PROGRESS, volume_progress.values());
     write_all(out, NODE_PROGRESS, node_progress.values());
+    record::write_optional(out, DELETED_REPLICAS, deleted_replicas.as_ref());
 }
 
 fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
@@ -61,6 +64,7 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     let mut catalogue = Catalogue {
         cluster: Arc::new(Cluster::read(records.one(CLUSTER)?)?),
         last_attachment_no: records.optional(LAST_ATTACHMENT_NO)?,
+        deleted_replicas: Arc::new(records.optional(DELETED_REPLICAS)?),
         ..Catalogue::default()
     };
     for payload in records.all(NODE) {

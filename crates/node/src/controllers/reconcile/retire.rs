@@ -49,7 +49,10 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
     let unlisted = status.replicas.iter().filter(|held| {
         let reappeared =
             catalogue.reappeared_replica(disk, (held.volume, held.replica), held.suspect);
-        is_mine && (reappeared.is_some() || is_left_behind(held))
+        is_mine
+            && (reappeared.is_some()
+                || is_left_behind(held)
+                || catalogue.has_returned(held.replica))
     });
     let dropped = catalogue.dropped().filter(|it| (it.copy.disk, it.copy.node) == (disk, me));
     let dropped = dropped.map(|it| (it.volume, it.copy.replica));
