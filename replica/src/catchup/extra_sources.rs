@@ -74,6 +74,7 @@ impl Puller {
     ) {
         if let Some(other) = self.other(conn) {
             (other.stage, other.deadline_ms) = (stage, Some(now_ms + REQUEST_TIMEOUT_MS));
+            self.lateness.restart();
             self.out.push(PullerAction::Ask(conn, question));
         }
     }
@@ -135,6 +136,20 @@ impl Puller {
     pub(super) fn tick_extras(&mut self, now_ms: u64) {
         let due = |other: &&ExtraSource| other.deadline_ms.is_some_and(|due_ms| due_ms <= now_ms);
         for conn in self.others.iter().filter(due).map(|other| other.conn).collect::<Vec<_>>() {
+            self.out.push(PullerAction::Hangup(conn));
+            self.remove_extra(conn, now_ms);
+        }
+    }
+
+    pub(super) fn has_idle_extra(&self) -> bool {
+        self.others.iter().any(|other| other.stage == ExtraSourceStage::Ready)
+    }
+
+    /// Disconnects from the extra sources that owe slots.
+    pub(super) fn drop_late_extras(&mut self, now_ms: u64) {
+        let late = self.others.iter().filter(|other| other.stage == ExtraSourceStage::Asked);
+        for (conn, source) in late.map(|other| (other.conn, other.source)).collect::<Vec<_>>() {
+            self.note_late(source);
             self.out.push(PullerAction::Hangup(conn));
             self.remove_extra(conn, now_ms);
         }

@@ -30,6 +30,7 @@
 
 mod extra_sources;
 mod full;
+mod late_sources;
 mod progress;
 mod record_transfer;
 mod slot_scan;
@@ -180,6 +181,7 @@ pub(crate) struct Puller {
     /// Whether space has been reserved for the first of `records`.
     reserved: bool,
     progress: ProgressMeter,
+    lateness: late_sources::Lateness,
     discard_scan: full::DiscardScan,
     /// Why the last source failed.
     cause: String,
@@ -219,6 +221,7 @@ impl Puller {
             commit: Lsn::ZERO,
             reserved: false,
             progress: ProgressMeter::after(earlier),
+            lateness: late_sources::Lateness::default(),
             discard_scan: full::DiscardScan::Paused,
             cause: String::new(),
             out: Vec::new(),
@@ -331,6 +334,7 @@ impl Puller {
     /// Handles expired timeouts and the end of a pause.
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.tick_extras(now_ms);
+        self.replace_late_sources(now_ms);
         if self.deadline_ms.is_none_or(|deadline_ms| now_ms < deadline_ms) {
             return;
         }
@@ -361,12 +365,14 @@ impl Puller {
 
     fn ask(&mut self, question: CatchUpRequest, now_ms: u64) {
         self.asked = true;
+        self.lateness.restart();
         self.deadline_ms = Some(now_ms + REQUEST_TIMEOUT_MS);
         self.out.push(PullerAction::Ask(self.conn, question));
     }
 
     fn call(&mut self, call: DiskStoreCall) {
         self.calls += 1;
+        self.lateness.restart();
         self.out.push(PullerAction::DiskStore(call));
     }
 

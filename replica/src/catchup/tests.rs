@@ -655,3 +655,50 @@ fn a_sink_that_cannot_complete_partial_slots_asks_for_whole_ones() {
         puller.tick(PAUSE_MS);
     }
 }
+
+/// Ticks from `from_ms` until an outstanding reply is late, and returns the resulting actions.
+fn wait_until_late(puller: &mut Puller, from_ms: u64) -> Vec<String> {
+    let _ = take_actions(puller);
+    (from_ms..=from_ms + late_sources::LATE_MS).step_by(100).for_each(|ms| puller.tick(ms));
+    take_actions(puller)
+}
+
+#[test]
+fn a_late_source_is_replaced_unless_it_is_the_last() {
+    for state in [Opening, Filling, Recording] {
+        let mut puller = at(state);
+        assert_eq!(wait_until_late(&mut puller, 10), ["hang up", "connect 2"], "{state:?}");
+        assert_eq!(puller.late_sources(), [source(1)]);
+    }
+    assert!(wait_until_late(&mut open(1, 10), 10).is_empty());
+}
+
+#[test]
+fn a_continued_catch_up_does_not_return_to_a_late_source() {
+    let mut next = Puller::new(puller(2).job().clone(), Default::default());
+    next.avoid(vec![source(1)]);
+    next.start(0);
+    assert_eq!(take_actions(&mut next), ["connect 2"]);
+    next.source_up(next.conn, Lsn::new(10), Lsn::new(10), 1);
+    assert!(wait_until_late(&mut next, 10).is_empty());
+}
+
+#[test]
+fn an_idle_source_takes_the_range_of_a_late_one() {
+    for is_primary_late in [true, false] {
+        let mut puller = shared();
+        puller.source_up(SECOND, Lsn::ZERO, Lsn::ZERO, 5);
+        puller.answer(SECOND, opened(15), 6);
+        let (prompt, rest) = match is_primary_late {
+            true => (SECOND, "slots 4 10"),
+            false => (puller.conn, "slots 52 10"),
+        };
+        while take_actions(&mut puller).iter().any(|action| action.starts_with("slots")) {
+            puller.answer(prompt, slots(&[], None), 7);
+            while puller.calls > 0 {
+                puller.filled(Ok(()), 8);
+            }
+        }
+        assert_eq!(wait_until_late(&mut puller, 10), ["hang up", rest]);
+    }
+}

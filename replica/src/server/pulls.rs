@@ -31,8 +31,8 @@ const SOURCES_MAX: usize = 16;
 pub(super) struct Pulls {
     /// An ordered map, which keeps simulation runs deterministic.
     pulls: BTreeMap<ReplicaKey, Pull>,
-    /// The catch-ups that may be continued, and until when.
-    ended: BTreeMap<ReplicaKey, (CatchUpProgress, u64)>,
+    /// The catch-ups that may be continued, with their late sources, and until when.
+    ended: BTreeMap<ReplicaKey, (CatchUpProgress, Vec<CatchUpSource>, u64)>,
     /// For each replica that ran out of space, the earliest time for its next discard scan.
     scans_paused_ms: BTreeMap<ReplicaKey, u64>,
     /// For each replica whose catch-up has failed, the earliest time to log another failure.
@@ -98,8 +98,9 @@ impl ReplicaServer {
         catch_up.sources.truncate(SOURCES_MAX);
         let job = CatchUpJob { volume, history: report.history, generation, catch_up };
         self.pulls.last_number += 1;
-        let (earlier, _) = self.pulls.ended.remove(&replica_key).unwrap_or_default();
+        let (earlier, late, _) = self.pulls.ended.remove(&replica_key).unwrap_or_default();
         let (mut puller, number) = (Puller::new(job, earlier), self.pulls.last_number);
+        puller.avoid(late);
         self.pulls.scans_paused_ms.retain(|_, until_ms| *until_ms > now_ms);
         if !self.pulls.scans_paused_ms.contains_key(&replica_key) {
             puller.allow_discard_scan();
@@ -163,7 +164,8 @@ impl ReplicaServer {
         self.out.extend(pull.links.into_values().map(ServerOutput::Hangup));
         match &result {
             Ok(_) => {
-                let ended = (pull.puller.progress(), now_ms + CONTINUES_MS);
+                let ended =
+                    (pull.puller.progress(), pull.puller.late_sources(), now_ms + CONTINUES_MS);
                 self.pulls.ended.insert(replica_key, ended);
             }
             Err(error) => {
@@ -196,7 +198,7 @@ impl ReplicaServer {
     }
 
     pub(super) fn tick_pulls(&mut self, now_ms: u64) {
-        self.pulls.ended.retain(|_, (_, until_ms)| now_ms < *until_ms);
+        self.pulls.ended.retain(|_, (.., until_ms)| now_ms < *until_ms);
         let replica_keys: Vec<ReplicaKey> = self.pulls.pulls.keys().copied().collect();
         for replica_key in replica_keys {
             if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {
