@@ -1,6 +1,7 @@
 //! Measures this node for live figures (ADR 0055), and holds the rules for conditions (ADR 0072).
 
 pub(crate) mod diagnosis;
+mod disk_pace;
 mod exceptions;
 mod forecast;
 pub(crate) mod history;
@@ -40,6 +41,8 @@ pub(crate) struct Diagnostics {
     exceptions: Shared<Result<Exceptions, ShardGone>>,
     /// [`forecast::UsageHistory::record`] must run as a task.
     pub(crate) usage: Arc<forecast::UsageHistory>,
+    /// [`disk_pace::DiskPaces::record`] must run as a task.
+    pub(crate) paces: Arc<disk_pace::DiskPaces>,
     /// The seeds that this node was started with, except the optional ones.
     pub(crate) seeds: BTreeSet<String>,
     /// The result of this node's last survey, or its copy of the leader's.
@@ -63,6 +66,7 @@ impl Diagnostics {
             rebuild_marks: Mutex::default(),
             exceptions: Shared::default(),
             usage: Arc::default(),
+            paces: Arc::default(),
             seeds: seeds.iter().filter(|it| !config.optional_seeds.contains(it)).cloned().collect(),
             history: watch::Sender::default(),
         }
@@ -98,6 +102,7 @@ impl Diagnostics {
                 self.unusable_files(),
                 cluster.orphan_names(),
                 holdfast_io::waits::overdue(),
+                self.paces.report(),
             ),
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();

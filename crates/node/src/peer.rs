@@ -26,7 +26,7 @@ pub(crate) use diagnostics_query::{
     ThrottledSample, Trend, VolumeSample, VolumeTrace,
 };
 pub(crate) use error::QueryError;
-pub(crate) use health_query::{HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
+pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use paths::PathFault;
 pub(crate) use pool::PeerPool;

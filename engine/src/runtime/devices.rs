@@ -65,7 +65,7 @@ impl DiskBackend {
         }
         let before = done.len();
         self.disk.poll(&mut self.ended);
-        take_share(&mut self.ended, done);
+        self.work.read_bytes += take_share(&mut self.ended, done) as u64;
         let ended = &done[before..];
         self.work.operations += ended.len() as u64;
         self.work.errors += ended.iter().filter(|ended| ended.result.is_err()).count() as u64;
@@ -136,14 +136,16 @@ impl DiskBackend {
 
 /// Moves all completions to `done` except the reads beyond [`TURN_READ_BYTES`], so that no commit
 /// waits behind bulk reads.
-fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) {
+/// Returns the bytes of the reads that it has moved.
+fn take_share(ended: &mut Vec<Completion>, done: &mut Vec<Completion>) -> usize {
     let mut bytes = 0;
     done.extend(ended.extract_if(.., |ended| {
         let Ok(OpResult::Read(read)) = &ended.result else { return true };
         let fits = bytes < TURN_READ_BYTES;
-        bytes += read.len();
+        bytes += if fits { read.len() } else { 0 };
         fits
     }));
+    bytes
 }
 
 impl Drop for DiskBackend {

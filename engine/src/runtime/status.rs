@@ -132,6 +132,8 @@ pub struct DiskCounters {
     /// The total time of all operations. Its increase divided by that of `operations` is the mean
     /// latency.
     pub took: Duration,
+    /// The bytes of the completed reads.
+    pub read_bytes: u64,
 }
 
 /// The status of an attached volume.

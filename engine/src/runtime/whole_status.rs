@@ -101,6 +101,7 @@ impl DiskStatus {
             .chain(part.background_rate)
             .reduce(u64::saturating_add);
         self.work.operations += part.work.operations;
+        self.work.read_bytes += part.work.read_bytes;
         self.work.errors += part.work.errors;
         self.work.took += part.work.took;
         let (sum, more) = (&mut self.map_cache, part.map_cache);

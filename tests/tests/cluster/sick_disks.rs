@@ -50,3 +50,24 @@ async fn writes_continue_when_one_of_two_disks_hangs() {
     });
     assert_eq!(read_block(&client, 1199).await.unwrap(), 7);
 }
+
+#[tokio::test]
+async fn status_names_a_slow_disk_that_is_only_read() {
+    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=2000");
+    write_mib(cluster, VOLUME, 16);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    let client = admitted(cluster, 0, VOLUME).await;
+    let deadline = std::time::Instant::now() + 2 * COME_UP_MAX;
+    loop {
+        for block in 0..512 {
+            read_block(&client, block).await.unwrap();
+        }
+        let status = cluster.show_at(1, "status");
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        if let Some(slow) = conditions.find(|it| it["cause"] == "slow-disk") {
+            assert_eq!(slow["node"], "node1");
+            break;
+        }
+        assert!(std::time::Instant::now() < deadline, "{status:#}");
+    }
+}

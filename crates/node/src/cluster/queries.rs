@@ -140,7 +140,8 @@ impl Cluster {
                 unusable_files,
                 orphans,
                 overdue,
-            ))) => Some((node, Vitals { unusable_files, orphans, overdue, ..vitals })),
+                disk_paces,
+            ))) => Some((node, Vitals { unusable_files, orphans, overdue, disk_paces, ..vitals })),
             _ => None,
         });
         vitals.collect()

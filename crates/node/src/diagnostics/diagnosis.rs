@@ -1,6 +1,6 @@
 //! The rules that turn evidence into conditions, as a pure function. `docs/troubleshooting.md` lists
-//! them. Every report of health runs all of them, and those about performance find something only
-//! in evidence with probes.
+//! them. Every report of health runs all of them, and most of those about performance find
+//! something only in evidence with probes.
 //!
 //! A slow component is never found by a threshold alone. It must also stand out from its peers or
 //! account for the requests' latency, after the delays that a busy CPU causes have been deducted.
@@ -17,6 +17,7 @@ mod orphans;
 mod paths;
 mod replicas;
 mod report;
+mod slow_disks;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -47,6 +48,7 @@ fn apply_rules(report: &mut Report<'_>) {
     tasks::stalled(report);
     tasks::drains(report);
     latency::disks(report);
+    slow_disks::disks(report);
     latency::round_trips(report);
     for volume in &evidence.volumes {
         latency::bandwidth(report, volume);

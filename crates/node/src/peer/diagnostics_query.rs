@@ -25,7 +25,7 @@ pub(crate) enum DiagnosticsQuery {
     MapCaches,
     /// Returns the node's [`Vitals`] and its [`Vitals::unusable_files`].
     VitalsAndFiles,
-    /// Like `VitalsAndFiles`, and also returns [`Vitals::orphans`] and [`Vitals::overdue`].
+    /// Like `VitalsAndFiles`, and also returns the other fields that [`Vitals`] does not encode.
     VitalsAndOrphans,
     /// Lists the failing paths from the node to running nodes.
     PathFaults,
@@ -49,6 +49,7 @@ pub(crate) enum DiagnosticsResponse {
         Vec<(String, String)>,
         Vec<String>,
         Vec<holdfast_types::waits::OverdueWait>,
+        Vec<(DiskId, super::DiskPace)>,
     ),
     PathFaults(Vec<super::PathFault>),
     /// The longest wait of each volume, in milliseconds.

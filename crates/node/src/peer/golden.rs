@@ -308,6 +308,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
         unusable_files: Vec::new(),
         orphans: Vec::new(),
         overdue: Vec::new(),
+        disk_paces: Vec::new(),
         reachable: vec![PEER],
         unreachable: vec![(PEER, "a".into())],
         seeds: vec!["b".into()],

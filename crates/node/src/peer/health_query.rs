@@ -30,6 +30,21 @@ pub(crate) struct Vitals {
     /// The longest overdue wait for each kind of dependency. They travel likewise.
     #[serde(skip)]
     pub(crate) overdue: Vec<holdfast_types::waits::OverdueWait>,
+    /// The pace of each working disk. They travel likewise.
+    #[serde(skip)]
+    pub(crate) disk_paces: Vec<(DiskId, DiskPace)>,
+}
+
+/// How long a disk's operations take, without queueing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskPace {
+    /// Absent if the disk is idle.
+    pub(crate) recent_us: Option<u64>,
+    /// The mean since the disk was opened. Absent if the disk has never been fast.
+    pub(crate) usual_us: Option<u64>,
+    /// Operations have taken several milliseconds for some seconds, which may be normal for the disk.
+    pub(crate) stays_slow: bool,
+    pub(crate) is_hung: bool,
 }
 
 impl Vitals {

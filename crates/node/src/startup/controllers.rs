@@ -69,6 +69,7 @@ pub(super) fn spawn(
     if config.is_compute {
         return;
     }
+    tasks.spawn(node.diagnostics.paces.clone().record(cluster()));
     tasks.spawn(RepairController::new(cluster(), node.rules).run());
     tasks.spawn(voter_events::run(cluster()));
     tasks.spawn(snapshots::leader::run(cluster()));

@@ -227,11 +227,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
                                a faster disk (`--wal-disk`)."
                     .to_owned()
             }
-            _ => format!(
-                "Check the device on {node} with `iostat -x`, `smartctl` and the kernel log, and \
-                 look for other programs that use it. To move its replicas away, run `holdfast \
-                 disk drain {id}`."
-            ),
+            _ => super::slow_disks::remedy(&node, id),
         };
         let draft = Draft::new(Cause::SlowDisk, severity, component, summary)
             .facts(measurements::disks(evidence))

@@ -229,6 +229,28 @@ fn a_disk_is_slow_if_it_stands_out_for_most_of_the_window() {
     assert!(assert_problems(&evidence, &[(SlowDisk, "node2")]).summary.contains("stalled"));
 }
 
+fn set_pace(evidence: &mut Evidence, number: u128, recent_us: u64) {
+    let pace = crate::peer::DiskPace {
+        recent_us: Some(recent_us),
+        usual_us: Some(200),
+        stays_slow: recent_us >= 5000,
+        is_hung: false,
+    };
+    let vitals = evidence.nodes.get_mut(&node(number)).unwrap().vitals.get_or_insert_default();
+    vitals.disk_paces = vec![(disk(number), pace)];
+}
+
+#[test]
+fn a_disk_that_stays_slow_is_named_unless_its_peers_are_slow_too() {
+    let mut evidence = healthy();
+    set_pace(&mut evidence, 2, 20_000);
+    assert_problems(&evidence, &[(SlowDisk, "node2")]);
+    set_pace(&mut evidence, 1, 300);
+    assert_problems(&evidence, &[(SlowDisk, "node2")]);
+    set_pace(&mut evidence, 3, 9000);
+    assert_problems(&evidence, &[]);
+}
+
 #[test]
 fn disks_that_are_all_slow_are_a_fault_only_without_a_deep_queue() {
     let mut evidence = healthy();

@@ -120,6 +120,7 @@ const FAULTS: &[(Change, Change)] = &[
     ),
     (|it| db(it).keys = vec![(node(1), text())], |it| db(it).keys[0].1 = None),
     (|it| _ = it.long_waits.insert(DB, vec![(node(1), 15_000)]), |it| it.long_waits.clear()),
+    (|it| set_pace(it, 2, 20_000), |it| set_pace(it, 2, 200)),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
     (|it| db(it).share_error = text(), |it| db(it).share_error = None),
     (|it| db(it).replicas[1].doubt = Some(holdfast_meta::Doubt::Diverged), heal_replicas),

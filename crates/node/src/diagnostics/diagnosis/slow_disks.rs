@@ -1,0 +1,50 @@
+//! Names a disk that has been far slower than the others for some seconds. It needs no probe.
+
+use super::{Component, Draft, Report, measurements::time};
+use crate::peer::DiskPace;
+use holdfast_api::types::{Cause, Severity};
+use holdfast_types::DiskId;
+
+/// A slow disk takes this many times as long as every other disk that is in use.
+const PEER_FACTOR: u64 = 10;
+/// If no other disk is in use, as under reads alone, the comparison is with earlier work. That may
+/// have been of another kind, so the factor is higher.
+const USUAL_FACTOR: u64 = 30;
+
+pub(super) fn disks(report: &mut Report<'_>) {
+    let evidence = report.evidence;
+    let vitals = evidence.nodes.values().filter_map(|node| node.vitals.as_ref());
+    let all: Vec<(DiskId, DiskPace)> = vitals.flat_map(|it| &it.disk_paces).copied().collect();
+    for &(id, pace) in all.iter().filter(|(_, pace)| pace.stays_slow) {
+        let (Some(disk), Some(recent_us)) = (evidence.disks.get(&id), pace.recent_us) else {
+            continue;
+        };
+        let component = Component::Disk(id);
+        let is_explained = report.blames(Component::Node(disk.node), &[Cause::Cpu])
+            || report.blames(component, &[Cause::DiskFailed, Cause::SlowDisk]);
+        let peers = || all.iter().filter(|(peer, _)| *peer != id).map(|(_, pace)| pace);
+        let usual_us = pace.usual_us.or_else(|| peers().filter_map(|it| it.usual_us).max());
+        let (label, normal_us, factor) =
+            match (peers().filter_map(|it| it.recent_us).max(), usual_us) {
+                (Some(peers_us), _) => ("latency of other disks", peers_us, PEER_FACTOR),
+                (None, Some(usual_us)) => ("usual latency", usual_us, USUAL_FACTOR),
+                (None, None) => continue,
+            };
+        if is_explained || !evidence.concerns(component) || recent_us / factor < normal_us {
+            continue;
+        }
+        let name = evidence.disk_name(id);
+        let summary = format!("Disk {name} is slow: an operation takes many times too long.");
+        let draft = Draft::new(Cause::SlowDisk, Severity::Warning, component, summary)
+            .fact("latency", time(recent_us))
+            .fact(label, time(normal_us));
+        report.add(draft.remedy(remedy(&evidence.name(disk.node), id)));
+    }
+}
+
+pub(super) fn remedy(node: &str, disk: DiskId) -> String {
+    format!(
+        "Check the device on {node} with `iostat -x`, `smartctl` and the kernel log, and look for \
+         other programs that use it. To move its replicas away, run `holdfast disk drain {disk}`."
+    )
+}

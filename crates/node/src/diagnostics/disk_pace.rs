@@ -1,0 +1,185 @@
+//! Follows the latency of each local disk, so that a slow one is named without a probe (ADR 0106).
+//!
+//! Reads avoid a late disk, which may then get one operation in five seconds. A probe would miss
+//! that, so the measurement spans idle intervals.
+
+use super::sampler::{Reading, micros};
+use crate::{cluster::Cluster, peer::DiskPace};
+use holdfast_types::DiskId;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// No shorter latency counts as slow. A fast SSD needs a hundredth of it.
+const SLOW_US: u64 = 5000;
+/// Slowness must last this long, so that a burst does not count.
+const LASTING_US: u64 = 5_000_000;
+/// Slow operations must also add up to this, so that two stragglers on an idle disk do not count.
+const SLOW_TOTAL_US: u64 = 400_000;
+/// A measurement expires after this idle time, which is longer than reads avoid a late disk.
+const EXPIRY_US: u64 = 8_000_000;
+/// A disk that completes none of its operations for this long is hung.
+const HUNG_US: u64 = 10_000_000;
+/// Operations beyond this depth are assumed to wait for each other.
+const PARALLEL_MAX: u64 = 4;
+/// Reads count as one more operation for each multiple of this length.
+const OPERATION_BYTES: u64 = 64 << 10;
+
+/// The measurements of all working disks.
+#[derive(Default)]
+pub(crate) struct DiskPaces(Mutex<BTreeMap<DiskId, PaceMeter>>);
+
+impl DiskPaces {
+    /// Takes readings until the shards stop.
+    pub(crate) async fn record(self: Arc<Self>, cluster: Cluster) {
+        let mut earlier = None;
+        while let Ok((reading, catch_ups)) =
+            Reading::take(&cluster, Vec::new(), |shard, _| shard.catch_ups()).await
+        {
+            if let Some(earlier) = &earlier {
+                self.add(earlier, &reading, !catch_ups.is_empty());
+            }
+            earlier = Some(reading);
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    fn add(&self, earlier: &Reading, now: &Reading, is_rebuilding: bool) {
+        let cpus = (0..now.shards.len()).filter_map(|shard| now.cpu_since(earlier, shard));
+        let cpu_wait_us = cpus.map(|cpu| cpu.wait_us).max().unwrap_or(0);
+        // The rest of a longer interval is this process's own pause.
+        let length_us = micros((now.at - earlier.at).min(2 * INTERVAL)).max(1);
+        let working = || now.status.disks.iter().filter(|disk| disk.failure.is_none());
+        let mut meters = self.0.lock();
+        meters.retain(|id, _| working().any(|disk| disk.disk == *id));
+        for disk in working() {
+            let before = earlier.status.disks.iter().find(|it| it.disk == disk.disk);
+            let read = disk.work.read_bytes.saturating_sub(before.unwrap_or(disk).work.read_bytes);
+            let work = earlier.work_until(disk);
+            let operations = work.operations + read / OPERATION_BYTES;
+            let meter = meters.entry(disk.disk).or_default();
+            meter.add(Interval { length_us, operations, took_us: work.took_us, cpu_wait_us });
+            // A rebuild saturates a healthy disk with large writes that its peers do not have.
+            if is_rebuilding {
+                meter.slow = None;
+            }
+        }
+    }
+
+    pub(super) fn report(&self) -> Vec<(DiskId, DiskPace)> {
+        self.0.lock().iter().map(|(disk, meter)| (*disk, meter.pace())).collect()
+    }
+}
+
+/// A disk's work between two readings.
+#[derive(Clone, Copy)]
+struct Interval {
+    length_us: u64,
+    operations: u64,
+    took_us: u64,
+    /// The time for which a shard waited for a core, and so collected no completions.
+    cpu_wait_us: u64,
+}
+
+/// Consecutive measurements of at least [`SLOW_US`].
+struct SlowPeriod {
+    since_us: u64,
+    took_us: u64,
+}
+
+#[derive(Default)]
+struct PaceMeter {
+    now_us: u64,
+    /// The end of the last interval with a completion, and its latency.
+    measured_us: u64,
+    recent_us: Option<u64>,
+    /// The time in flight since then, without queueing and without waits for a core.
+    took_us: u64,
+    stalled_us: u64,
+    slow: Option<SlowPeriod>,
+    /// The time in flight and the number of all operations so far.
+    total_us: u64,
+    total_operations: u64,
+    /// Their mean latency before the current slow period.
+    usual_us: Option<u64>,
+}
+
+impl PaceMeter {
+    fn add(&mut self, Interval { length_us, operations, took_us, cpu_wait_us }: Interval) {
+        self.now_us += length_us;
+        let unqueued_us = took_us.min(PARALLEL_MAX * length_us);
+        self.took_us += unqueued_us.saturating_sub(cpu_wait_us * unqueued_us.div_ceil(length_us));
+        let Some(latency_us) = self.took_us.checked_div(operations) else {
+            self.stalled_us = if took_us > 0 { self.stalled_us + length_us } else { 0 };
+            if took_us == 0 && self.now_us >= self.measured_us + EXPIRY_US {
+                (self.recent_us, self.slow) = (None, None);
+            }
+            return;
+        };
+        let own_us = std::mem::take(&mut self.took_us);
+        // Waits for a core stay in the figures that serve as references, which must not be too low.
+        let observed_us = own_us.max(unqueued_us);
+        (self.measured_us, self.stalled_us) = (self.now_us, 0);
+        self.recent_us = Some(observed_us / operations);
+        self.total_us += observed_us;
+        self.total_operations += operations;
+        if latency_us >= SLOW_US {
+            let since_us = self.now_us;
+            self.slow.get_or_insert(SlowPeriod { since_us, took_us: 0 }).took_us += own_us;
+        } else {
+            (self.slow, self.usual_us) = (None, Some(self.total_us / self.total_operations));
+        }
+    }
+
+    fn pace(&self) -> DiskPace {
+        let has_lasted = |slow: &SlowPeriod| {
+            self.measured_us >= slow.since_us + LASTING_US && slow.took_us >= SLOW_TOTAL_US
+        };
+        DiskPace {
+            recent_us: self.recent_us,
+            usual_us: self.usual_us,
+            stays_slow: self.slow.as_ref().is_some_and(has_lasted),
+            is_hung: self.stalled_us >= HUNG_US,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the pace after seconds with these operations, milliseconds in flight, and
+    /// milliseconds without a core.
+    fn after(seconds: &[(u64, u64, u64)]) -> DiskPace {
+        let mut meter = PaceMeter::default();
+        for &(operations, took_ms, wait_ms) in seconds {
+            let (took_us, cpu_wait_us) = (took_ms * 1000, wait_ms * 1000);
+            meter.add(Interval { length_us: 1_000_000, operations, took_us, cpu_wait_us });
+        }
+        meter.pace()
+    }
+
+    #[test]
+    fn bursts_queues_and_a_busy_cpu_make_no_disk_slow() {
+        assert!(after(&[(100, 1000, 0); 6]).stays_slow);
+        assert!(!after(&[(100, 1000, 0); 4]).stays_slow);
+        assert!(!after(&[(3000, 128_000, 0); 20]).stays_slow);
+        assert!(!after(&[(100, 1000, 800); 20]).stays_slow);
+    }
+
+    #[test]
+    fn an_avoided_disk_stays_slow_until_it_is_fast_or_unused() {
+        let mut seconds = [(0, 0, 0); 15];
+        (seconds[0], seconds[6]) = ((1, 300, 0), (1, 300, 0));
+        assert!(after(&seconds[..13]).stays_slow);
+        assert!(!after(&seconds).stays_slow);
+        seconds[12] = (1, 1, 0);
+        assert!(!after(&seconds[..13]).stays_slow);
+    }
+
+    #[test]
+    fn only_a_disk_with_operations_in_flight_is_hung() {
+        assert!(after(&[(0, 1000, 0); 10]).is_hung);
+        assert!(!after(&[(0, 0, 0); 10]).is_hung);
+    }
+}
