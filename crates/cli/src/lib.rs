@@ -48,12 +48,15 @@ use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::IsTerminal,
     process::ExitCode,
+    time::Duration,
 };
 use tracing_subscriber::EnvFilter;
 
 /// The worker threads for handshakes, the API and the metadata group. Volume I/O runs on the
 /// shards.
 const CONTROL_THREADS: usize = 1;
+/// How long a node that has stopped waits for its blocking tasks, which a hung file system can hold.
+const BLOCKED_TASKS_MAX: Duration = Duration::from_secs(5);
 
 /// The log filter, unless `HOLDFAST_LOG` overrides it. It silences these libraries:
 ///
@@ -170,8 +173,14 @@ fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         .enable_all()
         .build()
         .map_err(|error| format!("cannot start the runtime: {error}"))?;
+    let is_node = matches!(cli.command, None | Some(Command::Node(_)));
     // This runs on the main thread, because child processes die with the thread that started them.
-    runtime.block_on(run(cli, matches))
+    let ended = runtime.block_on(run(cli, matches));
+    // A node's files are crash-safe. Other commands may be running `mkfs`, which has to finish.
+    if is_node {
+        runtime.shutdown_timeout(BLOCKED_TASKS_MAX);
+    }
+    ended
 }
 
 async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {

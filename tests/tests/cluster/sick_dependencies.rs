@@ -150,6 +150,13 @@ fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
 /// A frozen file system, which is thawed even if the test fails.
 struct Frozen<'a>(&'a Path);
 
+impl<'a> Frozen<'a> {
+    fn new(mount: &'a SmallDisk) -> Self {
+        tools::succeed(&mut command!("fsfreeze", "--freeze", mount.path())).unwrap();
+        Self(mount.path())
+    }
+}
+
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
         let _ = tools::run(&mut command!("fsfreeze", "--unfreeze", self.0));
@@ -179,8 +186,7 @@ fn a_leader_whose_data_directory_hangs_is_named_and_keeps_serving() {
     cluster.attach(sick).unwrap();
     cluster.wait_healthy(sick).unwrap();
 
-    let frozen = Frozen(mounts[sick].path());
-    tools::succeed(&mut command!("fsfreeze", "--freeze", frozen.0)).unwrap();
+    let frozen = Frozen::new(&mounts[sick]);
     until_named(cluster, other, sick, "metadata store");
     until_named(cluster, sick, sick, "data directory");
     cluster.run_at(other, &format!("node tag {} changed", cluster.name(other)));
@@ -208,4 +214,24 @@ fn a_silent_key_server_fails_the_request_and_is_named() {
     cluster.bootstrap(|node| cluster.start_as(node, |it| it.env("VAULT_TOKEN", "test"))).unwrap();
     cluster.ask(0, "volume create db --size 16MiB --encrypted").exits(1, "no answer within");
     until_named(cluster, 0, 0, "key server");
+}
+
+#[test]
+fn a_node_starts_without_a_hung_disk_and_opens_it_later() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "hung", 512 << 20).unwrap();
+    let cluster = &Cluster::formed(Setup { nodes: 1, ..Setup::three() });
+    cluster.run_at(0, "volume create demo --size 16MiB --replicas 1");
+    cluster.attach(0).unwrap();
+    write(cluster, 0, 0..8, 1);
+    cluster.run_at(0, &format!("disk add {}", mount.disk().display()));
+    cluster.stop(0).unwrap();
+
+    let frozen = Frozen::new(&mount);
+    cluster.start(0).unwrap();
+    cluster.until_at(0, "disk list", |it| it.to_string().contains("did not answer within"));
+    cluster.wait_served(0).unwrap();
+    assert_eq!(read(cluster, 0, 0..8), [1; 8]);
+    drop(frozen);
+    cluster.until_at(0, "disk list", |it| items(it).all(|disk| disk["failure"].is_null()));
 }

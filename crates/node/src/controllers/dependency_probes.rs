@@ -1,11 +1,12 @@
 //! Uses the dependencies that an idle node would not, so that a hung one becomes a condition
 //! before it is needed (ADR 0108).
 
+use crate::storage::disks;
 use holdfast_io::{
     net::names,
     waits::{Dependency, Wait},
 };
-use std::{fs::File, io, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 
 /// With the time after which a wait is overdue, this stays well below 30 s.
@@ -24,12 +25,9 @@ pub(crate) async fn directory(dependency: Dependency, dir: PathBuf) {
     loop {
         sleep(INTERVAL).await;
         let dir = dir.clone();
-        // Rewriting a timestamp reaches the device, but needs no file and no free space.
-        let touch = move || -> io::Result<()> {
+        let touch = move || {
             let _wait = Wait::begin(dependency, dir.display());
-            let dir = File::open(&dir)?;
-            dir.set_modified(dir.metadata()?.modified()?)?;
-            dir.sync_all()
+            disks::touch(&dir)
         };
         // The data directory monitor and the store report errors.
         let _ = spawn_blocking(touch).await;

@@ -9,8 +9,8 @@ use crate::{
     peer::NodeReport,
     storage::{
         disks::{
-            DiskInventory, DiskSize, UnopenedDisk, add_to_shards, drive_without_first_part,
-            log_disk, prepare_known,
+            DiskInventory, DiskSize, UnopenedDisk, add_to_shards, await_answer,
+            drive_without_first_part, log_disk, prepare_known,
         },
         known_disks::KnownDisks,
     },
@@ -262,6 +262,7 @@ impl DiskMonitor {
     ) -> Result<DiskId, ReopenError> {
         // Opening blocks the shard and all its volumes, so another thread reads the disk first.
         let trial = spawn_blocking(move || {
+            await_answer(&config.path, &store);
             let prepared = prepare_known(&config, &store).map_err(Box::new)?;
             let log = log_disk(&store).ok().flatten().map(|log| &*log.path);
             let read = |part: io::Result<Box<dyn Disk>>| -> Result<(), ReopenError> {

@@ -23,9 +23,9 @@ const PREFIX: &str = "part-";
 pub fn divided_disks(config: &Config) -> Vec<DiskConfig> {
     // A list that cannot be read stops the node before it gets here.
     let known = KnownDisks::load(config.data_dir.join(known_disks::FILE)).ok();
-    // The list also covers a disk whose file system is not mounted.
+    // The list also covers a disk whose file system is not mounted or hangs.
     let is_disk = |path: &Path| {
-        path.join("superblock").exists() || known.as_ref().is_some_and(|it| it.at(path).is_some())
+        known.as_ref().is_some_and(|it| it.at(path).is_some()) || path.join("superblock").exists()
     };
     let disks = config.disks().into_iter();
     disks.flat_map(|disk| divide(disk, config.store.disk_parts, is_disk)).collect()
@@ -42,8 +42,8 @@ pub(crate) fn whole_of(path: &Path) -> &Path {
 /// part fits into the smaller share.
 fn divide(disk: DiskConfig, wanted: u16, is_disk: impl Fn(&Path) -> bool) -> Vec<DiskConfig> {
     let path = &disk.path;
-    let is_directory = if path.exists() { path.is_dir() } else { !is_device_name(path) };
-    if !is_directory || is_disk(path) {
+    let is_directory = || if path.exists() { path.is_dir() } else { !is_device_name(path) };
+    if is_disk(path) || !is_directory() {
         return vec![disk];
     }
     let part = |number: u16| path.join(format!("{PREFIX}{number}"));

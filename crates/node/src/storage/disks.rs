@@ -1,8 +1,10 @@
 //! Formats a node's disks, and opens them on their shards.
 
+mod deadline;
 mod division;
 mod inventory;
 mod prepare;
+mod probe;
 
 pub(crate) use division::{parts_of_new, planned_parts};
 pub(crate) use inventory::{DiskInventory, UnopenedDisk};
@@ -10,6 +12,7 @@ pub(crate) use prepare::{
     CandidateDisk, PreparedDrive, is_device_name, log_disk, prepare, prepare_all, prepare_known,
 };
 pub use prepare::{check_new_disk, check_path, drive_without_first_part};
+pub(crate) use probe::{await_answer, touch};
 
 use self::prepare::PreparedDisk;
 use crate::{
@@ -212,7 +215,19 @@ pub(crate) fn open(
         slots_bytes_max: DiskStoreOptions::SLOTS_BYTES,
     };
     let unusable = |source| NodeError::Disk { path: path.clone(), source };
-    let opened = match DiskStore::open(&mut *disk, pool.clone(), options()) {
+    let recovered = deadline::unless_hung(&mut *disk, deadline::SILENCE_MAX, |disk| {
+        DiskStore::open(disk, pool.clone(), options())
+    });
+    let recovered = match recovered {
+        Ok(recovered) => recovered,
+        Err(hung) => {
+            // The kernel may still carry out the requests, so their buffers and the drive's lock
+            // must last as long as the process.
+            std::mem::forget((disk, drive.clone()));
+            return Err(open_failed(hung));
+        }
+    };
+    let opened = match recovered {
         Err(DiskStoreError::NotFormatted) if prepared.may_format && parts == 1 => {
             let log = extent.log(store, 1);
             disk_format::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;

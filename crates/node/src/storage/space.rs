@@ -4,9 +4,15 @@ use crate::storage::disks::size_and_free;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_meta::repair_controller::DiskUtilization;
 use holdfast_types::{DiskId, ReplicaId, VolumeId, size};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{path::PathBuf, time::Duration};
-use tokio::time::timeout;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 /// The timeout for `statvfs`. A file system that hangs counts as having no free space.
 pub(crate) const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
@@ -75,14 +81,31 @@ pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport> {
 /// The free bytes of a disk's file system. A block device has no such limit, and returns
 /// `u64::MAX`.
 async fn file_system_free_bytes(path: PathBuf) -> u64 {
-    let asked = tokio::task::spawn_blocking(move || match path.metadata() {
+    let measure = |path: &Path| match path.metadata() {
         Ok(found) if !found.is_dir() => u64::MAX,
-        _ => size_and_free(&path).map_or(0, |(_, free)| free),
-    });
-    match timeout(FILE_SYSTEM_MAX, asked).await {
-        Ok(Ok(free)) => free,
-        _ => 0,
-    }
+        _ => size_and_free(path).map_or(0, |(_, free)| free),
+    };
+    in_time(path, measure).await.unwrap_or(0)
+}
+
+/// Runs one measurement of a path at a time, so that a hung file system takes one thread and not the
+/// whole pool. Further callers also wait for [`FILE_SYSTEM_MAX`], by which the trash recognises a timeout.
+async fn in_time(
+    path: PathBuf,
+    measure: impl FnOnce(&Path) -> u64 + Send + 'static,
+) -> Option<u64> {
+    static TURNS: Mutex<BTreeMap<PathBuf, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+    let turns =
+        TURNS.lock().entry(path.clone()).or_insert_with(|| Arc::new(Semaphore::new(1))).clone();
+    let asked = async move {
+        let turn = turns.acquire_owned().await.ok()?;
+        let measured = spawn_blocking(move || {
+            let _turn = turn;
+            measure(&path)
+        });
+        measured.await.ok()
+    };
+    timeout(FILE_SYSTEM_MAX, asked).await.ok()?
 }
 
 /// Names snapshots as the cause of a disk's lack of space, if they hold a tenth of its data or more.
@@ -95,4 +118,18 @@ pub(crate) fn blame_snapshots(used_bytes: u64, snapshot_bytes: u64) -> Option<St
             size::show(used_bytes)
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hung_file_system_takes_one_thread() {
+        let (_release, held) = std::sync::mpsc::channel::<u64>();
+        assert_eq!(in_time("hung".into(), move |_| held.recv().unwrap_or(1)).await, None);
+        let began = std::time::Instant::now();
+        assert_eq!(in_time("hung".into(), |_| 1).await, None);
+        assert!(began.elapsed() >= FILE_SYSTEM_MAX);
+    }
 }

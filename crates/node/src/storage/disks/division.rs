@@ -35,14 +35,17 @@ pub(crate) fn parts_of_new(
 /// The number of parts that a format of `candidate` would make at the newest level. It is 1 for a disk
 /// that will not be formatted. This call blocks.
 pub(crate) fn planned_parts(candidate: &CandidateDisk, store: &StoreConfig, cpus: usize) -> u8 {
+    // This comes first, because a disk that could not be prepared may hang.
+    if !candidate.prepared.as_ref().is_ok_and(|it| it.may_format) {
+        return 1;
+    }
     let path = &candidate.config.path;
     let is_new = || match path.is_dir() {
         true => candidate.id().is_none(),
         false => disk_format::check_device(path, &store.overwrite).is_ok(),
     };
     let parts = parts_of_new(&candidate.config, store, cpus, FeatureLevel::NEWEST);
-    let may_format = candidate.prepared.as_ref().is_ok_and(|it| it.may_format);
-    if parts > 1 && may_format && is_new() { parts } else { 1 }
+    if parts > 1 && is_new() { parts } else { 1 }
 }
 
 fn choose(wanted: Option<u8>, cpus: usize, bytes: u64) -> u8 {

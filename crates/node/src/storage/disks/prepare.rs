@@ -4,6 +4,7 @@
 //! already holds a Holdfast disk skips them, and a path where the node had a disk is never
 //! formatted unless the operator asks for it.
 
+use super::probe;
 use crate::{
     Config, DiskConfig, LogDisk, NodeError, StoreConfig,
     storage::added_disks::AddedDisks,
@@ -98,14 +99,21 @@ pub(crate) fn prepare_all(
         log_disk(&config.store)?;
     }
     let added = added.disks();
+    let disks: Vec<_> = divided_disks(config).into_iter().chain(added.iter().cloned()).collect();
+    let is_known =
+        |path: &Path| opened.at(path).is_some() || added.iter().any(|other| other.path == path);
+    let known = disks.iter().filter(|disk| is_known(&disk.path)).map(|disk| disk.path.clone());
+    let silent = probe::silent_among(known.collect(), &config.store)?;
     let mut candidates: Vec<CandidateDisk> = Vec::new();
-    for disk in divided_disks(config).into_iter().chain(added.iter().cloned()) {
+    for disk in disks {
         if candidates.iter().any(|other| other.config.path == disk.path) {
             continue;
         }
-        let is_known =
-            opened.at(&disk.path).is_some() || added.iter().any(|other| other.path == disk.path);
+        let is_known = is_known(&disk.path);
         let prepared = match is_known {
+            true if silent.contains(&disk.path) => {
+                Err(cannot_open(&disk.path, probe::no_answer(&config.store)))
+            }
             true => opened.check(&disk.path).and_then(|()| prepare_known(&disk, &config.store)),
             false => prepare(disk.clone()),
         };
