@@ -4,7 +4,7 @@ use crate::{
     DeviceKind, DeviceSpec, Error, LinkState, ListedDevice,
     detach::{HELPER_POLL_INTERVAL, clear, tell},
     helper::Launch,
-    luks,
+    luks, overdue,
     registry::{self, Lock, file},
     supervisor::{self, Request},
 };
@@ -171,7 +171,10 @@ pub(crate) fn spawn(launch: &Launch) -> Result<(), Error> {
     }
     let mut status_line = String::new();
     if let Some(stdout) = helper.stdout.take() {
-        BufReader::new(stdout).read_line(&mut status_line).map_err(cannot())?;
+        // A helper is not killed, because it may already have taken over a mounted device.
+        let name = format!("the start of the helper of volume {volume} (process {})", helper.id());
+        let read = || BufReader::new(stdout).read_line(&mut status_line);
+        overdue::watch(name, Vec::new(), read).map_err(cannot())?;
     }
     match status_line.trim() {
         "ready" => {

@@ -76,7 +76,9 @@ impl Frozen {
         // From here on, only the guard holds the lock.
         drop(command);
         let mut frozen = Self { dir: dir.to_owned(), guard, record };
-        match frozen.guard.stdout.take().map(|mut stdout| stdout.read_exact(&mut [0])) {
+        let confirmed = || frozen.guard.stdout.take().map(|mut stdout| stdout.read_exact(&mut [0]));
+        let name = format!("the freeze of {}", dir.display());
+        match crate::overdue::watch(name, Vec::new(), confirmed) {
             Some(Ok(())) => Ok(frozen),
             _ => Err(frozen.failure("freeze")),
         }

@@ -32,6 +32,7 @@ mod luks;
 mod mkfs;
 mod netlink;
 mod nvme;
+mod overdue;
 mod program;
 mod registry;
 mod sequential;
@@ -50,6 +51,8 @@ pub use error::Error;
 pub use filesystem::{Fs, Mount, grow, growth_failure, mount};
 pub use freeze::Frozen;
 pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
+pub use overdue::overdue_program;
+pub use program::query;
 pub use registry::{
     DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, has_fallback, list, lost,
     now,

@@ -26,7 +26,7 @@ fn cryptsetup(action: &str) -> Command {
 
 /// Returns the device mapper name. It includes the attachment number, because the mapping of an
 /// earlier attachment may still be open.
-fn mapping(record: &DeviceRecord) -> String {
+pub(crate) fn mapping(record: &DeviceRecord) -> String {
     format!("holdfast-{}-{}", record.order.source.volume, record.order.source.attachment)
 }
 

@@ -3,7 +3,10 @@
 //! A volume may move to a host with an older kernel, so this module disables the newer features
 //! that a recent `mkfs` enables by default.
 
-use crate::{Error, Fs, program::run};
+use crate::{
+    Error, Fs,
+    program::{cannot_run, query, run},
+};
 use std::{path::Path, process::Command};
 
 /// The complete feature set. `none` discards the defaults of `mke2fs.conf`, such as `orphan_file` (Linux 5.15).
@@ -30,9 +33,9 @@ pub(crate) fn make(fs: Fs, options: &[String], device: &Path) -> Result<(), Erro
     // protection against overwriting data.
     let (program, fixed, pinned): (_, &[&str], _) = match fs {
         Fs::Ext4 => ("mkfs.ext4", &["-q", "-E", "nodiscard", "-O", EXT4_FEATURES], Vec::new()),
-        Fs::Xfs => ("mkfs.xfs", &["-q", "-K"], xfs_pins(&help("mkfs.xfs", &[]), options)),
+        Fs::Xfs => ("mkfs.xfs", &["-q", "-K"], xfs_pins(&help("mkfs.xfs", &[])?, options)),
         Fs::Btrfs => {
-            ("mkfs.btrfs", &["-q", "-K"], btrfs_pins(&help("mkfs.btrfs", &["-O", "list-all"])))
+            ("mkfs.btrfs", &["-q", "-K"], btrfs_pins(&help("mkfs.btrfs", &["-O", "list-all"])?))
         }
     };
     run(Command::new(program).args(fixed).args(pinned).args(options).arg(device), &[0])
@@ -40,11 +43,8 @@ pub(crate) fn make(fs: Fs, options: &[String], device: &Path) -> Result<(), Erro
 
 /// Returns the text in which a `mkfs` program lists its features. Only listed features are
 /// disabled, because it rejects unknown names.
-fn help(program: &str, args: &[&str]) -> String {
-    // A program that cannot be run is reported when it is asked to format.
-    let output = Command::new(program).args(args).output();
-    let text = output.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
-    String::from_utf8_lossy(&text).into_owned()
+fn help(program: &str, args: &[&str]) -> Result<String, Error> {
+    query(Command::new(program).args(args)).map_err(|error| cannot_run(program, &error))
 }
 
 /// Returns the options that disable newer XFS features. `mkfs.xfs` rejects duplicates, so this

@@ -233,7 +233,11 @@ impl Lock {
     /// Takes the lock that serialises changes to a volume's device, and waits for it if necessary.
     pub(crate) fn turn(volume: &str) -> Result<Self, Error> {
         let lock = open(volume, "turn").and_then(|file| {
-            flock(&file, FlockOperation::LockExclusive)?;
+            if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+                let name = format!("another change of the device of volume {volume}");
+                let lock = || flock(&file, FlockOperation::LockExclusive);
+                crate::overdue::watch(name, Vec::new(), lock)?;
+            }
             Ok(Self(file))
         });
         lock.map_err(Error::system(format!("lock the device of volume {volume}")))

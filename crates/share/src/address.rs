@@ -71,3 +71,14 @@ async fn run(program: &str, arguments: &[&str]) -> Result<(), Error> {
     };
     Err(Error::Refused(format!("`{program} {}` failed: {cause}", arguments.join(" "))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hung_program_fails() {
+        let error = run("sleep", &["300"]).await.unwrap_err();
+        assert!(error.to_string().contains("did not finish within"), "{error}");
+    }
+}

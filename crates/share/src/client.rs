@@ -54,8 +54,12 @@ pub async fn mount(
     let own = format!("{OPTIONS}{family},addr={},port={}", server.ip(), server.port());
     let mut command = Command::new("mount");
     command.args(["-t", "nfs4", "-o", &[&[own], options].concat().join(","), &source]).arg(dir);
+    retry_mount(&mut command, &source, MOUNT_MAX).await
+}
+
+async fn retry_mount(command: &mut Command, source: &str, limit: Duration) -> Result<(), Error> {
     command.stdin(Stdio::null()).kill_on_drop(true);
-    let (until, mut cause) = (Instant::now() + MOUNT_MAX, "the server did not answer".to_owned());
+    let (until, mut cause) = (Instant::now() + limit, "the server did not answer".to_owned());
     while let Ok(output) = timeout_at(until, command.output()).await {
         let output = output.map_err(cannot("run mount"))?;
         if output.status.success() {
@@ -107,5 +111,16 @@ pub fn keep_alive(is_ours: impl Fn(&Path) -> bool) -> ! {
             }
         }
         thread::sleep(PING_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hung_mount_fails() {
+        let hung = retry_mount(Command::new("sleep").arg("300"), "a", RETRY_INTERVAL).await;
+        assert!(hung.unwrap_err().to_string().contains("did not answer"));
     }
 }

@@ -26,7 +26,7 @@ const LOG_NOISE: [&str; 7] =
 
 /// Checks that the server is installed, so that a machine without it never claims a volume.
 pub(crate) fn check_installed() -> Result<(), Error> {
-    let ran = Command::new(PROGRAM).arg("-v").output();
+    let ran = holdfast_device::query(Command::new(PROGRAM).arg("-v"));
     ran.map(drop).map_err(|error| {
         Error::Refused(format!(
             "cannot run {PROGRAM}: {error}; install the packages nfs-ganesha and nfs-ganesha-vfs"

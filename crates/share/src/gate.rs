@@ -4,7 +4,7 @@
 //! makes all clients appear to come from 127.0.0.1. Ganesha lets a client reclaim its locks only from
 //! its previous address, and in Kubernetes that address depends on where the server runs.
 
-use crate::{Error, cannot, ganesha};
+use crate::{Error, cannot, ganesha, probe};
 use holdfast_io::netns::PrivateNetwork;
 use ipnet::IpNet;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
@@ -14,6 +14,7 @@ use tokio::{
     sync::{Semaphore, oneshot, watch},
     time::{sleep, timeout},
 };
+use tracing::Instrument as _;
 
 /// A connection waits this long for the server. The client then connects again, perhaps elsewhere.
 const HOLD_MAX: Duration = Duration::from_secs(10);
@@ -65,6 +66,7 @@ impl Gate {
         let forwarding = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let shared = Shared { access, is_open: watched.clone(), forwarding: forwarding.clone() };
         let (started, network) = oneshot::channel();
+        let probes = probe::run(watched.clone()).in_current_span();
         std::thread::spawn(move || {
             let prepare = || {
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -77,6 +79,7 @@ impl Gate {
                 Ok((runtime, listener, network)) => {
                     drop(started.send(Ok(network)));
                     runtime.spawn(shared.accept(listener));
+                    runtime.spawn(probes);
                     runtime.block_on(async { while watched.changed().await.is_ok() {} });
                 }
             }

@@ -14,6 +14,7 @@ pub mod client;
 mod ganesha;
 mod gate;
 mod presence;
+mod probe;
 mod server;
 mod slot;
 

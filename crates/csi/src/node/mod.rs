@@ -82,7 +82,16 @@ impl NodeService {
     {
         let handle = handle(volume_id)?;
         let name = handle.name.clone();
-        self.locks.take(&name, work(self.clone(), handle)).await
+        let refusal = match self.locks.take(&name, work(self.clone(), handle.clone())).await {
+            Err(refusal) if refusal.code() == tonic::Code::Aborted => refusal,
+            ended => return ended,
+        };
+        // The kubelet shows this message in the events of the pod that waits.
+        let find = move || Ok(device(&handle).as_ref().and_then(holdfast_device::overdue_program));
+        Err(match blocking(find).await? {
+            Some(cause) => Status::aborted(format!("{}: {cause}", refusal.message())),
+            None => refusal,
+        })
     }
 }
 

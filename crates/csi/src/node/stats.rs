@@ -8,7 +8,7 @@ use crate::{
         volume_usage::Unit,
     },
 };
-use holdfast_device::{LinkState, ListedDevice, bound, growth_failure};
+use holdfast_device::{LinkState, ListedDevice, bound, growth_failure, overdue_program};
 use rustix::fs::statvfs;
 use std::{
     fs::File,
@@ -70,6 +70,11 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
         reason: "expansion-failed".to_owned(),
         message: format!("the file system could not be expanded: {why}"),
     });
+    let overdue = overdue_program(&staged).map(|message| VolumeHealthEntry {
+        status: VolumeHealthErrorType::Degraded as i32,
+        reason: "program-overdue".to_owned(),
+        message,
+    });
     let problem = match staged.record.link {
         _ if !staged.helper_lives => {
             Some(("no-process", "the device's helper process has exited".to_owned()))
@@ -85,6 +90,6 @@ pub(super) fn health(id: String, volume: &VolumeHandle) -> Result<proto::VolumeH
     });
     Ok(proto::VolumeHealth {
         volume_id: id,
-        health_statuses: entry.into_iter().chain(undersized).collect(),
+        health_statuses: entry.into_iter().chain(undersized).chain(overdue).collect(),
     })
 }

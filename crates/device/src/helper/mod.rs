@@ -381,5 +381,5 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
 
 fn load_module(name: &str) {
     // This fails where the kernel lacks the module, or has it built in.
-    let _ = Command::new("modprobe").args(["-q", name]).status();
+    let _ = crate::query(Command::new("modprobe").args(["-q", name]));
 }

@@ -128,8 +128,8 @@ async fn detach_or_force(name: &str) -> Result<(), Failure> {
 }
 
 fn is_machine_stopping() -> bool {
-    let reported = Command::new("systemctl").arg("is-system-running").output();
-    reported.is_ok_and(|reported| reported.stdout == b"stopping\n")
+    let reported = holdfast_device::query(Command::new("systemctl").arg("is-system-running"));
+    reported.is_ok_and(|reported| reported.lines().any(|line| line == "stopping"))
 }
 
 /// Reports `state` to the user and the service manager, unless it repeats the previous report.
