@@ -2,16 +2,35 @@
 
 use crate::{layout::Layout, shell};
 use holdfast_api::types::{NvmePath, NvmeSubsystem};
-use holdfast_io::net::Address;
+use holdfast_io::{
+    net::Address,
+    waits::{self, Dependency},
+};
 use holdfast_node::uri;
 use holdfast_types::size;
-use std::{io::Write, net::SocketAddr, path::Path};
+use std::{io::Write, net::SocketAddr, path::Path, time::Duration};
+
+/// The longest wait for the reader of a message, during which the node can neither start nor stop.
+const PRINT_MAX: Duration = Duration::from_secs(1);
+
+/// Prints `text` now, or when a stalled reader resumes. Each message needs a `name` of its own.
+pub(crate) fn print_soon(name: &str, text: String) {
+    let print = move || {
+        let mut out = std::io::stdout().lock();
+        out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    };
+    // A closed or blocked standard output is not an error.
+    let _ = waits::bounded(
+        Dependency::LogReader,
+        format!("standard output ({name})"),
+        PRINT_MAX,
+        print,
+    );
+}
 
 /// Prints the first message, before any volume is served.
 pub(crate) fn begin(nodes: u8, data_dir: &Path) {
-    let mut out = std::io::stdout().lock();
-    // A closed standard output is not an error.
-    let _ = writeln!(out, "{}", beginning(nodes, data_dir)).and_then(|()| out.flush());
+    print_soon("first line", beginning(nodes, data_dir) + "\n");
 }
 
 fn beginning(nodes: u8, data_dir: &Path) -> String {
@@ -50,11 +69,7 @@ pub(crate) struct ServedVolume<'a> {
 impl ServedVolume<'_> {
     /// Prints the banner on standard output. Its last line is meant for programs.
     pub(crate) fn announce(&self) {
-        let mut out = std::io::stdout().lock();
-        // A closed standard output is not an error.
-        let _ = out
-            .write_all(holdfast_types::text::printable_lines(&self.text()).as_bytes())
-            .and_then(|()| out.flush());
+        print_soon("summary", holdfast_types::text::printable_lines(&self.text()).into_owned());
     }
 
     fn text(&self) -> String {

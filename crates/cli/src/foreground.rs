@@ -15,7 +15,6 @@ use crate::{
 use holdfast_io::{
     net::Address,
     signature::{DeviceInstance, Fingerprint},
-    waits::{self, Dependency},
 };
 use holdfast_node::{
     Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
@@ -23,7 +22,6 @@ use holdfast_node::{
 };
 use holdfast_types::text::printable;
 use std::{
-    io::Write,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -38,8 +36,6 @@ const MIB: u64 = 1 << 20;
 /// The longest wait after a signal for a node that is still starting. Formatting and recovery may
 /// take longer, but are safe to interrupt at any point.
 const STARTING_STOP_MAX: Duration = Duration::from_secs(3);
-/// The longest wait for the reader of the `ready` line, during which the node cannot stop.
-const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
 /// The exit code after a second signal, by shell convention: 128 + SIGINT.
 const KILLED: i32 = 130;
 
@@ -311,13 +307,7 @@ fn announce_node(ready: &Ready) {
     words.extend(ready.peer.iter().map(|peer| format!("peer://{peer}")));
     words.extend(uris("nbd", &ready.nbd));
     words.extend(uris("http", &ready.api));
-    let print = move || {
-        let mut out = std::io::stdout().lock();
-        writeln!(out, "{}", words.join(" ")).and_then(|()| out.flush())
-    };
-    // A closed or blocked standard output is not an error.
-    let _ =
-        waits::bounded(Dependency::LogReader, "standard output".to_owned(), ANNOUNCE_MAX, print);
+    banner::print_soon("ready line", words.join(" ") + "\n");
 }
 
 #[cfg(test)]

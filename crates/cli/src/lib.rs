@@ -269,3 +269,31 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{env, fs, os::unix::process::ExitStatusExt as _, process};
+
+    #[test]
+    fn a_panic_message_outlives_a_stalled_log_reader() {
+        const CHILD: &str = "PANIC_INTO";
+        if let Some(dir) = env::var_os(CHILD) {
+            holdfast_io::limits::forbid_core_files().unwrap();
+            panics_end_the_process();
+            output::start().unwrap();
+            output::rescue_into(dir.as_ref());
+            // This fills both the pipe and the queue.
+            output::write(Importance::Ordinary, vec![b'\n'; 17 << 20]);
+            panic!("the last words");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let (_unread, pipe) = std::io::pipe().unwrap();
+        let mut child = process::Command::new(env::current_exe().unwrap());
+        child.arg("a_panic_message_outlives_a_stalled_log_reader").env(CHILD, dir.path());
+        let status = child.stderr(pipe).status().unwrap();
+        assert_eq!(status.signal(), Some(rustix::process::Signal::ABORT.as_raw()));
+        let saved = fs::read_to_string(dir.path().join("unwritten.log")).unwrap();
+        assert!(saved.contains("the last words"), "{saved}");
+    }
+}

@@ -235,3 +235,34 @@ fn a_node_starts_without_a_hung_disk_and_opens_it_later() {
     drop(frozen);
     cluster.until_at(0, "disk list", |it| items(it).all(|disk| disk["failure"].is_null()));
 }
+
+#[test]
+fn a_stalled_standard_output_is_named_and_the_node_can_stop() {
+    let cluster = &Cluster::formed(Setup { nodes: 1, ..Setup::three() });
+    let path = cluster.root().join("pipe");
+    tools::succeed(&mut command!("mkfifo", &path)).unwrap();
+    let flags = OFlags::NONBLOCK.bits() as i32;
+    let mut pipe = File::options().read(true).write(true).custom_flags(flags).open(&path).unwrap();
+    while pipe.write_all(b"\n").is_ok() {}
+    cluster.stop(0).unwrap();
+    let redirect = command!("sh", "-c", r#"exec "$@" >"$0""#, &path);
+    cluster.start_as(0, |it| wrap(it, redirect)).unwrap();
+    until_named(cluster, 0, 0, "log reader");
+    cluster.stop(0).unwrap();
+}
+
+#[test]
+fn a_hung_audit_log_is_named_and_holds_up_no_change() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "audit", 64 << 20).unwrap();
+    let cluster = &Cluster::formed(Setup { nodes: 1, ..Setup::three() });
+    let audit = cluster.dir(0).join("audit");
+    // The directory exists only after the first record.
+    let _ = fs::remove_dir_all(&audit);
+    symlink(mount.path(), audit).unwrap();
+    let frozen = Frozen::new(&mount);
+    cluster.run_at(0, "volume create delayed --size 16MiB --replicas 1");
+    until_named(cluster, 0, 0, "data directory");
+    drop(frozen);
+    cluster.until_at(0, "audit", |it| it.to_string().contains("delayed"));
+}

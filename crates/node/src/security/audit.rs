@@ -8,6 +8,7 @@ use crate::clock::{format_time, merge_logs, now};
 use futures_util::FutureExt as _;
 use holdfast_api::{AuditEvent, types::AuditEntry};
 use holdfast_io::crashsafe;
+use holdfast_io::waits::{Dependency, Wait};
 use holdfast_trust::redact;
 use parking_lot::Mutex;
 use std::{
@@ -164,6 +165,7 @@ async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<PendingEntry>) {
     while waiting.recv_many(&mut batch, PENDING_MAX).await > 0 {
         let (dir, batch) = (dir.clone(), std::mem::take(&mut batch));
         let all = move || {
+            let _wait = Wait::begin(Dependency::DataDirectory, dir.display());
             let mut texts = BTreeMap::<_, String>::new();
             for (kind, entry, _) in &batch {
                 *texts.entry(*kind).or_default() += &(serde_json::to_string(entry)? + "\n");
