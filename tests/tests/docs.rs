@@ -4,6 +4,8 @@
 
 #[path = "docs/destructive_calls.rs"]
 mod destructive_calls;
+#[path = "docs/waits.rs"]
+mod waits;
 
 use std::collections::BTreeSet;
 use std::fs;

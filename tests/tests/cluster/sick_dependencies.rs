@@ -143,6 +143,11 @@ fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
         assert_eq!(read(cluster, 0, 0..8), [1; 8]);
         until_named(cluster, 1, 0, "name server");
     }
+    // A new process knows no addresses, so its first lookups have to outlast the dead server.
+    outages[1].store(false, Ordering::Relaxed);
+    cluster.kill(2).unwrap();
+    start(2).unwrap();
+    until_named(cluster, 2, 0, "name server");
     outages.iter().for_each(|is_down| is_down.store(false, Ordering::Relaxed));
     cluster.until_status_is_healthy(0);
 }
@@ -194,6 +199,14 @@ fn a_leader_whose_data_directory_hangs_is_named_and_keeps_serving() {
     assert_eq!(read(cluster, sick, 0..8), [1; 8]);
     drop(frozen);
     cluster.until_status_is_healthy(sick);
+
+    cluster.stop(other).unwrap();
+    let frozen = Frozen::new(&mounts[other]);
+    cluster.start(other).unwrap();
+    cluster.until_at(sick, "status", |it| it["conditions"].to_string().contains("node-down"));
+    write(cluster, sick, 0..8, 2);
+    drop(frozen);
+    cluster.until_status_is_healthy(other);
 }
 
 #[test]

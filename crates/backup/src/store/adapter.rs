@@ -352,4 +352,30 @@ mod tests {
                     <Message>The token\nhas expired.</Message><Token-0>hush</Token-0></Error>";
         assert_eq!(summarize(text), "ExpiredToken: The token has expired");
     }
+
+    #[tokio::test]
+    async fn requests_to_a_hung_store_time_out() {
+        use object_store::{
+            memory::InMemory,
+            throttle::{ThrottleConfig, ThrottledStore},
+        };
+        let delays = ThrottleConfig {
+            wait_get_per_call: 3 * REQUEST_MAX,
+            wait_put_per_call: 3 * REQUEST_MAX,
+            ..ThrottleConfig::default()
+        };
+        let store = Adapter {
+            store: Box::new(ThrottledStore::new(InMemory::new(), delays)),
+            pages: None,
+            locks: None,
+            prefix: Path::default(),
+            directory: None,
+            secrets: Vec::new(),
+        };
+        let put = Store::put(&store, "a".into(), Vec::new(), PutMode::Create);
+        let (put, got) = tokio::join!(put, Store::get(&store, "a".into(), 0..1));
+        for error in [put.unwrap_err(), got.unwrap_err()] {
+            assert_eq!(error, StoreError::Failed("no answer within 30 s".to_owned()));
+        }
+    }
 }
