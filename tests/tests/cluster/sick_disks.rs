@@ -71,3 +71,16 @@ async fn status_names_a_slow_disk_that_is_only_read() {
         assert!(std::time::Instant::now() < deadline, "{status:#}");
     }
 }
+
+#[tokio::test]
+async fn a_comparison_continues_without_a_hung_disk() {
+    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+    write_mib(cluster, VOLUME, 16);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    let client = admitted(cluster, 0, VOLUME).await;
+    for block in 0..4096 {
+        read_block(&client, block).await.unwrap();
+    }
+    let report = cluster.ask(1, "replica verify demo -o json");
+    assert_eq!(report.out.matches("its disk has stalled").count(), 1, "{report:?}");
+}

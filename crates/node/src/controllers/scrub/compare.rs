@@ -1,10 +1,12 @@
 //! Compares a volume's replicas online, by sending the requests of a [`Walk`] to their nodes. If a
 //! replica cannot be read to the end, the result is incomplete, never identical.
 
+use super::hung::unless_hung;
 use crate::{
     cluster::{Cluster, name_of},
     peer::{
-        PeerQuery, PeerResponse, ReplicaReport, SlotChecksums, SnapshotQuery, SnapshotResponse,
+        PeerQuery, PeerResponse, QueryError, ReplicaReport, SlotChecksums, SnapshotQuery,
+        SnapshotResponse,
     },
 };
 use holdfast_engine::scrub::{
@@ -12,7 +14,7 @@ use holdfast_engine::scrub::{
 };
 use holdfast_meta::Volume;
 use holdfast_replica::SlotDigest;
-use holdfast_types::{Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Lsn, NodeId, ReplicaId, VolumeId};
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -32,11 +34,17 @@ pub(crate) struct ComparedReplica {
     volume: VolumeId,
     pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
+    disk: DiskId,
     pub(crate) voter: bool,
     ready: bool,
 }
 
 impl ComparedReplica {
+    async fn ask(&self, query: PeerQuery, within: Duration) -> Result<PeerResponse, QueryError> {
+        let asked = self.cluster.query(self.node, query, within);
+        unless_hung(&self.cluster, self.node, self.disk, asked).await
+    }
+
     async fn query(&self, question: WalkRequest) -> scrub::WalkResponse {
         if !self.ready {
             return scrub::WalkResponse::Failed("it is not created yet".to_owned());
@@ -59,8 +67,8 @@ impl ComparedReplica {
             }
         };
         // A query to this node has no timeout of its own, and its disk may hang.
-        let answer = tokio::time::timeout(within, self.cluster.query(self.node, ask, within)).await;
-        let timed_out = crate::peer::QueryError::TimedOut { within_ms: within.as_millis() };
+        let answer = tokio::time::timeout(within, self.ask(ask, within)).await;
+        let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
         match answer.unwrap_or(Err(timed_out)) {
             Ok(PeerResponse::Held(ReplicaReport { blocks, last, commit, fetched, .. })) => {
                 scrub::WalkResponse::Held(ReplicaPosition { blocks, last, commit, fetched })
@@ -92,10 +100,7 @@ impl ComparedReplica {
     async fn release(self) {
         let (volume, replica) = (self.volume, self.replica);
         // If the node is unreachable, the hold expires on its own.
-        let _ = self
-            .cluster
-            .query(self.node, PeerQuery::Release { volume, replica }, QUERY_TIMEOUT)
-            .await;
+        let _ = self.ask(PeerQuery::Release { volume, replica }, QUERY_TIMEOUT).await;
     }
 }
 
@@ -177,6 +182,7 @@ pub(crate) fn copies(cluster: &Cluster, volume: &Volume) -> Vec<ComparedReplica>
         volume: volume.id,
         replica: copy.replica,
         node: copy.node,
+        disk: copy.disk,
         voter,
         ready: copy.ready,
     };

@@ -1,5 +1,6 @@
 //! Lists a volume's snapshots for a scrub, and repairs their blocks in place.
 
+use super::hung::unless_hung;
 use crate::cluster::{Cluster, SnapshotCallError, name_of};
 use holdfast_meta::{FeatureLevel, Volume};
 use holdfast_types::{BlockNo, SnapshotId};
@@ -30,7 +31,8 @@ pub(super) async fn repair_block(
             continue;
         }
         let read = SnapshotRequest::ReadBlock { snapshot, block };
-        match cluster.snapshot_request(volume.id, member, read).await {
+        let asked = cluster.snapshot_request(volume.id, member, read);
+        match unless_hung(cluster, member.node, member.disk, asked).await {
             Ok(SnapshotReply::Block(data)) => intact = Some(data),
             Err(SnapshotCallError::Corrupt(_)) => corrupt.push(member),
             Ok(_) | Err(_) => {}

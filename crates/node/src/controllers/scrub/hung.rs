@@ -1,0 +1,43 @@
+//! Ends a scrub's wait for a replica whose disk or node hangs, so that it reads the others.
+//!
+//! A short timeout cannot do that, because a healthy disk delays a scrub in favour of its clients.
+
+use crate::{
+    cluster::{Cluster, SILENT_MS},
+    peer::QueryError,
+};
+use holdfast_types::{Backoff, DiskId, NodeId};
+use std::time::Duration;
+
+/// The first check is early enough that a known hang does not shrink the scrub's parts.
+const CHECK_FIRST: Duration = Duration::from_millis(150);
+const CHECK_MAX: Duration = Duration::from_secs(2);
+
+/// Awaits a query to a replica, and fails as soon as its node or its disk is known to hang.
+pub(super) async fn unless_hung<T, E: From<QueryError>>(
+    cluster: &Cluster,
+    node: NodeId,
+    disk: DiskId,
+    query: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    tokio::select! {
+        biased;
+        answer = query => answer,
+        error = Box::pin(until_hung(cluster, node, disk.drive())) => Err(error.into()),
+    }
+}
+
+async fn until_hung(cluster: &Cluster, node: NodeId, drive: DiskId) -> QueryError {
+    let mut backoff = Backoff::new(CHECK_FIRST, CHECK_MAX);
+    loop {
+        tokio::time::sleep(backoff.next_delay()).await;
+        let silent_ms = cluster.silent_ms(node).await.unwrap_or(0);
+        if silent_ms >= SILENT_MS && !cluster.has_detour(node) {
+            return QueryError::Silent { silent_ms };
+        }
+        let vitals = cluster.vitals(vec![node]).await.remove(&node).unwrap_or_default();
+        if vitals.disk_paces.iter().any(|(disk, pace)| *disk == drive && pace.is_hung) {
+            return QueryError::Failed("its disk has stalled".to_owned());
+        }
+    }
+}
