@@ -15,8 +15,8 @@ use crate::{
 use std::ops::Range;
 
 /// The daemon's default timers.
-const LEASE_MS: u64 = 1000;
-const SHRINK_AFTER_MS: u64 = 5000;
+pub(super) const LEASE_MS: u64 = 1000;
+pub(super) const SHRINK_AFTER_MS: u64 = 5000;
 /// The steps of a run. Each is a rest and the burst of requests that ends it.
 const STEPS: u64 = 10;
 /// The rests are around a lease, around the time after which an absent replica is demoted, and

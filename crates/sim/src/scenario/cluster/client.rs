@@ -25,8 +25,6 @@ use holdfast_frontend::nbd::Mode;
 use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, SLOT_BLOCKS};
 use std::collections::BTreeMap;
 
-/// The maximum number of requests that a client has in flight.
-const DEPTH_MAX: usize = 4;
 /// The maximum number of requests in flight that are not reads.
 const WRITES_MAX: usize = 2;
 /// The delay before a client reconnects.
@@ -207,7 +205,7 @@ impl World {
                 if client.abandons || !stays && oldest.is_some_and(is_late) {
                     return self.client_leaves(index, conn);
                 }
-                if client.pending.len() < DEPTH_MAX {
+                if client.pending.len() < self.params.depth {
                     self.client_submits(index, conn);
                 }
                 let think_ns = self.params.think_ns;
@@ -495,6 +493,14 @@ impl World {
     fn client_begins(&mut self, index: usize, conn: NetConn) {
         self.clients[index].way = ConnectionState::Open(conn);
         self.plan(index, 1..MS);
+    }
+
+    /// Makes the clients outwait any fault, and sets whether they modify their volumes.
+    #[cfg(test)]
+    pub(super) fn make_clients_patient(&mut self, writes: bool) {
+        for client in &mut self.clients {
+            (client.max_wait_ns, client.writes) = (u64::MAX / 2, writes);
+        }
     }
 
     /// Lets the stopped clients issue requests again.

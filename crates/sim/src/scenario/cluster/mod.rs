@@ -22,7 +22,7 @@
 //! - `scrub` compares replicas, and `bit_rot` corrupts them.
 //! - `snapshots` and `clones` are operator workloads, which `snapshot_checks` verifies.
 //! - `checker` checks the invariants during a run, and `quiescence` checks its end.
-//! - [`calm`] runs a cluster without faults.
+//! - [`calm`] runs a cluster without faults, and `sick_parts` bounds the pause that one fault causes.
 
 mod bit_rot;
 pub mod calm;
@@ -60,6 +60,8 @@ mod retire;
 mod scrub;
 mod shard_io;
 mod shards;
+#[cfg(test)]
+mod sick_parts;
 mod snapshot_checks;
 mod snapshots;
 mod tls;

@@ -43,7 +43,11 @@ pub(super) struct ClusterParams {
     pub(super) blocks: u64,
     pub(super) lease_ms: u64,
     pub(super) shrink_after_ms: u64,
+    /// The percentage of messages to and from the metadata group that are slow.
+    pub(super) slow_metadata_percent: u32,
     pub(super) clients: usize,
+    /// The maximum number of requests that a client has in flight.
+    pub(super) depth: usize,
     /// A client's maximum think time between two requests.
     pub(super) think_ns: u64,
     /// The length of the fault phase after trimming. The next field is its length before trimming.
@@ -165,6 +169,8 @@ impl ClusterParams {
             lease_ms: rng.within(400..1200),
             shrink_after_ms: rng.within(800..4000),
             clients: rng.within(3..6) as usize,
+            depth: 4,
+            slow_metadata_percent: 10,
             think_ns: MS * rng.within(2..40),
             fault_phase_ns,
             drawn_fault_phase_ns: fault_phase_ns,

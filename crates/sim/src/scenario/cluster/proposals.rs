@@ -22,8 +22,6 @@ use std::{collections::BTreeSet, rc::Rc};
 /// The one-way delay of a request or reply, when the group is fast and when it is slow.
 const QUICK_NS: std::ops::Range<u64> = MS..10 * MS;
 const SLOW_NS: std::ops::Range<u64> = 50 * MS..900 * MS;
-/// The percentage of messages that are slow.
-const SLOW_PERCENT: u32 = 10;
 /// The retry interval for unanswered requests.
 const REQUEST_RETRY_NS: u64 = 300 * MS;
 /// The retry interval for catalogue updates that cannot reach a node.
@@ -60,7 +58,7 @@ impl RequestPurpose {
 impl World {
     fn metadata_delay_ns(&mut self, node: usize) -> u64 {
         let rng = &mut self.machines[node].rng;
-        match rng.percent(SLOW_PERCENT) {
+        match rng.percent(self.params.slow_metadata_percent) {
             true => rng.within(SLOW_NS),
             false => rng.within(QUICK_NS),
         }
