@@ -7,7 +7,10 @@
 use super::driver::ShardState;
 use crate::{
     lease::RENEWALS_PER_LEASE,
-    runtime::{PeerStatus, backoff::peer_backoff},
+    runtime::{
+        PeerStatus,
+        backoff::{has_waited, peer_backoff},
+    },
     shard::NoopObserver,
 };
 use holdfast_io::net::Stream;
@@ -278,6 +281,9 @@ async fn maintain_lease(inner: Rc<ShardState>, node: NodeId) {
         };
         inner.core.borrow_mut().disconnected(node);
         inner.set_peer_alive(node, false, Some(error.to_string()));
+        if has_waited(&error) {
+            continue;
+        }
         // A node counts as down until this connection works, so no engine would move to it meanwhile.
         let _ = timeout(backoff.next_delay(), returned).await;
     }

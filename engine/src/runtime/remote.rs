@@ -1,6 +1,10 @@
 //! The stream to a remote member, which is reconnected whenever it ends.
 
-use super::{attached::VolumeRuntime, backoff::peer_backoff, driver::ShardState};
+use super::{
+    attached::VolumeRuntime,
+    backoff::{has_waited, peer_backoff},
+    driver::ShardState,
+};
 use crate::core::MemberId;
 use holdfast_link::Link;
 use holdfast_types::{NodeId, ReplicaId};
@@ -71,6 +75,10 @@ pub(super) async fn maintain_stream(
             () = attached.done_with(&remote) => return,
         };
         let why = match connected {
+            Err(error) if has_waited(&error) => {
+                *remote.error.borrow_mut() = Some(error.to_string());
+                continue;
+            }
             Err(error) => error.to_string(),
             Ok(stream) => {
                 let (pool, now_ms) = (inner.pool.clone(), inner.clock.now_ms());

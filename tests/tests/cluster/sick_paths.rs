@@ -130,3 +130,25 @@ fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     });
     assert_eq!(read(cluster, 0, 0..1), [3]);
 }
+
+#[test]
+fn writes_and_changes_resume_soon_after_an_outage_of_all_links() {
+    // Keepalive closes the idle connections after 35 s. TCP retransmits after 52 s and 105 s.
+    const FAULT: Duration = Duration::from_secs(60);
+    const RESUME_MAX: Duration = Duration::from_secs(15);
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    let mut client = nbd(cluster, 0, VOLUME);
+    (0..3).for_each(|node| cluster.network().cut(node, (node + 1) % 3).unwrap());
+    let repaired = scope(|scope| {
+        let writer = scope.spawn(|| assert_eq!(client.write(0, &[2; 4096]), 0));
+        sleep(FAULT);
+        assert!(!writer.is_finished());
+        cluster.network().heal().unwrap();
+        Instant::now()
+    });
+    println!("the write resumed after {:?}", repaired.elapsed());
+    cluster.run_at(1, "node tag node2 repaired");
+    assert!(repaired.elapsed() < RESUME_MAX);
+    heal(cluster);
+}
