@@ -28,7 +28,7 @@ pub(crate) use diagnostics_query::{
 pub(crate) use error::QueryError;
 pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, TaskKind, Vitals};
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
-pub(crate) use paths::PathFault;
+pub(crate) use paths::{PathFault, Symptom};
 pub(crate) use pool::PeerPool;
 pub(crate) use prober::probe_paths;
 pub(crate) use query::{

@@ -11,6 +11,8 @@ use std::{
 };
 
 const LARGE: &str = "meta length > 1200";
+/// The time in which new nodes open the connections of their probes, which no command shows.
+const PROBES_STARTED: Duration = Duration::from_secs(5);
 
 /// Drops the packets that arrive at `node` and match an nft(8) expression, until the network heals.
 fn drop_at(cluster: &Cluster, node: usize, packets: &str) {
@@ -26,7 +28,8 @@ fn leader(cluster: &Cluster) -> usize {
     find(&cluster.until_at(0, "status", |status| find(status).is_some())).unwrap()
 }
 
-/// Waits until `status` blames the network of `sick` with these `words`, and no other node.
+/// Waits until `status` blames the network of `sick` with these `words`, and no other node, and until
+/// `explain` agrees.
 fn until_blamed(cluster: &Cluster, asked: usize, sick: usize, words: &str) {
     cluster.until_at(asked, "status", |status| {
         let blamed: Vec<_> = items(&status["conditions"])
@@ -35,6 +38,11 @@ fn until_blamed(cluster: &Cluster, asked: usize, sick: usize, words: &str) {
         blamed.len() == 1
             && blamed[0]["node"] == cluster.name(sick)
             && blamed[0]["summary"].to_string().contains(words)
+    });
+    let named = format!("Node {} is running, but the network", cluster.name(sick));
+    cluster.until_at(asked, "explain", |explained| {
+        let text = explained.to_string();
+        text.contains(&named) && text.contains(words) && !text.contains("is down")
     });
 }
 
@@ -139,6 +147,7 @@ fn writes_and_changes_resume_soon_after_an_outage_of_all_links() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     write(cluster, 0, 0..1, 1);
     let mut client = nbd(cluster, 0, VOLUME);
+    client.set_timeouts(Some(FAULT * 2), Some(FAULT * 2));
     (0..3).for_each(|node| cluster.network().cut(node, (node + 1) % 3).unwrap());
     let repaired = scope(|scope| {
         let writer = scope.spawn(|| assert_eq!(client.write(0, &[2; 4096]), 0));
@@ -150,5 +159,29 @@ fn writes_and_changes_resume_soon_after_an_outage_of_all_links() {
     println!("the write resumed after {:?}", repaired.elapsed());
     cluster.run_at(1, "node tag node2 repaired");
     assert!(repaired.elapsed() < RESUME_MAX);
+    heal(cluster);
+}
+
+#[test]
+fn a_firewall_that_blocks_only_new_connections_is_named() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    let sick = leader(cluster);
+    sleep(PROBES_STARTED);
+    drop_at(cluster, sick, &format!("tcp dport {PEER_PORT} tcp flags & (syn | ack) == syn"));
+    // The summary says "is cut" if a starved node has lost its established connections too.
+    (0..3).for_each(|asked| until_blamed(cluster, asked, sick, "network"));
+    cluster.run_at((sick + 1) % 3, "node tag node1 changed");
+    write(cluster, 0, 0..1, 1);
+    heal(cluster);
+}
+
+#[test]
+fn a_wrong_mtu_is_named_although_it_stops_tls_handshakes() {
+    let cluster = &Cluster::formed(Setup { secure: true, ..Setup::three().in_namespaces() });
+    sleep(PROBES_STARTED);
+    for port in ["sport", "dport"] {
+        drop_at(cluster, 2, &format!("tcp {port} {PEER_PORT} meta length > 400"));
+    }
+    until_blamed(cluster, 0, 2, "drops large packets");
     heal(cluster);
 }

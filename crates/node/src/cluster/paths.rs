@@ -15,6 +15,13 @@ impl Cluster {
         self.own_path_faults().iter().any(|fault| fault.to == node && fault.detour.is_some())
     }
 
+    /// Whether the path to `node` has a lasting fault and no detour.
+    pub(super) fn has_no_path(&self, node: NodeId) -> bool {
+        self.own_path_faults()
+            .iter()
+            .any(|it| it.to == node && it.is_lasting && it.detour.is_none())
+    }
+
     /// Fetches the path faults of `nodes`. The answer is small, so that it passes a wrong MTU.
     pub(crate) async fn path_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vec<PathFault>> {
         let question = PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults);

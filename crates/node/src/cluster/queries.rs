@@ -40,12 +40,20 @@ impl Cluster {
         }
         let silent = async {
             tokio::time::sleep(SILENT_REPORT_MAX).await;
-            self.silent_ms(node).await.filter(|ms| *ms >= SILENT_MS && !self.has_detour(node))
+            match self.silent_ms(node).await {
+                Some(silent_ms) if silent_ms >= SILENT_MS && !self.has_detour(node) => {
+                    Some(QueryError::Silent { silent_ms })
+                }
+                // Lease renewals pass a wrong MTU and a stateful firewall.
+                _ => self
+                    .has_no_path(node)
+                    .then_some(QueryError::TimedOut { within_ms: SILENT_REPORT_MAX.as_millis() }),
+            }
         };
         tokio::select! {
             biased;
             answer = self.links.query(node, &address, &question, within) => answer,
-            Some(silent_ms) = silent, if within <= REPORT_MAX => Err(QueryError::Silent { silent_ms }),
+            Some(error) = silent, if within <= REPORT_MAX => Err(error),
         }
     }
 

@@ -10,6 +10,8 @@ use holdfast_types::NodeId;
 pub(crate) enum QueryError {
     #[error("there is no node {0} in the cluster any more")]
     NoNode(NodeId),
+    #[error("the forwarding node has no working path to node {0}")]
+    NoPath(NodeId),
     #[error("node {0} does not listen for other nodes")]
     NotListening(NodeId),
     /// The data plane has heard nothing from the node either, so the query was abandoned early.

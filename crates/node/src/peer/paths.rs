@@ -22,6 +22,8 @@ const ISOLATED_ROUNDS: u32 = 3;
 const HEALTHY_PER_ROUND: usize = 8;
 /// However large the cluster is, every path is probed once in this many rounds.
 const STRIDE_MAX: usize = 3;
+/// One in this many probes of a healthy path is thorough.
+const THOROUGH_EVERY: usize = 2;
 
 /// How a node that answers a probe reaches the sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,12 +35,20 @@ pub(super) enum ReturnPath {
     Isolated,
 }
 
+/// How a path fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Symptom {
+    Cut,
+    /// Established connections still work.
+    BlocksNewConnections,
+    DropsLargePackets,
+}
+
 /// A path that fails although the node at its other end is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PathFault {
     pub(crate) to: NodeId,
-    /// Whether small packets pass.
-    pub(crate) drops_only_large: bool,
+    pub(crate) symptom: Symptom,
     /// Whether the fault has lasted for long enough to be reported.
     pub(crate) is_lasting: bool,
     /// The node that forwards control plane requests meanwhile.
@@ -52,8 +62,8 @@ pub(super) type Endpoint = (NodeId, String);
 #[derive(Debug)]
 pub(super) struct Probe {
     pub(super) to: Endpoint,
-    /// Whether the last probe failed, so that small packets are tried too.
-    pub(super) has_failed: bool,
+    /// Whether small packets and a new connection are tried too.
+    pub(super) is_thorough: bool,
     pub(super) detour: Option<Endpoint>,
 }
 
@@ -63,6 +73,8 @@ pub(super) struct Outcome {
     pub(super) large: Option<ReturnPath>,
     pub(super) small: Option<ReturnPath>,
     pub(super) detour: Option<NodeId>,
+    /// A new connection was tried and failed. `large` is then `None`.
+    pub(super) cannot_connect: bool,
 }
 
 #[derive(Debug, Default)]
@@ -120,7 +132,9 @@ impl PathTable {
             if is_suspect || at % stride == self.round % stride {
                 let via = path.failure.as_ref().and_then(|it| it.last.detour.or(candidate));
                 let detour = via.and_then(|via| self.endpoint(via));
-                probes.push(Probe { to: (*node, path.address.clone()), has_failed, detour });
+                let is_thorough =
+                    has_failed || (self.round / stride).is_multiple_of(THOROUGH_EVERY);
+                probes.push(Probe { to: (*node, path.address.clone()), is_thorough, detour });
             }
         }
         probes
@@ -181,12 +195,21 @@ impl PathTable {
         Some((node, self.paths.get(&node)?.address.clone()))
     }
 
+    /// The address of `node`, unless the path to it fails.
+    pub(super) fn working_address(&self, node: NodeId) -> Option<String> {
+        self.endpoint(node).filter(|_| self.works(node)).map(|(_, address)| address)
+    }
+
     pub(super) fn faults(&self) -> Vec<PathFault> {
         let faults = self.paths.iter().filter_map(|(node, path)| {
             let failure = path.failure.as_ref().filter(|it| it.alive_rounds > 0)?;
             Some(PathFault {
                 to: *node,
-                drops_only_large: failure.last.small.is_some(),
+                symptom: match failure.last {
+                    Outcome { small: None, .. } => Symptom::Cut,
+                    Outcome { cannot_connect: true, .. } => Symptom::BlocksNewConnections,
+                    _ => Symptom::DropsLargePackets,
+                },
                 is_lasting: failure.alive_rounds >= LASTING_ROUNDS,
                 detour: failure.last.detour,
             })

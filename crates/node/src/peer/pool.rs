@@ -32,8 +32,12 @@ const ADDRESSES_MAX: usize = 2048;
 pub(crate) struct PeerPool {
     pub(super) identity: NodeIdentity,
     pub(super) paths: Arc<Mutex<PathTable>>,
-    idle: Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>,
+    idle: IdleConnections,
+    /// See [`Self::for_small_probes`].
+    reserved: IdleConnections,
 }
+
+type IdleConnections = Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>;
 
 /// A connection that has completed its handshake and has no request in flight.
 struct IdleConnection {
@@ -48,7 +52,13 @@ struct IdleConnection {
 impl PeerPool {
     pub(crate) fn new(identity: NodeIdentity) -> Self {
         let paths = Arc::new(Mutex::new(PathTable::new(identity.node)));
-        Self { identity, paths, idle: Arc::default() }
+        Self { identity, paths, idle: Arc::default(), reserved: Arc::default() }
+    }
+
+    /// A pool whose connections carry nothing large. A wrong MTU ends all the others, and can also
+    /// stop the TLS handshakes of new ones.
+    pub(super) fn for_small_probes(&self) -> Self {
+        Self { idle: self.reserved.clone(), ..self.clone() }
     }
 
     /// The paths to running nodes that fail.
@@ -111,8 +121,7 @@ impl PeerPool {
         needs: FeatureLevel,
         request: Bytes,
     ) -> Result<Vec<u8>, QueryError> {
-        let endpoint = self.paths.lock().endpoint(to);
-        let (_, address) = endpoint.ok_or(QueryError::NoNode(to))?;
+        let address = self.paths.lock().working_address(to).ok_or(QueryError::NoPath(to))?;
         self.exchange_directly(Some(to), &address, needs, request).await
     }
 
@@ -186,10 +195,12 @@ impl PeerPool {
 
     /// Closes the idle connections to nodes that have left the cluster.
     pub(crate) fn close_departed(&self, is_known: impl Fn(NodeId) -> bool) {
-        self.idle.lock().retain(|_, list| {
-            list.retain(|idle| is_known(idle.node));
-            !list.is_empty()
-        });
+        for connections in [&self.idle, &self.reserved] {
+            connections.lock().retain(|_, list| {
+                list.retain(|idle| is_known(idle.node));
+                !list.is_empty()
+            });
+        }
     }
 
     fn take_idle(&self, to: Option<NodeId>, address: &str) -> Option<IdleConnection> {

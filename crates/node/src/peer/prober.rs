@@ -6,6 +6,7 @@ use super::{
     query,
 };
 use futures_util::future::join_all;
+use holdfast_io::net::Stream;
 use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, time::Duration};
@@ -57,8 +58,8 @@ pub(super) async fn run_round(
 async fn run_probe(links: &PeerPool, probe: Probe) {
     let node = probe.to.0;
     let small = async {
-        match probe.has_failed {
-            true => echo(links, &probe.to, 0).await,
+        match probe.is_thorough {
+            true => echo(&links.for_small_probes(), &probe.to, 0).await,
             false => None,
         }
     };
@@ -68,19 +69,25 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
         answer(links.exchange_via(via, node, FeatureLevel::V8, request)).await?;
         Some(via.0)
     };
+    // A stateful firewall lets the pool's connections pass. TCP's handshake is enough to find it.
+    let cannot_connect = async {
+        probe.is_thorough && !matches!(timeout(ROUND, Stream::dial(&probe.to.1)).await, Ok(Ok(_)))
+    };
     let large = async {
-        let large = echo(links, &probe.to, PADDING_BYTES).await;
+        let (large, cannot_connect) =
+            tokio::join!(echo(links, &probe.to, PADDING_BYTES), cannot_connect);
+        let large = large.filter(|_| !cannot_connect);
         // A recovery does not wait for the other two attempts.
         let outcome = Outcome { large, ..Outcome::default() };
         let has_recovered = large.is_some() && links.paths.lock().record(node, outcome);
         if has_recovered {
             links.identity.gate.reset_backed_off(node);
         }
-        large
+        (large, cannot_connect)
     };
-    let (large, small, detour) = tokio::join!(large, small, detour);
+    let ((large, cannot_connect), small, detour) = tokio::join!(large, small, detour);
     if large.is_none() {
-        links.paths.lock().record(node, Outcome { large, small, detour });
+        links.paths.lock().record(node, Outcome { large, small, detour, cannot_connect });
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{
     Component, Draft, Evidence, Report, availability::common_ends, measurement, replicas::in_sync,
 };
-use crate::peer::PathFault;
+use crate::peer::{PathFault, Symptom};
 use holdfast_api::types::{Cause, Measurement};
 use holdfast_types::NodeId;
 
@@ -29,15 +29,18 @@ pub(super) fn links(report: &mut Report<'_>) {
             continue;
         }
         let (name, others) = (evidence.name(node), evidence.names(others));
-        let (state, remedy) = match own.iter().any(|(_, it)| it.drops_only_large) {
-            true => (
+        let (state, remedy) = match own.iter().map(|(_, it)| it.symptom).max() {
+            Some(Symptom::DropsLargePackets) => (
                 "drops large packets",
                 format!(
                     "Set the same MTU on the interfaces, switch ports and tunnels between {name} \
                      and {others}. Test the path with `ping -M do -s SIZE`."
                 ),
             ),
-            false => ("is cut", cut_remedy(&name, &others)),
+            Some(Symptom::BlocksNewConnections) => {
+                ("blocks new connections", cut_remedy(&name, &others))
+            }
+            Some(Symptom::Cut) | None => ("is cut", cut_remedy(&name, &others)),
         };
         let summary =
             format!("Node {name} is running, but the network between it and {others} {state}.");
@@ -61,7 +64,11 @@ pub(super) fn cut_remedy(name: &str, others: &str) -> String {
 }
 
 fn describe(evidence: &Evidence, from: NodeId, fault: &PathFault) -> Measurement {
-    let state = if fault.drops_only_large { "only small packets pass" } else { "no answer" };
+    let state = match fault.symptom {
+        Symptom::Cut => "no answer",
+        Symptom::BlocksNewConnections => "only established connections work",
+        Symptom::DropsLargePackets => "only small packets pass",
+    };
     let detour = fault.detour.map(|via| format!("; {} forwards metadata", evidence.name(via)));
     measurement(
         format!("connection from {} to {}", evidence.name(from), evidence.name(fault.to)),

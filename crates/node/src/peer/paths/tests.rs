@@ -5,7 +5,7 @@ use super::*;
 const ME: NodeId = NodeId::from_u128(1);
 const A: NodeId = NodeId::from_u128(2);
 const B: NodeId = NodeId::from_u128(3);
-const LOST: Outcome = Outcome { large: None, small: None, detour: None };
+const LOST: Outcome = Outcome { large: None, small: None, detour: None, cannot_connect: false };
 const WORKS: Outcome = Outcome { large: Some(ReturnPath::Works), ..LOST };
 const ONLY_SMALL: Outcome = Outcome { small: Some(ReturnPath::Works), ..LOST };
 
@@ -27,7 +27,8 @@ fn a_path_that_loses_large_packets_is_reported_until_it_recovers() {
     run(table, LASTING_ROUNDS - 1, ONLY_SMALL, WORKS);
     assert!(!table.faults()[0].is_lasting);
     run(table, 1, ONLY_SMALL, WORKS);
-    let fault = PathFault { to: A, drops_only_large: true, is_lasting: true, detour: None };
+    let fault =
+        PathFault { to: A, symptom: Symptom::DropsLargePackets, is_lasting: true, detour: None };
     assert_eq!(table.faults(), [fault]);
     assert_eq!([table.record(A, WORKS), table.record(A, WORKS)], [true, false]);
     assert!(table.faults().is_empty());
@@ -77,4 +78,14 @@ fn only_a_working_majority_isolates_a_node() {
     assert!(table.is_isolated());
     run(table, 1, isolated, LOST);
     assert!(!table.is_isolated(), "the last other voter needs this node");
+}
+
+#[test]
+fn a_path_that_blocks_new_connections_is_no_mtu_fault_and_forwards_nothing() {
+    let table = &mut PathTable::new(ME);
+    run(table, 1, Outcome { cannot_connect: true, ..ONLY_SMALL }, WORKS);
+    assert_eq!(table.faults()[0].symptom, Symptom::BlocksNewConnections);
+    assert_eq!(table.working_address(A), None);
+    assert!((0..THOROUGH_EVERY).all(|_| begin(table)[0].is_thorough));
+    assert_eq!((0..THOROUGH_EVERY).filter(|_| begin(table)[1].is_thorough).count(), 1);
 }

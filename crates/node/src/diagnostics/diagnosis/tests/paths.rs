@@ -1,7 +1,10 @@
 //! Tests of the rule for failing paths.
 
 use super::{assert_problems, conditions::unprobed, healthy, node, silence};
-use crate::{diagnostics::diagnosis::Evidence, peer::PathFault};
+use crate::{
+    diagnostics::diagnosis::Evidence,
+    peer::{PathFault, Symptom},
+};
 use holdfast_api::types::Cause::NetworkPartition;
 
 /// Adds a fault that has just begun.
@@ -12,7 +15,8 @@ pub(super) fn fail(
     drops_only_large: bool,
 ) -> &mut PathFault {
     let faults = &mut evidence.nodes.get_mut(&node(from)).unwrap().path_faults;
-    faults.push(PathFault { to: node(to), drops_only_large, is_lasting: false, detour: None });
+    let symptom = if drops_only_large { Symptom::DropsLargePackets } else { Symptom::Cut };
+    faults.push(PathFault { to: node(to), symptom, is_lasting: false, detour: None });
     faults.last_mut().unwrap()
 }
 
