@@ -212,7 +212,7 @@ impl PeerGate {
         address: &str,
         hello: &Hello,
     ) -> Result<(Stream, NodeId, u16), GreetingError> {
-        let refused = match self.dial_once(address, hello).await {
+        let refused = match self.open(Stream::dial(address), address, hello).await {
             Ok((stream, node)) => return Ok((stream, node, hello.version)),
             Err(refused) => refused,
         };
@@ -226,7 +226,8 @@ impl PeerGate {
             );
             return Err(self.refuse(address, &cause));
         }
-        let (stream, node) = self.dial_once(address, &Hello { version, ..hello.clone() }).await?;
+        let hello = Hello { version, ..hello.clone() };
+        let (stream, node) = self.open(Stream::dial(address), address, &hello).await?;
         Ok((stream, node, version))
     }
 
@@ -241,14 +242,19 @@ impl PeerGate {
         self.state().version_min = version;
     }
 
-    async fn dial_once(
+    /// Authenticates and greets the node at `address`, on the stream that `connect` yields.
+    ///
+    /// # Errors
+    /// The node cannot be reached, or either side refuses the connection.
+    pub async fn open(
         &self,
+        connect: impl Future<Output = io::Result<Stream>>,
         address: &str,
         hello: &Hello,
     ) -> Result<(Stream, NodeId), GreetingError> {
         self.check_joined()?;
         let greeted = async {
-            let mut stream = Stream::dial(address).await?;
+            let mut stream = connect.await?;
             let mut keys = None;
             if self.is_secure() || self.key_store().trust_store().presents_next_keys() {
                 keys = Some(self.start_tls(&mut stream, address, None).await?);

@@ -14,10 +14,12 @@ mod pool;
 mod prober;
 mod query;
 mod records;
+mod routes;
 mod snapshot_query;
 mod space_query;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
 pub(crate) use diagnostics_query::{
@@ -37,6 +39,7 @@ pub(crate) use query::{
     SlotChecksums, SurvivingState, UsageReport,
 };
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
+pub(crate) use routes::Router;
 pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
 pub(crate) use space_query::{Room, SpaceQuery, SpaceResponse};
 

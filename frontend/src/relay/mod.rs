@@ -50,6 +50,8 @@ pub struct Relay {
     last_session: Cell<u64>,
     /// The waker of the task that drives the connection.
     task: RefCell<Option<Waker>>,
+    /// The waker of the task in [`Self::poll_waiting`].
+    watcher: Cell<Option<Waker>>,
     /// The engine has moved since the current connection attempt began.
     moved: Cell<bool>,
     moves: Notify,
@@ -67,6 +69,7 @@ impl Relay {
             geometry: RefCell::new(geometry),
             last_session: Cell::new(0),
             task: RefCell::default(),
+            watcher: Cell::new(None),
             moved: Cell::new(false),
             moves: Notify::new(),
             lost_at: Cell::new(Instant::now()),
@@ -84,7 +87,7 @@ impl Relay {
         *self.geometry.borrow_mut() = geometry;
     }
 
-    /// Makes the relay reconnect, because the engine has moved to another node.
+    /// Makes the relay reconnect, because the engine has moved to another node or has another route.
     pub fn engine_moved(&self) {
         self.moved.set(true);
         self.moves.notify_waiters();
@@ -95,7 +98,7 @@ impl Relay {
         loop {
             let moves = self.moves.notified();
             if self.moved.get() {
-                return "the engine is on another node now".to_owned();
+                return "the route to the engine has changed".to_owned();
             }
             moves.await;
         }
@@ -113,7 +116,20 @@ impl Relay {
         self.core.borrow().is_idle()
     }
 
+    /// Is ready while the relay waits for a reply or a connection, so that the one task that watches
+    /// it needs no timer while it is idle.
+    pub fn poll_waiting(&self, cx: &Context<'_>) -> Poll<()> {
+        if !self.is_idle() || !self.is_connected() {
+            return Poll::Ready(());
+        }
+        self.watcher.set(Some(cx.waker().clone()));
+        Poll::Pending
+    }
+
     fn wake(&self) {
+        if let Some(watcher) = self.watcher.take() {
+            watcher.wake();
+        }
         if let Some(task) = &*self.task.borrow() {
             task.wake_by_ref();
         }
@@ -153,6 +169,7 @@ impl Relay {
                     let admitted = self.core.borrow().is_admitted();
                     self.core.borrow_mut().disconnected();
                     stream.abort();
+                    self.wake();
                     (why, admitted)
                 }
                 Err(why) => (why, false),

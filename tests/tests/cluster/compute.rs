@@ -13,7 +13,7 @@ fn start_compute(cluster: &Cluster, index: usize) {
     cluster.start_as(index, |command| command.args(["--role", "compute"])).unwrap();
 }
 
-fn await_log(cluster: &Cluster, index: usize, text: &str) {
+pub(super) fn await_log(cluster: &Cluster, index: usize, text: &str) {
     Wait::new(COME_UP_MAX, 50).until_or(|| cluster.log(index).contains(text), || cluster.logs());
 }
 

@@ -1,5 +1,6 @@
 //! Links that drop large packets, work in one direction, or are cut between only two nodes.
 
+use super::compute::await_log;
 use super::volume::{admitted, read, write};
 use crate::support::{block_on, demo_cluster, items, nbd};
 use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup, VOLUME};
@@ -130,11 +131,16 @@ fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     cluster.run_at(0, "volume relay demo node3");
     block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
     let mut client = nbd(cluster, 2, VOLUME);
-    drop_at(cluster, 0, &format!("ip saddr {} {LARGE}", cluster.network().address(2)));
+    cluster.run_at(0, "volume qos demo --max-iops 1000");
+    let from_relay = format!("ip saddr {} {LARGE}", cluster.network().address(2));
+    (0..2).for_each(|node| drop_at(cluster, node, &from_relay));
+    let began = Instant::now();
     scope(|scope| {
         scope.spawn(|| assert_eq!(client.write(0, &[3; 4096]), 0));
         cluster.until_volume(1, |volume| volume["health"].to_string().contains("unanswered"));
+        let reported = began.elapsed();
         heal(cluster);
+        assert!(reported < Duration::from_secs(30), "the limit does not explain the wait");
     });
     assert_eq!(read(cluster, 0, 0..1), [3]);
 }
@@ -184,4 +190,23 @@ fn a_wrong_mtu_is_named_although_it_stops_tls_handshakes() {
     }
     until_blamed(cluster, 0, 2, "drops large packets");
     heal(cluster);
+}
+
+#[test]
+fn a_relay_takes_a_detour_until_its_link_is_repaired() {
+    for (secure, at, from, packets) in [(false, 0, 2, LARGE), (true, 2, 0, "")] {
+        let cluster = &demo_cluster(Setup { secure, ..Setup::three().in_namespaces() });
+        cluster.run_at(0, "volume relay demo node3");
+        block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
+        write(cluster, 2, 0..1, 1);
+        drop_at(cluster, at, &format!("ip saddr {} {packets}", cluster.network().address(from)));
+        let began = Instant::now();
+        write(cluster, 2, 0..1, 2);
+        println!("the write took {:?}", began.elapsed());
+        assert_eq!([read(cluster, 2, 0..1), read(cluster, 0, 0..1)], [[2], [2]]);
+        heal(cluster);
+        await_log(cluster, 2, "relays use the direct path again");
+        write(cluster, 2, 0..1, 3);
+        assert_eq!(read(cluster, 0, 0..1), [3]);
+    }
 }

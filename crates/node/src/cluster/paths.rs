@@ -1,11 +1,17 @@
 //! The faults of the network paths between nodes (ADR 0107).
 
 use super::{Cluster, REPORT_MAX};
-use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse};
+use crate::peer::{
+    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router,
+};
 use holdfast_types::NodeId;
 use std::collections::BTreeMap;
 
 impl Cluster {
+    pub(crate) fn router(&self) -> Router {
+        Router::new(self.links.clone())
+    }
+
     pub(crate) fn own_path_faults(&self) -> Vec<PathFault> {
         self.links.path_faults()
     }

@@ -11,7 +11,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// A wait of 15 s must show in every report of health, and a summary is cached for up to 4 s.
 const LONG_WAIT: Duration = Duration::from_secs(11);
-/// A relay cannot see whether the engine throttles a request, which it does for less than this.
+/// A relay that reaches its engine leaves the verdict to it for this long, because only the engine
+/// knows whether it throttles a request. It throttles none for longer.
 const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 
 /// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
@@ -22,12 +23,13 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(VolumeId, u64)>, Sha
     let at_engines = cluster.shard.gather(|shard| shard.long_waits(LONG_WAIT)).await?;
     let mut at_relays = cluster.shard.gather(|_| relay::long_waits(LONG_WAIT)).await?;
     let catalogue = cluster.catalogue();
-    at_relays.retain(|(id, waited)| {
+    at_relays.retain(|(id, waited, cut_off)| {
         let qos = catalogue.volume(id.whole()).map(|volume| volume.qos);
         let has_limits = qos.is_some_and(|qos| qos.max_iops > 0 || qos.max_bytes_per_s > 0);
-        !has_limits || *waited >= LONG_WAIT_UNDER_LIMITS
+        !has_limits || *cut_off >= LONG_WAIT || *waited >= LONG_WAIT_UNDER_LIMITS
     });
-    let all = at_engines.into_iter().chain(at_relays);
+    let all =
+        at_engines.into_iter().chain(at_relays.into_iter().map(|(id, waited, _)| (id, waited)));
     Ok(all.map(|(id, waited)| (id, waited.as_millis() as u64)).collect())
 }
 

@@ -3,12 +3,14 @@
 //! Each stripe has its own relay and connection, on its own shard at both ends. All requests for one address
 //! therefore pass through one relay, which keeps their order (ADR 0100).
 
+mod uplink;
+
 use crate::{
     cluster::Cluster,
     frontends::{
         connection_limiter::ConnectionLimiter, exports::ExportList, reservations, shard_exports,
     },
-    peer::RelayOrigin,
+    peer::{QueryError, RelayOrigin, Router},
 };
 use holdfast_block::{ArrivalOrder, BlockDevice, ClientIdentity, Geometry, StripedDevice, channel};
 use holdfast_engine::runtime::{Shard, ShardGone};
@@ -21,7 +23,7 @@ use holdfast_link::greeting;
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use holdfast_wire::peer::{HelloPurpose, Welcome};
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::BTreeMap,
     rc::{Rc, Weak},
     time::Duration,
@@ -32,6 +34,7 @@ use tokio::{
     task::spawn_local,
     time::{Instant, sleep, timeout},
 };
+use uplink::Uplink;
 
 /// How long an incoming relay waits for the engine to serve. It is below the handshake timeout.
 const SERVED_WAIT: Duration = Duration::from_millis(1500);
@@ -56,6 +59,8 @@ enum RelayError {
     #[error(transparent)]
     Connection(#[from] greeting::GreetingError),
     #[error(transparent)]
+    Tunnel(#[from] QueryError),
+    #[error(transparent)]
     Io(#[from] std::io::Error),
 }
 
@@ -64,8 +69,7 @@ struct ActiveRelay {
     relay: Rc<Relay>,
     /// The attachment under which the relay's clients may use the volume.
     attachment: AttachmentNo,
-    /// The node that runs the engine.
-    engine: Rc<Cell<NodeId>>,
+    uplink: Rc<Uplink>,
     /// Dropping this sender signals that the relay was withdrawn.
     _offered: oneshot::Sender<()>,
 }
@@ -86,11 +90,12 @@ pub(crate) async fn relay_to(
     export: Export,
     attachment: AttachmentNo,
 ) -> Result<(), ShardGone> {
-    let (me, geometry) = (cluster.me.id, export.geometry);
+    let (me, geometry, router) = (cluster.me.id, export.geometry, cluster.router());
     let shared = shard_exports::shared(&cluster.shard, id).await?;
     if !id.is_striped() {
         let begin = move |shard| async move {
-            if let Some(relay) = start_or_redirect(shard, (me, engine), (id, attachment), geometry)
+            if let Some(relay) =
+                start_or_redirect(shard, router, (me, engine), (id, attachment), geometry)
             {
                 shard_exports::publish(id, (relay, Vec::new()), attachment, shared);
             }
@@ -103,10 +108,15 @@ pub(crate) async fn relay_to(
         // A shard reaches even its own relay through a channel, because a completion may submit another request.
         let (clients, servers): (Vec<_>, Vec<_>) = by_shard.iter().map(|_| channel()).unzip();
         by_shard.iter_mut().zip(clients).for_each(|(ends, end)| ends.push(end));
-        let geometry = geometry.clone();
+        let (geometry, router) = (geometry.clone(), router.clone());
         let begin = move |shard: Shard| async move {
-            let relay =
-                start_or_redirect(shard.clone(), (me, engine), (stripe, attachment), geometry);
+            let relay = start_or_redirect(
+                shard.clone(),
+                router,
+                (me, engine),
+                (stripe, attachment),
+                geometry,
+            );
             relay.map(|relay| {
                 servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()))
             })
@@ -139,6 +149,7 @@ pub(crate) async fn relay_to(
 /// Returns the relay of a stripe if it is new.
 fn start_or_redirect(
     shard: Shard,
+    router: Router,
     (me, engine): (NodeId, NodeId),
     (id, attachment): (VolumeId, AttachmentNo),
     geometry: Geometry,
@@ -146,25 +157,25 @@ fn start_or_redirect(
     let known = ACTIVE_RELAYS.with_borrow(|all| {
         let active = all.get(&id).filter(|active| active.attachment == attachment)?;
         active.relay.set_geometry(geometry.clone());
-        Some((active.relay.clone(), active.engine.replace(engine)))
+        Some((active.relay.clone(), active.uplink.clone()))
     });
-    if let Some((relay, before)) = known {
-        if before != engine {
-            relay.engine_moved();
-        }
+    if let Some((relay, uplink)) = known {
+        uplink.redirect(&relay, engine);
         return None;
     }
     let relay = Relay::new(shard.pool(), geometry, ClientIdentity::random());
-    let engine = Rc::new(Cell::new(engine));
+    let uplink = Uplink::new(router, engine);
     let ((_offered, withdrawn), device) = (oneshot::channel(), relay.clone());
-    let active = ActiveRelay { relay: relay.clone(), attachment, engine: engine.clone(), _offered };
+    let active = ActiveRelay { relay: relay.clone(), attachment, uplink: uplink.clone(), _offered };
     ACTIVE_RELAYS.with_borrow_mut(|all| all.insert(id, active));
     spawn_local(async move {
-        let connect = || connect(shard.clone(), me, engine.get(), (id, attachment));
+        let watcher = spawn_local(uplink.clone().watch(Rc::downgrade(&relay)));
+        let connect = || connect(shard.clone(), me, uplink.clone(), (id, attachment));
         tokio::select! {
             () = relay.run(connect) => {}
             () = unused(&relay, withdrawn) => {}
         }
+        watcher.abort();
     });
     Some(device)
 }
@@ -178,8 +189,7 @@ pub(crate) async fn switch_to_local_engine(
     let me = cluster.me.id;
     let end = move |_, stripe| async move {
         if let Some(active) = ACTIVE_RELAYS.with_borrow_mut(|all| all.remove(&stripe)) {
-            active.engine.set(me);
-            active.relay.engine_moved();
+            active.uplink.redirect(&active.relay, me);
         }
     };
     cluster.shard.each_stripe(volume, end).await.map(drop)
@@ -193,12 +203,16 @@ pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<
     cluster.shard.each_stripe(volume, check).await.ok()?.into_iter().min()?
 }
 
-/// Lists the current shard's relays at which a request has waited for `at_least`, with that wait.
-pub(crate) fn long_waits(at_least: Duration) -> Vec<(VolumeId, Duration)> {
+/// Lists the current shard's relays at which a request has waited for `at_least`, with that wait and
+/// the time since the relay was last known to reach its engine.
+pub(crate) fn long_waits(at_least: Duration) -> Vec<(VolumeId, Duration, Duration)> {
     let now = std::time::Instant::now();
     ACTIVE_RELAYS.with_borrow(|all| {
-        let waits = all.iter().map(|(id, it)| (*id, it.relay.core().borrow().longest_wait(now)));
-        waits.filter(|(_, waited)| *waited >= at_least).collect()
+        let waits = all.iter().map(|(id, it)| {
+            let waited = it.relay.core().borrow().longest_wait(now);
+            (*id, waited, it.uplink.worked_at.get().elapsed())
+        });
+        waits.filter(|(_, waited, _)| *waited >= at_least).collect()
     })
 }
 
@@ -214,16 +228,19 @@ async fn unused(relay: &Rc<Relay>, withdrawn: oneshot::Receiver<()>) {
 async fn connect(
     shard: Shard,
     me: NodeId,
-    engine: NodeId,
+    uplink: Rc<Uplink>,
     (volume, attachment): (VolumeId, AttachmentNo),
 ) -> Result<Stream, RelayError> {
+    let engine = uplink.engine.get();
     if engine != me {
         let purpose = match (attachment, reservations::node_fence(volume.whole())) {
             (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume },
             (attachment, fence) => HelloPurpose::Reserved { volume, fence, attachment },
         };
-        let connected = shard.connect(engine, purpose).await;
-        return Ok(connected?);
+        return Ok(match uplink.via.get() {
+            Some(via) => uplink.router.tunnel(via, engine, purpose).await?.attach()?,
+            None => shard.connect(engine, purpose).await?,
+        });
     }
     if !shard_exports::matches_attachment(volume.whole(), attachment) {
         return Err(RelayError::AttachmentEnded);

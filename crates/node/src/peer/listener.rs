@@ -1,6 +1,6 @@
 //! Accepts and dispatches connections from other nodes.
 
-use super::{PeerPool, level_of, query};
+use super::{PeerPool, level_of, query, tunnel};
 use bytes::Bytes;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
@@ -222,7 +222,10 @@ impl PeerListener {
                         _ = stream.read_u8() => return,
                     }
                 }
-                query::PeerRequest::Forward { .. } => {
+                query::PeerRequest::Tunnel { to } if hello.cluster.is_some() => {
+                    return tunnel::serve(&self.links, stream, to).await;
+                }
+                query::PeerRequest::Forward { .. } | query::PeerRequest::Tunnel { .. } => {
                     let reason = "a node forwards only for members that run its release";
                     query::encode_forwarded(Err(super::QueryError::Failed(reason.to_owned())))
                 }

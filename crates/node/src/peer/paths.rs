@@ -200,6 +200,15 @@ impl PathTable {
         self.endpoint(node).filter(|_| self.works(node)).map(|(_, address)| address)
     }
 
+    /// The nodes that might forward to `node`, in an order that changes with each round.
+    pub(super) fn forwarders(&self, node: NodeId) -> Vec<NodeId> {
+        let mut all: Vec<_> =
+            self.paths.keys().copied().filter(|it| *it != node && self.works(*it)).collect();
+        let first = self.round % all.len().max(1);
+        all.rotate_left(first);
+        all
+    }
+
     pub(super) fn faults(&self) -> Vec<PathFault> {
         let faults = self.paths.iter().filter_map(|(node, path)| {
             let failure = path.failure.as_ref().filter(|it| it.alive_rounds > 0)?;
@@ -217,7 +226,12 @@ impl PathTable {
         faults.collect()
     }
 
-    fn works(&self, node: NodeId) -> bool {
+    pub(super) fn blocks_new_connections(&self, node: NodeId) -> bool {
+        let failure = self.paths.get(&node).and_then(|path| path.failure.as_ref());
+        failure.is_some_and(|it| it.last.cannot_connect && it.last.small.is_some())
+    }
+
+    pub(super) fn works(&self, node: NodeId) -> bool {
         self.paths.get(&node).is_some_and(|path| path.failure.is_none())
     }
 

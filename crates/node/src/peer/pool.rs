@@ -5,6 +5,7 @@ use super::{
     NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of,
     paths::{Endpoint, PathFault, PathTable},
     query,
+    routes::Routes,
 };
 use bytes::{Buf, Bytes};
 use holdfast_io::net::Stream;
@@ -32,6 +33,7 @@ const ADDRESSES_MAX: usize = 2048;
 pub(crate) struct PeerPool {
     pub(super) identity: NodeIdentity,
     pub(super) paths: Arc<Mutex<PathTable>>,
+    pub(super) routes: Arc<Mutex<Routes>>,
     idle: IdleConnections,
     /// See [`Self::for_small_probes`].
     reserved: IdleConnections,
@@ -52,7 +54,13 @@ struct IdleConnection {
 impl PeerPool {
     pub(crate) fn new(identity: NodeIdentity) -> Self {
         let paths = Arc::new(Mutex::new(PathTable::new(identity.node)));
-        Self { identity, paths, idle: Arc::default(), reserved: Arc::default() }
+        Self {
+            identity,
+            paths,
+            routes: Arc::default(),
+            idle: Arc::default(),
+            reserved: Arc::default(),
+        }
     }
 
     /// A pool whose connections carry nothing large. A wrong MTU ends all the others, and can also
@@ -112,6 +120,18 @@ impl PeerPool {
         let request = query::encode_forward(to, needs, request);
         let answer = self.exchange_directly(Some(via.0), &via.1, FeatureLevel::V8, request).await?;
         query::decode_forwarded(&answer)
+    }
+
+    /// Returns a stream whose bytes `via` passes to and from the peer address of the node `to`.
+    pub(super) async fn open_tunnel(&self, via: NodeId, to: NodeId) -> Result<Stream, QueryError> {
+        let (_, address) = self.paths.lock().endpoint(via).ok_or(QueryError::NoNode(via))?;
+        let frame = plain::encode_meta(query::encode_tunnel(to)).map_err(GreetingError::from)?;
+        let mut connection = self.dial(Some(via), &address).await?;
+        if connection.level < FeatureLevel::V8 {
+            return Err(QueryError::Unsupported(FeatureLevel::V8));
+        }
+        query::decode_forwarded(&round_trip(&mut connection.stream, &frame).await?)?;
+        Ok(connection.stream)
     }
 
     /// Passes on another node's request. The address comes from this node's own catalogue.
@@ -195,6 +215,7 @@ impl PeerPool {
 
     /// Closes the idle connections to nodes that have left the cluster.
     pub(crate) fn close_departed(&self, is_known: impl Fn(NodeId) -> bool) {
+        self.routes.lock().retain(|node, _| is_known(*node));
         for connections in [&self.idle, &self.reserved] {
             connections.lock().retain(|_, list| {
                 list.retain(|idle| is_known(idle.node));

@@ -37,10 +37,14 @@ fn peers(links: &PeerPool, meta: &MetaGroup, has_leader: bool) -> BTreeMap<NodeI
     if needs_no_paths || catalogue.feature_level() < FeatureLevel::V8 {
         return BTreeMap::new();
     }
+    // Two compute nodes exchange data only if one relays to the other.
+    let shares_volume = |node: NodeId| {
+        catalogue.volumes_on(me.id).any(|volume| volume.serving_nodes().any(|it| it == node))
+    };
     catalogue
         .active_nodes()
         .filter(|node| node.id != me.id && !node.peer.is_empty())
-        .filter(|node| !(node.is_compute && me.is_compute))
+        .filter(|node| !(node.is_compute && me.is_compute) || shares_volume(node.id))
         .map(|node| (node.id, node.peer.clone()))
         .collect()
 }
@@ -64,10 +68,8 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
         }
     };
     let detour = async {
-        let via = probe.detour.as_ref()?;
-        let request = query::encode_echo(PADDING_BYTES);
-        answer(links.exchange_via(via, node, FeatureLevel::V8, request)).await?;
-        Some(via.0)
+        let via = probe.detour.as_ref()?.0;
+        passes(links, node, Some(via)).await.then_some(via)
     };
     // A stateful firewall lets the pool's connections pass. TCP's handshake is enough to find it.
     let cannot_connect = async {
@@ -89,6 +91,16 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
     if large.is_none() {
         links.paths.lock().record(node, Outcome { large, small, detour, cannot_connect });
     }
+}
+
+/// Whether full-sized packets reach `to` and return, directly or through the node `via`.
+pub(super) async fn passes(links: &PeerPool, to: NodeId, via: Option<NodeId>) -> bool {
+    let Some(next) = links.paths.lock().endpoint(via.unwrap_or(to)) else { return false };
+    if via.is_none() {
+        return echo(links, &next, PADDING_BYTES).await.is_some();
+    }
+    let request = query::encode_echo(PADDING_BYTES);
+    answer(links.exchange_via(&next, to, FeatureLevel::V8, request)).await.is_some()
 }
 
 async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {

@@ -30,6 +30,8 @@ const QUERY: u8 = 1;
 const ECHO: u8 = 2;
 /// The first byte of a request that the receiver passes on to another node, at feature level 8.
 const FORWARD: u8 = 3;
+/// The first byte of a request that turns its connection into a tunnel, at feature level 8.
+const TUNNEL: u8 = 4;
 /// The size limit for decoding a query.
 const QUERY_BYTES_MAX: usize = 64 << 10;
 /// The size limit for decoding a response, which fits a report on a few thousand volumes.
@@ -454,6 +456,7 @@ pub(super) enum PeerRequest {
     Query(PeerQuery),
     Echo { padding_bytes: usize },
     Forward { to: NodeId, needs: FeatureLevel, request: Bytes },
+    Tunnel { to: NodeId },
     Malformed(String),
 }
 
@@ -475,6 +478,10 @@ pub(super) fn decode_request(request: Bytes) -> PeerRequest {
         Some(&ECHO) if request.len() <= QUERY_BYTES_MAX => {
             PeerRequest::Echo { padding_bytes: request.len() - 1 }
         }
+        Some(&TUNNEL) => match codec::decode::<NodeId, QUERY_BYTES_MAX>(&request[1..]) {
+            Ok(to) => PeerRequest::Tunnel { to },
+            Err(error) => PeerRequest::Malformed(error.to_string()),
+        },
         Some(&FORWARD) => decode_forward(&request[1..]),
         first => PeerRequest::Malformed(format!("unexpected request that begins with {first:?}")),
     }
@@ -498,9 +505,15 @@ pub(super) fn encode_forward(to: NodeId, needs: FeatureLevel, mut request: impl 
     bytes.into()
 }
 
+pub(super) fn encode_tunnel(to: NodeId) -> Bytes {
+    let mut bytes = vec![TUNNEL];
+    codec::encode_into(&to, &mut bytes);
+    bytes.into()
+}
+
 fn decode_forward(bytes: &[u8]) -> PeerRequest {
     match codec::decode::<(NodeId, u16, ByteBuf), RESPONSE_BYTES_MAX>(bytes) {
-        Ok((_, _, request)) if request.first() == Some(&FORWARD) => {
+        Ok((_, _, request)) if matches!(request.first(), Some(&(FORWARD | TUNNEL))) => {
             PeerRequest::Malformed("a request may be forwarded only once".to_owned())
         }
         Ok((to, needs, request)) => PeerRequest::Forward {
