@@ -9,7 +9,7 @@ use serde_json::Value;
 /// The first compute node of a cluster with three storage nodes.
 const COMPUTE: usize = 3;
 
-fn start_compute(cluster: &Cluster, index: usize) {
+pub(super) fn start_compute(cluster: &Cluster, index: usize) {
     cluster.start_as(index, |command| command.args(["--role", "compute"])).unwrap();
 }
 

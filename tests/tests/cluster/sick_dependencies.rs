@@ -153,7 +153,7 @@ fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
 }
 
 /// A frozen file system, which is thawed even if the test fails.
-struct Frozen<'a>(&'a Path);
+pub(super) struct Frozen<'a>(pub(super) &'a Path);
 
 impl<'a> Frozen<'a> {
     fn new(mount: &'a SmallDisk) -> Self {

@@ -1,10 +1,11 @@
 //! Links that drop large packets, work in one direction, or are cut between only two nodes.
 
-use super::compute::await_log;
+use super::compute::{await_log, start_compute};
+use super::sick_dependencies::Frozen;
 use super::volume::{admitted, read, write};
 use crate::support::{block_on, demo_cluster, items, nbd};
 use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup, VOLUME};
-use holdfast_tests::tools;
+use holdfast_tests::{small_disk::SmallDisk, tools};
 use serde_json::Value;
 use std::{
     thread::{scope, sleep},
@@ -209,4 +210,53 @@ fn a_relay_takes_a_detour_until_its_link_is_repaired() {
         write(cluster, 2, 0..1, 3);
         assert_eq!(read(cluster, 0, 0..1), [3]);
     }
+}
+
+/// Starts a secure cluster whose fourth node is a compute node, and returns its leader.
+fn start_with_compute_node(cluster: &Cluster) -> usize {
+    cluster.found(|first| cluster.start(first)).unwrap();
+    (1..3).for_each(|node| cluster.start(node).unwrap());
+    start_compute(cluster, 3);
+    (0..4).for_each(|node| await_log(cluster, node, "ready node"));
+    cluster.until_at(0, "status", |status| {
+        items(&status["nodes"]).filter(|it| it["role"] == "voter").count() == 2
+    });
+    leader(cluster)
+}
+
+#[test]
+fn a_compute_node_without_a_link_to_the_leader_attaches_a_volume() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let leader = start_with_compute_node(cluster);
+    cluster.run_at(0, "volume create demo --size 8MiB");
+    cluster.network().cut(leader, 3).unwrap();
+    cluster.run_at(leader, "node tag node1 after-the-cut");
+    cluster.until_at(3, "node list", |nodes| nodes.to_string().contains("after-the-cut"));
+    cluster.run_at(3, "volume attach demo --node node4");
+    write(cluster, 3, 0..1, 5);
+    assert_eq!(read(cluster, 3, 0..1), [5]);
+    until_blamed(cluster, leader, 3, "is cut");
+    heal(cluster);
+}
+
+#[test]
+fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());
+    let cluster = &Cluster::temporary(Setup { nodes: 4, secure: true, ..Setup::three() });
+    for (node, mount) in mounts.iter().enumerate() {
+        let (data, disk) = (mount.path().join("data"), cluster.root().join(format!("disk{node}")));
+        std::fs::create_dir(&data).unwrap();
+        std::fs::create_dir(&disk).unwrap();
+        std::os::unix::fs::symlink(data, cluster.dir(node)).unwrap();
+        cluster.exchange_disk(node, disk);
+    }
+    let sick = start_with_compute_node(cluster);
+    let frozen = Frozen(mounts[sick].path());
+    tools::succeed(std::process::Command::new("fsfreeze").arg("--freeze").arg(frozen.0)).unwrap();
+    cluster.run_at((sick + 1) % 3, "node tag node1 while-frozen");
+    cluster.until_at(3, "node list", |nodes| nodes.to_string().contains("while-frozen"));
+    drop(frozen);
+    cluster.until_status_is_healthy(3);
 }

@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep};
 const POLL_MAX: Duration = Duration::from_secs(1);
 /// An observer looks for another leader after this long without a response.
 pub(super) const RESPONSE_MAX: Duration = Duration::from_secs(3);
+/// The time in which the leader's Raft must respond. With [`POLL_MAX`], it is below [`RESPONSE_MAX`].
+const RAFT_STALL_MAX: Duration = Duration::from_millis(1500);
 /// An idle observer pauses this long between polls for each node of the cluster, which limits all
 /// of them together to 200 polls a second while the log grows.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
@@ -208,6 +210,12 @@ impl GroupInner {
     pub(super) async fn serve_observer(&self, next: u64) -> GroupResponse {
         if self.leads() {
             self.wait_applied(next, Instant::now() + POLL_MAX).await;
+        }
+        // While Raft waits for a hung disk, its metrics keep showing a leader with a quorum.
+        let (respond, response) = tokio::sync::oneshot::channel();
+        self.raft.external_request(move |_| _ = respond.send(()));
+        if tokio::time::timeout(RAFT_STALL_MAX, response).await.is_err() {
+            return GroupResponse::Unsure("the metadata store does not respond".to_owned());
         }
         // The index is read before the vote, so that no entry is newer than the vote.
         let (end, metrics) = (*self.applied.borrow() + 1, self.metrics());
