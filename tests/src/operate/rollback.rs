@@ -1,7 +1,9 @@
 //! Restores a node or its disk from an image, when only one other node has the latest writes.
 
-use super::failure::Checked;
+use super::failure::{Checked, eventually, require};
+use super::site::{Site, items};
 use super::tenant::Tenant;
+use super::volume::serial;
 use super::world::World;
 use crate::chaos::injector::blocking;
 use serde_json::json;
@@ -35,8 +37,7 @@ impl World<'_> {
                 injector.start(lagging, None)
             })
             .await?;
-            // This commit needs the lagging node, which then has the current metadata.
-            site.must("set_duty", &[site.node_name(lagging)], json!({"duty": "full"})).await?;
+            wait_current(site, lagging).await?;
             self.journal.fault(None, &format!("{} loses power", site.path(witness)));
             blocking(&site.injector, move |injector| {
                 injector.kill(witness)?;
@@ -50,4 +51,19 @@ impl World<'_> {
         self.journal.count("rollbacks");
         Ok(())
     }
+}
+
+/// Waits until `node` has applied every change of the metadata so far. A commit alone does not show
+/// that, because five voters have a majority without the node.
+async fn wait_current(site: &Site, node: usize) -> Checked {
+    let (name, tag) = (site.node_name(node), json!(format!("mark{}", serial())));
+    site.must("tag_node", &[name], json!({"add": [tag]})).await?;
+    eventually(async || {
+        let status = site.ask(node, "status").await?;
+        let has_tag = items(&status["nodes"]).iter().any(|it| items(&it["tags"]).contains(&tag));
+        require!(has_tag, Progress, "the metadata of {name} stays behind: {}", status["cluster"]);
+        Ok(())
+    })
+    .await?;
+    site.must("tag_node", &[name], json!({"remove": [tag]})).await.map(drop)
 }

@@ -101,6 +101,12 @@ impl Site {
         answer
     }
 
+    /// Sends an operation without arguments once, to that node.
+    pub(super) async fn ask(&self, node: usize, id: &'static str) -> Result<Value, ApiError> {
+        self.turn.set(node);
+        self.call(id, &[], NONE).await
+    }
+
     /// Sends an operation whose outcome does not change the model.
     pub(super) async fn attempt(&self, id: &'static str, args: &[&str], body: Value) {
         let _ = self.call(id, args, body).await;
