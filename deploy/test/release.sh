@@ -33,9 +33,11 @@ is_healthy() { system exec "$(pod_of node "$spared")" -c node -- holdfast kubern
 # Returns when every volume has all its replicas.
 await_health() { eventually is_healthy; }
 
-# What users see: `status` says healthy, and lists no condition.
+# What users see: `status` says healthy, and no condition or alert remains.
 has_healthy_status() {
-    [[ $(holdfast status) = healthy* && $(holdfast status -o json | jq -c .conditions) = '[]' ]]
+    local json
+    json=$(holdfast status -o json) && [[ $(holdfast status) = healthy* && $(jq -c .conditions <<<"$json") = '[]' ]] &&
+        bash -c "$no_alerts" <<<"$json"
 }
 
 step_install() {

@@ -118,6 +118,8 @@ cluster() {
 }
 is_listed() { says "member.$(id_of "node$1")" k get configmap holdfast-founder -o yaml; }
 
+has_no_alerts() { "$here/../monitoring/no-alerts" "$work"/*/node/api.sock; }
+
 is_whole() {
     eventually hf kubernetes check healthy
     eventually has_healthy_status hf

@@ -51,6 +51,7 @@ for disk in /dev/spare $HOLDFAST_DATA_DIR/disk; do
     stop
     start
     soon io read
+    soon says ^healthy holdfast status
     stop
 done
 

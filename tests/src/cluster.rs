@@ -5,6 +5,7 @@
 //! tests can run in parallel. With [`Setup::in_namespaces`], each node has its own network
 //! namespace instead. Clients then use its Unix sockets, which work across network namespaces.
 
+mod alerts;
 pub(crate) mod api;
 pub(crate) mod clocks;
 mod commands;

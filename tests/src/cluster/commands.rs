@@ -15,6 +15,9 @@ pub(super) const POLL: Duration = Duration::from_millis(75);
 /// The timeout for one poll, which equals the command line's timeout for a read.
 const POLL_MAX: Duration = Duration::from_secs(10);
 
+/// The metrics of the whole cluster change only with a survey, which has this interval.
+const ALERTS_POLL_MS: u64 = 2000;
+
 impl Cluster {
     /// Runs a client command against a node, and returns its standard output.
     ///
@@ -104,7 +107,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until `status` calls the cluster healthy, and lists no condition but notes on an upgrade.
+    /// Waits until `status` calls the cluster healthy and lists no condition but notes on an upgrade,
+    /// and until no alert is pending or firing.
     ///
     /// # Errors
     /// The wait times out.
@@ -114,7 +118,8 @@ impl Cluster {
             status["conditions"].as_array().is_some_and(|all| all.iter().all(is_note))
                 && self.cli(index, &["status"]).is_ok_and(|out| out.starts_with("healthy"))
         };
-        self.wait(index, &["status"], COME_UP_MAX, "a healthy status", is_healthy).map(drop)
+        let status = self.wait(index, &["status"], COME_UP_MAX, "a healthy status", is_healthy)?;
+        Wait::new(COME_UP_MAX, ALERTS_POLL_MS).retry(|| self.check_alerts(&status, &[]))
     }
 
     /// Repeats a command until its JSON output satisfies `done`.

@@ -142,6 +142,7 @@ async fn phases(
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
+        world.wait_quiet(reports::OF_BACKUPS).await?;
     }
     stress.snapshot_under_a_fault().await?;
     world.wait_healthy().await?;

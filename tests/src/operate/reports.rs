@@ -1,12 +1,29 @@
-//! Checks that all reports of health show the same conditions.
+//! Checks that all reports of health show the same conditions, and that none outlasts its cause.
 
 use super::failure::{Checked, eventually, require};
 use super::layout::MIB;
 use super::site::{NONE, Site, items, text};
 use super::volume::Volume;
 use super::world::World;
+use crate::chaos::injector::blocking;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+
+/// The causes and alerts that tenants bring about with their standbys, former primaries and damaged
+/// backups. Their audits compare these with the model.
+pub(super) const OF_BACKUPS: &[&str] = &[
+    "restore",
+    "backup-transfer",
+    "backup-damage",
+    "backup-target",
+    "drill",
+    "schedule",
+    // The time of a backup under a wrong clock stays in the future until the next backup.
+    "clock",
+    "Holdfast(Backup|Drill|Protection).*",
+];
+/// The causes of notes that need no fault.
+const NOTES: [&str; 3] = ["cpu", "throttled", "upgrade"];
 
 /// The causes of the conditions that make a cluster unhealthy.
 fn causes(conditions: &Value) -> BTreeSet<String> {
@@ -40,6 +57,29 @@ impl Site {
 }
 
 impl World<'_> {
+    /// Waits until neither cluster has a condition or an alert, apart from the `expected` ones.
+    pub(super) async fn wait_quiet(&self, expected: &'static [&'static str]) -> Checked {
+        for site in &self.sites {
+            eventually(async || {
+                let status = site.call("status", &[], NONE).await?;
+                for it in items(&status["conditions"]) {
+                    let cause = text(&it["cause"]);
+                    let is_note = it["severity"] == "info" && NOTES.contains(&cause);
+                    require!(
+                        is_note || expected.contains(&cause),
+                        Progress,
+                        "a condition remains: {it}"
+                    );
+                }
+                Ok(blocking(&site.injector, move |it| it.cluster.check_alerts(&status, expected))
+                    .await?)
+            })
+            .await?;
+        }
+        self.journal.count("endings without conditions and alerts");
+        Ok(())
+    }
+
     pub(super) async fn stuck_drain(&self) -> Checked {
         let site = &self.sites[0];
         let everywhere = Volume::create(site, "everywhere", MIB, site.nodes()).await?;

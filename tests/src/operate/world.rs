@@ -285,6 +285,7 @@ impl<'a> World<'a> {
             Ok(())
         })
         .await?;
+        self.wait_quiet(&[]).await?;
         for site in &self.sites {
             eventually(async || {
                 // Only the offline inspection separates data from the metadata that even an empty

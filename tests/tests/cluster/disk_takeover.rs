@@ -69,4 +69,9 @@ fn take_over(shards: usize) {
     cluster.start(here).unwrap();
     cluster.wait_served(here).unwrap();
     cluster.identical(here).unwrap();
+    // The old node gets an empty disk in place of its stale copy.
+    cluster.stop(lost).unwrap();
+    cluster.exchange_disk(lost, dir.join("empty"));
+    cluster.start(lost).unwrap();
+    cluster.until_status_is_healthy(here);
 }

@@ -117,6 +117,7 @@ fn a_stuck_drain_is_reported_until_it_is_cancelled() {
     });
     scene.run("node uncordon node2");
     assert!(!scene.run("status").contains("drains that"));
+    scene.cluster.until_status_is_healthy(0);
 }
 
 #[test]

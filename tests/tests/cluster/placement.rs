@@ -92,6 +92,8 @@ fn rebalancing_fills_a_new_node_and_relieves_a_full_disk() {
     let events = cluster.run_at(0, "events");
     assert!(events.contains("is full; its replicas move to other disks"), "{events}");
     assert!(cluster.identical(0).is_ok());
+    cluster.run_at(0, &format!("disk limits {disk} --nearly-full 85 --full 95"));
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -18,4 +18,18 @@ async fn a_volume_with_two_replicas_does_not_wait_for_a_stopped_follower() {
     cluster.start(1).unwrap();
     wait_healthy(cluster, 0, 2);
     assert_eq!(cluster.verify(0).unwrap().1["verdict"], "identical");
+    cluster.until_status_is_healthy(0);
+}
+
+#[test]
+fn a_stopped_node_raises_an_alert_until_it_returns() {
+    let cluster = &Cluster::formed(Setup::three());
+    cluster.stop(2).unwrap();
+    let running = serde_json::json!({"nodes": [{"name": "node1"}, {"name": "node2"}]});
+    crate::support::soon("the alert", || {
+        let checked = cluster.check_alerts(&running, &[]);
+        checked.is_err_and(|it| it.to_string().contains("HoldfastNodeDown"))
+    });
+    cluster.start(2).unwrap();
+    cluster.until_status_is_healthy(0);
 }

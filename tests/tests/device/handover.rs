@@ -208,6 +208,7 @@ fn a_device_is_written_while_its_supervisors_replace_each_other() {
         second.terminate();
         writers.verify(&machine);
         second.await_exit();
+        cluster.until_status_is_healthy(0);
     });
 }
 

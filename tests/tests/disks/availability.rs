@@ -77,6 +77,9 @@ fn a_deleted_volume_does_not_block_the_removal_of_a_lost_disk() {
     cluster.run_at(0, "volume delete demo");
     cluster.cli(0, &remove).unwrap();
     cluster.until_at(0, "volume list", |it| it[0].is_null());
+    cluster.exchange_disk(2, cluster.root().join("empty"));
+    cluster.start(2).unwrap();
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

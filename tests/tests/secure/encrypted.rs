@@ -29,6 +29,8 @@ fn nodes_without_the_key_store_rebuild_and_scrub_ciphertext() {
     expect_failure(rig.ask(0, "volume attach demo"), "which this node lacks");
 
     let before = rig.run_json("volume show demo").to_string();
+    let disks = rig.run_json("disk list");
+    let old = items(&disks).find(|disk| disk["node"] == "node3").unwrap();
     rig.stop(2).unwrap();
     rig.exchange_disk(2, rig.dir(2).join("empty"));
     rig.start(2).unwrap();
@@ -52,6 +54,8 @@ fn nodes_without_the_key_store_rebuild_and_scrub_ciphertext() {
     rig.attach(2).unwrap();
     assert!(rig.is_filled(2) && rig.identical(2).unwrap() >= BLOCKS as u64);
     assert_eq!(files_with(PLAINTEXT, rig.root()).trim(), rig.path("filling"));
+    rig.run_ok(&format!("disk remove {}", old["id"].as_str().unwrap()));
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
@@ -87,6 +91,11 @@ fn next_engine_node(relay_has_key: bool, leave: impl Fn(&SecureCluster) + Sync) 
             volume["state"] == "serving" && home != "node2"
         });
     });
+    if rig.has_ended(1).unwrap() {
+        rig.start(1).unwrap();
+    }
+    soon("the end of the drain", || rig.ask(0, "node uncordon node2").code == 0);
+    rig.until_status_is_healthy(0);
     home
 }
 

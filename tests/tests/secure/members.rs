@@ -30,6 +30,7 @@ fn a_node_that_was_away_learns_the_key_of_a_leader_that_joined_meanwhile() {
     rig.start(witness).unwrap();
     soon("node4 as the leader", || rig.ask(away, "status").out.contains("led by node4"));
     expect_success(rig.ask(away, "cluster rotate-keys"));
+    rig.until_status_is_healthy(away);
 }
 
 #[test]

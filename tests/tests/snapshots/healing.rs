@@ -203,4 +203,6 @@ fn a_detached_volume_is_rebuilt_from_half_of_its_replicas() {
     assert_eq!(rig.show("volume show pair")["state"], "detached");
     rig.run("volume attach pair --node node3");
     rig.check(2, "pair", &model);
+    rig.start(1).unwrap();
+    rig.until_status_is_healthy(0);
 }

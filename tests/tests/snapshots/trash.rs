@@ -213,6 +213,10 @@ fn the_trash_gives_way_to_a_rebuild_and_moves_off_a_drained_node() {
     rig.await_event("volume older: purged from the trash early, because a new replica of live");
     assert_eq!(rig.names(DELETED), ["newer", "small"]);
     rig.undelete_sevens("small", 2);
+    // The remaining disk is short of space until the trash is empty.
+    rig.run("volume purge newer");
+    rig.run(&format!("node uncordon {}", rig.name(1)));
+    rig.until_status_is_healthy(0);
 }
 
 #[test]

@@ -197,6 +197,7 @@ fn a_running_backup_continues_when_its_volume_is_recovered_from_the_last_disk() 
     }
     rig.until("backup status", |transfers| transfers.as_array().unwrap().is_empty());
     rig.check_restore("demo@one", &model);
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
