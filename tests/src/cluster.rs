@@ -479,6 +479,19 @@ impl Cluster {
         }
     }
 
+    /// Stops reading a node's standard error, and fills the pipe.
+    ///
+    /// # Errors
+    /// The node has exited.
+    pub fn stall_log(&self, index: usize) -> Result<()> {
+        self.with_daemon(index, |daemon| daemon.stall_log())
+    }
+
+    /// Undoes [`Cluster::stall_log`].
+    pub fn resume_log(&self, index: usize) {
+        self.daemon(index).iter().for_each(Daemon::resume_log);
+    }
+
     fn with_daemon<T>(&self, at: usize, act: impl FnOnce(&mut Daemon) -> Result<T>) -> Result<T> {
         let mut daemon = self.daemon(at);
         let daemon = daemon.as_mut().ok_or_else(|| Error::Server("not started".to_owned()))?;

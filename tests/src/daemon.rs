@@ -3,6 +3,8 @@
 //! A daemon dies with its [`Daemon`]; when the test is failing, its log is
 //! printed then.
 
+mod stall;
+
 use crate::cluster::loopback;
 use crate::nbd::Endpoint;
 use crate::verify::client::Target;
@@ -10,6 +12,7 @@ use crate::verify::rounds::Server;
 use crate::{Error, Result};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+use stall::Reader;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read};
 use std::net::Ipv4Addr;
@@ -197,6 +200,7 @@ struct Lines {
     ready: Option<String>,
     /// The number of output streams that have closed.
     ended: u32,
+    reader: Reader,
 }
 
 #[derive(Debug, Default)]
@@ -222,6 +226,10 @@ impl Log {
                 }
                 lines.all.push(line);
                 log.changed.notify_all();
+                if !output && lines.reader == Reader::Stalling {
+                    lines.reader = Reader::Stalled;
+                    drop(log.changed.wait_while(lines, |it| it.reader == Reader::Stalled));
+                }
             }
             log.lock().ended += 1;
             log.changed.notify_all();

@@ -13,6 +13,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+/// The packets that a wrong MTU loses, for [`Network::drop_at`].
+pub const LARGE_PACKETS: &str = "meta length > 1200";
+
 /// The namespaces of one test.
 #[derive(Debug)]
 pub struct Network {
@@ -146,6 +149,15 @@ impl Network {
     pub fn join(&self, a: usize, b: usize) -> Result<()> {
         self.join_one_way(a, b)?;
         self.join_one_way(b, a)
+    }
+
+    /// Drops the packets that arrive at `node` and match an nft(8) expression, until the network
+    /// heals or the cuts to that node change.
+    ///
+    /// # Errors
+    /// When nft fails.
+    pub fn drop_at(&self, node: usize, packets: &str) -> Result<()> {
+        self.nft(node, &format!("add rule inet cut in iifname eth0 {packets} drop"))
     }
 
     /// Removes all cuts.

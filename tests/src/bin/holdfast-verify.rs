@@ -114,6 +114,9 @@ struct Args {
     /// With --operate: the events of the phases, instead of what the seed says.
     #[arg(long, requires = "operate", value_delimiter = ',')]
     events: Vec<operate::Event>,
+    /// With --operate: the parts that fall sick, instead of what the seed says. The list may be empty.
+    #[arg(long, requires = "operate", value_delimiter = ',', num_args = 0..)]
+    sick: Option<Vec<operate::Sickness>>,
     /// Send no discards.
     #[arg(long)]
     no_discard: bool,
@@ -319,6 +322,10 @@ impl Args {
         if !self.events.is_empty() {
             scenario.campaign.phases = self.events.len() as u64;
             scenario.events.clone_from(&self.events);
+        }
+        scenario.sicknesses = self.sick.clone().unwrap_or(scenario.sicknesses);
+        if scenario.campaign.nodes < 3 {
+            scenario.sicknesses.clear();
         }
         scenario.keep_going = self.keep_going;
         scenario

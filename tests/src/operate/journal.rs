@@ -73,6 +73,11 @@ impl Journal {
             let names = scenario.events.iter().filter_map(clap::ValueEnum::to_possible_value);
             rerun.extend(names.map(|it| format!(" --events {}", it.get_name())));
         }
+        if !tenants.is_empty() {
+            let names = scenario.sicknesses.iter().filter_map(clap::ValueEnum::to_possible_value);
+            rerun.push_str(" --sick");
+            rerun.extend(names.map(|it| format!(" {}", it.get_name())));
+        }
         rerun.extend(previous.iter().map(|it| format!(" --previous {}", it.display())));
         let file =
             File::create(dir.join("commands.log")).map_err(Error::io("create the journal"))?;

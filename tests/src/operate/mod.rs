@@ -25,6 +25,8 @@ mod recovery;
 mod reports;
 mod rollback;
 mod scenario;
+mod sick_parts;
+mod sickness;
 mod site;
 mod snapshots;
 mod standby;
@@ -36,6 +38,7 @@ mod world;
 pub(crate) use file_systems::file_system_volume;
 pub use journal::Totals;
 pub use scenario::{Event, Scenario};
+pub use sickness::Sickness;
 
 use crate::chaos::injector::FaultInjector;
 use crate::chaos::{self, CampaignOutcome, Stress};
@@ -141,6 +144,11 @@ async fn phases(
         stress.client.pause().await;
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
+        if phase.number == scenario.campaign.phases {
+            for kind in &scenario.sicknesses {
+                Box::pin(world.sicken(*kind)).await?;
+            }
+        }
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
         world.wait_quiet(reports::OF_BACKUPS).await?;
     }

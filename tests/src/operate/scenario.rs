@@ -1,5 +1,6 @@
 //! What a campaign does, drawn from its seed.
 
+use super::Sickness;
 use crate::chaos::Campaign;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -13,6 +14,8 @@ const TENANTS: u64 = 4;
 pub(super) const EVENT_TENANT: u64 = 0;
 /// Enough steps for a promotion in most phases.
 const STEPS_MIN: u64 = 14;
+/// The sick parts of a campaign. Each waits for real timers.
+const SICKNESSES: usize = 2;
 
 /// Work on a whole cluster, which follows the faults of a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -67,6 +70,8 @@ pub struct Scenario {
     pub steps_min: u64,
     /// The event of each phase.
     pub events: Vec<Event>,
+    /// The parts that fall sick after the last event, one at a time. They need three nodes.
+    pub sicknesses: Vec<Sickness>,
     /// The program that the nodes run in the first phase, whose event is then the upgrade.
     pub previous: Option<PathBuf>,
     /// A tenant whose check fails starts again with a new volume, and the campaign continues.
@@ -83,6 +88,7 @@ impl Scenario {
             tenants: Vec::new(),
             steps_min: STEPS_MIN,
             events: Vec::new(),
+            sicknesses: Vec::new(),
             previous: None,
             keep_going: false,
         }
@@ -114,7 +120,11 @@ impl Scenario {
             (1, Event::LargeBackup),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
-        Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }
+        // They take turns, so that a few consecutive campaigns or seeds have them all.
+        let turns: Vec<_> =
+            <Sickness as clap::ValueEnum>::value_variants().chunks(SICKNESSES).collect();
+        let sicknesses = turns[seed.wrapping_add(number) as usize % turns.len()].to_vec();
+        Scenario { campaign, tenants: (1..=TENANTS).collect(), events, sicknesses, ..chaos }
     }
 
     pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {

@@ -2,7 +2,7 @@
 
 use crate::support::in_scratch;
 use holdfast_tests::chaos::{Campaign, FaultKind, OPERATIONS_MIN};
-use holdfast_tests::operate::{self, Event, Scenario, Totals};
+use holdfast_tests::operate::{self, Event, Scenario, Sickness, Totals};
 
 /// Counts the campaign's planned faults by kind.
 fn planned(campaign: &Campaign) -> [u64; FaultKind::KINDS.len()] {
@@ -69,11 +69,14 @@ fn two_clusters_and_a_bucket_match_the_model() {
         campaign: on_five(),
         events,
         tenants: vec![1, 3],
+        sicknesses: vec![Sickness::LostQuorum],
         steps_min: 7,
         ..Scenario::draw(52, 1)
     });
     println!("{totals}");
-    for check in ["volumes compared", "backups compared", "recoveries from an export"] {
+    for check in
+        ["volumes compared", "backups compared", "recoveries from an export", "long waits reported"]
+    {
         assert!(totals.checks.contains_key(check), "no {check}");
     }
 }
@@ -84,5 +87,13 @@ fn the_two_campaigns_have_every_kind_of_fault() {
     for ((kind, three), five) in FaultKind::KINDS.iter().zip(three).zip(five) {
         println!("{kind:<12} {three:>3} {five:>3}");
         assert!(three + five > 0, "{kind}");
+    }
+}
+
+#[test]
+fn five_campaigns_in_a_row_have_every_sick_part() {
+    let drawn: Vec<_> = (3..8).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
+    for kind in <Sickness as clap::ValueEnum>::value_variants() {
+        assert!(drawn.contains(kind), "{kind:?}");
     }
 }
