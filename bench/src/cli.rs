@@ -27,6 +27,8 @@ enum Cli {
     },
     #[command(hide = true)]
     FloorNode(floor::NodeArgs),
+    #[command(hide = true, long_flag = "janitor")]
+    CleanUp { run: u32, dir: PathBuf },
 }
 
 /// Runs the command that the process's arguments select.
@@ -53,6 +55,7 @@ pub fn run() -> Result<()> {
             }
             report.save(&out)
         }
+        Cli::CleanUp { run, dir } => holdfast_tests::janitor::watch(run, &dir),
         Cli::FloorNode(args) => floor::run_node(args).map_err(Error::io("run the floor")),
     }
 }

@@ -132,6 +132,14 @@ fn every_part_of_scale_has_figures() {
 }
 
 #[test]
+fn a_frozen_follower_has_a_pause_and_is_named() {
+    let table = measure("sick --rows frozen-follower");
+    for column in ["Pause, max", "`status`, max", "`explain`, max"] {
+        assert!(table.get("frozen-follower", column) > Some(0.0), "{table:?}");
+    }
+}
+
+#[test]
 fn nodes_exit_when_the_benchmark_is_killed() {
     const WAIT: Wait = Wait::new(Duration::from_secs(60), 10);
     for signal in [Signal::TERM, Signal::HUP, Signal::KILL] {

@@ -10,6 +10,7 @@ pub mod device;
 pub mod error;
 pub mod faulty_server;
 pub mod fixture;
+pub mod injectors;
 pub mod iscsi;
 pub mod janitor;
 pub mod loop_device;

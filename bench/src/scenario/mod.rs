@@ -10,6 +10,7 @@ mod qos;
 mod ratios;
 mod scale;
 mod shards;
+mod sick;
 mod snapshots;
 mod stripes;
 mod sustain;
@@ -37,6 +38,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     qos::SCENARIO,
     snapshots::SCENARIO,
     heal::SCENARIO,
+    sick::SCENARIO,
     backups::SCENARIO,
     scale::SCENARIO,
     shards::SCENARIO,

@@ -3,8 +3,9 @@
 use super::volume::{read, write};
 use crate::support::{items, soon};
 use holdfast_tests::{
-    cluster::{Cluster, PEER_PORT, Setup},
+    cluster::{Cluster, Setup},
     command,
+    injectors::{NameServer, start_by_name, wrap},
     small_disk::SmallDisk,
     tools,
 };
@@ -12,14 +13,9 @@ use rustix::fs::OFlags;
 use std::{
     fs::{self, File},
     io::{Read as _, Write as _},
-    net::{Ipv4Addr, TcpListener, UdpSocket},
+    net::TcpListener,
     os::unix::fs::{OpenOptionsExt as _, symlink},
     path::Path,
-    process::Command,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
 };
 
 /// Waits until `status` and `explain` at `asked` name that part of the node `sick`.
@@ -27,19 +23,6 @@ fn until_named(cluster: &Cluster, asked: usize, sick: usize, part: &str) {
     let words = format!("The {part} of node {}", cluster.name(sick));
     cluster.until_at(asked, "status", |it| it["conditions"].to_string().contains(&words));
     cluster.until_at(asked, "explain", |it| it["findings"].to_string().contains(&words));
-}
-
-/// Makes a node's command the last arguments of `outer`.
-fn wrap(node: &mut Command, mut outer: Command) -> &mut Command {
-    outer.arg(node.get_program()).args(node.get_args());
-    for (name, value) in node.get_envs() {
-        match value {
-            Some(value) => outer.env(name, value),
-            None => outer.env_remove(name),
-        };
-    }
-    *node = outer;
-    node
 }
 
 #[test]
@@ -81,74 +64,29 @@ fn a_stalled_log_reader_stops_no_volume_and_loses_no_audit_record() {
     assert!(has_record(&rescued, "rescued"), "{rescued}");
 }
 
-/// Answers queries for `nINDEX.test`, unless it `is_down`.
-fn serve_names(socket: &UdpSocket, addresses: &[Ipv4Addr], is_down: &AtomicBool) {
-    let mut query = [0_u8; 512];
-    while let Ok((_, client)) = socket.recv_from(&mut query) {
-        // RFC 1035, 4.1: a header of 12 bytes, the name, and two bytes each of type and class.
-        let end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
-        let index = usize::from(query[14].wrapping_sub(b'0'));
-        let address = addresses.get(index).filter(|_| query[end - 3] == 1);
-        let mut answer = query[..end].to_vec();
-        answer[2..12].copy_from_slice(&[
-            0x81,
-            0x80,
-            0,
-            1,
-            0,
-            u8::from(address.is_some()),
-            0,
-            0,
-            0,
-            0,
-        ]);
-        if let Some(address) = address {
-            answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
-            answer.extend_from_slice(&address.octets());
-        }
-        if !is_down.load(Ordering::Relaxed) {
-            socket.send_to(&answer, client).unwrap();
-        }
-    }
-}
-
 #[test]
 fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
     let cluster = &Cluster::temporary(Setup::three().in_namespaces());
-    let addresses = [0, 1, 2].map(|node| cluster.network().address(node));
-    let outages = ["127.0.0.8:53", "127.0.0.9:53"].map(|server| {
-        let is_down = Arc::new(AtomicBool::new(false));
-        for node in 0..3 {
-            let socket = cluster.network().within(node, || UdpSocket::bind(server)).unwrap();
-            let is_down = is_down.clone();
-            std::thread::spawn(move || serve_names(&socket, &addresses, &is_down));
-        }
-        is_down
-    });
-    let config = cluster.root().join("resolv.conf");
-    fs::write(&config, "nameserver 127.0.0.8\nnameserver 127.0.0.9\n").unwrap();
-    let start = |node: usize| {
-        let script = r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#;
-        let outer = command!("unshare", "--mount", "sh", "-c", script, &config);
-        let name = format!("--advertise=n{node}.test:{PEER_PORT}");
-        cluster.start_as(node, |it| wrap(it, outer).arg(name))
-    };
+    let hosts = ["127.0.0.8", "127.0.0.9"];
+    let outages =
+        hosts.map(|host| [0, 1, 2].map(|node| NameServer::start(cluster, node, host).unwrap()));
+    let start = |node: usize| start_by_name(cluster, node, &hosts);
     cluster.bootstrap(start).unwrap();
     cluster.create_volume(&["--size", "64MiB"]).unwrap();
     write(cluster, 0, 0..8, 1);
-    for is_down in &outages {
+    for servers in &outages {
         cluster.run_at(0, "volume detach demo");
-        is_down.store(true, Ordering::Relaxed);
+        servers.iter().for_each(|server| server.set_down(true));
         cluster.attach(0).unwrap();
         assert_eq!(read(cluster, 0, 0..8), [1; 8]);
         until_named(cluster, 1, 0, "name server");
     }
     // A new process knows no addresses, so its first lookups have to outlast the dead server.
-    outages[1].store(false, Ordering::Relaxed);
+    outages[1].iter().for_each(|server| server.set_down(false));
     cluster.kill(2).unwrap();
     start(2).unwrap();
     until_named(cluster, 2, 0, "name server");
-    outages.iter().for_each(|is_down| is_down.store(false, Ordering::Relaxed));
+    outages.iter().flatten().for_each(|server| server.set_down(false));
     cluster.until_status_is_healthy(0);
 }
 
