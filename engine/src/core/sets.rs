@@ -138,6 +138,19 @@ impl ReplicaSet {
         self.quorums.commits_on(holders, self.minimum())
     }
 
+    /// Returns the set without a stopping member, if requests would otherwise wait for it.
+    pub(super) fn without_stopping(&self, streaming: MemberSet) -> Option<MemberSet> {
+        let (current, stopping) = (self.quorums.current(), self.stopping.members());
+        let staying = streaming.without(stopping);
+        if self.is_changing() || self.acknowledges(staying) {
+            return None;
+        }
+        let candidates = self.removable(MemberSet::EMPTY).and(stopping).iter();
+        candidates
+            .map(|id| current.without(MemberSet::from_iter([id])))
+            .find(|rest| Quorums::new(*rest, None).commits_on(staying, self.minimum()))
+    }
+
     /// Returns whether `alive` contains a commit quorum, now or after the set shrinks by one
     /// member.
     pub(super) fn may_commit_with(&self, alive: MemberSet) -> bool {
@@ -303,7 +316,8 @@ impl SetChanger<'_> {
         let members = self
             .smaller_set(streaming, failed)
             .or_else(|| self.set_with_learner(streaming))
-            .or_else(|| self.set_without_stopping(streaming))
+            // An idle volume keeps its set, so that a whole cluster's shutdown costs no redundancy.
+            .or_else(|| self.set.without_stopping(streaming).filter(|_| self.is_in_use))
             .or_else(|| self.set_with_room_for_learner(streaming))
             .or_else(|| self.members.set_without_full(self.set, self.log, self.time.now?));
         if let Some(members) = members {
@@ -341,20 +355,6 @@ impl SetChanger<'_> {
         let suffices =
             |set: &MemberSet| Quorums::new(*set, None).commits_on(responsive, self.set.minimum());
         smaller.or_else(|| slow.iter().map(without).find(suffices))
-    }
-
-    /// Returns the set without a stopping member, if requests would otherwise wait for it. An idle
-    /// volume keeps its set, so that the shutdown of a whole cluster costs no redundancy.
-    fn set_without_stopping(&self, streaming: MemberSet) -> Option<MemberSet> {
-        let (current, stopping) = (self.set.quorums.current(), self.set.stopping.members());
-        let staying = streaming.without(stopping);
-        if !self.is_in_use || self.set.acknowledges(staying) {
-            return None;
-        }
-        let candidates = self.set.removable(MemberSet::EMPTY).and(stopping).iter();
-        candidates
-            .map(|id| current.without(MemberSet::from_iter([id])))
-            .find(|rest| Quorums::new(*rest, None).commits_on(staying, self.set.minimum()))
     }
 
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers

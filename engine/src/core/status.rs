@@ -90,6 +90,13 @@ impl EngineCore {
         self.set.quorums().commits(self.members.streaming())
     }
 
+    /// Returns whether the next request will restore the quorum, by removing a member whose node has
+    /// announced its shutdown.
+    #[must_use]
+    pub fn resumes_on_demand(&self) -> bool {
+        self.in_flight() == 0 && self.set.without_stopping(self.members.streaming()).is_some()
+    }
+
     /// Returns the streaming members that lack WAL credits for the next write, if that keeps the
     /// write from reaching a commit quorum.
     #[must_use]

@@ -144,8 +144,9 @@ impl VolumeRuntime {
             sessions: self.request_queue.sessions(),
             generation: engine.generation(),
             blocks: self.request_queue.blocks(),
-            has_lease: engine.has_lease(now_ms),
-            has_quorum: engine.has_quorum(),
+            // A new client must be admitted, or its request would never come.
+            has_lease: engine.has_lease(now_ms) || engine.resumes_on_demand(),
+            has_quorum: engine.has_quorum() || engine.resumes_on_demand(),
             members: self.members(core, engine, now_ms),
             counters: engine.counters(),
             latencies: *engine.latencies(),

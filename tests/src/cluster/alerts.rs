@@ -1,7 +1,7 @@
 //! Evaluates the shipped Prometheus rules on a cluster's metrics.
 
 use super::Cluster;
-use crate::{Error, Result, command, tools};
+use crate::{Error, Result, tools};
 use serde_json::Value;
 use std::os::unix::fs::FileExt as _;
 
@@ -16,7 +16,7 @@ impl Cluster {
     pub fn check_alerts(&self, status: &Value, expected: &[&str]) -> Result<()> {
         let input = tempfile::tempfile().map_err(Error::io("create a file"))?;
         input.write_all_at(status.to_string().as_bytes(), 0).map_err(Error::io("save a status"))?;
-        let mut command = command!(NO_ALERTS);
+        let mut command = std::process::Command::new(NO_ALERTS);
         if !expected.is_empty() {
             command.arg("--ignore").arg(expected.join("|"));
         }

@@ -12,11 +12,16 @@ async fn a_volume_with_two_replicas_does_not_wait_for_a_stopped_follower() {
     cluster.run_at(0, "volume create demo --size 8MiB --replicas 2");
     cluster.attach(0).unwrap();
     wait_healthy(cluster, 0, 2);
-    let client = admitted(cluster, 0, VOLUME).await;
-    cluster.stop(1).unwrap();
-    timeout(COME_UP_MAX, write_block(&client, 0, 7)).await.expect("the write waits").unwrap();
-    cluster.start(1).unwrap();
-    wait_healthy(cluster, 0, 2);
+    for connected in [Some(admitted(cluster, 0, VOLUME).await), None] {
+        cluster.stop(1).unwrap();
+        let client = match connected {
+            Some(client) => client,
+            None => admitted(cluster, 0, VOLUME).await,
+        };
+        timeout(COME_UP_MAX, write_block(&client, 0, 7)).await.expect("the write waits").unwrap();
+        cluster.start(1).unwrap();
+        wait_healthy(cluster, 0, 2);
+    }
     assert_eq!(cluster.verify(0).unwrap().1["verdict"], "identical");
     cluster.until_status_is_healthy(0);
 }
