@@ -39,7 +39,8 @@ impl ShutdownHandle {
         self.cut();
     }
 
-    /// Returns whether TCP has retransmitted so often that its next attempt may be seconds away.
+    /// Returns whether TCP has retransmitted or probed in vain, and its next attempt may be seconds
+    /// away. A peer that merely does not read still answers the probes.
     #[must_use]
     pub fn is_backing_off(&self) -> bool {
         self.0.upgrade().is_some_and(|socket| is_backing_off(socket.as_fd()))

@@ -13,6 +13,8 @@ use std::{
 
 /// After this many doublings, the shortest retransmission timeout of 200 ms has grown to 3.2 s.
 const LONG_BACKOFF: u8 = 4;
+/// A live peer ignores window probes that follow each other closely, but never for this long.
+const PROBES_IGNORED_MS: u32 = 3000;
 
 /// Returns the time since the peer's last acknowledgement if a retransmission or probe is
 /// outstanding, and zero otherwise. Returns `None` if the socket is not TCP.
@@ -22,9 +24,16 @@ pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     Some(Duration::from_millis(silent_ms.into()))
 }
 
-/// Whether data is unacknowledged, and TCP waits for seconds between its attempts to send it.
+/// Whether data or probes are unacknowledged, and TCP waits for seconds between its attempts.
 pub(super) fn is_backing_off(socket: BorrowedFd<'_>) -> bool {
-    tcp_info(socket).is_some_and(|info| awaits_ack(&info) && info.tcpi_backoff >= LONG_BACKOFF)
+    tcp_info(socket).is_some_and(|info| is_stalled(&info))
+}
+
+/// A closed window raises the backoff too, and the answer to the latest probe may be on its way.
+fn is_stalled(info: &libc::tcp_info) -> bool {
+    let loses_data = info.tcpi_retransmits > 0 && info.tcpi_backoff >= LONG_BACKOFF;
+    let loses_probes = info.tcpi_probes > 1 && info.tcpi_last_ack_recv >= PROBES_IGNORED_MS;
+    loses_data || loses_probes
 }
 
 fn awaits_ack(info: &libc::tcp_info) -> bool {
@@ -51,4 +60,27 @@ fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
     // SAFETY: the struct holds only integers and was zeroed, so it is valid however much was
     // written.
     Some(unsafe { info.assume_init() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{net::TcpListener, os::fd::AsFd as _};
+
+    #[test]
+    fn lost_packets_stall_a_connection_but_a_closed_window_does_not() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut info = tcp_info(socket.as_fd()).unwrap();
+        for (case, retransmits, probes, backoff, silent_ms, expected) in [
+            ("a window probe in flight", 0, 1, 7, 13_000, false),
+            ("an ignored early window probe", 0, 2, 3, 1200, false),
+            ("one lost packet", 1, 0, 1, 4000, false),
+            ("lost data", 4, 0, 4, 3000, true),
+            ("lost keepalive probes", 0, 2, 0, 10_000, true),
+        ] {
+            (info.tcpi_retransmits, info.tcpi_probes) = (retransmits, probes);
+            (info.tcpi_backoff, info.tcpi_last_ack_recv) = (backoff, silent_ms);
+            assert_eq!(is_stalled(&info), expected, "{case}");
+        }
+    }
 }
