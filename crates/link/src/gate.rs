@@ -136,7 +136,7 @@ impl PeerGate {
     }
 
     /// Resets the connections with `peer` that are in TCP's retransmission backoff, which lasts up
-    /// to two minutes. Call it when the path works again, so that their owners reconnect at once.
+    /// to two minutes. Call it while the path works, so that their owners reconnect at once.
     pub fn reset_backed_off(&self, peer: NodeId) {
         let connections = self.state().open.with_peer(peer);
         for connection in connections.iter().filter(|it| it.is_backing_off()) {

@@ -212,6 +212,43 @@ fn a_relay_takes_a_detour_until_its_link_is_repaired() {
     }
 }
 
+/// Drops the replies on the connections over which `node` has sent far more than it has received.
+/// Its probes and new connections still work.
+fn forget_connections(cluster: &Cluster, node: usize) {
+    let count = |line: &str, key: &str| -> u64 {
+        line.split_whitespace().find_map(|it| it.strip_prefix(key)?.parse().ok()).unwrap_or(0)
+    };
+    let filter = format!("-HtniO state established dport = :{PEER_PORT}");
+    let listed =
+        tools::succeed(cluster.network().command(node, "ss").args(filter.split(' '))).unwrap();
+    let ports: Vec<&str> = listed
+        .lines()
+        .filter(|it| count(it, "bytes_sent:") > 10 * count(it, "bytes_received:"))
+        .filter_map(|it| it.split_whitespace().nth(2)?.rsplit(':').next())
+        .collect();
+    assert!(!ports.is_empty(), "{listed}");
+    drop_at(cluster, node, &format!("tcp dport {{ {} }}", ports.join(", ")));
+}
+
+#[test]
+fn relays_and_engines_replace_connections_that_a_firewall_has_forgotten() {
+    // The relay's own limit on silence is longer.
+    const PAUSE_MAX: Duration = Duration::from_secs(10);
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    cluster.run_at(0, "volume relay demo node3");
+    block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
+    let mut client = nbd(cluster, 2, VOLUME);
+    (0..64).for_each(|_| assert_eq!(client.write(0, &[1; 16384]), 0));
+    for node in [2, 0] {
+        forget_connections(cluster, node);
+        let began = Instant::now();
+        assert_eq!(client.write(0, &[2; 4096]), 0);
+        assert!(began.elapsed() < PAUSE_MAX, "{:?} at node {node}", began.elapsed());
+    }
+    assert_eq!(read(cluster, 0, 0..1), [2]);
+    heal(cluster);
+}
+
 /// Starts a secure cluster whose fourth node is a compute node, and returns its leader.
 fn start_with_compute_node(cluster: &Cluster) -> usize {
     cluster.found(|first| cluster.start(first)).unwrap();

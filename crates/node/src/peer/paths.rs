@@ -140,14 +140,14 @@ impl PathTable {
         probes
     }
 
-    /// Records a probe's outcome, and returns whether the path has just recovered.
-    pub(super) fn record(&mut self, node: NodeId, outcome: Outcome) -> bool {
-        let Some(path) = self.paths.get_mut(&node) else { return false };
+    pub(super) fn record(&mut self, node: NodeId, outcome: Outcome) {
+        let Some(path) = self.paths.get_mut(&node) else { return };
         let said = outcome.large.or(outcome.small).unwrap_or_default();
         let (before, rounds) = path.return_path;
         path.return_path = (said, if said == before { rounds.saturating_add(1) } else { 1 });
         if outcome.large.is_some() {
-            return path.failure.take().is_some();
+            path.failure = None;
+            return;
         }
         let failure = path.failure.get_or_insert_default();
         failure.last = outcome;
@@ -161,7 +161,6 @@ impl PathTable {
                 failure.alive_rounds = 0;
             }
         }
-        false
     }
 
     /// Records a probe from `node`, and returns the answer to it.

@@ -80,9 +80,9 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
             tokio::join!(echo(links, &probe.to, PADDING_BYTES), cannot_connect);
         let large = large.filter(|_| !cannot_connect);
         // A recovery does not wait for the other two attempts.
-        let outcome = Outcome { large, ..Outcome::default() };
-        let has_recovered = large.is_some() && links.paths.lock().record(node, outcome);
-        if has_recovered {
+        if large.is_some() {
+            links.paths.lock().record(node, Outcome { large, ..Outcome::default() });
+            // A firewall or one link of a bond can lose single connections while all probes pass.
             links.identity.gate.reset_backed_off(node);
         }
         (large, cannot_connect)

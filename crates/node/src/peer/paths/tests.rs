@@ -30,7 +30,7 @@ fn a_path_that_loses_large_packets_is_reported_until_it_recovers() {
     let fault =
         PathFault { to: A, symptom: Symptom::DropsLargePackets, is_lasting: true, detour: None };
     assert_eq!(table.faults(), [fault]);
-    assert_eq!([table.record(A, WORKS), table.record(A, WORKS)], [true, false]);
+    table.record(A, WORKS);
     assert!(table.faults().is_empty());
 }
 
