@@ -42,6 +42,15 @@ pub(crate) enum Symptom {
     /// Established connections still work.
     BlocksNewConnections,
     DropsLargePackets,
+    /// The peer's host name has no known address.
+    Unresolved,
+}
+
+impl Symptom {
+    /// Whether the peer has answered the last small probe. A stopped pod loses its name too.
+    pub(crate) fn proves_life(self) -> bool {
+        matches!(self, Self::BlocksNewConnections | Self::DropsLargePackets)
+    }
 }
 
 /// A path that fails although the node at its other end is running.
@@ -75,6 +84,8 @@ pub(super) struct Outcome {
     pub(super) detour: Option<NodeId>,
     /// A new connection was tried and failed. `large` is then `None`.
     pub(super) cannot_connect: bool,
+    /// The peer's host name was looked up in vain.
+    pub(super) cannot_resolve: bool,
 }
 
 #[derive(Debug, Default)]
@@ -214,6 +225,7 @@ impl PathTable {
             Some(PathFault {
                 to: *node,
                 symptom: match failure.last {
+                    Outcome { cannot_resolve: true, .. } => Symptom::Unresolved,
                     Outcome { small: None, .. } => Symptom::Cut,
                     Outcome { cannot_connect: true, .. } => Symptom::BlocksNewConnections,
                     _ => Symptom::DropsLargePackets,

@@ -6,7 +6,7 @@ use super::{
     query,
 };
 use futures_util::future::join_all;
-use holdfast_io::net::Stream;
+use holdfast_io::net::{Stream, names};
 use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, time::Duration};
@@ -75,6 +75,10 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
     let cannot_connect = async {
         probe.is_thorough && !matches!(timeout(ROUND, Stream::dial(&probe.to.1)).await, Ok(Ok(_)))
     };
+    // The connection attempt shares this lookup.
+    let cannot_resolve = async {
+        probe.is_thorough && !matches!(timeout(ROUND, names::resolve(&probe.to.1)).await, Ok(Ok(_)))
+    };
     let large = async {
         let (large, cannot_connect) =
             tokio::join!(echo(links, &probe.to, PADDING_BYTES), cannot_connect);
@@ -87,9 +91,11 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
         }
         (large, cannot_connect)
     };
-    let ((large, cannot_connect), small, detour) = tokio::join!(large, small, detour);
+    let ((large, cannot_connect), small, detour, cannot_resolve) =
+        tokio::join!(large, small, detour, cannot_resolve);
     if large.is_none() {
-        links.paths.lock().record(node, Outcome { large, small, detour, cannot_connect });
+        let outcome = Outcome { large, small, detour, cannot_connect, cannot_resolve };
+        links.paths.lock().record(node, outcome);
     }
 }
 

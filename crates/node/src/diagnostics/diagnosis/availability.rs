@@ -4,7 +4,7 @@ use super::{
     Component, Draft, Evidence, Report, VolumeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
     measurements::time, paths, replicas::in_sync,
 };
-use crate::peer::{ProbeReport, Symptom, Vitals};
+use crate::peer::{ProbeReport, Vitals};
 use holdfast_api::types::{Cause, DiskFullness, Severity};
 use holdfast_types::{DiskId, NodeId, size};
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     let is_running = |node: NodeId| {
         evidence.is_up(node)
             || paths::faults(evidence)
-                .any(|(_, it)| it.to == node && (it.is_lasting || it.symptom != Symptom::Cut))
+                .any(|(_, it)| it.to == node && (it.is_lasting || it.symptom.proves_life()))
             || evidence.probes().any(|(_, probe)| answers(probe, node))
             || misses(evidence, evidence.me, node)
                 && unprobed(evidence).any(|(_, it)| it.reachable.contains(&node))

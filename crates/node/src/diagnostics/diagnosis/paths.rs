@@ -29,21 +29,27 @@ pub(super) fn links(report: &mut Report<'_>) {
             continue;
         }
         let (name, others) = (evidence.name(node), evidence.names(others));
-        let (state, remedy) = match own.iter().map(|(_, it)| it.symptom).max() {
+        let network = |state: &str| format!("the network between it and {others} {state}");
+        let (problem, remedy) = match own.iter().map(|(_, it)| it.symptom).max() {
+            Some(Symptom::Unresolved) => (
+                format!("DNS lookups fail for the connections between it and {others}"),
+                "Check the DNS records of the peer addresses (`holdfast node list`), and each name \
+                 server in /etc/resolv.conf on the nodes that cannot connect."
+                    .to_owned(),
+            ),
             Some(Symptom::DropsLargePackets) => (
-                "drops large packets",
+                network("drops large packets"),
                 format!(
                     "Set the same MTU on the interfaces, switch ports and tunnels between {name} \
                      and {others}. Test the path with `ping -M do -s SIZE`."
                 ),
             ),
             Some(Symptom::BlocksNewConnections) => {
-                ("blocks new connections", cut_remedy(&name, &others))
+                (network("blocks new connections"), cut_remedy(&name, &others))
             }
-            Some(Symptom::Cut) | None => ("is cut", cut_remedy(&name, &others)),
+            Some(Symptom::Cut) | None => (network("is cut"), cut_remedy(&name, &others)),
         };
-        let summary =
-            format!("Node {name} is running, but the network between it and {others} {state}.");
+        let summary = format!("Node {name} is running, but {problem}.");
         let severity = report.severity_of_failure(component);
         let draft = Draft::new(Cause::NetworkPartition, severity, component, summary)
             .facts(own.iter().map(|(from, fault)| describe(evidence, *from, fault)))
@@ -68,6 +74,7 @@ fn describe(evidence: &Evidence, from: NodeId, fault: &PathFault) -> Measurement
         Symptom::Cut => "no answer",
         Symptom::BlocksNewConnections => "only established connections work",
         Symptom::DropsLargePackets => "only small packets pass",
+        Symptom::Unresolved => "the host name does not resolve",
     };
     let detour = fault.detour.map(|via| format!("; {} forwards metadata", evidence.name(via)));
     measurement(

@@ -5,7 +5,13 @@ use super::*;
 const ME: NodeId = NodeId::from_u128(1);
 const A: NodeId = NodeId::from_u128(2);
 const B: NodeId = NodeId::from_u128(3);
-const LOST: Outcome = Outcome { large: None, small: None, detour: None, cannot_connect: false };
+const LOST: Outcome = Outcome {
+    large: None,
+    small: None,
+    detour: None,
+    cannot_connect: false,
+    cannot_resolve: false,
+};
 const WORKS: Outcome = Outcome { large: Some(ReturnPath::Works), ..LOST };
 const ONLY_SMALL: Outcome = Outcome { small: Some(ReturnPath::Works), ..LOST };
 
@@ -88,4 +94,16 @@ fn a_path_that_blocks_new_connections_is_no_mtu_fault_and_forwards_nothing() {
     assert_eq!(table.working_address(A), None);
     assert!((0..THOROUGH_EVERY).all(|_| begin(table)[0].is_thorough));
     assert_eq!((0..THOROUGH_EVERY).filter(|_| begin(table)[1].is_thorough).count(), 1);
+}
+
+#[test]
+fn a_failed_lookup_is_a_fault_only_while_the_peer_is_running() {
+    let table = &mut PathTable::new(ME);
+    let unresolved = Outcome { cannot_connect: true, cannot_resolve: true, ..LOST };
+    for small in [ONLY_SMALL.small, None] {
+        run(table, 1, Outcome { small, ..unresolved }, WORKS);
+        assert_eq!(table.faults()[0].symptom, Symptom::Unresolved);
+    }
+    run(table, SILENT_ROUNDS, unresolved, WORKS);
+    assert!(table.faults().is_empty());
 }

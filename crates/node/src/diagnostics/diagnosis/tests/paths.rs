@@ -39,3 +39,15 @@ fn a_node_behind_a_firewall_blames_itself_and_not_the_quorum() {
     (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
     assert_problems(&evidence, &[(NetworkPartition, "node1")]);
 }
+
+#[test]
+fn a_missing_dns_record_is_not_blamed_on_a_firewall() {
+    let mut evidence = unprobed();
+    for from in [1, 3] {
+        let fault = fail(&mut evidence, from, 2, false);
+        (fault.symptom, fault.is_lasting) = (Symptom::Unresolved, true);
+    }
+    let explanation = assert_problems(&evidence, &[(NetworkPartition, "node2")]);
+    let finding = &explanation.findings[0];
+    assert!(finding.summary.contains("DNS") && !finding.remedy.contains("firewall"));
+}
