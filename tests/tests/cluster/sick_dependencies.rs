@@ -1,6 +1,6 @@
 //! A log reader, a name server, a key server or a file hangs (ADR 0108).
 
-use super::volume::{read, write};
+use super::volume::{admitted, read, wait_healthy, write, write_block};
 use crate::support::{items, soon};
 use holdfast_tests::{
     cluster::{Cluster, Setup},
@@ -216,4 +216,48 @@ fn a_hung_audit_log_is_named_and_holds_up_no_change() {
     until_named(cluster, 0, 0, "data directory");
     drop(frozen);
     cluster.until_at(0, "audit", |it| it.to_string().contains("delayed"));
+}
+
+/// Returns a cluster whose first node keeps its data directory, but not its disk, on `mount`.
+fn with_data_on(mount: &SmallDisk) -> Cluster {
+    let cluster = Cluster::temporary(Setup::three());
+    let (data, disk) = (mount.path().join("data"), cluster.root().join("disk0"));
+    fs::create_dir(&data).unwrap();
+    fs::create_dir(&disk).unwrap();
+    symlink(data, cluster.dir(0)).unwrap();
+    cluster.exchange_disk(0, disk);
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster
+}
+
+#[test]
+fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
+    let cluster = &with_data_on(&mount);
+    cluster.kill(1).unwrap();
+    let fault = ["--fault", "slow-write=1000..1000000,hold=100000000"];
+    cluster.start_with(1, &fault.map(Into::into)).unwrap();
+    cluster.until_status_is_healthy(0);
+    cluster.run_at(0, "node cordon node3");
+    cluster.run_at(0, "volume create demo --size 64MiB --replicas 2");
+    cluster.attach(0).unwrap();
+    wait_healthy(cluster, 0, 2);
+
+    let _frozen = Frozen::new(&mount);
+    until_named(cluster, 2, 0, "metadata store");
+    cluster.run_at(2, "node tag node3 changed");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = admitted(cluster, 0, "demo").await;
+        // The engine gives the disk 5 s, and a wait for the local catalogue would add 10 s.
+        let pause_max = std::time::Duration::from_secs(14);
+        for block in 0..1200 {
+            let written = tokio::time::timeout(pause_max, write_block(&client, block, 7)).await;
+            written.expect("the write hangs").unwrap();
+        }
+    });
+    cluster.until_volume(2, |volume| {
+        items(&volume["replicas"]).all(|it| it["voter"] == (it["node"] == "node1"))
+    });
 }

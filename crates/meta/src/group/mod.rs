@@ -138,7 +138,21 @@ impl MetaGroup {
         command: Command,
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
-        self.inner.propose(command, within).await
+        self.inner.commit(command, within, within).await
+    }
+
+    /// Like [`propose`](Self::propose), for a caller that needs only the outcome. It waits only
+    /// briefly for the local catalogue, which stands still while this node's store hangs.
+    ///
+    /// # Errors
+    /// The same as those of `propose`.
+    pub async fn commit(
+        &self,
+        command: Command,
+        within: Duration,
+    ) -> Result<CommandOutcome, ProposeError> {
+        const APPLY_MAX: Duration = Duration::from_millis(250);
+        self.inner.commit(command, within, APPLY_MAX).await
     }
 
     /// Answers a message of another node's [`Transport`]. Takes at most some seconds. `supported`

@@ -124,6 +124,16 @@ impl GroupInner {
         command: Command,
         within: Duration,
     ) -> Result<CommandOutcome, ProposeError> {
+        self.commit(command, within, within).await
+    }
+
+    /// Once the outcome is known, this waits at most `apply_max` for the local catalogue.
+    pub(crate) async fn commit(
+        &self,
+        command: Command,
+        within: Duration,
+        apply_max: Duration,
+    ) -> Result<CommandOutcome, ProposeError> {
         if codec::encode(&command).len() > COMMAND_BYTES_MAX {
             let text = format!("a command must not exceed {COMMAND_BYTES_MAX} bytes");
             return Err(Rejected::Text(text).into());
@@ -142,7 +152,7 @@ impl GroupInner {
                 GroupResponse::Proposed { index, applied: ApplyResult::Done(result) } => {
                     // Wait so that the caller can read its own write. The result is valid even if
                     // the wait times out.
-                    self.wait_applied(index, asking.until).await;
+                    self.wait_applied(index, asking.until.min(Instant::now() + apply_max)).await;
                     return Ok(result?);
                 }
                 // This node lagged, so `since` was too low. Retrying under a new id is safe,

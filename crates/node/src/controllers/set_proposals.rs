@@ -77,7 +77,7 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
         generation: wanted.generation,
         members: wanted.members.clone(),
     };
-    match cluster.propose(command).await {
+    match cluster.meta.commit(command, PROPOSE_MAX).await {
         Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
         Ok(other) => {
             tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
@@ -131,7 +131,7 @@ async fn finalize_refusal(
         generation: wanted.generation,
         members: volume.set.members.iter().map(|member| member.replica).collect(),
     };
-    match cluster.propose(command).await {
+    match cluster.meta.commit(command, PROPOSE_MAX).await {
         Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
         // The caller retries from the start, which determines the outcome.
         Ok(_) | Err(_) => None,
