@@ -13,6 +13,7 @@ mod machine;
 mod raft_snapshots;
 mod reset;
 mod value;
+mod verify;
 
 #[cfg(test)]
 mod order_tests;
@@ -111,6 +112,7 @@ impl MetaStore {
         if !path.exists() {
             create(dir, &path, |db| fill(db, node)).map_err(fail)?;
         }
+        verify::trusted_pages(&path).map_err(fail)?;
         let gate = FreeSpaceGate::default();
         let mut db = database::open(&path, &gate).map_err(fail)?;
         // By itself, redb verifies its pages only after a crash.

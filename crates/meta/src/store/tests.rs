@@ -63,3 +63,28 @@ fn a_foreign_file_is_refused_with_its_path() {
     };
     assert!(error.to_string().contains("meta.redb"), "{error}");
 }
+
+#[test]
+fn a_zeroed_page_of_a_closed_store_is_reported_or_unused() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = MetaStore::open(dir.path(), NODE).unwrap();
+    store.put(key::CLUSTER, &7_u64).unwrap();
+    store.close();
+    let path = dir.path().join("meta.redb");
+    let intact = std::fs::read(&path).unwrap();
+    let mut reported = 0;
+    for (page, _) in intact.chunks(4096).enumerate().filter(|(_, it)| it[0] != 0) {
+        let mut bytes = intact.clone();
+        bytes[page * 4096..][..4096].fill(0);
+        std::fs::write(&path, bytes).unwrap();
+        match MetaStore::open(dir.path(), NODE) {
+            Ok(store) => {
+                assert_eq!(store.get::<u64>(key::CLUSTER).unwrap(), Some(7));
+                store.close();
+            }
+            Err(MetaError::Damaged { .. }) => reported += 1,
+            Err(error) => panic!("page {page}: {error}"),
+        }
+    }
+    assert!(reported > 1);
+}
