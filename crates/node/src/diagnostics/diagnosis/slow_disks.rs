@@ -5,11 +5,13 @@ use crate::peer::DiskPace;
 use holdfast_api::types::{Cause, Severity};
 use holdfast_types::DiskId;
 
-/// A slow disk takes this many times as long as every other disk that is in use.
+/// A slow disk takes this many times as long as the disks that it is compared with.
 const PEER_FACTOR: u64 = 10;
 /// If no other disk is in use, as under reads alone, the comparison is with earlier work. That may
 /// have been of another kind, so the factor is higher.
 const USUAL_FACTOR: u64 = 30;
+/// Below this latency, slow disks on several nodes are taken for a load that they share.
+const VERY_SLOW_US: u64 = 100_000;
 
 pub(super) fn disks(report: &mut Report<'_>) {
     let evidence = report.evidence;
@@ -24,12 +26,20 @@ pub(super) fn disks(report: &mut Report<'_>) {
             || report.blames(component, &[Cause::DiskFailed, Cause::SlowDisk]);
         let peers = || all.iter().filter(|(peer, _)| *peer != id).map(|(_, pace)| pace);
         let usual_us = pace.usual_us.or_else(|| peers().filter_map(|it| it.usual_us).max());
-        let (label, normal_us, factor) =
-            match (peers().filter_map(|it| it.recent_us).max(), usual_us) {
-                (Some(peers_us), _) => ("latency of other disks", peers_us, PEER_FACTOR),
-                (None, Some(usual_us)) => ("usual latency", usual_us, USUAL_FACTOR),
-                (None, None) => continue,
-            };
+        // The disks of one node may share a device, so they count only if no other is in use.
+        let is_remote =
+            |peer: DiskId| evidence.disks.get(&peer.drive()).is_none_or(|it| it.node != disk.node);
+        let remote = || all.iter().filter(|it| is_remote(it.0)).map(|it| it.1);
+        let sound_us = remote().filter(|it| !it.stays_slow).filter_map(|it| it.recent_us).max();
+        let reference_us = sound_us
+            .filter(|_| recent_us >= VERY_SLOW_US)
+            .or_else(|| remote().filter_map(|it| it.recent_us).max())
+            .or_else(|| peers().filter_map(|it| it.recent_us).max());
+        let (label, normal_us, factor) = match (reference_us, usual_us) {
+            (Some(peers_us), _) => ("latency of other disks", peers_us, PEER_FACTOR),
+            (None, Some(usual_us)) => ("usual latency", usual_us, USUAL_FACTOR),
+            (None, None) => continue,
+        };
         if is_explained || !evidence.concerns(component) || recent_us / factor < normal_us {
             continue;
         }

@@ -252,6 +252,17 @@ fn a_disk_that_stays_slow_is_named_unless_its_peers_are_slow_too() {
 }
 
 #[test]
+fn slow_disks_do_not_hide_each_other() {
+    let mut evidence = healthy();
+    set_pace(&mut evidence, 1, 300);
+    (2..=3).for_each(|number| set_pace(&mut evidence, number, 250_000));
+    assert_problems(&evidence, &[(SlowDisk, "node2"), (SlowDisk, "node3")]);
+    (2..=3).for_each(|number| set_pace(&mut evidence, number, 20_000));
+    evidence.disks.get_mut(&disk(3)).unwrap().node = node(2);
+    assert_problems(&evidence, &[(SlowDisk, "node2"), (SlowDisk, "node2")]);
+}
+
+#[test]
 fn disks_that_are_all_slow_are_a_fault_only_without_a_deep_queue() {
     let mut evidence = healthy();
     trace(&mut evidence).io =
