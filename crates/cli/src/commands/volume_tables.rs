@@ -186,7 +186,7 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
         let _ = writeln!(out, "encrypted  its key is wrapped by {key}");
     }
     let health = &volume.health;
-    if health.state != HealthState::Unknown {
+    if health.state != HealthState::Unknown || !health.reason.is_empty() {
         let reason = if health.reason.is_empty() { "" } else { ": " };
         let _ = writeln!(out, "health     {}{reason}{}", health.state.as_str(), health.reason);
     }

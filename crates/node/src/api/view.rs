@@ -83,7 +83,8 @@ impl ClusterView {
             id: self.meta.cluster.map(|id| id.to_string()),
             leader: self.meta.leader.map(|node| self.name(node)),
             term: self.meta.term,
-            stale: stale_reason(&self.meta),
+            stale: stale_reason(&self.meta)
+                .or_else(|| self.conditions.blind_spot.map(str::to_owned)),
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod availability;
 mod backups;
+mod blind_spots;
 mod conditions;
 mod dependencies;
 mod evidence;
@@ -51,6 +52,10 @@ fn apply_rules(report: &mut Report<'_>) {
     slow_disks::disks(report);
     latency::round_trips(report);
     for volume in &evidence.volumes {
+        if let Some(reason) = blind_spots::reason(report, volume) {
+            report.unknown.insert(volume.id.whole(), reason);
+            continue;
+        }
         latency::bandwidth(report, volume);
         replicas::volume(report, volume);
         waiting::volume(report, volume);
@@ -76,14 +81,14 @@ pub(crate) fn diagnose(evidence: &Evidence) -> Explanation {
     let windows = evidence.probes().map(|(_, probe)| probe.window_us / 1000);
     Explanation {
         volume: evidence.subject_volume().map(|volume| volume.name.clone()),
-        summary: summary(evidence, &findings),
+        summary: summary(evidence, &conditions, &findings),
         findings,
         measurements: measurements::all(evidence, &conditions),
         window_ms: windows.max().unwrap_or(0),
     }
 }
 
-fn summary(evidence: &Evidence, findings: &[Condition]) -> String {
+fn summary(evidence: &Evidence, conditions: &Conditions, findings: &[Condition]) -> String {
     let first = findings.first();
     if let Some(problem) = first.filter(|finding| finding.is_problem()) {
         return problem.summary.clone();
@@ -91,6 +96,9 @@ fn summary(evidence: &Evidence, findings: &[Condition]) -> String {
     let Some(volume) = evidence.subject_volume() else {
         return "No problem was found in the cluster.".to_owned();
     };
+    if let Some(unknown) = conditions.why_unknown(volume.id.whole()) {
+        return unknown;
+    }
     let is_idle = evidence.trace(volume).map(|trace| trace.io.requests() == 0);
     let state = match (volume.engine, is_idle) {
         (None, _)

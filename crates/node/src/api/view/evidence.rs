@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
 use holdfast_meta::{LifecyclePhase, Node, Volume, placement};
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, VolumeId, waits::Dependency};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterView {
@@ -52,6 +52,7 @@ impl ClusterView {
             now_ms: now_ms(),
             me: self.me.id,
             stale: stale_reason(&self.meta),
+            is_store_hung: self.is_store_hung(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
             removed_nodes: self.catalogue.removed_nodes(),
@@ -86,6 +87,15 @@ impl ClusterView {
             _ => None,
         };
         subjects.filter_map(|subject| Some((subject.clone(), name(subject)?))).collect()
+    }
+
+    /// A store also waits while it is full or has failed, which has its own reports.
+    fn is_store_hung(&self) -> bool {
+        self.meta.failed.is_none()
+            && self.meta.voters.iter().any(|voter| *voter != self.me.id)
+            && holdfast_io::waits::overdue()
+                .iter()
+                .any(|it| it.dependency == Dependency::MetadataStore)
     }
 
     fn node_evidence(&self, node: &Node) -> NodeEvidence {

@@ -1,6 +1,6 @@
 //! The list of conditions, and the views of it.
 
-use super::{Evidence, Report, apply_rules};
+use super::{Evidence, Report, apply_rules, blind_spots};
 use crate::peer::Subject;
 use holdfast_api::types::{Cause, Condition, Health, HealthCounts, HealthState, SubjectKind};
 use holdfast_types::VolumeId;
@@ -32,6 +32,10 @@ pub(crate) struct Conditions {
     by_volume: BTreeMap<VolumeId, Vec<usize>>,
     /// The cluster's own temporary volumes, whose conditions appear only in their status.
     internal: BTreeSet<Subject>,
+    /// The volumes that this node cannot judge, with the reason.
+    unknown: BTreeMap<VolumeId, &'static str>,
+    /// Why this node's reports may be out of date, even if it knows a leader.
+    pub(crate) blind_spot: Option<&'static str>,
 }
 
 impl Conditions {
@@ -40,8 +44,15 @@ impl Conditions {
         apply_rules(&mut report);
         let internal =
             evidence.volumes.iter().filter(|it| !it.is_shown).map(|it| Subject::Volume(it.id));
-        let mut all =
-            Self { entries: report.entries, internal: internal.collect(), ..Self::default() };
+        let hung = evidence.is_store_hung.then_some(blind_spots::STORE_HANGS);
+        let blind_spot = hung.or_else(|| report.unknown.values().next().copied());
+        let mut all = Self {
+            entries: report.entries,
+            by_volume: report.unknown.keys().map(|id| (*id, Vec::new())).collect(),
+            unknown: report.unknown,
+            blind_spot,
+            internal: internal.collect(),
+        };
         // Within a severity, throttling and client limits sort first, because they keep the volume
         // from using the capacity that the other causes concern.
         let is_of_capacity = |cause| !matches!(cause, Cause::Throttled | Cause::Client);
@@ -128,14 +139,26 @@ impl Conditions {
     /// A volume's health is that of its first relevant condition. A rebuild sorts before the
     /// condition of the replica that it replaces.
     pub(crate) fn state(&self, id: VolumeId) -> HealthState {
-        self.of_volume(id).find_map(Condition::health).unwrap_or(HealthState::Healthy)
+        match self.of_volume(id).find_map(Condition::health) {
+            Some(state) => state,
+            None if self.unknown.contains_key(&id) => HealthState::Unknown,
+            None => HealthState::Healthy,
+        }
+    }
+
+    pub(super) fn why_unknown(&self, id: VolumeId) -> Option<String> {
+        let reason = self.unknown.get(&id).filter(|_| self.state(id) == HealthState::Unknown)?;
+        Some(format!("The volume's health is unknown, because {reason}. Ask another node."))
     }
 
     pub(crate) fn health(&self, id: VolumeId) -> Health {
         let relevant = || self.of_volume(id).filter(|it| it.health().is_some());
         let remedy = relevant().next().map(|it| it.remedy.as_str());
         let sentences: Vec<_> = relevant().map(|it| it.summary.as_str()).chain(remedy).collect();
-        Health { state: self.state(id), reason: sentences.join(" ") }
+        Health {
+            state: self.state(id),
+            reason: self.why_unknown(id).unwrap_or_else(|| sentences.join(" ")),
+        }
     }
 
     /// The users' volumes that are not healthy.
@@ -150,7 +173,7 @@ impl Conditions {
         let count = |wanted| self.unhealthy().filter(|(_, state)| *state == wanted).count() as u64;
         let [rebuilding, degraded, in_danger] =
             [HealthState::Rebuilding, HealthState::Degraded, HealthState::InDanger].map(count);
-        let healthy = total.saturating_sub(rebuilding + degraded + in_danger);
+        let healthy = total.saturating_sub(self.unhealthy().count() as u64);
         HealthCounts { healthy, rebuilding, degraded, in_danger }
     }
 }

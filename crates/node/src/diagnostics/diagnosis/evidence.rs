@@ -32,6 +32,8 @@ pub(crate) struct Evidence {
     pub(crate) me: NodeId,
     /// Why that node has no working metadata group.
     pub(crate) stale: Option<String>,
+    /// Whether that node's metadata store hangs, while other voters can change the catalogue.
+    pub(crate) is_store_hung: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
     /// The number of nodes that have been removed from the cluster.

@@ -9,8 +9,8 @@ use holdfast_api::types::{
     Cause, Condition, ConditionSource, ConditionSubject, DrainProgress, Measurement, Severity,
     SubjectKind,
 };
-use holdfast_types::{DiskId, NodeId};
-use std::collections::BTreeSet;
+use holdfast_types::{DiskId, NodeId, VolumeId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The component in which a cause lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,12 +111,14 @@ pub(super) fn measurement(label: impl Into<String>, value: impl ToString) -> Mea
 pub(super) struct Report<'a> {
     pub(super) evidence: &'a Evidence,
     pub(super) entries: Vec<Entry>,
+    /// The volumes that this node cannot judge, with the reason.
+    pub(super) unknown: BTreeMap<VolumeId, &'static str>,
     problems: BTreeSet<(Component, Cause)>,
 }
 
 impl<'a> Report<'a> {
     pub(super) fn new(evidence: &'a Evidence) -> Self {
-        Self { evidence, entries: Vec::new(), problems: BTreeSet::new() }
+        Self { evidence, entries: Vec::new(), unknown: BTreeMap::new(), problems: BTreeSet::new() }
     }
 
     /// Adds a condition about the draft's component, and names the volumes that use that component.

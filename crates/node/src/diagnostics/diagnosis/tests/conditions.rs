@@ -181,3 +181,28 @@ fn a_long_wait_is_never_healthy_and_blames_no_node() {
     assert_problems(&evidence, &[(NodeDown, "node3")]);
     assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
 }
+
+#[test]
+fn a_node_with_a_hung_store_judges_only_volumes_whose_engine_answers() {
+    let mut evidence = Evidence { is_store_hung: true, ..unprobed() };
+    assert_eq!(Conditions::of(&evidence).state(DB), Healthy);
+    assert!(Conditions::of(&evidence).blind_spot.is_some());
+    evidence.volumes[0].engine = None;
+    let found = Conditions::of(&evidence);
+    assert_eq!((found.state(DB), found.counts(1).healthy), (HealthState::Unknown, 0));
+}
+
+#[test]
+fn a_partitioned_node_does_not_judge_an_engine_that_it_cannot_see() {
+    let mut evidence = Evidence { me: node(3), ..unprobed() };
+    for number in 1..=2 {
+        super::paths::fail(&mut evidence, 3, number, false).is_lasting = true;
+        silence(&mut evidence, number);
+    }
+    evidence.volumes[0].not_serving = Some("unreachable".to_owned());
+    let found = Conditions::of(&evidence);
+    assert_eq!(found.state(DB), HealthState::Unknown);
+    assert!(found.blind_spot.is_some() && found.of_volume(DB).next().is_none());
+    evidence.long_waits.insert(DB, vec![(node(3), 15_000)]);
+    assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
+}

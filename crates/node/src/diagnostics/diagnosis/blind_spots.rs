@@ -1,0 +1,30 @@
+//! Finds the volumes that the reporting node cannot judge, because it is the sick part itself.
+
+use super::{Component, Report, VolumeEvidence};
+use holdfast_api::types::Cause;
+
+/// Why the catalogue of a node with a hung store may be out of date.
+pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
+/// Why a node cannot see engines that may well be serving.
+const CUT_OFF: &str = "this node is cut off from running nodes";
+
+/// Why the health of `volume` is unknown, if it is.
+pub(super) fn reason(report: &Report<'_>, volume: &VolumeEvidence) -> Option<&'static str> {
+    let evidence = report.evidence;
+    // A serving engine and a waiting client are current evidence on any node.
+    let is_served = volume.engine.is_some() && volume.not_serving.is_none();
+    if is_served || evidence.long_waits.contains_key(&volume.id) {
+        return None;
+    }
+    if evidence.is_store_hung {
+        return Some(STORE_HANGS);
+    }
+    let is_hidden =
+        |node| !evidence.is_up(node) && !report.blames(Component::Node(node), &[Cause::NodeDown]);
+    let lacks_witness = match volume.engine {
+        Some(engine) => is_hidden(engine),
+        None => volume.nodes().any(is_hidden),
+    };
+    (lacks_witness && report.blames(Component::Node(evidence.me), &[Cause::NetworkPartition]))
+        .then_some(CUT_OFF)
+}
