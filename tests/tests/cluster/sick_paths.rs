@@ -3,7 +3,7 @@
 use super::compute::{await_log, start_compute};
 use super::sick_dependencies::Frozen;
 use super::volume::{admitted, read, write};
-use crate::support::{block_on, demo_cluster, items, nbd};
+use crate::support::{block_on, demo_cluster, items, nbd, soon};
 use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup, VOLUME};
 use holdfast_tests::{small_disk::SmallDisk, tools};
 use serde_json::Value;
@@ -113,6 +113,7 @@ fn a_follower_without_a_link_to_the_leader_stays_current_and_stops_campaigning()
     let follower = (first + 1) % 3;
     cluster.network().cut(first, follower).unwrap();
     until_blamed(cluster, first, follower, "is cut");
+    soon("both ends of the link", || cluster.ask(first, "status").out.contains("between it and"));
     for (from, to) in [(first, follower), (follower, first)] {
         cluster.run_at(from, &format!("volume create from{from} --size 8MiB --replicas 1"));
         cluster.until_at(to, "volume list", |all| all.to_string().contains(&format!("from{from}")));

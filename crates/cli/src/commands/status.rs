@@ -116,13 +116,17 @@ fn conditions(status: &Status) -> impl Iterator<Item = &Condition> {
     status.conditions.iter().flatten().chain(status.volumes.iter().flat_map(|it| &it.conditions))
 }
 
-/// A paragraph for each failure that has consequences, which are indented under it.
+/// A paragraph for each network fault, and each failure that has consequences, which are
+/// indented under it.
 fn causes(status: &Status) -> String {
     let paragraph = |it: &Condition| {
         let source = Some(ConditionSource { subject: it.subject.clone(), cause: it.cause });
         let lines = by_category(status, conditions(status).filter(|it| it.follows == source));
-        (!lines.is_empty())
-            .then(|| format!("\n\n{}\n  {}", printable(&it.summary), lines.join("\n  ")))
+        // The first line names only one end of a failed link.
+        (!lines.is_empty() || it.cause == Cause::NetworkPartition).then(|| {
+            let summary = format!("\n\n{}", printable(&it.summary));
+            [vec![summary], lines].concat().join("\n  ")
+        })
     };
     let all = status.conditions.iter().flatten();
     all.filter(|it| it.subject.kind != SubjectKind::Volume).filter_map(paragraph).collect()
