@@ -7,6 +7,10 @@ use crate::peer::{PathFault, Symptom};
 use holdfast_api::types::{Cause, Measurement};
 use holdfast_types::NodeId;
 
+/// A probe cannot tell a packet that is dropped from one that is queued beyond its timeout.
+const CONGESTION_REMEDY: &str =
+    "A congested link fails in the same way, so also check its speed, load and packet loss.";
+
 /// All failing paths, each with the node at which it begins.
 pub(super) fn faults(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &PathFault)> {
     evidence.nodes.iter().flat_map(|(id, node)| node.path_faults.iter().map(move |it| (*id, it)))
@@ -38,10 +42,10 @@ pub(super) fn links(report: &mut Report<'_>) {
                     .to_owned(),
             ),
             Some(Symptom::DropsLargePackets) => (
-                network("drops large packets"),
+                network("drops large packets or is congested"),
                 format!(
                     "Set the same MTU on the interfaces, switch ports and tunnels between {name} \
-                     and {others}. Test the path with `ping -M do -s SIZE`."
+                     and {others}. Test the path with `ping -M do -s SIZE`. {CONGESTION_REMEDY}"
                 ),
             ),
             Some(Symptom::BlocksNewConnections) => {
@@ -65,7 +69,8 @@ pub(super) fn links(report: &mut Report<'_>) {
 pub(super) fn cut_remedy(name: &str, others: &str) -> String {
     format!(
         "Check the routes, firewalls and network policies between {name} and {others}. Each node \
-         must be able to connect to the peer address of every other node (`holdfast node list`)."
+         must be able to connect to the peer address of every other node (`holdfast node list`). \
+         {CONGESTION_REMEDY}"
     )
 }
 

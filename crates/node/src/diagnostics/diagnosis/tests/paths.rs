@@ -30,6 +30,7 @@ fn a_wrong_mtu_is_blamed_on_the_node_that_all_failing_paths_share() {
         (2..=3).for_each(|number| silence(&mut evidence, number));
         let explanation = assert_problems(&evidence, &[(NetworkPartition, "node1")]);
         assert!(explanation.findings[0].remedy.contains("MTU"));
+        assert!(explanation.findings[0].remedy.contains("congested"));
     }
 }
 
