@@ -40,9 +40,10 @@ impl LagTracker {
         self.is_slow
     }
 
-    /// Abandons the current measurement, because the stream has ended.
+    /// Abandons the current measurement, because the stream has ended. A blocked commit keeps its
+    /// clock, or a member that reconnects every few seconds would be neither slow nor absent.
     pub(super) fn interrupted(&mut self) {
-        (self.awaited, self.blocks) = (None, None);
+        self.awaited = None;
     }
 
     /// Resets the accumulated lateness, because the member is working off a backlog.

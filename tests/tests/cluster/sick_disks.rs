@@ -2,6 +2,7 @@
 
 use super::volume::{admitted, read_block, replicas, wait_healthy, write_block, write_mib};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use holdfast_tests::tools::block_on;
 use tokio::time::timeout;
 
 /// Returns a cluster with `replicas` replicas, whose first node runs the engine and has `fault`.
@@ -21,66 +22,75 @@ fn with_fault(replicas: usize, fault: &str) -> Cluster {
     cluster
 }
 
-#[tokio::test]
-async fn reads_continue_when_the_local_disk_hangs() {
-    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
-    write_mib(cluster, VOLUME, 16);
-    cluster.wait_applied(0, COME_UP_MAX).unwrap();
-    let client = admitted(cluster, 0, VOLUME).await;
-    for block in 0..4096 {
-        let fill = timeout(COME_UP_MAX, read_block(&client, block)).await.expect("the read hangs");
-        assert_eq!(u64::from(fill.unwrap()), block / 256 + 1);
-    }
-    drop(client);
-    cluster.stop(0).unwrap();
-}
-
-#[tokio::test]
-async fn writes_continue_when_one_of_two_disks_hangs() {
-    let cluster = &with_fault(2, "slow-write=1000..1000000,hold=100000000");
-    let client = admitted(cluster, 0, VOLUME).await;
-    for block in 0..1200 {
-        timeout(COME_UP_MAX, write_block(&client, block, 7))
-            .await
-            .expect("the write hangs")
-            .unwrap();
-    }
-    cluster.until_volume(0, |volume| {
-        replicas(volume).iter().all(|it| it["voter"] == (it["node"] == "node2"))
+#[test]
+fn reads_continue_when_the_local_disk_hangs() {
+    block_on(async {
+        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+        write_mib(cluster, VOLUME, 16);
+        cluster.wait_applied(0, COME_UP_MAX).unwrap();
+        let client = admitted(cluster, 0, VOLUME).await;
+        for block in 0..4096 {
+            let fill =
+                timeout(COME_UP_MAX, read_block(&client, block)).await.expect("the read hangs");
+            assert_eq!(u64::from(fill.unwrap()), block / 256 + 1);
+        }
+        drop(client);
+        cluster.stop(0).unwrap();
     });
-    assert_eq!(read_block(&client, 1199).await.unwrap(), 7);
 }
 
-#[tokio::test]
-async fn status_names_a_slow_disk_that_is_only_read() {
-    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=2000");
-    write_mib(cluster, VOLUME, 16);
-    cluster.wait_applied(0, COME_UP_MAX).unwrap();
-    let client = admitted(cluster, 0, VOLUME).await;
-    let deadline = std::time::Instant::now() + 2 * COME_UP_MAX;
-    loop {
-        for block in 0..512 {
+#[test]
+fn writes_continue_when_one_of_two_disks_hangs() {
+    block_on(async {
+        let cluster = &with_fault(2, "slow-write=1000..1000000,hold=100000000");
+        let client = admitted(cluster, 0, VOLUME).await;
+        for block in 0..1200 {
+            timeout(COME_UP_MAX, write_block(&client, block, 7))
+                .await
+                .expect("the write hangs")
+                .unwrap();
+        }
+        cluster.until_volume(0, |volume| {
+            replicas(volume).iter().all(|it| it["voter"] == (it["node"] == "node2"))
+        });
+        assert_eq!(read_block(&client, 1199).await.unwrap(), 7);
+    });
+}
+
+#[test]
+fn status_names_a_slow_disk_that_is_only_read() {
+    block_on(async {
+        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=2000");
+        write_mib(cluster, VOLUME, 16);
+        cluster.wait_applied(0, COME_UP_MAX).unwrap();
+        let client = admitted(cluster, 0, VOLUME).await;
+        let deadline = std::time::Instant::now() + 2 * COME_UP_MAX;
+        loop {
+            for block in 0..512 {
+                read_block(&client, block).await.unwrap();
+            }
+            let status = cluster.show_at(1, "status");
+            let mut conditions = status["conditions"].as_array().into_iter().flatten();
+            if let Some(slow) = conditions.find(|it| it["cause"] == "slow-disk") {
+                assert_eq!(slow["node"], "node1");
+                break;
+            }
+            assert!(std::time::Instant::now() < deadline, "{status:#}");
+        }
+    });
+}
+
+#[test]
+fn a_comparison_continues_without_a_hung_disk() {
+    block_on(async {
+        let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
+        write_mib(cluster, VOLUME, 16);
+        cluster.wait_applied(0, COME_UP_MAX).unwrap();
+        let client = admitted(cluster, 0, VOLUME).await;
+        for block in 0..4096 {
             read_block(&client, block).await.unwrap();
         }
-        let status = cluster.show_at(1, "status");
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        if let Some(slow) = conditions.find(|it| it["cause"] == "slow-disk") {
-            assert_eq!(slow["node"], "node1");
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "{status:#}");
-    }
-}
-
-#[tokio::test]
-async fn a_comparison_continues_without_a_hung_disk() {
-    let cluster = &with_fault(3, "slow-read=1000..1000000,hold=100000000");
-    write_mib(cluster, VOLUME, 16);
-    cluster.wait_applied(0, COME_UP_MAX).unwrap();
-    let client = admitted(cluster, 0, VOLUME).await;
-    for block in 0..4096 {
-        read_block(&client, block).await.unwrap();
-    }
-    let report = cluster.ask(1, "replica verify demo -o json");
-    assert_eq!(report.out.matches("its disk has stalled").count(), 1, "{report:?}");
+        let report = cluster.ask(1, "replica verify demo -o json");
+        assert_eq!(report.out.matches("its disk has stalled").count(), 1, "{report:?}");
+    });
 }

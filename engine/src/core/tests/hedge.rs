@@ -109,3 +109,15 @@ fn a_pause_of_the_engine_makes_no_fetch_late() {
     rig.turn();
     assert_eq!(asked(&rig), [0]);
 }
+
+#[test]
+fn a_member_that_blocks_a_commit_gains_no_time_by_reconnecting() {
+    let mut rig = TestEngine::with(2, |config| config.target.min_replicas = 1).serve();
+    rig.write(1, 0, 4096, 7);
+    rig.turn();
+    rig.ack(0, 12);
+    rig.run_for(3000);
+    rig.member_down(1);
+    rig.rejoin(1, &[(4, 1), (5, 11)], 11);
+    assert!(rig.run_for(3000).iter().any(|line| line.starts_with("propose")));
+}
