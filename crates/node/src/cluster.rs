@@ -3,6 +3,7 @@
 mod clocks;
 pub(crate) mod events;
 mod failures;
+mod lag;
 mod outdated;
 mod paths;
 mod progress;

@@ -113,6 +113,9 @@ impl Diagnostics {
             DiagnosticsQuery::PathFaults => {
                 DiagnosticsResponse::PathFaults(cluster.own_path_faults())
             }
+            DiagnosticsQuery::CatalogueLags => {
+                DiagnosticsResponse::CatalogueLags(Box::pin(cluster.catalogue_lags()).await)
+            }
             DiagnosticsQuery::LongWaits => {
                 DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
             }

@@ -261,3 +261,18 @@ fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
         items(&volume["replicas"]).all(|it| it["voter"] == (it["node"] == "node1"))
     });
 }
+
+#[test]
+fn an_engine_is_not_handed_to_a_node_whose_metadata_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
+    let cluster = &with_data_on(&mount);
+    cluster.run_at(1, "volume create demo --size 64MiB");
+    cluster.attach(1).unwrap();
+    wait_healthy(cluster, 1, 3);
+    let _frozen = Frozen::new(&mount);
+    until_named(cluster, 1, 0, "metadata store");
+    let moved = format!("{:?}", cluster.ask(1, "volume move demo --node node1"));
+    assert!(moved.contains("still on node2") && moved.contains("store of node1"), "{moved}");
+    write(cluster, 1, 0..8, 1);
+}

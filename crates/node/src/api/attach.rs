@@ -297,8 +297,8 @@ pub(super) async fn detach(
         if !deadline.wait_for_next_poll().await {
             return Ok(Some(format!(
                 "node {} has not confirmed that it stopped serving {name}; if it is \
-                 partitioned, it may keep serving until it learns of the detach or the volume \
-                 is attached elsewhere",
+                 partitioned or its metadata store hangs, it may keep serving until it learns of \
+                 the detach or the volume is attached elsewhere",
                 name_of(cluster, node)
             )));
         }

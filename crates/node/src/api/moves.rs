@@ -50,6 +50,14 @@ pub(super) async fn move_engine(
             };
             let remedy = "the engine moves once both nodes are reachable and its in-flight requests have \
                  completed; see `holdfast events`";
+            let ends: Vec<NodeId> = vec![to, attached.map_or(to, |at| at.node)];
+            let remedy = match cluster.lagging_among(ends).await.pop_first() {
+                Some(node) => format!(
+                    "the metadata store of {} hangs or lags; see `holdfast explain`",
+                    name_of(cluster, node)
+                ),
+                None => remedy.to_owned(),
+            };
             return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -34,6 +34,8 @@ const EVACUATE_MAX: Duration = Duration::from_secs(3);
 pub(crate) enum HandoverError {
     #[error("the node does not answer")]
     TargetDown,
+    #[error("the node does not apply metadata changes; its metadata store may hang")]
+    TargetLags,
     #[error(transparent)]
     Key(#[from] KeyUnavailable),
     #[error("its in-flight requests did not complete in time")]
@@ -61,6 +63,9 @@ pub(crate) async fn hand_over(
     volume_keys::can_serve(cluster, to, volume).await?;
     // Check that the metadata group has a quorum before client I/O is paused.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
+    if cluster.lagging_among(vec![to]).await.contains(&to) {
+        return Err(HandoverError::TargetLags);
+    }
     let handed = match pause(cluster, volume).await {
         Ok(()) => propose(cluster, volume, epoch, to).await,
         Err(error) => Err(error),
@@ -110,7 +115,9 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
         return;
     }
     let Ok(status) = cluster.shard.status_of(Vec::new()).await else { return };
-    let alive = |node: NodeId| status.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
+    let lagging = cluster.lagging_among(peers.clone()).await;
+    let alive = |node: NodeId| peers.contains(&node) && !lagging.contains(&node);
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
     let candidates = leaving.iter().flat_map(|volume| {

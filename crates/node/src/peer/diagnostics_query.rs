@@ -31,6 +31,8 @@ pub(crate) enum DiagnosticsQuery {
     PathFaults,
     /// Lists the volumes whose clients have long waited at the node's engines and relays.
     LongWaits,
+    /// Checks whether the node fails to apply the committed changes of the catalogue promptly.
+    CatalogueLags,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -54,6 +56,7 @@ pub(crate) enum DiagnosticsResponse {
     PathFaults(Vec<super::PathFault>),
     /// The longest wait of each volume, in milliseconds.
     LongWaits(Vec<(VolumeId, u64)>),
+    CatalogueLags(bool),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

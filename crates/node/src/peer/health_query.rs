@@ -48,6 +48,13 @@ pub(crate) struct DiskPace {
 }
 
 impl Vitals {
+    /// Whether the node's metadata store hangs, so that it learns of no new work.
+    pub(crate) fn is_store_hung(&self) -> bool {
+        self.overdue
+            .iter()
+            .any(|it| it.dependency == holdfast_types::waits::Dependency::MetadataStore)
+    }
+
     /// The mark of a volume's rebuild. One that has not begun may wait for the node's other
     /// rebuilds, so it uses their marks.
     pub(crate) fn rebuild_mark(&self, volume: VolumeId) -> u64 {

@@ -146,7 +146,8 @@ impl PeerQuery {
             Self::Diagnostics(
                 DiagnosticsQuery::VitalsAndOrphans
                 | DiagnosticsQuery::PathFaults
-                | DiagnosticsQuery::LongWaits,
+                | DiagnosticsQuery::LongWaits
+                | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(

@@ -1,0 +1,32 @@
+//! Finds the nodes that answer, but would not learn of work that the catalogue gives them.
+
+use super::{Cluster, REPORT_MAX};
+use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse};
+use holdfast_types::{NodeId, waits::Dependency};
+use std::{collections::BTreeSet, time::Duration};
+
+/// The time that a node gets to catch up. Its answer must still arrive within [`REPORT_MAX`].
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    /// Whether this node fails to apply the committed changes promptly.
+    pub(crate) async fn catalogue_lags(&self) -> bool {
+        let overdue = holdfast_io::waits::overdue();
+        let hangs = overdue.iter().any(|it| it.dependency == Dependency::MetadataStore);
+        hangs || self.meta.read_barrier(CATCH_UP_MAX).await.is_err()
+    }
+
+    /// Those of `nodes` that say that their catalogue lags. Releases before 0.8 never do. The set is
+    /// empty if this node lags too, because the group may then lack a leader.
+    pub(crate) async fn lagging_among(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId> {
+        let question = PeerQuery::Diagnostics(DiagnosticsQuery::CatalogueLags);
+        let mut lagging = BTreeSet::new();
+        for (node, answer) in self.query_each(nodes, question, REPORT_MAX).await {
+            if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::CatalogueLags(true))) = answer
+            {
+                lagging.insert(node);
+            }
+        }
+        if lagging.contains(&self.me.id) { BTreeSet::new() } else { lagging }
+    }
+}
