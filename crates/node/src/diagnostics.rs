@@ -102,7 +102,7 @@ impl Diagnostics {
                 self.unusable_files(),
                 cluster.orphan_names(),
                 holdfast_io::waits::overdue(),
-                self.paces.report(),
+                self.disk_paces(),
             ),
             DiagnosticsQuery::History { known_ms } => {
                 let history = self.history.borrow().clone();
@@ -132,6 +132,14 @@ impl Diagnostics {
                 DiagnosticsResponse::Throttled(time)
             }
         })
+    }
+
+    fn disk_paces(&self) -> Vec<(holdfast_types::DiskId, crate::peer::DiskPace)> {
+        let mut paces = self.paces.report();
+        for (disk, pace) in &mut paces {
+            pace.is_hung |= pace.recent_us.is_none() && self.disks.is_check_overdue(*disk);
+        }
+        paces
     }
 
     /// Reads the access files as the next login would.

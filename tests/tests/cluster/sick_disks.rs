@@ -2,6 +2,7 @@
 
 use super::volume::{admitted, read_block, replicas, wait_healthy, write_block, write_mib};
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, Setup, VOLUME};
+use holdfast_tests::injectors::ThrottledDisk;
 use holdfast_tests::tools::block_on;
 use tokio::time::timeout;
 
@@ -93,4 +94,29 @@ fn a_comparison_continues_without_a_hung_disk() {
         let report = cluster.ask(1, "replica verify demo -o json");
         assert_eq!(report.out.matches("its disk has stalled").count(), 1, "{report:?}");
     });
+}
+
+/// Repairs a disk even if the test fails, because its node could not exit otherwise.
+struct Hung<'a>(&'a ThrottledDisk);
+
+impl Drop for Hung<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.repair();
+    }
+}
+
+#[test]
+fn an_idle_disk_that_hangs_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = ThrottledDisk::new(&dir.path().join("disk"), 1 << 30).unwrap();
+    let cluster = &Cluster::temporary(Setup::three());
+    cluster.exchange_disk(0, disk.path().to_owned());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.until_status_is_healthy(1);
+    disk.admit(cluster.pids().unwrap()[0]).unwrap();
+    let hung = Hung(&disk);
+    disk.hang().unwrap();
+    cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
+    drop(hung);
+    cluster.until_status_is_healthy(1);
 }

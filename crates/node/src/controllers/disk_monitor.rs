@@ -167,7 +167,10 @@ impl DiskMonitor {
             );
         }
         let config = config.clone();
-        match spawn_blocking(move || inspect(&files, disk, &config)).await.ok()? {
+        self.disks.set_check_began(disk, Some(std::time::Instant::now()));
+        let inspected = spawn_blocking(move || inspect(&files, disk, &config)).await;
+        self.disks.set_check_began(disk, None);
+        match inspected.ok()? {
             Err(BackingFault::Inaccessible(_, error)) if is_exhaustion(&error) => None,
             found => Some(found),
         }

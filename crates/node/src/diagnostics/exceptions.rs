@@ -28,7 +28,9 @@ impl Diagnostics {
     pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
         let status = cluster.shard.status_of(Vec::new()).await?.with_whole_drives();
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
-        let busy = status.disks.iter().filter(|disk| disk.in_flight > 0 && disk.failure.is_none());
+        let busy = status.disks.iter().filter(|disk| {
+            (disk.in_flight > 0 || self.disks.is_check_overdue(disk.disk)) && disk.failure.is_none()
+        });
         let mut vitals = Vitals {
             seeds: self.seeds.iter().cloned().collect(),
             connection_limit: self.connections.exhausted(),

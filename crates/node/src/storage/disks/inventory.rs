@@ -4,7 +4,12 @@ use super::prepare::PreparedDrive;
 use crate::DiskConfig;
 use holdfast_types::DiskId;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The control plane's state for each disk, which complements the shards' status. Cloned handles
 /// share the same state.
@@ -36,6 +41,8 @@ struct InventoryEntry {
     unregistered: Option<String>,
     /// Whether the disk is being removed, in which case it must not be registered again.
     leaving: bool,
+    /// When the monitor began the read that it is waiting for.
+    check_began: Option<Instant>,
 }
 
 impl DiskInventory {
@@ -90,6 +97,17 @@ impl DiskInventory {
 
     pub(crate) fn set_fault(&self, disk: DiskId, fault: Option<String>) {
         self.disks.lock().entry(disk.drive()).and_modify(|held| held.fault = fault);
+    }
+
+    pub(crate) fn set_check_began(&self, disk: DiskId, began: Option<Instant>) {
+        self.disks.lock().entry(disk.drive()).and_modify(|held| held.check_began = began);
+    }
+
+    /// Whether the monitor's read is overdue, which is the only sign that an idle disk hangs.
+    pub(crate) fn is_check_overdue(&self, disk: DiskId) -> bool {
+        const CHECK_MAX: Duration = Duration::from_secs(10);
+        let began = self.disks.lock().get(&disk.drive()).and_then(|held| held.check_began);
+        began.is_some_and(|began| began.elapsed() >= CHECK_MAX)
     }
 
     pub(crate) fn set_capacity(&self, disk: DiskId, bytes: u64) {
@@ -182,6 +200,7 @@ impl DiskInventory {
             open_took,
             unregistered: None,
             leaving: false,
+            check_began: None,
         };
         let add_part = |held: &mut InventoryEntry| {
             (held.open_parts, held.open_took) = (held.open_parts + 1, held.open_took.max(open_took))
