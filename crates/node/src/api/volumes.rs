@@ -297,11 +297,18 @@ async fn choose_healthy(
     Ok(placement::choose_stripes(catalogue, request, stripes, near, &usable).unwrap_or(first))
 }
 
-/// The disks that have not failed, of those `nodes` that answer.
+/// The disks that neither have failed nor hang, of those `nodes` that answer and can apply changes.
 async fn healthy_disks(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DiskId> {
-    let reports = cluster.reports(&Scope::disks(nodes)).await;
+    let scope = Scope::disks(nodes.clone());
+    let (mut reports, vitals) = tokio::join!(cluster.reports(&scope), cluster.vitals(nodes));
+    reports.retain(|node, _| !vitals.get(node).is_some_and(|it| it.is_store_hung()));
+    let paces = vitals.values().flat_map(|it| &it.disk_paces);
+    let hung: BTreeSet<DiskId> = paces.filter(|it| it.1.is_hung).map(|it| it.0.drive()).collect();
     let disks = reports.values().flat_map(|report| &report.disks);
-    disks.filter(|disk| disk.failure.is_none()).map(|disk| disk.disk).collect()
+    disks
+        .filter(|disk| disk.failure.is_none() && !hung.contains(&disk.disk.drive()))
+        .map(|disk| disk.disk)
+        .collect()
 }
 
 /// Waits for a quorum of a new volume's replicas, and briefly for the rest.
