@@ -14,7 +14,9 @@ use crate::{
 };
 use clap::Subcommand;
 use holdfast_api::client::Client;
-use holdfast_api::types::{AddDisk, ChangeTags, DiskFullness, DiskStatus, Reason, SetDiskLimits};
+use holdfast_api::types::{
+    AddDisk, Cause, ChangeTags, Condition, DiskFullness, DiskStatus, Reason, SetDiskLimits,
+};
 use holdfast_io::signature::Fingerprint;
 use holdfast_meta::Tag;
 use holdfast_types::{DiskId, size, text::printable};
@@ -226,7 +228,12 @@ fn gone(disk: &str) -> &'static [Reason] {
 }
 
 /// A row for each disk.
-pub(super) fn disks(disks: &[DiskStatus]) -> String {
+fn disks(disks: &[DiskStatus]) -> String {
+    disks_with(disks, &[])
+}
+
+/// A row for each disk, whose state agrees with `conditions`.
+pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> String {
     let headings = [
         "NODE",
         "PATH",
@@ -245,10 +252,14 @@ pub(super) fn disks(disks: &[DiskStatus]) -> String {
     ];
     let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9, 10]);
     for disk in disks {
+        let is_slow = conditions
+            .iter()
+            .any(|it| it.cause == Cause::SlowDisk && it.is_problem() && it.subject.name == disk.id);
         let state = match (&disk.failure, &disk.backend, disk.fullness) {
             (Some(_), _, _) => "FAILED",
             (None, None, _) => "unknown",
             _ if disk.draining => "draining",
+            (None, Some(_), DiskFullness::Room) if is_slow => "SLOW",
             (None, Some(_), DiskFullness::Room) => "healthy",
             (None, Some(_), DiskFullness::NearlyFull) => "NEARLY FULL",
             (None, Some(_), DiskFullness::Full) => "FULL",

@@ -1,6 +1,8 @@
 //! `holdfast status`
 
-use super::{backup::summary, counted, disk::disks, node::nodes, show, volume_tables::volumes};
+use super::{
+    backup::summary, counted, disk::disks_with, node::nodes, show, volume_tables::volumes,
+};
 use crate::{
     args::{ApiArgs, Output},
     failure::Failure,
@@ -77,7 +79,8 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
         let _ = writeln!(out, "MAY BE OUT OF DATE: {stale}");
     }
     let _ = write!(out, "\n{}", nodes(&status.nodes));
-    let _ = write!(out, "\n{}", disks(&status.disks));
+    let found = status.conditions.as_deref().unwrap_or_default();
+    let _ = write!(out, "\n{}", disks_with(&status.disks, found));
     for disk in &status.disks {
         if disk.recovery.as_ref().is_some_and(|recovery| recovery.suspect) {
             let _ = writeln!(
