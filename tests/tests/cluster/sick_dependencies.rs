@@ -247,8 +247,7 @@ fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
     let _frozen = Frozen::new(&mount);
     until_named(cluster, 2, 0, "metadata store");
     cluster.run_at(2, "node tag node3 changed");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    tools::block_on(async {
         let client = admitted(cluster, 0, "demo").await;
         // The engine gives the disk 5 s, and a wait for the local catalogue would add 10 s.
         let pause_max = std::time::Duration::from_secs(14);
