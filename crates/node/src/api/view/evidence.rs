@@ -47,6 +47,8 @@ impl ClusterView {
             })
         });
         let history = context.diagnostics.history.borrow().clone();
+        let others = self.catalogue.nodes().filter(|node| node.id != self.me.id);
+        let idle = others.filter(|node| self.catalogue.is_idle(node));
         let nodes = [&self.me].into_iter().chain(self.catalogue.active_nodes());
         Evidence {
             now_ms: now_ms(),
@@ -55,7 +57,7 @@ impl ClusterView {
             is_store_hung: self.is_store_hung(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
-            removed_nodes: self.catalogue.removed_nodes(),
+            omitted_nodes: self.catalogue.removed_nodes() + idle.count(),
             is_catalogue_outdated: self.catalogue.last_gap(self.meta.incarnation)
                 > self.meta.incarnation,
             volumes,

@@ -124,7 +124,7 @@ pub(super) fn seeds(report: &mut Report<'_>) {
         evidence.nodes.values().map(|node| node.address.as_str()).collect();
     let lists = evidence.nodes.values().filter_map(|node| Some(&node.vitals.as_ref()?.seeds));
     let Some(seeds) = lists.max_by_key(|seeds| seeds.len()) else { return };
-    let missing = seeds.len().saturating_sub(joined.len() + evidence.removed_nodes);
+    let missing = seeds.len().saturating_sub(joined.len() + evidence.omitted_nodes);
     if missing == 0
         || evidence.subject_volume().is_some_and(|it| it.replicas.len() >= it.replicas_wanted)
     {

@@ -36,8 +36,8 @@ pub(crate) struct Evidence {
     pub(crate) is_store_hung: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
-    /// The number of nodes that have been removed from the cluster.
-    pub(crate) removed_nodes: usize,
+    /// The number of nodes that have joined but are not in `nodes`: removed ones and idle compute nodes.
+    pub(crate) omitted_nodes: usize,
     /// The metadata group has lost changes since it was formed or last recovered.
     pub(crate) is_catalogue_outdated: bool,
     /// The volumes that were examined, by name. The replicas of all others are in sync.

@@ -100,7 +100,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| it.stale = text(), |it| it.stale = None),
     (
         |it| node2(it).vitals = Some(Vitals { seeds: vec!["a".into(), "b".into()], ..Vitals::default() }),
-        |it| it.removed_nodes = 1,
+        |it| it.omitted_nodes = 1,
     ),
     (|it| disk2(it).failure = text(), |it| disk2(it).failure = None),
     (|it| (disk2(it).failure, node2(it).down) = (text(), text()), remove_node2),
