@@ -220,6 +220,8 @@ pub struct World {
     /// A violation that could not be returned where it was found. It ends the run after the current
     /// step.
     pending_violation: Option<Violation>,
+    /// A node that has announced its shutdown. Its replicas do not count as healthy.
+    stopping: Option<holdfast_types::NodeId>,
     repair: repair::RepairState,
     scrubs: scrub::Scrubs,
     operator: snapshots::SnapshotOperator,

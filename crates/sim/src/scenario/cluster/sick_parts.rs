@@ -118,6 +118,7 @@ impl World {
 
     fn announce_stop(&mut self, node: usize) {
         let id = self.machines[node].id;
+        self.stopping = Some(id);
         for peer in (0..self.machines.len()).filter(|peer| *peer != node) {
             let process = self.machines[peer].process.as_ref().unwrap();
             process.core.cores.iter().for_each(|core| core.node_is_stopping(id));
