@@ -98,7 +98,7 @@ impl Diagnostics {
                 self.unusable_files(),
             ),
             DiagnosticsQuery::VitalsAndOrphans => DiagnosticsResponse::VitalsAndOrphans(
-                self.vitals(cluster).await?,
+                Box::new(self.vitals(cluster).await?),
                 self.unusable_files(),
                 cluster.orphan_names(),
                 holdfast_io::waits::overdue(),

@@ -149,7 +149,7 @@ impl Cluster {
                 orphans,
                 overdue,
                 disk_paces,
-            ))) => Some((node, Vitals { unusable_files, orphans, overdue, disk_paces, ..vitals })),
+            ))) => Some((node, Vitals { unusable_files, orphans, overdue, disk_paces, ..*vitals })),
             _ => None,
         });
         vitals.collect()

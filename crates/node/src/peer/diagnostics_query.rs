@@ -47,7 +47,7 @@ pub(crate) enum DiagnosticsResponse {
     MapCaches(Vec<MapCacheSample>),
     VitalsAndFiles(Vitals, Vec<(String, String)>),
     VitalsAndOrphans(
-        Vitals,
+        Box<Vitals>,
         Vec<(String, String)>,
         Vec<String>,
         Vec<holdfast_types::waits::OverdueWait>,
