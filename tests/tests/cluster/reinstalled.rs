@@ -53,13 +53,18 @@ fn a_new_node_inherits_the_replicas_and_returns_them_if_the_old_directory_turns_
         write(cluster, 0, 0..8, round);
         cluster.identical(0).unwrap();
         until_untagged(cluster);
-        cluster.until_status_is_healthy(0);
-        cluster.stop(2).unwrap();
         if round == 2 {
+            cluster.stop(2).unwrap();
             fs::remove_dir_all(cluster.dir(2)).unwrap();
             fs::rename(cluster.root().join("old"), cluster.dir(2)).unwrap();
         }
     }
+    // The replaced node stays a member, and offline, until it is removed.
+    let nodes = cluster.show_at(0, "node list");
+    let lost =
+        items(&nodes).filter_map(|it| it["name"].as_str()).find(|it| it.starts_with("lost-"));
+    cluster.run_at(0, &format!("node remove --force {}", lost.unwrap()));
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

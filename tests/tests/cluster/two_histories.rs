@@ -72,9 +72,15 @@ fn diverged_replica(cluster: &Cluster) -> Value {
 
 /// The commands that the report offers for the diverged history and for the current one.
 fn offered(cluster: &Cluster) -> [String; 2] {
-    let shown = cluster.run_at(0, "volume recover demo");
-    let commands = shown.lines().filter_map(|line| line.strip_prefix("  holdfast "));
-    commands.map(str::to_owned).collect::<Vec<_>>().try_into().unwrap()
+    let mut commands = Vec::new();
+    // The third node restarts once to rejoin the group, and cannot be chosen meanwhile.
+    soon("a command for each history", || {
+        let shown = cluster.run_at(0, "volume recover demo");
+        let lines = shown.lines().filter_map(|line| line.strip_prefix("  holdfast "));
+        commands = lines.map(str::to_owned).collect();
+        commands.len() == 2
+    });
+    commands.try_into().unwrap()
 }
 
 /// Brings the third node back after the volume has dropped its replica, so that the volume serves on.
