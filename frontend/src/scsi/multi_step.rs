@@ -9,7 +9,7 @@ use super::{
 };
 use holdfast_block::{BlockError, Extent, Op, Payload, Reply, Segments};
 use holdfast_io::{Buf, BufPool};
-use holdfast_types::BLOCK_BYTES;
+use holdfast_types::{BLOCK_BYTES, STRIPE_UNIT_BYTES};
 use std::collections::VecDeque;
 
 /// The maximum bytes that a WRITE SAME covers, which a slow disk writes within a second. Initiators
@@ -67,9 +67,14 @@ pub(super) struct SameWrite {
     pool: BufPool,
 }
 
-/// An ORWRITE, implemented as a read followed by a compare-and-write.
+/// An ORWRITE, implemented as a read followed by a compare-and-write. Two stripes cannot commit as
+/// one, so a striped volume takes these steps for each unit in turn. No concurrent change is lost,
+/// and an initiator can safely repeat a command that has failed halfway.
 pub(super) struct OrWrite {
+    span: BlockSpan,
+    /// The first byte that remains to be changed.
     at: u64,
+    is_striped: bool,
     bits: Segments,
     attempts: u32,
     pool: BufPool,
@@ -164,16 +169,27 @@ impl SameWrite {
 }
 
 impl OrWrite {
+    /// The end of the range that the next compare-and-write covers.
+    fn step_end(&self) -> u64 {
+        match self.is_striped {
+            true => self.span.end().min((self.at + 1).next_multiple_of(STRIPE_UNIT_BYTES)),
+            false => self.span.end(),
+        }
+    }
+
     fn read(&self) -> WorkStep {
-        let len = self.bits.iter().map(|piece| piece.len()).sum::<usize>() as u32;
-        WorkStep::Ask(Op::Read { offset: self.at, len })
+        match self.step_end() - self.at {
+            0 => WorkStep::Done,
+            len => WorkStep::Ask(Op::Read { offset: self.at, len: len as u32 }),
+        }
     }
 
     fn set(&self, stored: Segments) -> WorkStep {
         let len = stored.iter().map(|piece| piece.len()).sum();
         let mut data = Payload::alloc(&self.pool, self.at, len);
         let old = stored.iter().flat_map(|piece| piece.iter());
-        let set = self.bits.iter().flat_map(|piece| piece.iter());
+        let done = (self.at - self.span.offset()) as usize;
+        let set = self.bits.iter().flat_map(|piece| piece.iter()).skip(done);
         let new = data.parts_mut().flat_map(|part| part.iter_mut());
         new.zip(old.zip(set)).for_each(|(new, (old, set))| *new = old | set);
         WorkStep::Ask(Op::CompareAndWrite { offset: self.at, compare: stored, data })
@@ -220,9 +236,14 @@ impl MultiStepCommand {
         })
     }
 
-    pub(super) fn or_write(span: BlockSpan, data: Payload, pool: &BufPool) -> Self {
+    pub(super) fn or_write(
+        span: BlockSpan,
+        data: Payload,
+        is_striped: bool,
+        pool: &BufPool,
+    ) -> Self {
         let (at, bits) = (span.offset(), data.into_segments());
-        Self::OrWrite(OrWrite { at, bits, attempts: 0, pool: pool.clone() })
+        Self::OrWrite(OrWrite { span, at, is_striped, bits, attempts: 0, pool: pool.clone() })
     }
 
     /// Parses the parameter list of an UNMAP (SBC-3, 5.28) for a volume of `blocks` blocks.
@@ -304,10 +325,14 @@ impl MultiStepCommand {
             (Self::Same(same), _) => same.write(),
             (Self::Unmap(ranges), _) => unmap_next(ranges),
             (Self::OrWrite(or), Reply::Data(data)) => or.set(data),
+            (Self::OrWrite(or), _) => {
+                or.at = or.step_end();
+                or.read()
+            }
             (Self::Status(query), Reply::Status(extents)) => {
                 WorkStep::Status(query.clone(), extents)
             }
-            (Self::OrWrite(_) | Self::Status(_) | Self::Verify(_), _) => WorkStep::Done,
+            (Self::Status(_) | Self::Verify(_), _) => WorkStep::Done,
         }
     }
 }

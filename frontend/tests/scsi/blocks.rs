@@ -154,6 +154,34 @@ fn or_write_sets_bits() {
 }
 
 #[test]
+fn compound_commands_across_two_stripes_act_as_on_one() {
+    let border = (holdfast_types::STRIPE_UNIT_BYTES / BLOCK as u64) as u32;
+    let data = |period: usize| Vec::from_iter((0..20 * BLOCK).map(|at| (at % period) as u8));
+    for lba in [border - 20, border - 19, border - 8, border - 1, border] {
+        let mut last_differs = data(251);
+        last_differs[20 * BLOCK - 1] ^= 1;
+        let commands = [
+            ("WRITE AND VERIFY", 0x8e, 0x02, data(251), true),
+            ("VERIFY", 0x8f, 0x02, data(251), true),
+            ("VERIFY of other data", 0x8f, 0x02, last_differs, false),
+            ("ORWRITE", 0x8b, 0, data(241), true),
+            ("WRITE SAME", 0x93, 0, vec![7; BLOCK], true),
+            ("WRITE SAME that unmaps", 0x93, 0x08, vec![0; BLOCK], true),
+        ];
+        let mut hosts = [Host::ready(), Host::striped()];
+        for (name, opcode, flags, sent, succeeds) in commands {
+            let [plain, striped] = hosts.each_mut().map(|host| {
+                let expected = if sent.len() == BLOCK { out(1) } else { out(20) };
+                let answer = host.command(&sixteen(opcode, flags, lba.into(), 20), expected, &sent);
+                assert_eq!(answer.status == Good, succeeds, "{name} at {lba}");
+                (answer.sense.map(|it| it.code()), host.read(lba - 1, 22))
+            });
+            assert!(plain == striped, "{name} at {lba}");
+        }
+    }
+}
+
+#[test]
 fn write_same_repeats_a_block_and_zeroes_take_no_space() {
     let mut host = Host::ready();
     let pattern: Vec<u8> = (0..BLOCK).map(|at| at as u8 ^ 0x55).collect();

@@ -1,12 +1,13 @@
 //! An initiator and the transport between it and the device server.
 
 use super::device::{MemoryDevice, filled, flat, geometry};
+use holdfast_block::{BlockDevice, StripedDevice};
 use holdfast_frontend::scsi::{
     Attribute, Command, CommandResponse, ExpectedTransfer, Initiator, Lun, Nexus, NexusEvent,
     Status, Tag, TaskOutcome, Unit, UnitIdentity,
 };
 use holdfast_io::BufPool;
-use holdfast_types::VolumeId;
+use holdfast_types::{Stripe, VolumeId};
 use std::{rc::Rc, time::Instant};
 
 /// Bytes of a logical block.
@@ -52,6 +53,24 @@ impl Host {
     /// Creates an initiator with no pending unit attention.
     pub fn ready() -> Self {
         Self::at(1, "one")
+    }
+
+    /// Like [`Self::ready`], for a volume of two stripes. `device` is the first one.
+    pub fn striped() -> Self {
+        let Self { pool, device, .. } = Self::new();
+        let second = Rc::new(MemoryDevice::new(device.geometry(), pool.clone()));
+        let stripes: Vec<Rc<dyn BlockDevice>> = vec![device.clone(), second];
+        let identity = UnitIdentity {
+            volume: VolumeId::from_u128(1).on(Stripe { index: 0, count: 2 }),
+            target: "iqn.2026-01.io.test:v".to_owned(),
+            port: 1,
+            removable: true,
+        };
+        let unit = Unit::new(identity, pool.clone());
+        let whole = Rc::new(StripedDevice::new(stripes, device.geometry()));
+        let mut host = Self { nexus: unit.connect(port("one"), whole), pool, device, unit };
+        host.plain(&[0; 6]);
+        host
     }
 
     /// Runs a command and returns its response.

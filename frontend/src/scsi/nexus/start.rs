@@ -80,7 +80,8 @@ impl Nexus {
                 (MultiStepCommand::same(span(blocks), same, data, pool), blocks)
             }
             (Cdb::OrWrite(blocks), Some(data)) => {
-                (MultiStepCommand::or_write(span(blocks), data, pool), blocks)
+                let is_striped = self.unit.identity.volume.is_striped();
+                (MultiStepCommand::or_write(span(blocks), data, is_striped, pool), blocks)
             }
             (Cdb::LbaStatus { lba, .. }, _) => {
                 let last = geometry.size_bytes - block_bytes..geometry.size_bytes;
