@@ -79,6 +79,18 @@ pub struct Context {
     /// The I/O timeout. The request fails with [`BlockError::TimedOut`] once the replicas that it
     /// needs have been unavailable for this long. With `None` it waits indefinitely.
     pub io_timeout: Option<Duration>,
+    /// Whether this is a further part of a request that spans stripes. Limits and statistics count
+    /// its bytes, but not another request.
+    pub is_continuation: bool,
+}
+
+impl Context {
+    /// Returns the context of a whole request.
+    #[must_use]
+    #[inline]
+    pub fn new(arrived: Instant, io_timeout: Option<Duration>) -> Self {
+        Self { arrived, io_timeout, is_continuation: false }
+    }
 }
 
 /// A request of a session.

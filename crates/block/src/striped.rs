@@ -167,10 +167,11 @@ impl Client {
         device.submit(session, Request { tag, context, op });
     }
 
-    fn send_parts(self: &Rc<Self>, tag: u64, context: Context, split: &Rc<RefCell<Split>>) {
+    fn send_parts(self: &Rc<Self>, tag: u64, mut context: Context, split: &Rc<RefCell<Split>>) {
         let parts = split.borrow_mut().parts(self.stripes.len() as u8);
         for (number, (to, op)) in parts.into_iter().enumerate() {
             self.send(to, op, Sent { tag, context, part: Some((split.clone(), number)) });
+            context.is_continuation = true;
         }
     }
 
@@ -183,7 +184,9 @@ impl Client {
                 return;
             }
             let finished = split.borrow_mut().finish().transpose();
-            let Some(combined) = finished else { return self.send_parts(tag, context, &split) };
+            let Some(combined) = finished else {
+                return self.send_parts(tag, Context { is_continuation: true, ..context }, &split);
+            };
             result = combined;
         }
         self.session.complete(Completion { tag, result });

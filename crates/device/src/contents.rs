@@ -91,7 +91,7 @@ async fn is_empty(source: &Source, from: u64) -> Result<bool, ProbeError> {
         let session = relay.open();
         let mut at = from;
         while at < agreed.size_bytes {
-            let context = Context { arrived: Instant::now(), io_timeout: Some(IO_TIMEOUT) };
+            let context = Context::new(Instant::now(), Some(IO_TIMEOUT));
             let op = Op::Status { offset: at, len: agreed.size_bytes - at, one: false };
             relay.submit(&session, Request { tag: 0, context, op });
             poll_fn(|cx| session.poll_ready(cx)).await;

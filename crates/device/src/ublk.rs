@@ -67,7 +67,7 @@ impl Server {
             ublk::Op::Other => return self.queue.complete(tag, Err(Errno::OPNOTSUPP)),
         };
         let written = if matches!(op, Op::Write { .. }) { len } else { 0 };
-        let context = RequestContext { arrived: Instant::now(), io_timeout: None };
+        let context = RequestContext::new(Instant::now(), None);
         // The completion has to repeat the length of a write, so the tag carries it.
         let tag = written << u16::BITS | u64::from(tag);
         self.device.submit(&self.session, Request { tag, context, op });

@@ -85,8 +85,17 @@ impl Admission<'_> {
         let charge_bytes = request.charge_bytes();
         let wait = RequestTimer::from(request.context);
         let load = self.requests.throttle.charge(session, &request);
-        let op =
-            |kind| InFlightOp { session, tag, charge_bytes, load, wait, answered: false, kind };
+        let is_continuation = request.context.is_continuation;
+        let op = |kind| InFlightOp {
+            session,
+            tag,
+            charge_bytes,
+            load,
+            is_continuation,
+            wait,
+            answered: false,
+            kind,
+        };
         if let Err(error) = self.check(&request.op) {
             self.responder().refuse(session, tag, error);
             return;

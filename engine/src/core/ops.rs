@@ -101,6 +101,8 @@ pub(super) struct InFlightOp {
     /// The bytes charged against the session's limit.
     pub(super) charge_bytes: usize,
     pub(super) load: super::qos::LoadCharge,
+    /// See [`Context::is_continuation`].
+    pub(super) is_continuation: bool,
     /// The arrival time and timeout.
     pub(super) wait: RequestTimer,
     /// No reply is due any more. The entry only keeps its blocks locked until the commit.
@@ -372,12 +374,13 @@ mod tests {
     fn op(tag: u64) -> InFlightOp {
         let kind = InFlightKind::Flush(Lsn::ZERO);
         let arrived = std::time::Instant::now();
-        let wait = Context { arrived, io_timeout: None }.into();
+        let wait = Context::new(arrived, None).into();
         InFlightOp {
             session: SessionId(1),
             tag,
             charge_bytes: 0,
             load: Default::default(),
+            is_continuation: false,
             wait,
             answered: false,
             kind,

@@ -1,11 +1,14 @@
 //! Quality of service: decides whether a request may start yet (ADR 0062).
 //!
-//! A request waits in its session's queue for the volume's limits (`bucket`), or for the volume's
+//! A request waits in its session's queue for the volume's limits (`limits`), or for the volume's
 //! share of its disks. The replicas derive the shares from the load that each engine measures
 //! (`meter`) and reports. Throttling only delays requests, and never those that have started.
 
 mod bucket;
+mod limits;
 mod meter;
+
+pub use limits::SharedLimits;
 
 use super::{
     CommandBuffer, EngineCommand, EngineCore, LinkState, MEMBERS_MAX, MemberId, Members,
@@ -15,12 +18,9 @@ use bucket::TokenBucket;
 use holdfast_block::{Op, Request, SessionId};
 use holdfast_types::Qos;
 use holdfast_wire::{ClientLoad, DiskShare, REQUEST_DEPTH};
+use limits::Limits;
 use meter::{Direction, LoadMeter};
-use parking_lot::Mutex;
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 /// A request that has waited this long starts regardless of limits and shares. Together with a
 /// token bucket's longest delay (`DEBT_MAX`), this stays below the 30 s after which SCSI initiators
@@ -55,14 +55,9 @@ pub(super) enum ThrottleCause {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LoadCharge(Option<(Direction, u32)>);
 
-/// The token buckets of a volume's limits on requests and on bytes. All its stripes draw on them, so
-/// that a load on one stripe gets the whole allowance. A volume without limits never takes the lock.
-#[derive(Clone, Debug, Default)]
-pub struct SharedLimits(Arc<Mutex<[TokenBucket; 2]>>);
-
 impl EngineCore {
     pub(crate) fn share_limits(&mut self, limits: SharedLimits) {
-        self.requests.throttle.limits = limits;
+        self.requests.throttle.limits.share(limits);
     }
 }
 
@@ -71,8 +66,7 @@ impl EngineCore {
 pub(super) struct Throttle {
     /// The settings. The engine reports no load until it has received them.
     config: Option<QosConfig>,
-    limits: SharedLimits,
-    has_limits: bool,
+    limits: Limits,
     background_bytes: TokenBucket,
     /// The limit on writes that lets a member catch up (`convergence`).
     writes: TokenBucket,
@@ -97,12 +91,7 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn configure(&mut self, config: QosConfig) {
-        let Qos { max_iops, max_bytes_per_s, burst_seconds, .. } = config.qos;
-        let burst = Duration::from_secs(burst_seconds.into());
-        let [requests, bytes] = &mut *self.limits.0.lock();
-        requests.configure(max_iops, burst);
-        bytes.configure(max_bytes_per_s, burst);
-        self.has_limits = requests.is_limited() || bytes.is_limited();
+        self.limits.configure(config.qos);
         self.config = Some(config);
     }
 
@@ -147,7 +136,7 @@ impl Throttle {
     /// Returns whether a request may start now. If not, it notes the cause and the time to retry.
     #[inline]
     pub(super) fn allows(&mut self, session: SessionId, request: &Request) -> bool {
-        let is_limited = self.has_limits || self.writes.is_limited();
+        let is_limited = self.limits.are_set() || self.writes.is_limited();
         if !is_limited && self.depth_max.is_none() && !is_background(session) {
             return true;
         }
@@ -163,8 +152,8 @@ impl Throttle {
         }
         let in_debt_until = match is_background(session) {
             true => self.background_bytes.in_debt_until(now),
-            false if !self.has_limits => None,
-            false => self.limits.0.lock().iter().filter_map(|it| it.in_debt_until(now)).max(),
+            false if !self.limits.are_set() => None,
+            false => self.limits.delay(request, now),
         };
         self.retry_at = self.retry_at.into_iter().chain(in_debt_until).min();
         if is_background(session) {
@@ -190,16 +179,13 @@ impl Throttle {
         let (Some(now), Some(cost)) = (self.meter.now(), cost(request)) else {
             return LoadCharge(None);
         };
-        let bytes = request.charge_bytes() as u64;
         if is_background(session) {
             self.has_background = true;
-            self.background_bytes.take(bytes, now);
+            self.background_bytes.take(request.charge_bytes() as u64, now);
             return LoadCharge(None);
         }
-        if self.has_limits {
-            let [of_requests, of_bytes] = &mut *self.limits.0.lock();
-            of_requests.take(1, now);
-            of_bytes.take(bytes, now);
+        if self.limits.are_set() {
+            self.limits.charge(request, now);
         }
         if let (Direction::Write, depth) = cost {
             let writes = u64::from(depth / REQUEST_DEPTH);

@@ -53,7 +53,7 @@ impl Admission<'_> {
         for _ in 0..CONCURRENT_REPAIRS_MAX {
             let Some(block) = self.requests.repairs.waiting.pop_front() else { return };
             let range = BlockRange::new(block, 1);
-            let context = Context { arrived: now, io_timeout: None };
+            let context = Context::new(now, None);
             let good = Fetch::new(block.offset(), BLOCK_BYTES as u64);
             let write = Write {
                 body: WriteBody::Filling(
@@ -80,6 +80,7 @@ impl Admission<'_> {
                 tag: 0,
                 charge_bytes: 0,
                 load: Default::default(),
+                is_continuation: false,
                 wait: context.into(),
                 answered: true,
                 kind: InFlightKind::Write(write),

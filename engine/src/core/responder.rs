@@ -36,7 +36,7 @@ impl Responder<'_> {
         if op.answered {
             return;
         }
-        self.requests.stats.answered(&op.kind, &result, op.wait.until(self.time.now));
+        self.requests.stats.answered(&op, &result, op.wait.until(self.time.now));
         if self.requests.sessions.ended(op.session, op.charge_bytes) {
             self.out.push(EngineCommand::Reply { session: op.session, tag: op.tag, result });
         }

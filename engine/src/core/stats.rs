@@ -1,6 +1,6 @@
 //! A volume's I/O counters and latency histograms.
 
-use super::ops::{InFlightKind, WriteBody};
+use super::ops::{InFlightKind, InFlightOp, WriteBody};
 use super::{Latencies, qos::ThrottleCause};
 use holdfast_block::{BlockError, Reply};
 use std::time::Duration;
@@ -52,15 +52,22 @@ impl VolumeStats {
     /// Counts a completed request.
     pub(super) fn answered(
         &mut self,
-        kind: &InFlightKind,
+        op: &InFlightOp,
         result: &Result<Reply, BlockError>,
         took: Duration,
     ) {
         let (counters, latencies) = (&mut self.counters, &mut self.latencies);
-        match (kind, result) {
+        match (&op.kind, result) {
             // A miscompare is a normal outcome, not an error.
             (_, Err(BlockError::Miscompare { .. })) => {}
             (_, Err(_)) => counters.errors += 1,
+            (InFlightKind::Read(fetch), Ok(_)) if op.is_continuation => {
+                counters.read_bytes += fetch.len
+            }
+            (InFlightKind::Write(write), Ok(_)) if op.is_continuation => match write.body {
+                WriteBody::Filling(_) | WriteBody::Data(_) => counters.write_bytes += write.len,
+                WriteBody::Discard | WriteBody::Zero { .. } => {}
+            },
             (InFlightKind::Read(fetch), Ok(_)) => {
                 counters.reads += 1;
                 counters.read_bytes += fetch.len;

@@ -153,7 +153,7 @@ impl TestShard {
     }
 
     fn ask(&self, session: &Rc<Session>, tag: u64) {
-        let context = Context { arrived: self.start, io_timeout: None };
+        let context = Context::new(self.start, None);
         let op = Op::Read { offset: 0, len: 4096 };
         self.request_queue().submit(session, Request { tag, context, op });
     }
@@ -285,7 +285,7 @@ fn a_retired_volume_accepts_no_requests() {
     assert!(session.is_closed() && request_queue.waiting() == 0);
     assert_eq!((rig.turn(1), rig.core.attached_volume_of(VOLUME)), (TurnEnd::Quiet, None));
     let late = Rc::new(Session::new(session.id()));
-    let context = Context { arrived: rig.start, io_timeout: None };
+    let context = Context::new(rig.start, None);
     request_queue.submit(&late, Request { tag: 2, context, op: Op::Flush });
     assert!(late.is_closed() && request_queue.waiting() == 0);
 }

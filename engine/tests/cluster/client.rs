@@ -21,7 +21,7 @@ impl Client {
     }
 
     pub(crate) fn submit(&self, tag: u64, op: Op) {
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         self.device.submit(&self.session, Request { tag, context, op });
     }
 

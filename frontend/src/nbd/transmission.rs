@@ -434,7 +434,7 @@ impl Transmission {
             }
             Op::Read { .. } | Op::Flush | Op::Identify(_) | Op::Status { .. } => {}
         }
-        let context = RequestContext { arrived: now, io_timeout: None };
+        let context = RequestContext::new(now, None);
         self.outstanding += 1;
         self.device.submit(&self.session, Request { tag: u64::from(tag), context, op });
     }

@@ -175,7 +175,7 @@ impl World {
             None => Op::Write { offset, data: number(value) },
         };
         self.asked.insert(self.tags, Asked { at: self.now, block, blocks, value, compared });
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         self.core.submit(&self.session, Request { tag: self.tags, context, op });
     }
 
@@ -316,7 +316,7 @@ fn requests_with_a_timeout_expire_while_disconnected() {
     let session = Rc::new(Session::new(SessionId(1)));
     let (began, second) = (Instant::now(), Duration::from_secs(1));
     for (tag, max_wait) in [(1, None), (2, Some(second)), (3, Some(3 * second))] {
-        let context = Context { arrived: began, io_timeout: max_wait };
+        let context = Context::new(began, max_wait);
         core.submit(&session, Request { tag, context, op: Op::Read { offset: 0, len: 4096 } });
     }
     core.expire(began + 2 * second, began);
@@ -335,7 +335,7 @@ fn requests_of_a_closed_session_are_not_forwarded() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let sessions = [1, 2].map(|id| Rc::new(Session::new(SessionId(id))));
     for session in &sessions {
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         let op = Op::Discard { offset: 0, len: 4096 };
         core.submit(session, Request { tag: 1, context, op });
     }
@@ -374,7 +374,7 @@ fn a_new_generation_waits_for_older_writes_and_ends_with_the_connection_to_the_e
     for error in [None, Some(Errno::Inval)] {
         let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
         let [old, new, anonymous] = [1, 2, 3].map(|id| Rc::new(Session::new(SessionId(id))));
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         let request = |op| Request { tag: 1, context, op };
         let identify = |generation| request(Op::Identify(ClientIdentity { client: 7, generation }));
         admit(&mut core, error);
@@ -401,7 +401,7 @@ fn a_request_counts_as_waiting_until_its_client_leaves() {
     let mut core = RelayCore::new(BufPool::new(0), ClientIdentity::random());
     let session = Rc::new(Session::new(SessionId(1)));
     let (arrived, waited) = (Instant::now(), Duration::from_secs(15));
-    let context = Context { arrived, io_timeout: None };
+    let context = Context::new(arrived, None);
     core.submit(&session, Request { tag: 0, context, op: Op::Read { offset: 0, len: 4096 } });
     assert_eq!(core.longest_wait(arrived + waited), waited);
     session.close();

@@ -293,7 +293,7 @@ impl Nexus {
             task.asked = true;
         }
         self.state.asked.set(self.state.asked.get() + 1);
-        let context = RequestContext { arrived: now, io_timeout: None };
+        let context = RequestContext::new(now, None);
         self.device.submit(&self.session, Request { tag: u64::from(tag.0), context, op });
     }
 

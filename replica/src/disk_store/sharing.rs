@@ -4,6 +4,7 @@
 pub(crate) mod background;
 mod fair;
 mod reference;
+mod stripes;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +12,7 @@ use background::{BackgroundPacer, ClientState};
 use fair::FairShares;
 use holdfast_types::VolumeId;
 use holdfast_wire::{ClientLoad, DiskShare};
+use stripes::StripeLoads;
 
 /// At this interval, background work and volumes with deep queues are throttled to their minimum,
 /// so that engines measure their latency with little interference. They remember that measurement
@@ -24,13 +26,14 @@ const PROBE_MS: u64 = 400;
 #[derive(Debug, Default)]
 pub(crate) struct DiskSharing {
     volumes: FairShares,
+    stripes: StripeLoads,
     pub(crate) background: BackgroundPacer,
 }
 
 impl DiskSharing {
     pub(super) fn report(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.background.note_load(&load);
-        let depth = self.volumes.report(volume, load, now_ms);
+        let depth = self.stripes.report(&mut self.volumes, volume, load, now_ms);
         DiskShare { depth, background_bytes_per_s: self.background.rate() }
     }
 
@@ -39,6 +42,7 @@ impl DiskSharing {
     pub(super) fn tick(&mut self, now_ms: u64, has_requests: bool) {
         self.background.advance(now_ms);
         self.volumes.tick(now_ms);
+        self.stripes.tick(now_ms);
         let clients = match self.volumes.slowdown_percent() {
             Some(percent) => ClientState::Slowed { percent },
             None if has_requests && self.volumes.is_empty() => ClientState::Unknown,

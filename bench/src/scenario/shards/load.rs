@@ -39,7 +39,7 @@ impl Client {
     }
 
     fn submit(&self, tag: u64, op: Op) {
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         self.device.submit(&self.session, Request { tag, context, op });
     }
 

@@ -195,7 +195,7 @@ impl Server {
             }
         };
         self.pending.borrow_mut().insert(unique, pending);
-        let context = RequestContext { arrived: Instant::now(), io_timeout: None };
+        let context = RequestContext::new(Instant::now(), None);
         self.device.submit(&self.session, Request { tag: unique, context, op });
         Ok(true)
     }

@@ -72,7 +72,7 @@ mod tests {
         let session = device.open();
         let requested = Duration::from_secs(1);
         for io_timeout in [None, Some(requested), Some(Duration::from_secs(60))] {
-            let context = Context { arrived: Instant::now(), io_timeout };
+            let context = Context::new(Instant::now(), io_timeout);
             device.submit(&session, Request { tag: 0, context, op: Op::Flush });
         }
         let max_timeout = Some(Duration::from_secs(7));

@@ -65,7 +65,7 @@ impl SectorSizeMismatches {
 }
 
 async fn read_head(device: &Rc<dyn BlockDevice>, session: &Rc<Session>) -> Option<Vec<u8>> {
-    let context = Context { arrived: Instant::now(), io_timeout: Some(READ_MAX) };
+    let context = Context::new(Instant::now(), Some(READ_MAX));
     let op = Op::Read { offset: 0, len: HEAD_BYTES };
     device.submit(session, Request { tag: 0, context, op });
     let answered = poll_fn(|cx| session.poll_ready(cx));

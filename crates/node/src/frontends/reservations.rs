@@ -308,7 +308,7 @@ async fn enforce(cluster: &Cluster, volume: VolumeId, epoch: Epoch) -> Option<u6
 async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let session = device.open();
     let arrived = std::time::Instant::now();
-    let context = Context { arrived, io_timeout: None };
+    let context = Context::new(arrived, None);
     device
         .submit(&session, Request { tag: 0, context, op: Op::Identify(ClientIdentity::random()) });
     poll_fn(|cx| session.poll_ready(cx)).await;

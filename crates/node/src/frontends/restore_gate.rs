@@ -325,8 +325,7 @@ mod tests {
             link,
             false,
         );
-        let (client, context) =
-            (gate.open(), Context { arrived: std::time::Instant::now(), io_timeout: None });
+        let (client, context) = (gate.open(), Context::new(std::time::Instant::now(), None));
         let discard = async {
             gate.submit(
                 &client,

@@ -46,6 +46,13 @@ impl TokenBucket {
         (!debt.is_zero()).then(|| now + debt)
     }
 
+    /// Takes tokens behind those that others have reserved. [`DEBT_MAX`] applies to this call alone.
+    pub(super) fn reserve(&mut self, tokens: u64, now: Instant) {
+        let Some(ns) = tokens.saturating_mul(1_000_000_000).checked_div(self.rate) else { return };
+        let cost = Duration::from_nanos(ns).min(DEBT_MAX);
+        self.full_at = Some(self.full_at.map_or(now, |at| at.max(now)) + cost);
+    }
+
     #[inline]
     pub(super) fn take(&mut self, tokens: u64, now: Instant) {
         let Some(ns) = tokens.saturating_mul(1_000_000_000).checked_div(self.rate) else { return };

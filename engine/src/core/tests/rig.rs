@@ -256,7 +256,7 @@ impl TestEngine {
     }
 
     pub(super) fn request_by(&mut self, session: u64, tag: u64, op: Op, within: Option<Duration>) {
-        let context = Context { arrived: self.now, io_timeout: within };
+        let context = Context::new(self.now, within);
         let request = Request { tag, context, op };
         self.core.handle(EngineEvent::Request { session: SessionId(session), request });
     }

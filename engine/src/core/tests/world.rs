@@ -407,7 +407,7 @@ impl World {
         self.next_value += 1;
         self.pending
             .insert(tag, Pending { start, epoch, session, first, sectors, value, compared: None });
-        let context = Context { arrived: Instant::now(), io_timeout: None };
+        let context = Context::new(Instant::now(), None);
         let request = Request { tag, context, op };
         self.tell(at, EngineEvent::Request { session: SessionId(session), request });
     }

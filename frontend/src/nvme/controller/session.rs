@@ -168,7 +168,7 @@ impl Controller {
 
     fn submit(&mut self, tag: u64, op: Op, now: Instant) {
         self.submitted += 1;
-        let context = Context { arrived: now, io_timeout: None };
+        let context = Context::new(now, None);
         self.device.submit(&self.session, Request { tag, context, op });
     }
 

@@ -23,7 +23,7 @@ const TOLERANCE_PERCENT: u64 = 125;
 /// less. Their few samples are noisy, and a slowdown costs them little.
 const QUIET_DEPTH: u64 = REQUEST_DEPTH as u64 / 10;
 /// A volume limits others for this long after its report. A busy engine reports at least once a tick.
-const BUSY_MS: u64 = 250;
+pub(super) const BUSY_MS: u64 = 250;
 /// A report is forgotten after this long.
 const REPORT_MS: u64 = 1000;
 

@@ -18,6 +18,22 @@ fn report(disk: &mut DiskSharing, volume: usize, load: ClientLoad, now_ms: u64) 
 }
 
 #[test]
+fn the_stripes_of_a_volume_have_one_weight_and_do_not_limit_each_other() {
+    let stripe = |disk: &mut DiskSharing, index, depth, now_ms| {
+        let id = VolumeId::from_u128(7 << 64).on(holdfast_types::Stripe { index, count: 4 });
+        disk.report(id, load(100, depth), now_ms).depth
+    };
+    let disk = &mut DiskSharing::default();
+    assert_eq!([stripe(disk, 0, 100, 0), stripe(disk, 1, 3200, 0)], [None; 2]);
+    assert_eq!([0, 1, 2, 3].map(|index| stripe(disk, index, 3200, 10)), [None; 4]);
+    assert_eq!(report(disk, 1, load(100, 3200), 10), None);
+    assert_eq!([0, 1, 2, 3].map(|index| stripe(disk, index, 3200, 20)), [Some(800); 4]);
+    // The only stripe that stays busy gets the whole share.
+    stripe(disk, 2, 6400, 60);
+    assert_eq!(stripe(disk, 2, 6400, 70), Some(3200));
+}
+
+#[test]
 fn a_volume_is_limited_only_where_it_crowds_out_another() {
     type Case<'a> = (&'a [(u32, u32)], &'a [Option<u32>]);
     let cases: [Case<'_>; 6] = [

@@ -22,7 +22,7 @@ impl Engine {
         let Self { volume, epoch, in_background, .. } = *self;
         let run = self.backups.cluster.shard.of_volume(volume).run(move |shard| async move {
             let device = shard.device_at(volume, epoch).ok_or(BlockError::Stopped)?;
-            let context = Context { arrived: Instant::now(), io_timeout: None };
+            let context = Context::new(Instant::now(), None);
             let session = if in_background { device.open_background() } else { device.open() };
             device.submit(&session, Request { tag: 0, context, op: op(&shard.pool()) });
             poll_fn(|cx| session.poll_ready(cx)).await;

@@ -276,7 +276,7 @@ impl World {
         for (into, block) in blocks.zip(start..) {
             id.fill(BlockNo::new(block), into);
         }
-        let context = Context { arrived: self.now(), io_timeout: None };
+        let context = Context::new(self.now(), None);
         let request = Request { tag: id.0, context, op: Op::Write { offset, data } };
         self.engines[number].writes.insert(id.0, id);
         self.deliver_event(number, EngineEvent::Request { session: SessionId(1), request })

@@ -155,7 +155,7 @@ impl ForgeryWorld {
     /// Submits a request, and returns its tag.
     pub(super) fn submit(&mut self, op: Op) -> Result<u64, Violation> {
         self.counters.operations += 1;
-        let context = Context { arrived: self.now, io_timeout: None };
+        let context = Context::new(self.now, None);
         let request = Request { tag: self.counters.operations, context, op };
         self.deliver_event(EngineEvent::Request { session: SessionId(1), request })?;
         Ok(self.counters.operations)

@@ -170,7 +170,7 @@ impl World {
 
     /// Writes and discards one request at a time, and now and then abandons one with its connection.
     async fn run_client(self: Rc<Self>, client: u64) {
-        let context = Context { arrived: self.started, io_timeout: None };
+        let context = Context::new(self.started, None);
         // The server must not see the old connection end.
         let mut abandoned: Option<(Rc<Session>, usize)> = None;
         for generation in 1.. {

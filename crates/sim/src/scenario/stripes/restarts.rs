@@ -167,11 +167,7 @@ impl Node<'_> {
             };
             stripe.submit(
                 &session,
-                Request {
-                    tag: 0,
-                    context: Context { arrived: self.world.started, io_timeout: None },
-                    op,
-                },
+                Request { tag: 0, context: Context::new(self.world.started, None), op },
             );
             answer(&session).await;
         }

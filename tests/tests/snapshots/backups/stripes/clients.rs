@@ -115,3 +115,22 @@ fn connections_on_all_shards_survive_moves_and_share_one_limit() {
     assert!(began.elapsed() > Duration::from_secs(1), "each stripe has a limit of its own");
     rig.check_replicas();
 }
+
+#[test]
+fn a_busy_stripe_does_not_starve_the_others_under_a_limit() {
+    let rig = &striped_cluster(divided(1));
+    rig.run("volume qos demo --max-iops 100");
+    for busy in 0..STRIPES {
+        let mut client = rig.connect(0, "demo");
+        std::thread::scope(|scope| {
+            let floods = [(); 8].map(|()| {
+                let mut flood = rig.connect(0, "demo");
+                scope.spawn(move || {
+                    (0..60).for_each(|_| drop(flood.read((busy * UNIT) as u64, 4096)))
+                })
+            });
+            (0..12).for_each(|number| drop(client.read((number % STRIPES * UNIT) as u64, 4096)));
+            assert!(!floods.iter().all(|it| it.is_finished()), "reads waited for stripe {busy}");
+        });
+    }
+}
