@@ -5,7 +5,7 @@
 //! commands, and uses no clock or I/O. [`MetaGroup`] replicates it to every node with openraft,
 //! which no other crate uses. It has its own store, and communicates over a [`Transport`] that the
 //! daemon provides. It also bootstraps the cluster, admits new nodes, and maintains the number of
-//! voters. [`placement`] chooses disks for new volumes, and [`repair_controller`] keeps volumes
+//! voters. [`planner`] chooses the disks of replicas, and [`repair_controller`] keeps volumes
 //! healthy.
 
 mod catalogue;
@@ -19,6 +19,7 @@ mod level;
 mod name;
 mod outcome;
 pub mod placement;
+pub mod planner;
 mod raft;
 mod record;
 pub mod recover;

@@ -1,11 +1,15 @@
-//! Replica placement. Replicas go to distinct nodes that satisfy the volume's rules, preferring
-//! distinct zones and then free space. All cluster state is passed in as arguments.
+//! The placement of new volumes by the [planner](crate::planner), and the questions about placement
+//! that the catalogue can answer alone.
 
 use crate::{
-    Catalogue, Disk, Fullness, PlacementRules, Rejected, ReplicaMember, SchedulingState, Volume,
-    ZonePolicy, tag::listed,
+    Catalogue, Disk, FillLimits, Fullness, PlacementRules, Rejected, ReplicaMember,
+    SchedulingState, Volume, ZonePolicy,
+    catalogue::check_numbers,
+    planner::{self, PartAt, Planner, Stage},
+    repair_controller::{Adapter, ObservedState},
+    tag::listed,
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
 /// The maximum number of zones that an error message lists.
@@ -24,107 +28,43 @@ pub struct PlacementRequest<'a> {
 
 /// Returns the members of each stripe of a new volume, with fresh replica ids and not yet ready.
 /// It considers only `usable` disks, such as those of reachable nodes, and places one member on
-/// `near` if possible. The size in `request` is that of one stripe.
+/// `near` if possible. The size in `request` is that of one stripe. A disk whose space has not been
+/// `observed` counts as empty, and `limits` apply to disks without their own.
 ///
 /// # Errors
 /// Too few nodes or zones have a suitable disk.
-pub fn choose_stripes(
+pub fn place_volume(
     catalogue: &Catalogue,
+    (observed, limits): (&ObservedState, FillLimits),
     request: PlacementRequest<'_>,
     count: u8,
     near: Option<NodeId>,
     usable: &dyn Fn(&Disk) -> bool,
 ) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
-    let member =
-        |(node, disk)| ReplicaMember { replica: ReplicaId::random(), node, disk, ready: false };
-    let mut siblings = Siblings { replicas: Vec::new(), unlisted_bytes: request.size_bytes };
-    let place = |index| {
-        let selected =
-            select_disks_near(catalogue, request, &siblings, near.filter(|_| index == 0), usable)?;
-        siblings.replicas.extend(&selected);
-        Ok(selected.into_iter().map(member).collect())
+    check(catalogue, request, usable)?;
+    check_numbers(request.replicas, 1)?;
+    let (adapter, mut cluster) = Adapter::new(catalogue, observed, limits, usable);
+    let index = cluster.volumes.len();
+    cluster.volumes.push(planner::Volume {
+        stage: Stage::New,
+        stripes: vec![planner::Stripe::default(); count.into()],
+        ..adapter.settings(request.replicas, request.size_bytes, request.rules, near)
+    });
+    let layout = Planner::new(cluster).create(index).map_err(|refusal| {
+        Rejected::NoPlacement(format!("{refusal}; add a disk, or delete volumes"))
+    })?;
+    let member = |part: &PartAt| {
+        let disk = adapter.disk(*part);
+        ReplicaMember { replica: ReplicaId::random(), node: disk.node, disk: disk.id, ready: false }
     };
-    (0..count).map(place).collect()
+    Ok(layout.iter().map(|parts| parts.iter().map(member).collect()).collect())
 }
 
-/// The replicas of a volume's other stripes.
-#[derive(Default)]
-pub(crate) struct Siblings {
-    replicas: Vec<(NodeId, DiskId)>,
-    /// The size of each, if the catalogue does not count them yet.
-    unlisted_bytes: u64,
-}
-
-impl Siblings {
-    pub(crate) fn of(catalogue: &Catalogue, stripe: VolumeId) -> Self {
-        let others =
-            catalogue.stripes(stripe).filter(|it| it.id != stripe).flat_map(|it| it.set.all());
-        Self { replicas: others.map(|it| (it.node, it.disk)).collect(), unlisted_bytes: 0 }
-    }
-
-    fn on_disk(&self, disk: &Disk) -> usize {
-        self.replicas.iter().filter(|(_, it)| *it == disk.id).count()
-    }
-
-    fn on_drive(&self, disk: &Disk) -> usize {
-        self.replicas.iter().filter(|(_, it)| it.drive() == disk.id.drive()).count()
-    }
-
-    /// Ranks a disk for a stripe, the best lowest. Stripes keep to the same nodes, because each further
-    /// node is another way to lose the volume. Within those they take different disks, and so threads.
-    pub(crate) fn distance(&self, disk: &Disk) -> (bool, usize, usize) {
-        (
-            self.replicas.iter().all(|(node, _)| *node != disk.node),
-            self.on_disk(disk),
-            self.on_drive(disk),
-        )
-    }
-}
-
-/// The disks on which [`choose_stripes`] would place a volume, best first. The result is deterministic.
+/// Checks that enough nodes and zones have a `usable` disk with the requested tags.
 ///
 /// # Errors
-/// Too few nodes or zones have a suitable disk.
-pub fn select_disks(
-    catalogue: &Catalogue,
-    request: PlacementRequest<'_>,
-    usable: &dyn Fn(&Disk) -> bool,
-) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
-    select_disks_near(catalogue, request, &Siblings::default(), None, usable)
-}
-
-fn select_disks_near(
-    catalogue: &Catalogue,
-    request: PlacementRequest<'_>,
-    siblings: &Siblings,
-    near: Option<NodeId>,
-    usable: &dyn Fn(&Disk) -> bool,
-) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
-    check(catalogue, request, usable)?;
-    let wanted = usize::from(request.replicas);
-    let mut around =
-        PlacementContext { catalogue, rules: request.rules, beside: Vec::with_capacity(wanted) };
-    let mut chosen: Vec<(NodeId, DiskId)> = Vec::with_capacity(wanted);
-    while chosen.len() < wanted {
-        let taken = |disk: &Disk| chosen.iter().any(|(node, _)| *node == disk.node);
-        let free_space = |_| None;
-        let best = |on: Option<NodeId>| {
-            let fits =
-                |disk: &Disk| usable(disk) && !taken(disk) && on.is_none_or(|on| on == disk.node);
-            around.best(request.size_bytes, siblings, free_space, |_| 0, fits)
-        };
-        let best = best(near).or_else(|| best(None));
-        let Some(best) = best else {
-            unreachable!("there are enough eligible disks for all replicas")
-        };
-        around.beside.push(best.0);
-        chosen.push(best);
-    }
-    Ok(chosen)
-}
-
-/// Checks that enough nodes and zones have a suitable disk. The error names a remedy.
-fn check(
+/// There are too few. The error names a remedy.
+pub fn check(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
     usable: &dyn Fn(&Disk) -> bool,
@@ -165,12 +105,12 @@ fn check(
 }
 
 /// Whether a disk has the tags that `rules` ask for.
-pub(crate) fn is_tagged(catalogue: &Catalogue, rules: &PlacementRules, disk: DiskId) -> bool {
+fn is_tagged(catalogue: &Catalogue, rules: &PlacementRules, disk: DiskId) -> bool {
     rules.tags.is_empty() || rules.tags.is_subset(&catalogue.disk_tags(disk))
 }
 
 /// A node's zone. All nodes without one share the empty zone.
-pub(crate) fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
+fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
     catalogue.node(node).map_or("", |node| node.zone.as_str())
 }
 
@@ -179,10 +119,9 @@ pub(crate) fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
 pub fn satisfies_rules(catalogue: &Catalogue, volume: &Volume) -> bool {
     let rules = catalogue.placement_rules(volume.id);
     volume.set.members.iter().all(|copy| {
-        let others = volume.set.members.iter().filter(|other| other.replica != copy.replica);
-        let beside = others.map(|other| other.node).collect();
-        let around = PlacementContext { catalogue, rules, beside };
-        catalogue.disk(copy.disk).is_some_and(|disk| around.allows(disk))
+        is_tagged(catalogue, rules, copy.disk)
+            && (rules.zones == ZonePolicy::Soft
+                || in_zone(catalogue, &volume.set.members, copy) == 1)
     })
 }
 
@@ -240,9 +179,7 @@ pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
             return leaving;
         }
         let flaws = |copy: &&ReplicaMember| {
-            let others = stay.iter().filter(|other| other.replica != copy.replica);
-            let beside = others.map(|other| other.node).collect();
-            let crowd = PlacementContext { catalogue, rules, beside }.replicas_in_zone(copy.node);
+            let crowd = in_zone(catalogue, stay.iter().copied(), copy);
             (!is_tagged(catalogue, rules, copy.disk), crowd, catalogue.fullness(copy.disk))
         };
         let worst = stay.iter().copied().max_by_key(flaws);
@@ -253,68 +190,42 @@ pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
     }
 }
 
-/// The rules and existing replicas that constrain the placement of one more replica.
-pub(crate) struct PlacementContext<'a> {
-    pub(crate) catalogue: &'a Catalogue,
-    pub(crate) rules: &'a PlacementRules,
-    /// The nodes of the other replicas, whose zones should or must be avoided.
-    pub(crate) beside: Vec<NodeId>,
+/// How many of `replicas` are in the zone of `copy`.
+fn in_zone<'a>(
+    catalogue: &Catalogue,
+    replicas: impl IntoIterator<Item = &'a ReplicaMember>,
+    copy: &ReplicaMember,
+) -> usize {
+    let here = zone(catalogue, copy.node);
+    replicas.into_iter().filter(|it| zone(catalogue, it.node) == here).count()
 }
 
-impl PlacementContext<'_> {
-    /// The number of other replicas in the zone of `node`.
-    pub(crate) fn replicas_in_zone(&self, node: NodeId) -> usize {
-        let here = zone(self.catalogue, node);
-        self.beside.iter().filter(|other| zone(self.catalogue, **other) == here).count()
-    }
+/// [`place_volume`] without measurements.
+#[cfg(test)]
+pub(crate) fn choose_stripes(
+    catalogue: &Catalogue,
+    request: PlacementRequest<'_>,
+    count: u8,
+    near: Option<NodeId>,
+    usable: &dyn Fn(&Disk) -> bool,
+) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
+    place_volume(
+        catalogue,
+        (&ObservedState::default(), FillLimits::default()),
+        request,
+        count,
+        near,
+        usable,
+    )
+}
 
-    /// Whether the volume's rules allow a replica on this disk.
-    pub(crate) fn allows(&self, disk: &Disk) -> bool {
-        let free = self.rules.zones == ZonePolicy::Soft || self.replicas_in_zone(disk.node) == 0;
-        free && is_tagged(self.catalogue, self.rules, disk.id)
-    }
-
-    /// The best disk for one more replica of a volume of `size_bytes`. `free_space` returns a
-    /// disk's free bytes, if known. A clone prefers the disk on which it needs the fewest bytes.
-    pub(crate) fn best(
-        &self,
-        size_bytes: u64,
-        siblings: &Siblings,
-        free_space: impl Fn(DiskId) -> Option<u64>,
-        needed_bytes: impl Fn(DiskId) -> u64,
-        usable: impl Fn(&Disk) -> bool,
-    ) -> Option<(NodeId, DiskId)> {
-        let fits = |disk: &&Disk| usable(disk) && self.allows(disk);
-        let best = self.catalogue.disks().filter(fits).min_by_key(|disk| {
-            // The space that is left when every volume on the disk fills up; it may be negative.
-            let provisioned = disk
-                .id
-                .parts()
-                .map(|it| self.catalogue.disk_totals(it).size_bytes.cast_signed())
-                .sum::<i128>();
-            let promised = i128::from(disk.capacity_bytes)
-                - provisioned
-                - i128::from(siblings.unlisted_bytes) * siblings.on_drive(disk) as i128;
-            let free = disk
-                .id
-                .parts()
-                .filter_map(&free_space)
-                .max()
-                .map_or(promised, |free_space| promised.min(i128::from(free_space)));
-            // Volumes are thin, so a disk that is too small is ranked lower but not excluded. Ties
-            // are broken by node and path, so that the choice does not depend on random disk ids.
-            // Within a drive, the part with the fewest replicas has the least busy shard.
-            let location =
-                (disk.node, disk.path.as_str(), self.catalogue.disk_totals(disk.id).volumes);
-            (
-                self.replicas_in_zone(disk.node),
-                needed_bytes(disk.id),
-                free < i128::from(size_bytes),
-                siblings.distance(disk),
-                -free,
-                location,
-            )
-        });
-        best.map(|disk| (disk.node, disk.id))
-    }
+/// The places of a new ordinary volume, the best first.
+#[cfg(test)]
+pub(crate) fn select_disks(
+    catalogue: &Catalogue,
+    request: PlacementRequest<'_>,
+    usable: &dyn Fn(&Disk) -> bool,
+) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
+    let members = choose_stripes(catalogue, request, 1, None, usable)?.concat();
+    Ok(members.iter().map(|it| (it.node, it.disk)).collect())
 }

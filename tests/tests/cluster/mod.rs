@@ -11,6 +11,7 @@ mod explain;
 mod heal;
 mod last_copy;
 mod late;
+mod layouts;
 mod lost_map;
 mod metadata;
 mod metadata_loss;

@@ -188,3 +188,23 @@ fn only_a_new_solid_state_drive_is_divided_by_default_and_it_stays_as_it_is() {
         }
     }
 }
+
+#[test]
+fn rebalancing_spreads_replicas_over_the_parts_of_a_new_device() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = LoopDevice::new(&dir.path().join("old"), 1 << 30).unwrap();
+    let new = LoopDevice::new(&dir.path().join("new"), 8 << 30).unwrap();
+    let cluster = start(Some(old.path()), "");
+    let id = only_disk(&cluster)["id"].clone();
+    for name in ["first", "second", "third"] {
+        qemu_io(&serve(&cluster, name), &["write -P 7 0 96M"]);
+    }
+    cluster.run_at(0, &format!("disk add {}", new.path().display()));
+    cluster.until_at(0, "disk list", |disks| {
+        items(disks).any(|it| it["id"] == id && it["replicas"].as_u64().is_some_and(|n| n <= 1))
+    });
+    cluster.stop(0).unwrap();
+    let report = cluster.run_at(0, &format!("replica inspect --disk {}", new.path().display()));
+    let counts = report.split("\ndisk ").map(|part| part.matches("\nvolume ").count());
+    assert_eq!(counts.max(), Some(1), "{report}");
+}

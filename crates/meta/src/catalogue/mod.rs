@@ -70,6 +70,7 @@ pub use placement_state::{
 pub use preconditions::Precondition;
 pub use progress::{Doubt, ProgressChange};
 pub(crate) use progress::{NodeProgress, VolumeProgress};
+pub(crate) use repair_state::check_numbers;
 pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;
 pub use retired::{ReplicaState, RetainReason};

@@ -207,7 +207,7 @@ impl Catalogue {
 }
 
 /// Validates the desired and the minimum replica count.
-pub(super) fn check_numbers(replicas: u8, min_replicas: u8) -> Result<(), Rejected> {
+pub(crate) fn check_numbers(replicas: u8, min_replicas: u8) -> Result<(), Rejected> {
     let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
     if !(1..=MEMBERS_MAX).contains(&usize::from(replicas)) {
         return no("a volume must have 1 to 7 replicas");

@@ -10,14 +10,16 @@
 //! A detached volume has no engine to bring a new replica in sync. It therefore gets a *maintenance
 //! attachment*: an engine without clients, on a node that has a replica.
 //!
-//! `engines` plans engine moves. `moves` marks a few badly placed replicas at a time, which are
-//! then treated like those on a draining node. A replica may also be replaced on another disk of
-//! its own node (ADR 0040). `obstacles` handles the replicas that stand in the way of a repair.
+//! `engines` plans engine moves. `pass` asks the [planner](crate::planner) for all disks, and marks a
+//! few badly placed replicas at a time, which are then treated like those on a draining node. A
+//! replica may also be replaced on another disk of its own node (ADR 0040). `obstacles` handles the
+//! replicas that stand in the way of a repair.
 
+mod adapter;
 mod engines;
 mod first_members;
-mod moves;
 mod obstacles;
+mod pass;
 pub mod preview;
 mod sharing;
 mod space;
@@ -25,22 +27,22 @@ mod space;
 mod tests;
 pub mod trash;
 
-pub use moves::{MoveReason, ProposedMove};
+pub use crate::planner::{DiskUtilization, MoveReason};
+pub(crate) use adapter::Adapter;
+pub use pass::ProposedMove;
 pub use sharing::{Footprint, Sharing};
-pub use space::{DiskUtilization, shortfall_bytes};
+pub use space::shortfall_bytes;
 
 use crate::{
-    Catalogue, Command, Disk, DroppedReplica, FillLimits, Fullness, LifecyclePhase,
-    RebalanceRequest, ReplicaMember, Volume,
-    placement::{self, PlacementContext, Siblings},
+    Catalogue, Command, Disk, FillLimits, Fullness, RebalanceRequest, ReplicaMember, Volume,
+    placement,
 };
 use holdfast_types::{
     DiskId, NodeId, ReplicaId, VolumeId,
     mutant::{self, Mutant},
 };
-use moves::MovePlanner;
+use pass::Pass;
 use sharing::{LayersInTransit, clone_depth};
-use space::has_free_space;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A disk with less space available is full or nearly so. A disk with free space allocates more
@@ -133,7 +135,8 @@ pub fn is_settled(
     rules: RepairPolicy,
     volume: &Volume,
 ) -> bool {
-    VolumePlanner { catalogue, observed, rules, volume }.is_settled()
+    VolumePlanner { catalogue, observed, rules, volume }.is_complete()
+        && !catalogue.dropped().any(|dropped| dropped.volume == volume.id)
 }
 
 fn plan_for(
@@ -143,77 +146,28 @@ fn plan_for(
     volumes: &[&Volume],
     mut new_id: impl FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    let active = || volumes.iter().copied().filter(|volume| volume.phase == LifecyclePhase::Active);
-    let mut building: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for copy in active().flat_map(|volume| &volume.set.learners) {
-        *building.entry(copy.node).or_default() += usize::from(!observed.is_missing(copy));
-    }
-    let mut cases: Vec<VolumePlanner<'_>> =
-        active().map(|volume| VolumePlanner { catalogue, observed, rules, volume }).collect();
-    cases.sort_by_cached_key(|case| {
-        (
-            case.volume.is_in_trash(),
-            case.present().count(),
-            clone_depth(catalogue, case.volume),
-            case.volume.id,
-        )
-    });
+    let (mut pass, cases) = Pass::new(catalogue, observed, rules, volumes, |_| true);
     let mut transit = LayersInTransit::new();
     for case in &cases {
         case.volume.set.learners.iter().for_each(|copy| case.note_transit(copy, &mut transit));
     }
     let mut commands = Vec::new();
     for case in cases {
-        let next = case.next(&building, &transit, &mut new_id);
+        let next = case.next(&mut pass, &transit, &mut new_id);
         if let Some(Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. }) =
             &next
         {
-            *building.entry(member.node).or_default() += 1;
+            pass.begin(case.volume.id, member.disk);
             case.note_transit(member, &mut transit);
         }
         commands.extend(next);
     }
     commands.extend(space::fullness_updates(catalogue, observed, rules));
-    commands.extend(improvements(catalogue, observed, rules, volumes, building, &mut new_id));
-    commands
-}
-
-/// Plans moves for healthy volumes. Each node takes part in no more concurrent moves than the
-/// rebuild limit allows.
-fn improvements(
-    catalogue: &Catalogue,
-    observed: &ObservedState,
-    rules: RepairPolicy,
-    volumes: &[&Volume],
-    mut building: BTreeMap<NodeId, usize>,
-    new_id: &mut dyn FnMut() -> ReplicaId,
-) -> Vec<Command> {
-    let settled = |volume: &Volume| is_settled(catalogue, observed, rules, volume);
-    let mut mover = MovePlanner::new(catalogue, observed, rules, volumes, settled);
-    let is_asked = *catalogue.rebalance() != RebalanceRequest::default();
-    let is_quiet = mover.busy.is_empty();
-    let mut commands = Vec::new();
-    loop {
-        let idle = |node| building.get(&node).copied().unwrap_or(0) < rules.rebuilds_max;
-        let Some(step) = mover.next(&idle) else { break };
-        let ProposedMove { volume, replica, from, to, .. } = step;
-        let ends = [from, to].map(|disk| catalogue.disk(disk).map(|disk| disk.node));
-        ends.into_iter().flatten().for_each(|node| *building.entry(node).or_default() += 1);
-        mover.busy.extend(from.parts().chain(to.parts()));
-        mover.take(&step);
-        mover.set_aside(volume);
-        if let Some(held) = catalogue.volume(volume) {
-            let generation = held.set.generation;
-            commands.push(match ends {
-                [Some(node), other] if other == Some(node) => {
-                    let member = ReplicaMember { replica: new_id(), node, disk: to, ready: false };
-                    Command::MoveWithinNode { volume, generation, member }
-                }
-                _ => Command::MoveReplica { volume, generation, replica, to },
-            });
-        }
-    }
-    if is_asked && is_quiet && commands.is_empty() {
+    commands.extend(pass.improve(&mut new_id));
+    // A detached volume can make its next move only after its maintenance engine has stopped.
+    let may_continue =
+        commands.iter().any(|it| matches!(it, Command::MaintenanceAttach { node: None, .. }));
+    if *catalogue.rebalance() != RebalanceRequest::default() && pass.is_quiet() && !may_continue {
         commands.push(Command::Rebalance { volume: None, wanted: false });
     }
     commands
@@ -222,10 +176,16 @@ fn improvements(
 impl ObservedState {
     /// Whether a disk can get a new replica, or one that moves `within_node`.
     fn is_open(&self, catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
-        let free = self.disks.get(&disk.id).copied().unwrap_or(0);
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
-            && free >= SPARE_BYTES
+            && self.has_room(disk)
+    }
+
+    /// Like [`Self::is_open`], whatever the state of the disk's node.
+    fn has_room(&self, disk: &Disk) -> bool {
+        !disk.draining
+            && disk.fullness == Fullness::Normal
+            && self.disks.get(&disk.id).is_some_and(|free| *free >= SPARE_BYTES)
     }
 
     /// Changes the utilisation of all parts of a drive.
@@ -266,8 +226,8 @@ impl VolumePlanner<'_> {
         self.observed.outdated_ms.contains_key(&copy.replica)
     }
 
-    /// Whether the volume has all its replicas in sync, and no change is in progress.
-    fn is_settled(&self) -> bool {
+    /// Whether the volume has all its replicas in sync, and at most a deletion is in progress.
+    fn is_complete(&self) -> bool {
         let (volume, set) = (self.volume, &self.volume.set);
         let in_sync = self.observed.served.get(&volume.id);
         let is_good = |copy: &ReplicaMember| {
@@ -286,22 +246,16 @@ impl VolumePlanner<'_> {
             && self.catalogue.maintenance_attachment(volume.id).is_none()
             && self.catalogue.moves_to(volume.id).is_none()
             && (volume.attached.is_some() || !self.has_snapshot_work())
-            && !self.catalogue.dropped().any(|dropped| dropped.volume == volume.id)
     }
 
     /// Cancels a replica move whose target has become unusable.
-    fn cancel_move(&self) -> Option<Command> {
+    fn cancel_move(&self, pass: &Pass<'_>) -> Option<Command> {
         let (volume, set) = (self.volume, &self.volume.set);
         let is_stuck = |copy: &&ReplicaMember| {
             let Some(wanted) = self.catalogue.replica_move(copy.replica) else { return false };
             match set.all().find(|other| other.disk == wanted.to) {
                 Some(new) => self.needs_replacement(new),
-                None => {
-                    let to = self.catalogue.disk(wanted.to);
-                    to.is_none_or(|to| {
-                        !self.placement_context().allows(to) || !self.accepts_replica(to)
-                    })
-                }
+                None => !pass.keeps_target(volume.id, wanted.to),
             }
         };
         let copy = set.all().find(is_stuck)?;
@@ -332,7 +286,7 @@ impl VolumePlanner<'_> {
 
     fn next(
         &self,
-        building: &BTreeMap<NodeId, usize>,
+        pass: &mut Pass<'_>,
         transit: &LayersInTransit,
         new_id: &mut dyn FnMut() -> ReplicaId,
     ) -> Option<Command> {
@@ -344,7 +298,7 @@ impl VolumePlanner<'_> {
         {
             return Some(departure);
         }
-        if let Some(stays) = self.cancel_move() {
+        if let Some(stays) = self.cancel_move(pass) {
             return Some(stays);
         }
         let Some(in_sync) = self.observed.served.get(&self.volume.id) else {
@@ -361,27 +315,21 @@ impl VolumePlanner<'_> {
         if let Some(spare) = set.learners.iter().find(|copy| self.is_superseded(copy, in_sync)) {
             return Some(self.drop(spare));
         }
-        let kept = set.all().filter(|copy| !self.needs_replacement(copy)).count();
-        if kept >= self.wanted() {
+        if !self.can_use_replica() {
             return None;
         }
-        let idle =
-            |node: NodeId| building.get(&node).copied().unwrap_or(0) < self.rules.rebuilds_max;
         if let Some(newest) = self.evict_at_limit() {
             return Some(newest);
         }
-        let Some((_, best)) = self.choose_disk(|_| true) else {
+        if pass.is_stuck(self.volume.id) {
             return self.evict_lost_replica(in_sync);
-        };
-        // A move waits for the disk that already has the shared data, even if that node is busy. A
-        // repair takes any idle node.
+        }
         let is_repair = self.present().count() < self.wanted();
-        let is_cheap = |disk| is_repair || self.needed_bytes(disk) <= self.needed_bytes(best);
-        let (node, disk) = self.choose_disk(|disk| idle(disk.node) && is_cheap(disk.id))?;
+        let &Disk { id: disk, node, .. } = pass.destination(self.volume.id, is_repair)?;
         if let Some(release) = self.release_voter(node, disk) {
             return Some(release);
         }
-        (!self.awaits_relative(disk, transit))
+        (!self.awaits_relative(pass, disk, transit))
             .then(|| self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }))
     }
 
@@ -412,62 +360,17 @@ impl VolumePlanner<'_> {
         })
     }
 
-    /// The best disk for one more replica. The target of a pending move comes first.
-    fn choose_disk(&self, usable: impl Fn(&Disk) -> bool) -> Option<(NodeId, DiskId)> {
-        let around = self.placement_context();
-        let able = |disk: &Disk| usable(disk) && self.accepts_replica(disk);
-        let moves =
-            self.volume.set.all().filter_map(|copy| self.catalogue.replica_move(copy.replica));
-        let mut wanted = moves.filter_map(|wanted| self.catalogue.disk(wanted.to));
-        if let Some(disk) = wanted.find(|disk| able(disk) && around.allows(disk)) {
-            return Some((disk.node, disk.id));
-        }
-        let free_space = |disk| self.observed.spaces.get(&disk).map(|space| space.free_bytes);
-        around.best(
-            self.volume.replica_bytes(),
-            &Siblings::of(self.catalogue, self.volume.id),
-            free_space,
-            |disk| self.needed_bytes(disk),
-            able,
-        )
+    /// Whether the volume has an engine, or has the quorum for a maintenance engine.
+    fn can_serve(&self) -> bool {
+        self.observed.served.contains_key(&self.volume.id)
+            || self.volume.attached.is_none()
+                && 2 * self.present().count() > self.volume.set.members.len()
     }
 
-    /// The placement constraints from the replicas that are not being replaced.
-    fn placement_context(&self) -> PlacementContext<'_> {
-        let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
-        let beside = self.volume.set.all().filter(stays).map(|copy| copy.node).collect();
-        let rules = self.catalogue.placement_rules(self.volume.id);
-        PlacementContext { catalogue: self.catalogue, rules, beside }
-    }
-
-    /// Whether a disk can have one more replica of the volume.
-    fn accepts_replica(&self, disk: &Disk) -> bool {
-        let leaves = |dropped: &DroppedReplica| {
-            dropped.volume == self.volume.id && self.observed.disks.contains_key(&dropped.copy.disk)
-        };
-        // A replica that is still being deleted blocks a new one on the same node.
-        let mut old = self.catalogue.dropped().filter(|dropped| leaves(dropped));
-        let space = self.observed.spaces.get(&disk.id);
-        // A lost learner is not replaced within its node. It is dropped first, which earlier
-        // releases also support.
-        let is_replaced = |copy: &ReplicaMember| {
-            let is_voter = self.volume.set.members.contains(copy);
-            copy.disk != disk.id
-                && self.needs_replacement(copy)
-                && (is_voter || !self.observed.lost.contains(&copy.replica))
-        };
-        let on_node = self.on_node(disk.node).count();
-        on_node <= 1
-            && self.on_node(disk.node).all(is_replaced)
-            && self.observed.is_open(self.catalogue, disk, on_node == 1)
-            && !old.any(|dropped| dropped.copy.node == disk.node)
-            && has_free_space(
-                self.catalogue,
-                self.rules,
-                disk.id,
-                space,
-                self.needed_bytes(disk.id),
-            )
+    /// Whether the volume lacks a replica, and could bring one in sync.
+    fn can_use_replica(&self) -> bool {
+        let kept = self.volume.set.all().filter(|copy| !self.needs_replacement(copy));
+        kept.count() < self.wanted() && self.can_serve()
     }
 
     fn drop(&self, copy: &ReplicaMember) -> Command {

@@ -1,13 +1,10 @@
 //! Dry runs of rebalances and drains.
 
-use super::{
-    MovePlanner, MoveReason, ObservedState, ProposedMove, RepairPolicy, VolumePlanner, clone_depth,
-};
+use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, VolumePlanner};
 use crate::{
-    Catalogue, Command, LifecyclePhase, ReplicaMember, SchedulingState, TagOwner, Volume,
-    VolumeName, placement,
+    Catalogue, Command, ReplicaMember, SchedulingState, TagOwner, Volume, VolumeName, placement,
 };
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, VolumeId};
 
 /// The maximum number of moves in a preview, which bounds its cost and keeps it readable.
 const MOVES_MAX: usize = 1000;
@@ -25,19 +22,10 @@ pub fn rebalance(
     let _ = asked.apply(&Command::Rebalance { volume: None, wanted: false });
     let _ = asked.apply(&Command::Rebalance { volume, wanted: true });
     let rules = RepairPolicy { balance: false, ..rules };
-    let settled = |held: &Volume| {
-        let is_meant = volume.is_none_or(|volume| volume == held.id);
-        is_meant && VolumePlanner { catalogue: &asked, observed, rules, volume: held }.is_settled()
-    };
-    let mut mover =
-        MovePlanner::new(&asked, observed, rules, &asked.volumes().collect::<Vec<_>>(), settled);
-    mover.busy.clear();
-    let mut moves = Vec::new();
-    while let Some(step) = mover.next(&|_| true).filter(|_| moves.len() < MOVES_MAX) {
-        mover.take(&step);
-        moves.push(step);
-    }
-    moves
+    let is_meant = |stripe: &Volume| volume.is_none_or(|volume| volume == stripe.id.whole());
+    let volumes: Vec<_> = asked.volumes().collect();
+    let (mut pass, _) = Pass::new(&asked, observed, rules, &volumes, is_meant);
+    pass.settle(MOVES_MAX)
 }
 
 /// What becomes of the replicas on a node or disk when it is drained.
@@ -89,28 +77,28 @@ fn drain_as_observed(
     let mut drained = catalogue.clone();
     // A node or disk that is gone has nothing to move.
     let _ = drained.apply(&command);
-    let (mut found, mut observed) = (DrainPreview { moves: Vec::new(), stuck }, observed.clone());
+    let (mut found, mut after) = (DrainPreview { moves: Vec::new(), stuck }, observed.clone());
     let is_here = |copy: &&ReplicaMember| {
         [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk.drive())].contains(&target)
     };
-    let mut volumes: Vec<_> =
-        catalogue.volumes().filter(|volume| volume.phase == LifecyclePhase::Active).collect();
+    let mut volumes: Vec<_> = drained.volumes().collect();
     volumes.retain(|volume| found.stuck.iter().all(|(id, _)| *id != volume.id));
-    volumes.sort_by_cached_key(|volume| clone_depth(catalogue, volume));
-    for volume in volumes {
-        let case = VolumePlanner { catalogue: &drained, observed: &observed, rules, volume };
+    let (mut pass, mut cases) = Pass::new(&drained, observed, rules, &volumes, |_| false);
+    cases.retain(|case| {
+        case.volume.set.all().any(|copy| is_here(&copy))
+            || case.volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target)
+    });
+    pass.book(&cases, usize::MAX);
+    for case in cases {
+        let volume = case.volume;
         let Some(copy) = volume.set.all().find(is_here) else {
-            let has_engine = volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target);
-            if has_engine
-                && drained.moves_to(volume.id).is_none()
-                && case.plan_engine_move().is_none()
-            {
+            if drained.moves_to(volume.id).is_none() && case.plan_engine_move().is_none() {
                 let cause = "no other node can take its engine; attach it elsewhere, or detach it";
                 found.stuck.push((volume.id, cause.to_owned()));
             }
             continue;
         };
-        let to = match case.destination(copy) {
+        let to = match case.destination(&pass, copy) {
             Ok(Some(to)) => to,
             Ok(None) => continue,
             Err(cause) => {
@@ -118,7 +106,8 @@ fn drain_as_observed(
                 continue;
             }
         };
-        let (bytes, freed_bytes) = (case.needed_bytes(to), observed.freed_bytes(volume, copy));
+        let (bytes, freed_bytes) =
+            (after.needed_bytes(&drained, volume, to), after.freed_bytes(volume, copy));
         let (replica, from) = (copy.replica, copy.disk);
         found.moves.push(ProposedMove {
             volume: volume.id,
@@ -129,19 +118,7 @@ fn drain_as_observed(
             freed_bytes,
             why,
         });
-        // Account for this move when planning the next volume.
-        let is_new = volume.set.all().all(|other| other.disk != to);
-        if let Some(node) = drained.disk(to).map(|disk| disk.node).filter(|_| is_new) {
-            let add = case.add(ReplicaMember {
-                replica: ReplicaId::random(),
-                node,
-                disk: to,
-                ready: false,
-            });
-            let _ = drained.apply(&add);
-            observed.change_space(to, |space| space.with(bytes));
-        }
-        observed.sharing.relocate(replica, from, to);
+        after.sharing.relocate(replica, from, to);
     }
     found
 }
@@ -182,14 +159,11 @@ impl VolumePlanner<'_> {
     /// The disk that replaces a leaving replica; `None` if it needs no replacement.
     pub(super) fn destination(
         &self,
+        pass: &Pass<'_>,
         leaving: &ReplicaMember,
     ) -> Result<Option<DiskId>, DrainObstacle> {
         let (volume, set) = (self.volume, &self.volume.set);
-        let can_serve = match volume.attached {
-            Some(_) => self.observed.served.contains_key(&volume.id),
-            None => 2 * self.present().count() > set.members.len(),
-        };
-        if !can_serve {
+        if !self.can_serve() {
             return Err(DrainObstacle::Unavailable(volume.name.clone()));
         }
         let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
@@ -205,8 +179,8 @@ impl VolumePlanner<'_> {
         if set.all().filter(stays).count() >= self.wanted() {
             return Err(DrainObstacle::ReplicaMissing);
         }
-        match self.choose_disk(|_| true) {
-            Some((_, disk)) => Ok(Some(disk)),
+        match pass.booked(volume.id) {
+            Some(disk) => Ok(Some(disk)),
             None => Err(placement::obstacle(self.catalogue, volume)
                 .map_or(DrainObstacle::NoSpace, DrainObstacle::Placement)),
         }

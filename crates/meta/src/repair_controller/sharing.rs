@@ -1,7 +1,7 @@
 //! Computes the space that a move needs and frees when clones share data, and orders moves so that
 //! the sharing is preserved (ADR 0073).
 
-use super::{ObservedState, VolumePlanner};
+use super::{ObservedState, Pass, VolumePlanner};
 use crate::{Catalogue, ReplicaMember, Volume};
 use holdfast_types::{DiskId, ReplicaId, SnapshotId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +44,17 @@ impl Sharing {
         self.users.get(&(disk, layer)).map_or(0, BTreeSet::len)
     }
 
+    /// The number of replicas that keep each layer on each disk, including those of its owner.
+    pub(super) fn user_counts(&self, catalogue: &Catalogue) -> Vec<((DiskId, SnapshotId), usize)> {
+        let mut users = self.users.clone();
+        for layer in BTreeSet::from_iter(self.users.keys().map(|it| it.1)) {
+            for copy in owner(catalogue, layer).into_iter().flat_map(|it| &it.set.members) {
+                users.entry((copy.disk, layer)).or_default().insert(copy.replica);
+            }
+        }
+        users.into_iter().map(|(key, replicas)| (key, replicas.len())).collect()
+    }
+
     fn of_volume(&self, volume: &Volume) -> Option<&Footprint> {
         volume.set.members.iter().find_map(|copy| self.footprints.get(&copy.replica))
     }
@@ -63,6 +74,11 @@ impl ObservedState {
         let Some(footprint) = self.sharing.of_volume(volume) else { return self.largest(volume) };
         let alone = footprint.layers.iter().filter(|it| self.sharing.users(copy.disk, it.0) <= 1);
         footprint.own_bytes + alone.map(|it| it.1).sum::<u64>()
+    }
+
+    pub(super) fn footprint(&self, volume: &Volume) -> Footprint {
+        let unshared = || Footprint { own_bytes: self.largest(volume), layers: Vec::new() };
+        self.sharing.of_volume(volume).cloned().unwrap_or_else(unshared)
     }
 
     fn largest(&self, volume: &Volume) -> u64 {
@@ -110,7 +126,12 @@ impl VolumePlanner<'_> {
 
     /// Whether a move to `to` waits for a related clone or origin, so that their shared data is
     /// copied only once. A volume that lacks redundancy never waits.
-    pub(super) fn awaits_relative(&self, to: DiskId, transit: &LayersInTransit) -> bool {
+    pub(super) fn awaits_relative(
+        &self,
+        pass: &Pass<'_>,
+        to: DiskId,
+        transit: &LayersInTransit,
+    ) -> bool {
         // Move the origin first, because its older snapshots can share data only with clones that
         // arrive after them.
         let goes_first = |origin: &Volume| {
@@ -118,7 +139,7 @@ impl VolumePlanner<'_> {
             let mut leaving = origin.set.members.iter().filter(|copy| self.is_leaving(copy));
             origin.id != self.volume.id
                 && origin.set.learners.is_empty()
-                && leaving.any(|copy| matches!(planner.destination(copy), Ok(Some(_))))
+                && leaving.any(|copy| matches!(planner.destination(pass, copy), Ok(Some(_))))
         };
         self.present().count() >= self.wanted()
             && self.observed.missing_layers(self.catalogue, self.volume, to).any(|(layer, _)| {

@@ -1,6 +1,6 @@
-//! Disk utilisation, and its classification against the fill limits.
+//! Classifies disk utilisation against the fill limits.
 
-use super::{ObservedState, RepairPolicy};
+use super::{DiskUtilization, ObservedState, RepairPolicy};
 use crate::{Catalogue, Command, FillLimits, Fullness};
 use holdfast_types::DiskId;
 
@@ -8,78 +8,20 @@ use holdfast_types::DiskId;
 /// flapping.
 const SLACK_PERCENT: u8 = 3;
 
-/// The used and free data space of a disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskUtilization {
-    /// The bytes that data occupies.
-    pub used_bytes: u64,
-    /// The bytes that are still available for data.
-    pub free_bytes: u64,
-}
-
-impl DiskUtilization {
-    /// The scale in which utilisations are compared.
-    const MILLION: u128 = 1_000_000;
-
-    /// The utilisation in millionths. A disk without capacity counts as full.
-    pub(super) fn millionths(self) -> u32 {
-        let used = u128::from(self.used_bytes);
-        let all = used + u128::from(self.free_bytes);
-        (used * Self::MILLION).checked_div(all).unwrap_or(Self::MILLION) as u32
-    }
-
-    /// The utilisation in percent, rounded down.
-    #[must_use]
-    pub fn percent(self) -> u8 {
-        (self.millionths() / 10_000) as u8
-    }
-
-    /// The utilisation after adding `bytes`.
-    #[must_use]
-    pub(super) fn with(self, bytes: u64) -> Self {
-        let used_bytes = self.used_bytes.saturating_add(bytes);
-        Self { used_bytes, free_bytes: self.free_bytes.saturating_sub(bytes) }
-    }
-
-    /// The utilisation after freeing `bytes`.
-    #[must_use]
-    pub(super) fn without(self, bytes: u64) -> Self {
-        let bytes = bytes.min(self.used_bytes);
-        Self { used_bytes: self.used_bytes - bytes, free_bytes: self.free_bytes + bytes }
-    }
-
-    /// Whether the utilisation is at least `limit` percent.
-    fn reaches(self, limit: u8) -> bool {
-        self.millionths() >= u32::from(limit) * 10_000
-    }
-}
-
 /// A disk's own fill limits, or else the configured ones.
 pub(super) fn limits(catalogue: &Catalogue, rules: RepairPolicy, disk: DiskId) -> FillLimits {
     catalogue.fill_limits(disk).unwrap_or(rules.fill_limits)
 }
 
-/// Whether a disk stays clearly below its nearly-full limit after adding `bytes`.
-pub(super) fn has_free_space(
-    catalogue: &Catalogue,
-    rules: RepairPolicy,
-    disk: DiskId,
-    space: Option<&DiskUtilization>,
-    bytes: u64,
-) -> bool {
-    let limit = limits(catalogue, rules, disk).nearly_full;
-    let below = limit.saturating_sub(SLACK_PERCENT);
-    space.is_none_or(|space| limit == 100 || !space.with(bytes).reaches(below))
+/// The utilisation in percent below which a disk is clear of `limit`. 100 stands for no limit.
+pub(super) fn clear_of(limit: u8) -> u8 {
+    if limit == 100 { limit } else { limit.saturating_sub(SLACK_PERCENT) }
 }
 
 /// The bytes that a disk must free before it can get a new replica with `bytes` of data.
 #[must_use]
 pub fn shortfall_bytes(space: DiskUtilization, limits: FillLimits, bytes: u64) -> u64 {
-    let below = if limits.nearly_full == 100 {
-        100
-    } else {
-        limits.nearly_full.saturating_sub(SLACK_PERCENT)
-    };
+    let below = clear_of(limits.nearly_full);
     let allowed = space.used_bytes.saturating_add(space.free_bytes) / 100 * u64::from(below);
     let beyond = space.used_bytes.saturating_add(bytes).saturating_add(1).saturating_sub(allowed);
     beyond.max(super::SPARE_BYTES.saturating_sub(space.free_bytes))

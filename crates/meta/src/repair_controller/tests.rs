@@ -22,6 +22,7 @@ macro_rules! seeds {
 
 mod disks;
 mod rebalancing;
+mod scaling;
 mod sharing;
 
 use super::*;

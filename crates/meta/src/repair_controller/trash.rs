@@ -3,8 +3,11 @@
 //! The planner runs a second time, on the cluster as it would be without the data in the trash. No
 //! volume is therefore purged for a replica that would not fit anyway, or that fits elsewhere.
 
-use super::{ObservedState, RepairPolicy, VolumePlanner, space::fullness_updates};
-use crate::{BACKUP_LABEL, Catalogue, Command, LifecyclePhase, Volume};
+use super::{
+    ObservedState, Pass, RepairPolicy, VolumePlanner,
+    space::{fullness_updates, limits, shortfall_bytes},
+};
+use crate::{BACKUP_LABEL, Catalogue, Command, Volume};
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use std::collections::BTreeMap;
 
@@ -100,16 +103,23 @@ pub fn demands(
     if volumes.is_empty() || catalogue.trash().next().is_none() {
         return Vec::new();
     }
-    let (after, emptied) = emptied(catalogue, observed, rules, estimate);
-    let next = |planner: &VolumePlanner<'_>| {
-        planner.next(&BTreeMap::new(), &BTreeMap::new(), &mut || ReplicaId::from_u128(0))
+    // A replica that only waits for its turn needs no room.
+    let rules = RepairPolicy { rebuilds_max: usize::MAX, ..rules };
+    let next = |planner: &VolumePlanner<'_>, pass: &mut Pass<'_>| {
+        planner.next(pass, &BTreeMap::new(), &mut || ReplicaId::from_u128(0))
     };
+    let (mut now, mut stuck) = Pass::new(catalogue, observed, rules, volumes, |_| false);
+    stuck.retain(|case| {
+        !case.volume.is_in_trash() && now.is_stuck(case.volume.id) && next(case, &mut now).is_none()
+    });
+    if stuck.is_empty() {
+        return Vec::new();
+    }
+    let (after, emptied) = emptied(catalogue, observed, rules, estimate);
+    let (mut pass, _) = Pass::new(&after, &emptied, rules, volumes, |_| false);
     let demand = |volume: &Volume| {
-        if next(&VolumePlanner { catalogue, observed, rules, volume }).is_some() {
-            return None;
-        }
         let planner = VolumePlanner { catalogue: &after, observed: &emptied, rules, volume };
-        let disk = match next(&planner)? {
+        let disk = match next(&planner, &mut pass)? {
             Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. } => {
                 member.disk
             }
@@ -117,14 +127,12 @@ pub fn demands(
             // A lost learner is dropped once its node has an open disk.
             Command::DropReplica { replica, .. } => {
                 let node = volume.set.all().find(|it| it.replica == replica)?.node;
-                let fits = |disk| {
-                    super::has_free_space(
-                        &after,
-                        rules,
-                        disk,
-                        emptied.spaces.get(&disk),
-                        planner.needed_bytes(disk),
-                    )
+                let fits = |disk: DiskId| {
+                    let (limits, bytes) = (limits(&after, rules, disk), planner.needed_bytes(disk));
+                    emptied
+                        .spaces
+                        .get(&disk)
+                        .is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
                 };
                 after
                     .disks()
@@ -137,6 +145,5 @@ pub fn demands(
         };
         Some(Demand { volume: volume.id, disk, bytes: planner.needed_bytes(disk) })
     };
-    let live = volumes.iter().filter(|it| it.phase == LifecyclePhase::Active && !it.is_in_trash());
-    live.copied().filter_map(demand).collect()
+    stuck.iter().map(|case| case.volume).filter_map(demand).collect()
 }

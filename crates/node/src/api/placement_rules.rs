@@ -99,9 +99,7 @@ pub(super) fn check_placement(
     let catalogue = cluster.catalogue();
     let request = placement::PlacementRequest { replicas, size_bytes: volume.size_bytes, rules };
     let usable = |disk: &Disk| placement::is_open(&catalogue, volume, disk);
-    let selected = placement::select_disks(&catalogue, request, &usable);
-    selected.map_err(|rejected| errors::refused(cluster, rejected.into()))?;
-    Ok(())
+    placement::check(&catalogue, request, &usable).map_err(|it| errors::refused(cluster, it.into()))
 }
 
 /// Updates a volume's placement rules.
@@ -216,6 +214,11 @@ fn why(why: MoveReason) -> &'static str {
         MoveReason::Rules => "it violates the volume's placement rules",
         MoveReason::Full => "its disk is full",
         MoveReason::Zone => "the target zone has fewer replicas",
+        MoveReason::Group => "the target has fewer replicas of the spread group",
+        MoveReason::Capacity => "its disk is too small for its stripes of the volume",
+        MoveReason::Gather => "the volume will depend on fewer nodes",
+        MoveReason::Unstack => "the target has fewer stripes of the volume",
+        MoveReason::Shard => "another shard of the disk has fewer replicas",
         MoveReason::Near => "the target node uses the volume",
         MoveReason::Even => "the target disk is less full",
     }

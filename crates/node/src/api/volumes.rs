@@ -5,6 +5,7 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     security::volume_keys,
+    storage::space::utilizations,
 };
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
@@ -12,6 +13,8 @@ use holdfast_api::types::{
 use holdfast_meta::{
     BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, NewStripedVolume, NewVolume,
     PlacementRules, ProposeError, Rejected, SchedulingState, Volume, VolumeName, placement,
+    planner::PART_REPLICAS_MAX,
+    repair_controller::{ObservedState, shortfall_bytes},
 };
 use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, Stripe, VolumeId};
 use std::{
@@ -27,6 +30,7 @@ const ALL_READY_MAX: Duration = Duration::from_secs(3);
 const RESIZE_MAX: Duration = Duration::from_secs(30);
 /// The interval at which another node's state is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const _: () = assert!(PART_REPLICAS_MAX as usize == holdfast_replica::REPLICAS_PER_DISK_MAX);
 
 /// Creates a volume, and returns any warning for the caller.
 pub(crate) async fn create(
@@ -84,7 +88,7 @@ pub(super) async fn create_from(
     let replicas = if may_degrade {
         let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
         let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
-        let fits = |count| placement::select_disks(&catalogue, request(count), &usable).is_ok();
+        let fits = |count| placement::check(&catalogue, request(count), &usable).is_ok();
         default_replicas::degraded(wanted, least, catalogue.storage_nodes().count(), fits)
     } else {
         create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
@@ -98,7 +102,7 @@ pub(super) async fn create_from(
     let request = request(replicas);
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
-    let mut further = choose_healthy(&context.cluster, &catalogue, request, count, near, open)
+    let mut further = choose_healthy(context, &catalogue, request, count, near, open)
         .await
         .map_err(|rejected| {
             let refused = errors::refused(&context.cluster, rejected.into());
@@ -275,26 +279,46 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
 }
 
 /// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
-/// are asked, unless one of them fails.
+/// are asked, unless one of their disks fails or is short of space.
 async fn choose_healthy(
-    cluster: &Cluster,
+    context: &NodeContext,
     catalogue: &Catalogue,
     request: placement::PlacementRequest<'_>,
     stripes: u8,
     near: Option<NodeId>,
     open: impl Fn(&Disk) -> bool,
 ) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
-    let first = placement::choose_stripes(catalogue, request, stripes, near, &open)?;
-    let is_chosen = |node: &NodeId| first.iter().flatten().any(|copy| copy.node == *node);
-    let (chosen, others) = cluster.node_ids().into_iter().partition(is_chosen);
-    let mut healthy = healthy_disks(cluster, chosen).await;
-    if first.iter().flatten().all(|copy| healthy.contains(&copy.disk)) {
-        return Ok(first);
+    let (cluster, limits) = (&context.cluster, context.rules.fill_limits);
+    let mut observed = ObservedState::default();
+    let first =
+        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, &open)?;
+    let members = first.concat();
+    let is_chosen = |node: &NodeId| members.iter().any(|copy| copy.node == *node);
+    let (chosen, others): (Vec<_>, Vec<_>) = cluster.node_ids().into_iter().partition(is_chosen);
+    // No measurement can find room for a replica that is larger than every disk.
+    let may_fit = catalogue.drives().any(|disk| request.size_bytes <= disk.capacity_bytes);
+    let mut healthy = BTreeSet::new();
+    for nodes in [chosen, others] {
+        let scope = Scope::disks(nodes.clone());
+        let (working, spaces) =
+            tokio::join!(healthy_disks(cluster, nodes), cluster.disk_space(&scope));
+        healthy.extend(working);
+        observed.spaces.extend(utilizations(&spaces));
+        let has_room = |disk: DiskId| {
+            let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
+            let bytes = request.size_bytes.saturating_mul(here as u64);
+            let limits = catalogue.fill_limits(disk).unwrap_or(limits);
+            observed.spaces.get(&disk).is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
+        };
+        if members.iter().all(|it| healthy.contains(&it.disk) && (!may_fit || has_room(it.disk))) {
+            return Ok(first);
+        }
     }
-    healthy.extend(healthy_disks(cluster, others).await);
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    let second =
+        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, &usable);
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
-    Ok(placement::choose_stripes(catalogue, request, stripes, near, &usable).unwrap_or(first))
+    Ok(second.unwrap_or(first))
 }
 
 /// The disks that neither have failed nor hang, of those `nodes` that answer and can apply changes.

@@ -63,6 +63,15 @@ pub(crate) async fn of_drives(shard: &ShardHandle) -> Result<Vec<SpaceReport>, S
     Ok(by_drive(of_disks(shard, Some(Vec::new())).await?))
 }
 
+/// The utilisation of each part, with the used bytes of its whole drive.
+pub(crate) fn utilizations(parts: &[SpaceReport]) -> BTreeMap<DiskId, DiskUtilization> {
+    let mut used = BTreeMap::<_, u64>::new();
+    parts.iter().for_each(|it| *used.entry(it.disk.drive()).or_default() += it.used_bytes);
+    let space =
+        |it: &SpaceReport| DiskUtilization { used_bytes: used[&it.disk.drive()], ..it.space() };
+    parts.iter().map(|it| (it.disk, space(it))).collect()
+}
+
 /// Combines the reports of each drive's parts. Each of them counts the drive's pool as free.
 pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport> {
     parts.iter_mut().for_each(|part| part.disk = part.disk.drive());

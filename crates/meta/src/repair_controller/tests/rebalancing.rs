@@ -100,16 +100,7 @@ fn replica_placement_converges(seeds: u64) {
         assert!(moves <= 2 * copies, "seed {seed}: {moves} moves");
         moved += moves;
         let observed = world.look();
-        let fits = |volume: &Volume| {
-            let rules = world.catalogue.placement_rules(volume.id);
-            volume.set.members.iter().all(|copy| {
-                let others =
-                    volume.set.members.iter().filter(|other| other.replica != copy.replica);
-                let beside = others.map(|other| other.node).collect();
-                let around = PlacementContext { catalogue: &world.catalogue, rules, beside };
-                around.allows(world.catalogue.disk(copy.disk).unwrap())
-            })
-        };
+        let fits = |volume: &Volume| placement::satisfies_rules(&world.catalogue, volume);
         // A rule may stay violated only if no single move fixes it.
         for volume in world.volumes().iter().filter(|volume| !fits(volume)) {
             let moves = preview::rebalance(&world.catalogue, &observed, RULES, Some(volume.id));

@@ -178,10 +178,10 @@ fn build_spec(
     if (replicas > source.replicas || rules != source.rules) && !create.allow_degraded {
         let catalogue = cluster.catalogue();
         let request = placement::PlacementRequest { replicas, size_bytes, rules: &rules };
-        let selected = placement::select_disks(&catalogue, request, &|disk| {
+        let checked = placement::check(&catalogue, request, &|disk| {
             placement::is_open(&catalogue, source, disk)
         });
-        selected.map_err(|rejected| errors::refused(cluster, rejected.into()))?;
+        checked.map_err(|rejected| errors::refused(cluster, rejected.into()))?;
     }
     Ok((VolumeSummary { size_bytes, replicas, min_replicas, ..fresh(name.clone(), source) }, rules))
 }

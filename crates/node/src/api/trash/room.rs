@@ -35,7 +35,7 @@ pub(in crate::api) async fn for_volume(
         if awaited == 0 && catalogue.trash().next().is_none()
             || usize::from(request.replicas) > MEMBERS_MAX
             || catalogue.disks().all(|it| it.fullness == Fullness::Normal)
-            || placement::select_disks(&catalogue, request, &is_open).is_ok()
+            || placement::check(&catalogue, request, &is_open).is_ok()
             || began.elapsed() > WAIT_MAX
         {
             return catalogue;
@@ -43,15 +43,11 @@ pub(in crate::api) async fn for_volume(
         let observed = RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
         let most = |usable: &dyn Fn(&Disk) -> bool| {
             let works = |disk: &Disk| observed.disks.contains_key(&disk.id) && usable(disk);
-            let place = |replicas| {
-                placement::select_disks(
-                    &catalogue,
-                    PlacementRequest { replicas, ..request },
-                    &works,
-                )
-                .ok()
+            let fits = |&replicas: &u8| {
+                placement::check(&catalogue, PlacementRequest { replicas, ..request }, &works)
+                    .is_ok()
             };
-            (fewest..=request.replicas).rev().find_map(place).map_or(0, |disks| disks.len())
+            (fewest..=request.replicas).rfind(fits).unwrap_or(0)
         };
         let opened = |estimate| -> Vec<_> {
             let after = emptied(&catalogue, &observed, context.rules, estimate).0;

@@ -5,11 +5,11 @@
 mod tests;
 
 use super::finding::{Answers, Finding, ProgressMark, is_in_sync};
-use crate::storage::space::SpaceReport;
+use crate::storage::space::{SpaceReport, utilizations};
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
     Catalogue, ReplicaMember, Volume,
-    repair_controller::{DiskUtilization, ObservedState, RepairPolicy},
+    repair_controller::{ObservedState, RepairPolicy},
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, time::Instant};
@@ -62,13 +62,8 @@ impl Observer {
     ) -> ObservedState {
         let (mut observed, reports) = (ObservedState::default(), &answers.reports);
         let elapsed_ms = |since: Instant| (now - since).as_millis() as u64;
-        let mut used = BTreeMap::<_, u64>::new();
-        spaces.iter().for_each(|it| *used.entry(it.disk.drive()).or_default() += it.used_bytes);
-        for space in spaces {
-            let used_bytes = used[&space.disk.drive()];
-            observed.spaces.insert(space.disk, DiskUtilization { used_bytes, ..space.space() });
-            observed.held_bytes.extend(space.replicas.iter().copied());
-        }
+        observed.spaces = utilizations(spaces);
+        observed.held_bytes.extend(spaces.iter().flat_map(|it| it.replicas.iter().copied()));
         let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
         observed.disks = working.map(|disk| (disk.disk, disk.free_bytes)).collect();
 

@@ -1,0 +1,254 @@
+//! Describes the catalogue and the observed state to the [planner](crate::planner), and translates
+//! its positions back to ids.
+
+use super::{ObservedState, VolumePlanner, space::clear_of};
+use crate::{
+    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, PlacementRules, ReplicaMember,
+    SchedulingState, Tags, Volume, ZonePolicy,
+    planner::{
+        self, Admission, Balancing, Cluster, Mobility, NodeIndex, PartAt, ReplicaState, Stage,
+        StripeAt,
+    },
+};
+use holdfast_types::{
+    DiskId, NodeId, SnapshotId, VolumeId,
+    mutant::{self, Mutant},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The records behind the positions in a [`Cluster`].
+#[derive(Default)]
+pub(crate) struct Adapter<'a> {
+    nodes: BTreeMap<NodeId, NodeIndex>,
+    drives: Vec<Vec<&'a Disk>>,
+    parts: BTreeMap<DiskId, PartAt>,
+    volumes: Vec<Vec<&'a Volume>>,
+    stripes: BTreeMap<VolumeId, StripeAt>,
+    layers: BTreeMap<SnapshotId, usize>,
+}
+
+/// Numbers keys in the order of their first appearance.
+fn number<K: Ord>(known: &mut BTreeMap<K, usize>, key: K) -> usize {
+    let next = known.len();
+    *known.entry(key).or_insert(next)
+}
+
+fn words(tags: &Tags) -> BTreeSet<String> {
+    tags.iter().map(|tag| tag.as_str().to_owned()).collect()
+}
+
+impl<'a> Adapter<'a> {
+    /// Describes the nodes and drives, in a time that does not depend on the number of volumes.
+    pub(crate) fn new(
+        catalogue: &'a Catalogue,
+        observed: &ObservedState,
+        default_limits: FillLimits,
+        is_open: &dyn Fn(&Disk) -> bool,
+    ) -> (Self, Cluster) {
+        let (mut this, mut zones) = (Self::default(), BTreeMap::new());
+        let mut cluster = Cluster { moves_within_nodes: observed.disk_moves, ..Cluster::default() };
+        for node in catalogue.nodes() {
+            let admission = match node.scheduling_state {
+                SchedulingState::Full => Admission::Open,
+                SchedulingState::Cordoned => Admission::Cordoned,
+                SchedulingState::Draining => Admission::Closed,
+            };
+            this.nodes.insert(node.id, cluster.nodes.len());
+            let zone = number(&mut zones, node.zone.as_str());
+            cluster.nodes.push(planner::Node { zone, admission, rebuilds: 0 });
+        }
+        // The order breaks ties, which should not depend on random disk ids.
+        let mut drives = BTreeMap::<_, Vec<&Disk>>::new();
+        for disk in catalogue.disks() {
+            if let Some(&node) = this.nodes.get(&disk.node) {
+                drives.entry((node, disk.path.as_str(), disk.id.drive())).or_default().push(disk);
+            }
+        }
+        let is_always_full = mutant::active(Mutant::MovesForNothing);
+        for (drive, ((node, _, id), disks)) in drives.into_iter().enumerate() {
+            let limits = disks[0].fill_limits.unwrap_or(default_limits);
+            let (mut parts, mut provisioned_bytes) = (Vec::new(), 0);
+            for (part, disk) in disks.iter().enumerate() {
+                let totals = catalogue.disk_totals(disk.id);
+                this.parts.insert(disk.id, PartAt { drive, part });
+                provisioned_bytes += totals.size_bytes.cast_signed();
+                parts.push(planner::Part {
+                    is_open: is_open(disk),
+                    is_full: disk.fullness == Fullness::Full || is_always_full,
+                    space: observed.spaces.get(&disk.id).copied(),
+                    replicas: totals.volumes as i64,
+                    layers: BTreeMap::new(),
+                });
+            }
+            cluster.drives.push(planner::Drive {
+                node,
+                tags: words(&catalogue.disk_tags(disks[0].id)),
+                capacity_bytes: disks[0].capacity_bytes,
+                provisioned_bytes,
+                unattributed_bytes: observed.unattributed_on_drive(id),
+                fill_percent: clear_of(limits.nearly_full),
+                full_percent: if is_always_full { 0 } else { clear_of(limits.full) },
+                parts,
+                ..planner::Drive::default()
+            });
+            this.drives.push(disks);
+        }
+        for ((disk, layer), users) in observed.sharing.user_counts(catalogue) {
+            if let Some(PartAt { drive, part }) = this.part(disk) {
+                let layer = number(&mut this.layers, layer);
+                cluster.drives[drive].parts[part].layers.insert(layer, users as i64);
+            }
+        }
+        (this, cluster)
+    }
+
+    /// The settings that a new volume and an existing one have in common.
+    pub(crate) fn settings(
+        &self,
+        replicas: u8,
+        stripe_bytes: u64,
+        rules: &PlacementRules,
+        local: Option<NodeId>,
+    ) -> planner::Volume {
+        planner::Volume {
+            replicas: replicas.into(),
+            stripe_bytes,
+            tags: words(&rules.tags),
+            has_hard_zones: rules.zones == ZonePolicy::Hard,
+            local: local.and_then(|node| self.nodes.get(&node).copied()),
+            ..planner::Volume::default()
+        }
+    }
+
+    /// Describes the volume that a stripe belongs to, unless that has been done, and lets the
+    /// stripe move if it `may_move` and is healthy.
+    pub(super) fn add(&mut self, cluster: &mut Cluster, case: &VolumePlanner<'a>, may_move: bool) {
+        let VolumePlanner { catalogue, observed, rules, volume } = *case;
+        if !self.stripes.contains_key(&volume.id) {
+            let asked = catalogue.rebalance();
+            let balancing = match asked.all || asked.volumes.contains(&volume.id.whole()) {
+                true => Balancing::Requested,
+                false if rules.balance => Balancing::Automatic,
+                false => Balancing::Off,
+            };
+            let is_transient = volume.is_in_trash() || volume.name.is_snapshot_view();
+            let local = catalogue.local_replica_node(volume);
+            let mut whole = planner::Volume {
+                engine: catalogue.engine_node(volume).and_then(|it| self.nodes.get(&it).copied()),
+                balancing,
+                stage: if is_transient { Stage::Transient } else { Stage::Live },
+                ..self.settings(volume.replicas, volume.replica_bytes(), &volume.rules, local)
+            };
+            let records: Vec<&Volume> = catalogue.stripes(volume.id).collect();
+            for (stripe, record) in records.iter().copied().enumerate() {
+                self.stripes.insert(record.id, StripeAt { volume: self.volumes.len(), stripe });
+                whole.stripes.push(self.describe(&VolumePlanner { volume: record, ..*case }));
+            }
+            self.volumes.push(records);
+            cluster.volumes.push(whole);
+        }
+        if may_move
+            && case.is_complete()
+            && let Some(at) = self.stripe(volume.id)
+        {
+            let lags = observed.served.get(&volume.id).is_some_and(|in_sync| {
+                volume.set.members.iter().any(|copy| !in_sync.contains(&copy.replica))
+            });
+            cluster.volumes[at.volume].stripes[at.stripe].mobility =
+                if lags { Mobility::OffFullParts } else { Mobility::Free };
+        }
+    }
+
+    fn describe(&mut self, case: &VolumePlanner<'_>) -> planner::Stripe {
+        let VolumePlanner { observed, volume, .. } = *case;
+        let footprint = observed.footprint(volume);
+        let layers =
+            footprint.layers.iter().map(|it| (number(&mut self.layers, it.0), it.1)).collect();
+        let replica = |copy: &ReplicaMember| {
+            let is_learner = volume.set.learners.contains(copy);
+            let state = if is_learner && observed.lost.contains(&copy.replica) {
+                // It is dropped before its node gets another, which earlier releases also support.
+                ReplicaState::Obstructing
+            } else if case.needs_replacement(copy) {
+                ReplicaState::Leaving
+            } else if is_learner && !observed.is_missing(copy) {
+                let held_bytes = observed.held_bytes.get(&copy.replica).copied().unwrap_or(0);
+                ReplicaState::Building { held_bytes }
+            } else {
+                ReplicaState::Staying
+            };
+            Some(planner::Replica { part: self.part(copy.disk)?, state })
+        };
+        let marks = volume.set.all().filter_map(|copy| volume.replica_moves.get(&copy.replica));
+        planner::Stripe {
+            replicas: volume.set.all().filter_map(replica).collect(),
+            targets: marks.filter_map(|to| self.part(*to)).collect(),
+            own_bytes: footprint.own_bytes,
+            layers,
+            mobility: Mobility::Fixed,
+        }
+    }
+
+    /// Describes the rebuilds, moves and deletions in progress, after all volumes have been added.
+    pub(super) fn add_activity(
+        &self,
+        cluster: &mut Cluster,
+        catalogue: &Catalogue,
+        observed: &ObservedState,
+        volumes: &[&Volume],
+    ) {
+        // Unreachable disks hold nothing up, because they may never return.
+        let reachable =
+            |disk: DiskId| self.part(disk).filter(|_| observed.disks.contains_key(&disk));
+        let mut busy = Vec::new();
+        for volume in volumes {
+            // Drains wait for busy nodes, so an unavailable volume must not keep one busy.
+            let can_copy = volume.phase == LifecyclePhase::Active
+                && (volume.attached.is_none() || observed.served.contains_key(&volume.id));
+            // A stalled learner must not keep other replicas from leaving its full disk.
+            for copy in volume.set.learners.iter().filter(|copy| !observed.is_missing(copy)) {
+                busy.push(copy.disk);
+                if let Some(&node) = self.nodes.get(&copy.node) {
+                    cluster.nodes[node].rebuilds += usize::from(can_copy);
+                }
+            }
+            if volume.phase == LifecyclePhase::Deleting {
+                busy.extend(volume.set.members.iter().map(|copy| copy.disk));
+            }
+        }
+        for (replica, wanted) in catalogue.replica_moves() {
+            let copies = catalogue.volume(wanted.volume).into_iter().flat_map(|it| it.set.all());
+            busy.extend(
+                copies.filter(|it| it.replica == replica).map(|it| it.disk).chain([wanted.to]),
+            );
+        }
+        for dropped in catalogue.dropped() {
+            busy.push(dropped.copy.disk);
+            if let Some(at) = self.stripe(dropped.volume) {
+                let stripe = &mut cluster.volumes[at.volume].stripes[at.stripe];
+                let old = |part| planner::Replica { part, state: ReplicaState::Obstructing };
+                stripe.replicas.extend(reachable(dropped.copy.disk).map(old));
+                stripe.mobility = Mobility::Fixed;
+            }
+        }
+        for part in busy.into_iter().filter_map(reachable) {
+            cluster.drives[part.drive].is_busy = true;
+        }
+    }
+
+    pub(super) fn part(&self, disk: DiskId) -> Option<PartAt> {
+        self.parts.get(&disk).copied()
+    }
+
+    pub(super) fn stripe(&self, id: VolumeId) -> Option<StripeAt> {
+        self.stripes.get(&id).copied()
+    }
+
+    pub(crate) fn disk(&self, at: PartAt) -> &'a Disk {
+        self.drives[at.drive][at.part]
+    }
+
+    pub(super) fn record(&self, at: StripeAt) -> &'a Volume {
+        self.volumes[at.volume][at.stripe]
+    }
+}
