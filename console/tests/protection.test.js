@@ -92,12 +92,17 @@ test("a volume's page unlocks it and runs a drill", async () => {
 test('schedules of each action are added, edited and removed', async () => {
   /** @param {string} action @returns {Promise<Api.ScheduleDetail | undefined>} */
   const first = async (action) => (await cluster.api(`v1/schedules/${action}`))[0];
-  await act('Add schedule', { Name: 'often', Runs: '6h' }, async () => (await first('snapshot'))?.interval_s === 21_600);
+  await act('Add schedule', { Name: 'often', Runs: '6 Hours' }, async () => (await first('snapshot'))?.interval_s === 21_600);
   await act('Add schedule', { Action: 'drill', Name: 'test', Runs: '0 4 1 6 *' }, async () => (await first('drill'))?.volume === 'db-1');
   await go(page, '#/protection');
   await card(page, 'Backup targets').waitFor();
   const fields = { Action: 'backup', 'Volume or labels': 'tier=gold', Name: 'nightly', Runs: '30 2 * * MON-FRI', 'Time zone': 'Europe/Berlin' };
+  await submit(page, 'Add schedule', { ...fields, 'Volume or labels': 'tier=gold,prod' });
+  await page.getByRole('dialog').getByText('"prod" is not KEY=VALUE').waitFor();
+  await button(page.getByRole('dialog'), 'Cancel').click();
   await act('Add schedule', fields, async () => (await first('backup'))?.selector?.tier === 'gold');
+  await page.getByText('nightly selects no volume').waitFor();
+  await button(page, 'Dismiss').click();
   const isEdited = async () => {
     const { cron, time_zone, keep, keep_weekly } = (await first('backup')) ?? {};
     return [cron, time_zone, keep, keep_weekly].join() === '30 2 * * MON-FRI,Europe/Berlin,7,4';

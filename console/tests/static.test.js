@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import { command } from '../web/lib/command.js';
-import { bytes, parseSize, sentence, sizeArgument } from '../web/lib/format.js';
+import { bytes, sentence, sizeArgument } from '../web/lib/format.js';
 import { declarations } from './api-types.js';
 import { Cluster, run } from './cluster.js';
 
@@ -35,11 +35,13 @@ test('a shell and the binary take every word of a command literally', async () =
   }
 });
 
-test('sizes are whole blocks, and need a unit', () => {
-  assert.deepEqual(['10GiB', ' 1.5 tib', '1MB'].map(parseSize), [10 * 2 ** 30, 1.5 * 2 ** 40, 245 * 4096]);
-  assert.deepEqual(['1Gi', '512mi', '1M'].map(parseSize), [2 ** 30, 2 ** 29, 245 * 4096]);
+test('sizes are whole blocks, and need a unit', async () => {
+  /** @param {string} size */
+  const parse = async (size) => (await fetch(`${cluster.url(0)}v1/values?${new URLSearchParams({ size })}`)).json();
+  const good = await Promise.all(['10GiB', ' 1.5 tib', '1MB', '1Gi', '512mi', '1M'].map(parse));
+  assert.deepEqual(good.map((it) => it.size_bytes), [10 * 2 ** 30, 1.5 * 2 ** 40, 245 * 4096, 2 ** 30, 2 ** 29, 245 * 4096]);
   for (const bad of ['', '10', '0GiB', '-1GiB', '1e3GiB', '1GiB; id', `${'9'.repeat(30)}TiB`]) {
-    assert.equal(parseSize(bad), undefined, bad);
+    assert.match((await parse(bad)).message, /such as 10GiB/, bad);
   }
   assert.deepEqual([2 ** 30, 1.5 * 2 ** 30, 245 * 4096].map(sizeArgument), ['1GiB', '1536MiB', '980KiB']);
   assert.deepEqual([0, 1023, 1536, null].map(bytes), ['0 B', '1,023 B', '1.5 KiB', '–']);

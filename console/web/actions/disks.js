@@ -2,7 +2,6 @@
 
 import { Prose } from '../components/widgets.js';
 import { command } from '../lib/command.js';
-import { parseSize, sizeArgument } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { DrainPreview, changeTags } from './nodes.js';
 
@@ -20,16 +19,15 @@ export const addDisk = (node) => ({
   operation: 'POST /v1/disks',
   fields: [
     { name: 'path', label: 'Path of the new disk', type: 'path', hint: `A directory or raw block device on ${node.name}.` },
-    { name: 'capacity', label: 'Capacity', type: 'size', optional: true, hint: 'The default is all of its space.' },
+    { name: 'capacity', label: 'Capacity', optional: true, hint: 'The default is all of its space.' },
     {
       name: 'overwrite', label: 'Overwrite', optional: true,
       hint: 'To destroy the contents of a refused device, enter the fingerprint from the refusal.',
     },
   ],
-  plan: (values) => {
+  typed: ({ capacity }) => ({ size: capacity }),
+  plan: ({ capacity, ...values }, { size_bytes: capacity_bytes }) => {
     const [path, overwrite] = [values.path.trim(), values.overwrite.trim() || undefined];
-    const capacity_bytes = parseSize(values.capacity);
-    const capacity = capacity_bytes ? sizeArgument(capacity_bytes) : values.capacity && 'SIZE';
     return {
       command: command('disk add', [path || 'PATH'], { node: node.name, capacity, overwrite }),
       request: { body: { node: node.id, path, capacity_bytes, overwrite } },
@@ -46,8 +44,8 @@ export const replaceDisk = (disk, node) => ({
   about: 'The new disk is added, and the old one is drained while its volumes stay in use. ' +
     'Remove the old disk when it is empty.',
   warning: Boolean(disk.tags?.length) && `The new disk does not inherit the tags ${disk.tags?.join(', ')}.`,
-  plan: (values) => {
-    const [add, drain] = [addDisk(node).plan(values), drainDisk(disk).plan(values)];
+  plan: (values, parsed) => {
+    const [add, drain] = [addDisk(node).plan(values, parsed), drainDisk(disk).plan(values, parsed)];
     return {
       command: `${add.command} &&\n${drain.command}`,
       request: add.request,

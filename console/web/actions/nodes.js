@@ -2,7 +2,7 @@
 
 import { Notice, loaded } from '../components/widgets.js';
 import { command } from '../lib/command.js';
-import { bytes, parseList, plural, sentence } from '../lib/format.js';
+import { bytes, plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
 import { caller } from '../lib/session.js';
@@ -101,8 +101,10 @@ export const changeTags = (kind, { id, name = id, tags = [] }, title) => ({
   about: 'Volumes can require tags. If you remove a tag, the replicas that require it move away.',
   operation: kind === 'node' ? 'POST /v1/nodes/{node}/tags' : 'POST /v1/disks/{disk}/tags',
   fields: [{ name: 'tags', label: 'Tags', optional: true, value: tags.join(', '), hint: 'For example: ssd, room-2' }],
-  plan: (values) => {
-    const add = parseList(values.tags);
+  typed: (values) => ({ tags: values.tags }),
+  plan: (values, parsed) => {
+    // The shown command needs the tags before the node has parsed them.
+    const add = parsed.tags ?? [...values.tags.match(/[\w.-]+/g) ?? []];
     const remove = tags.filter((tag) => !add.includes(tag));
     const lines = Object.entries({ tag: add, untag: remove })
       .flatMap(([verb, list]) => (list.length > 0 ? command(`${kind} ${verb}`, [name, ...list]) : []));

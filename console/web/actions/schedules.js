@@ -1,7 +1,7 @@
 // The actions on the schedules of snapshots, backups and restore drills.
 
 import { command } from '../lib/command.js';
-import { parseSpan, spanArgument } from '../lib/format.js';
+import { spanArgument } from '../lib/format.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
 /** @typedef {import('../components/action.js').Field} Field */
@@ -22,10 +22,10 @@ export const RETENTIONS = /** @type {const} */ ([
 export const scopeOf = ({ selector = {}, volume = '' }) =>
   Object.entries(selector).map((pair) => pair.join('=')).join() || volume;
 
-/** @param {string} scope */
-const parseScope = (scope) => (scope.includes('=')
-  ? { selector: Object.fromEntries(scope.split(',').map((pair) => pair.trim().split(/=(.*)/))) }
-  : { volume: scope });
+/** Whether the field "Runs" stands for `--cron` or for `--every`. @param {string} runs */
+const isCron = (runs) => /[*@]|^\s*(\d[\d,/-]*\s+){2}/.test(runs);
+/** @param {string} runs */
+const typedInterval = (runs) => (isCron(runs) ? {} : { duration: runs });
 
 /** @param {Api.BackupTargetStatus[]} targets @param {Schedule} [old] @returns {Field[]} */
 function settings(targets, old) {
@@ -47,21 +47,20 @@ function settings(targets, old) {
   ];
 }
 
-/** @param {Values} values @param {object} selected The volume or the selector. */
-function plan({ action, scope, name, target, runs, zone, ...values }, selected) {
+/** @param {Values} values @param {Api.ParsedValues} parsed */
+function plan({ action, scope, name, target, runs, zone, ...values }, { volume, selector, duration_s }) {
   const [, words, targetFlag] = SCHEDULED[action];
-  const interval_s = parseSpan(runs.trim());
   const kept = RETENTIONS.map(([name]) => name).filter((name) => values[name]);
   return {
     command: command(`${words} set`, [scope || 'VOLUME', name || 'NAME'], {
-      [targetFlag]: target, [interval_s ? 'every' : 'cron']: runs.trim(), 'time-zone': zone,
+      [targetFlag]: target, [isCron(runs) ? 'cron' : 'every']: runs.trim(), 'time-zone': zone,
       ...Object.fromEntries(kept.map((name) => [name.replace('_', '-'), values[name]])),
     }),
     request: {
       path: { action },
       body: {
-        name, ...selected, target: target || undefined, time_zone: zone || undefined,
-        ...(interval_s ? { interval_s } : { cron: runs.trim() }),
+        name, volume, selector, target: target || undefined, time_zone: zone || undefined,
+        ...(isCron(runs) ? { cron: runs } : { interval_s: duration_s }),
         ...Object.fromEntries(kept.map((name) => [name, Number(values[name])])),
       },
     },
@@ -88,7 +87,8 @@ export const addSchedule = (targets, volume) => ({
     { name: 'name', label: 'Name', type: 'name' },
     ...settings(targets ?? []),
   ],
-  plan: (values) => plan(values, parseScope(values.scope)),
+  typed: ({ scope, runs }) => ({ scope, ...typedInterval(runs) }),
+  plan,
 });
 
 /** @param {Schedule} schedule */
@@ -106,9 +106,10 @@ export const editSchedule = (targets, old) => ({
   operation: 'POST /v1/schedules/{action}',
   isLoading: !targets,
   fields: settings(targets ?? [], old),
-  plan: (values) => plan(
+  typed: ({ runs }) => typedInterval(runs),
+  plan: (values, { duration_s }) => plan(
     { ...values, action: old.action, scope: scopeOf(old), name: old.name ?? '' },
-    old.selector ? { selector: old.selector } : { volume: old.volume },
+    old.selector ? { selector: old.selector, duration_s } : { volume: old.volume, duration_s },
   ),
 });
 

@@ -30,8 +30,8 @@ function forEach(volumes, single, past) {
     blocked: first('blocked'),
     warning: first('warning'),
     confirm: action.confirm && what,
-    plan: (values) => {
-      const plans = actions.map((it) => it.plan(values));
+    plan: (values, parsed) => {
+      const plans = actions.map((it) => it.plan(values, parsed));
       return {
         command: plans.map((it) => it.command).join('\n'),
         request: plans[0].request,

@@ -2,7 +2,7 @@
 // or a variable in its place.
 
 import { command } from '../lib/command.js';
-import { parseSize, parseSpan, sizeArgument, spanArgument } from '../lib/format.js';
+import { sizeArgument, spanArgument } from '../lib/format.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
 /** @typedef {import('../components/action.js').Field} Field */
@@ -41,11 +41,11 @@ function settings(old) {
     { name: 'proxy', label: 'HTTP proxy', type: 'password', optional: true, when: isBucket },
     { name: 'authorities', label: 'Further certificate authorities, as PEM', type: 'lines', optional: true, when: isBucket },
     {
-      name: 'rate', label: 'Upload limit per node and second', type: 'size', optional: true,
+      name: 'rate', label: 'Upload limit per node and second', optional: true,
       value: old?.rate_bytes ? sizeArgument(old.rate_bytes) : '',
     },
     {
-      name: 'grace', label: 'Grace period', type: 'span', value: spanArgument(old?.grace_s ?? 86_400),
+      name: 'grace', label: 'Grace period', value: spanArgument(old?.grace_s ?? 86_400),
       hint: 'The data of a deleted backup stays this long, so that running restores can finish.',
     },
     { name: 'readOnly', label: 'Only restore from this target', type: 'checkbox', value: old?.read_only ? 'on' : '' },
@@ -65,21 +65,22 @@ export const putTarget = (old) => ({
     'This connection is not encrypted, so the console asks for no keys. Use HTTPS, or `holdfast backup target add`.',
   operation: 'POST /v1/backup-targets',
   fields: [...(old ? [] : IDENTITY), ...settings(old)],
-  plan: ({ key, endpoint, region, id, secret, credentials, proxy, authorities, rate, grace, ...values }) => {
+  typed: ({ rate, grace }) => ({ rate, duration: grace }),
+  plan: ({ key, endpoint, region, id, secret, credentials, proxy, authorities, rate, grace, ...values }, parsed) => {
     const { name, url } = old ?? values;
     const [node_credentials, read_only] = [values.ofNode !== '', values.readOnly !== ''];
-    const rate_bytes = old?.rate_bytes && rate === sizeArgument(old.rate_bytes) ? old.rate_bytes : parseSize(rate);
+    const rate_bytes = parsed.rate_bytes || undefined;
     const file = (/** @type {string} */ ending) => `${name || 'NAME'}.${ending}`;
     const texts = { endpoint, region, access_key_id: id, secret_access_key: secret, credentials, proxy, ca_certificates: authorities };
     return {
       command: (proxy && 'HOLDFAST_BACKUP_PROXY=URL ') + command('backup target add', [name || 'NAME', url || 'URL'], {
         'key-file': file('key'), endpoint, region, 'node-credentials': node_credentials, 'access-key-id': id,
         'secret-access-key-file': secret && file('secret'), 'credentials-file': credentials && file('credentials'),
-        'ca-file': authorities && file('pem'), rate: rate_bytes ? sizeArgument(rate_bytes) : '', grace, 'read-only': read_only,
+        'ca-file': authorities && file('pem'), rate, grace, 'read-only': read_only,
       }),
       request: {
         body: {
-          name, url, key, node_credentials, rate_bytes, grace_s: parseSpan(grace), read_only,
+          name, url, key, node_credentials, rate_bytes, grace_s: parsed.duration_s, read_only,
           ...Object.fromEntries(Object.entries(texts).filter(([, text]) => text)),
         },
       },

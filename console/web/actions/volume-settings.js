@@ -1,7 +1,7 @@
 // The actions that change a volume's replica count, placement and limits while it is in use.
 
 import { command } from '../lib/command.js';
-import { parseList, parseSize, plural, sizeArgument } from '../lib/format.js';
+import { plural, sizeArgument } from '../lib/format.js';
 import { managedWarning } from './volumes.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
@@ -53,10 +53,11 @@ export const setPlacement = (volume) => ({
       value: volume.placement?.local ? 'on' : '',
     },
   ],
-  plan: ({ zones, ...values }) => {
-    const [tags, local] = [parseList(values.tags), values.local !== ''];
+  typed: ({ tags }) => ({ tags }),
+  plan: ({ zones, ...values }, { tags = [] }) => {
+    const local = values.local !== '';
     return {
-      command: command('volume place', [volume.name], { tags: tags.join() || 'none', zones, local: String(local) }),
+      command: command('volume place', [volume.name], { tags: values.tags.trim() || 'none', zones, local: String(local) }),
       request: { path: { name: volume.name }, body: { tags, zones, local } },
       done: `Changed the placement of ${volume.name}.`,
     };
@@ -76,7 +77,7 @@ export function setLimits(volume) {
     operation: 'POST /v1/volumes/{name}/qos',
     fields: [
       { name: 'iops', label: 'IOPS', type: 'number', optional: true, range: [10, 2 ** 32 - 1], value: `${max_iops ?? ''}` },
-      { name: 'bandwidth', label: 'Bandwidth per second', type: 'size', optional: true, value: shown },
+      { name: 'bandwidth', label: 'Bandwidth per second', optional: true, value: shown },
       {
         name: 'burst', label: 'Burst, in seconds', type: 'number', range: [0, 3600], value: String(burst_seconds),
         hint: 'The volume may save up this much of its limits, and spend it at any speed.',
@@ -86,13 +87,13 @@ export function setLimits(volume) {
         hint: 'Busy volumes share a disk in proportion to their weights.',
       },
     ],
-    plan: ({ iops, bandwidth, burst, weight }) => {
-      // Parsing rounds to whole blocks, which must not change a limit that the user has left alone.
-      const limit = (bandwidth === shown ? max_bytes_per_s : parseSize(bandwidth)) ?? 0;
+    typed: ({ bandwidth }) => ({ rate: bandwidth }),
+    plan: ({ iops, bandwidth, burst, weight }, parsed) => {
+      const limit = parsed.rate_bytes ?? 0;
       return {
         command: command('volume qos', [volume.name], {
           'max-iops': iops || 'none',
-          'max-bandwidth': limit ? sizeArgument(limit) : bandwidth ? 'SIZE' : 'none',
+          'max-bandwidth': bandwidth || 'none',
           'burst-seconds': burst,
           weight,
         }),

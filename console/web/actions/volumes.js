@@ -2,17 +2,11 @@
 // that stays open never affects a later volume of the same name.
 
 import { command } from '../lib/command.js';
-import { bytes, parseList, parseSize, parseSpan, spanArgument, sizeArgument } from '../lib/format.js';
+import { bytes, spanArgument, sizeArgument } from '../lib/format.js';
 import { volumeLink } from '../lib/router.js';
 
 /** @typedef {import('../components/action.js').Action} Action */
 /** @typedef {Api.VolumeStatus} Volume */
-
-/** The size in a field, for the API and for the CLI. @param {string} text */
-function size(text) {
-  const size_bytes = parseSize(text);
-  return { size_bytes, argument: size_bytes ? sizeArgument(size_bytes) : 'SIZE' };
-}
 
 /** @param {Volume} volume */
 const target = ({ name, id }) => ({ path: { name }, query: { if_id: id } });
@@ -39,7 +33,7 @@ export const createVolume = () => ({
   operation: 'POST /v1/volumes',
   fields: [
     { name: 'name', label: 'Name', type: 'name' },
-    { name: 'size', label: 'Size', type: 'size', value: '10GiB' },
+    { name: 'size', label: 'Size', value: '10GiB' },
     {
       name: 'replicas', label: 'Replicas', type: 'number', optional: true,
       hint: 'The default is 3, or the number of nodes if that is smaller.',
@@ -54,10 +48,10 @@ export const createVolume = () => ({
     },
     { name: 'encrypted', label: 'Encrypt the volume', type: 'checkbox', hint: 'The nodes need a wrapping key.' },
   ],
-  plan: ({ name, replicas, stripes, ...values }) => {
-    const { size_bytes, argument } = size(values.size);
-    const [tags, encrypted] = [parseList(values.tags), values.encrypted !== ''];
-    const options = { size: argument, replicas, stripes, tags: tags.join(','), encrypted };
+  typed: ({ size, tags }) => ({ size, tags }),
+  plan: ({ name, size, replicas, stripes, ...values }, { size_bytes, tags }) => {
+    const encrypted = values.encrypted !== '';
+    const options = { size: size || 'SIZE', replicas, stripes, tags: values.tags.trim(), encrypted };
     const counts = { replicas: Number(replicas) || undefined, stripes: Number(stripes) || undefined };
     return {
       command: command('volume create', [name || 'NAME'], options),
@@ -76,15 +70,13 @@ export const growVolume = (volume) => ({
   about: `The volume has ${bytes(volume.size_bytes)}. It stays in use, and can never shrink again.`,
   warning: managedWarning(volume),
   operation: 'POST /v1/volumes/{name}/resize',
-  fields: [{ name: 'size', label: 'New size', type: 'size', value: sizeArgument(volume.size_bytes) }],
-  plan: (values) => {
-    const { size_bytes, argument } = size(values.size);
-    return {
-      command: command('volume resize', [volume.name], { size: argument }),
-      request: { ...target(volume), body: { size_bytes } },
-      done: `${volume.name} now has ${bytes(size_bytes)}.`,
-    };
-  },
+  fields: [{ name: 'size', label: 'New size', value: sizeArgument(volume.size_bytes) }],
+  typed: ({ size }) => ({ size }),
+  plan: ({ size }, { size_bytes }) => ({
+    command: command('volume resize', [volume.name], { size: size || 'SIZE' }),
+    request: { ...target(volume), body: { size_bytes } },
+    done: `${volume.name} now has ${bytes(size_bytes)}.`,
+  }),
 });
 
 /** @param {Volume} volume @param {Api.NodeStatus[]} nodes @returns {Action} */
@@ -166,16 +158,17 @@ export const deleteVolume = (volume, defaults) => ({
         : 'The data cannot be brought back.',
     },
     {
-      name: 'keep', label: 'Time in the trash', type: 'span', when: ({ forGood }) => !forGood,
+      name: 'keep', label: 'Time in the trash', when: ({ forGood }) => !forGood,
       value: defaults.data?.trash_s ? spanArgument(defaults.data.trash_s) : '24h',
       hint: 'The volume can be undeleted for this long, unless its space is needed sooner.',
     },
   ],
   confirm: volume.name,
-  plan: ({ forGood, keep }) => ({
+  typed: ({ keep }) => ({ duration: keep }),
+  plan: ({ forGood, keep }, { duration_s }) => ({
     command: command('volume delete', [volume.name], { trash: forGood ? 'none' : keep || 'TIME' }),
-    request: { ...target(volume), body: { keep_s: forGood ? 0 : parseSpan(keep) } },
-    done: parseSpan(keep) ? `Moved ${volume.name} to the trash.` : `Deleted ${volume.name}.`,
+    request: { ...target(volume), body: { keep_s: forGood ? 0 : duration_s } },
+    done: duration_s ? `Moved ${volume.name} to the trash.` : `Deleted ${volume.name}.`,
     next: '#/volumes',
   }),
 });

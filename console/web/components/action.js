@@ -1,7 +1,7 @@
 // The button, the dialog and the confirmation that every change goes through.
 
 import { ApiError, call, lostSince } from '../lib/api.js';
-import { parseSize, plural, sentence } from '../lib/format.js';
+import { plural, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { refreshAll } from '../lib/poll.js';
 import { route } from '../lib/router.js';
@@ -18,7 +18,7 @@ const TOAST_MS = 8000;
  * @typedef {object} Field
  * @property {string} name
  * @property {string} label
- * @property {'name' | 'path' | 'size' | 'span' | 'number' | 'text' | 'password' | 'lines' | 'checkbox' | 'datetime-local'} [type]
+ * @property {'name' | 'path' | 'number' | 'text' | 'password' | 'lines' | 'checkbox' | 'datetime-local'} [type]
  * @property {[string, string][]} [options] The values and texts of a selection.
  * @property {string} [value]
  * @property {string} [hint]
@@ -26,6 +26,7 @@ const TOAST_MS = 8000;
  * @property {[number, number]} [range] The least and the greatest value of a number.
  * @property {(values: Values) => boolean} [when] Otherwise the field is hidden, and counts as empty.
  */
+/** @typedef {Partial<Record<'size' | 'rate' | 'duration' | 'tags' | 'scope', string>>} Typed */
 /** @typedef {[Api.Operation, import('../lib/api.js').Arguments]} Step */
 /**
  * @typedef {object} Plan
@@ -48,7 +49,9 @@ const TOAST_MS = 8000;
  * @property {string | false} [warning]
  * @property {string | false} [blocked] Why the action is not possible now.
  * @property {boolean} [isLoading] The choices of a field have not arrived yet.
- * @property {(values: Values) => Plan} plan
+ * @property {(values: Values) => Typed} [typed] The texts that the node parses when the form is submitted.
+ * @property {(values: Values, parsed: Api.ParsedValues) => Plan} plan Until then, `parsed` is empty and only
+ *   the command is used.
  */
 
 const opened = new Store(/** @type {Action | null} */ (null));
@@ -90,6 +93,16 @@ export function ActionHost() {
     </div>`;
 }
 
+/**
+ * Has the node parse the texts that are not empty, as the command line would (ADR 0116).
+ * @param {Typed} typed
+ * @returns {Promise<Api.ParsedValues>}
+ */
+async function parse(typed) {
+  const texts = Object.entries(typed).filter(([, text]) => text);
+  return texts.length > 0 ? call('GET /v1/values', { query: Object.fromEntries(texts) }) : {};
+}
+
 /** @param {{ action: Action }} props */
 function Dialog({ action }) {
   const { fields = [], confirm, blocked } = action;
@@ -105,7 +118,7 @@ function Dialog({ action }) {
   useLayoutEffect(() => void (error && dialog.current?.scrollTo(0, dialog.current.scrollHeight)), [error]);
 
   const shown = fields.filter((it) => it.when?.(values) ?? true);
-  const plan = action.plan(Object.fromEntries(fields.map((it) => [it.name, shown.includes(it) ? values[it.name] : ''])));
+  const entered = Object.fromEntries(fields.map((it) => [it.name, shown.includes(it) ? values[it.name] : '']));
   const isConfirmed = confirm === undefined || values.confirmation === confirm;
   /** @type {Field[]} */
   const inputs = confirm === undefined
@@ -119,6 +132,7 @@ function Dialog({ action }) {
     setBusy(true);
     setError(null);
     try {
+      const plan = action.plan(entered, await parse(action.typed?.(entered) ?? {}));
       let response;
       for (const step of [/** @type {Step} */ ([action.operation, plan.request]), ...(plan.further ?? [])]) {
         if (!succeeded.has(JSON.stringify(step))) response = await call(...step);
@@ -155,7 +169,7 @@ function Dialog({ action }) {
               change=${(/** @type {string} */ value) => setValues((all) => ({ ...all, [field.name]: value }))} />`)}
           <div class="equivalent">
             <span class="muted">The same on the command line</span>
-            <${Copyable} text=${plan.command} />
+            <${Copyable} text=${action.plan(entered, {}).command} />
           </div>`}
         ${error && html`<${Failure} error=${error} />`}
         ${error && succeeded.size > 0 && html`
@@ -174,7 +188,6 @@ function Dialog({ action }) {
 const ATTRIBUTES = {
   name: { pattern: '[a-z0-9][a-z0-9\\-]{0,62}', title: 'Use up to 63 of a-z, 0-9 and "-".' },
   path: { pattern: '/.*', title: 'Enter an absolute path.' },
-  span: { pattern: '\\d+[smhd]', title: 'Enter a time with a unit, such as 15m, 6h or 7d.' },
   password: { type: 'password' },
   number: { type: 'number', min: 1 },
   'datetime-local': { type: 'datetime-local', step: 1 },
@@ -184,8 +197,6 @@ const ATTRIBUTES = {
 function Input({ field: { name, label, type = 'text', options, hint, optional, range }, value, change }) {
   /** @param {{ currentTarget: HTMLInputElement }} event */
   function onInput({ currentTarget: input }) {
-    const isBadSize = type === 'size' && input.value !== '' && !parseSize(input.value);
-    input.setCustomValidity(isBadSize ? 'Enter a size with a unit, such as 10GiB.' : '');
     change(type === 'checkbox' && !input.checked ? '' : input.value);
   }
   const id = `field-${name}`;

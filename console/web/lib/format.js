@@ -69,22 +69,6 @@ export function sizeArgument(value) {
   return `${value / 1024 ** unit}${UNITS[unit]}`;
 }
 
-/**
- * Parses `10GiB`, `1Gi`, `1.5 TiB` or `500M` as the CLI does, and rounds up to whole 4 KiB blocks.
- * @param {string} text
- * @returns {number | undefined}
- */
-export function parseSize(text) {
-  const [, number, prefix, binary] = /^\s*(\d+(?:\.\d+)?)\s*([kmgt])(i?)b?\s*$/i.exec(text) ?? [];
-  if (!number) return undefined;
-  const value = Number(number) * (binary ? 1024 : 1000) ** ('kmgt'.indexOf(prefix.toLowerCase()) + 1);
-  const rounded = Math.ceil(value / 4096) * 4096;
-  return rounded > 0 && Number.isSafeInteger(rounded) ? rounded : undefined;
-}
-
-/** Parses a list that is separated by commas or spaces. @param {string} text */
-export const parseList = (text) => text.split(/[\s,]+/).filter(Boolean);
-
 /** @type {[string, number][]} */
 const TIME_UNITS = [['d', 86_400], ['h', 3600], ['m', 60], ['s', 1]];
 
@@ -92,12 +76,6 @@ const TIME_UNITS = [['d', 86_400], ['h', 3600], ['m', 60], ['s', 1]];
 export function spanArgument(seconds) {
   const [unit, length] = TIME_UNITS.find(([, length]) => seconds % length === 0) ?? ['s', 1];
   return `${seconds / length}${unit}`;
-}
-
-/** Parses such a time span into seconds. @param {string} text */
-export function parseSpan(text) {
-  const unit = TIME_UNITS.find(([unit]) => new RegExp(`^\\d+${unit}$`).test(text));
-  return unit && Number.parseInt(text) * unit[1];
 }
 
 /** The name of one volume, or the number of several. @param {{ name: string }[]} volumes */

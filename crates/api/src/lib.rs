@@ -23,7 +23,7 @@ pub use operation::ServiceFuture;
 pub use operations::{
     Service, backups::BackupApi, cluster::ClusterApi, diagnostics::DiagnosticsApi, disks::DiskApi,
     health::HealthApi, nodes::NodeApi, schedules::ScheduleApi, security::SecurityApi,
-    snapshots::SnapshotApi, trash::TrashApi, volumes::VolumeApi,
+    snapshots::SnapshotApi, trash::TrashApi, values::ValueApi, volumes::VolumeApi,
 };
 pub use rustls::ServerConfig;
 pub use server::router::router;

@@ -29,11 +29,12 @@ pub mod schedules;
 pub mod security;
 pub mod snapshots;
 pub mod trash;
+pub mod values;
 pub mod volumes;
 
 use crate::{
     AccessControl, BackupApi, ClusterApi, DiagnosticsApi, DiskApi, HealthApi, NodeApi, ScheduleApi,
-    SecurityApi, SnapshotApi, TrashApi, VolumeApi, operation::Operation,
+    SecurityApi, SnapshotApi, TrashApi, ValueApi, VolumeApi, operation::Operation,
 };
 
 /// Everything that the server needs from a node.
@@ -50,6 +51,7 @@ pub trait Service:
     + DiskApi
     + SecurityApi
     + DiagnosticsApi
+    + ValueApi
 {
 }
 
@@ -66,6 +68,7 @@ impl<T> Service for T where
         + DiskApi
         + SecurityApi
         + DiagnosticsApi
+        + ValueApi
 {
 }
 
@@ -83,6 +86,7 @@ pub fn all() -> impl Iterator<Item = &'static Operation> {
         disks::OPERATIONS,
         security::OPERATIONS,
         diagnostics::OPERATIONS,
+        values::OPERATIONS,
     ];
     groups.into_iter().flatten()
 }

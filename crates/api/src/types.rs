@@ -26,7 +26,9 @@ mod state;
 mod verify;
 mod volume;
 
-pub use crate::operations::{cluster::*, diagnostics::*, disks::*, nodes::*, trash::*, volumes::*};
+pub use crate::operations::{
+    cluster::*, diagnostics::*, disks::*, nodes::*, trash::*, values::*, volumes::*,
+};
 pub use activity::*;
 pub use backup::*;
 pub use cluster::*;

@@ -15,6 +15,8 @@ mod csi;
 mod device;
 mod doctor;
 mod expect;
+#[cfg(test)]
+mod forms;
 mod image;
 mod kubernetes;
 mod node;
@@ -50,7 +52,7 @@ pub(crate) use kubernetes::{
 };
 pub(crate) use node::{DiskArgs, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
-    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, ZonesArg,
+    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, TagList, ZonesArg,
 };
 pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};

@@ -189,7 +189,7 @@ fn list(arg: &Arg, value: &Value) -> Result<Vec<String>, Failure> {
     let mut items = Vec::new();
     for each in value.as_array().map_or(slice::from_ref(value), Vec::as_slice) {
         let text = scalar(arg, each)?;
-        let parts = text.split([',', '\n']).filter(|part| !part.trim().is_empty());
+        let parts = holdfast_values::list::items(&text);
         // "/mnt/a,b" would become the disks /mnt/a and ./b.
         let is_fragment =
             |part: &str| !part.trim().starts_with(['/', '.']) && !Path::new(part).exists();

@@ -34,8 +34,9 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let text = holdfast_values::trim(text);
         let of = |target| Self { target, needs_tls: text.starts_with("https://") };
-        if text == "none" {
+        if holdfast_values::is_keyword(text, "none") {
             return Ok(of(None));
         }
         let path = text.strip_prefix("unix:").unwrap_or(text);

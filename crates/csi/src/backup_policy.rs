@@ -41,9 +41,8 @@ impl BackupPolicy {
                 )));
             }
         };
-        let protect = |text: &String| match seconds(text) {
-            Some(keep_s) => Ok(ProtectVolume { target: target.clone(), keep_s }),
-            None => Err(refused(RETENTION, text, "a duration of up to a year, such as 7d")),
+        let protect = |text: &String| {
+            seconds(RETENTION, text).map(|keep_s| ProtectVolume { target: target.clone(), keep_s })
         };
         Ok(Some(Self {
             target: target.clone(),

@@ -7,6 +7,7 @@ use crate::{
     schedules::{self, SNAPSHOT_PREFIX, SNAPSHOTS_MAX},
 };
 use holdfast_api::types::{SetQos, SetSchedule, VolumeStatus, ZoneRule};
+use holdfast_values::{duration, is_keyword, list, size};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
@@ -53,7 +54,7 @@ impl Parameters {
         for (name, value) in fixed.iter().filter(|(name, _)| !name.starts_with(SIDECAR_PREFIX)) {
             match name.as_str() {
                 "stripes" => found.stripes = Some(number(name, value)?),
-                "blockSize" => found.block_bytes = Some(number(name, value)?),
+                "blockSize" => found.block_bytes = Some(quantity(name, value, size::bytes)?),
                 "snapshotSchedules" => {
                     found.snapshot_schedules =
                         schedules::parse(name, value, SNAPSHOT_PREFIX, SNAPSHOTS_MAX)?;
@@ -89,24 +90,17 @@ impl Parameters {
         match name {
             "replicas" => self.replicas = Some(number(name, value)?),
             "minReplicas" => self.min_replicas = Some(number(name, value)?),
-            "maxIops" if value == "none" => self.qos.max_iops = Some(0),
+            "maxIops" if is_keyword(value, "none") => self.qos.max_iops = Some(0),
             "maxIops" => self.qos.max_iops = Some(number(name, value)?),
-            "maxBandwidth" if value == "none" => self.qos.max_bytes_per_s = Some(0),
-            "maxBandwidth" => {
-                let size = value.parse::<bytesize::ByteSize>();
-                let size =
-                    size.map_err(|_| refused(name, value, "a size, such as 100Mi, or none"))?;
-                self.qos.max_bytes_per_s = Some(size.as_u64());
+            "maxBandwidth" => self.qos.max_bytes_per_s = Some(quantity(name, value, size::limit)?),
+            "burstSeconds" => {
+                self.qos.burst_seconds = Some(quantity(name, value, duration::seconds)?)
             }
-            "burstSeconds" => self.qos.burst_seconds = Some(number(name, value)?),
             "weight" => self.qos.weight = Some(number(name, value)?),
             "local" => {
                 self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
             }
-            "tags" => {
-                let tags = value.split(',').map(str::trim).filter(|tag| !tag.is_empty());
-                self.tags = Some(tags.map(str::to_owned).collect());
-            }
+            "tags" => self.tags = Some(list::tags(value).into_iter().collect()),
             "zones" => {
                 self.zones = Some(match value {
                     "soft" => ZoneRule::Soft,
@@ -205,6 +199,22 @@ fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
     value.trim().parse().map_err(|_| refused(name, value, "a number"))
 }
 
+/// A bare number, or one with a unit that `parse` reads.
+fn quantity<T: TryFrom<u64>>(
+    name: &str,
+    value: &str,
+    parse: fn(&str) -> Result<u64, String>,
+) -> Result<T, Status> {
+    let amount = value.trim().parse::<u64>().or_else(|_| parse(value));
+    let amount = amount.map_err(|cause| invalid(name, &cause))?;
+    T::try_from(amount).map_err(|_| refused(name, value, "a smaller number"))
+}
+
+/// Passes on the refusal of a shared parser.
+pub(crate) fn invalid(name: &str, cause: &str) -> Status {
+    Status::invalid_argument(format!("parameter {name} is invalid: {cause}"))
+}
+
 pub(crate) fn refused(name: &str, value: &str, wanted: &str) -> Status {
     Status::invalid_argument(format!(
         "parameter {name} has the invalid value {value:?}; expected {wanted}"
@@ -221,6 +231,28 @@ mod tests {
 
     fn map(pairs: &[(&str, &str)]) -> HashMap<String, String> {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn parameters_are_read_as_people_type_them() {
+        for (name, typed, plain, wrong, cause) in [
+            ("maxBandwidth", " 100 MiB/s\n", "100Mi", "1Gbit", "not bits"),
+            ("blockSize", "4Ki", "4096", "4,096", "comma"),
+            ("burstSeconds", "1 Min", "60", "1M", "minutes or months"),
+            ("protectionRetention", "7 Days", "7d", "7", "unit"),
+            ("snapshotSchedules", "a = 1H / 2\nb=1d/3,", "a=1h/2,b=1d/3", "a=1/2", "unit"),
+            ("backupSchedules", "a=1h 30m/2\r\n", "a=90m/2", "a=1h/2 b=1d/3", "a list of"),
+        ] {
+            let read = |value: &str| {
+                let class = [("backupTarget", "t"), ("protectionRetention", "1d"), (name, value)];
+                Parameters::of_new(&map(&class), &map(&[]))
+            };
+            assert_eq!(read(typed).unwrap(), read(plain).unwrap(), "{name}");
+            let error = read(wrong).unwrap_err();
+            assert!(error.message().contains(name) && error.message().contains(cause), "{error}");
+        }
+        let tags = |value: &str| Parameters::of_change(&map(&[("tags", value)])).unwrap();
+        assert_eq!((tags("a b;c\n"), tags("none")), (tags("a,b,c"), tags("")));
     }
 
     #[test]

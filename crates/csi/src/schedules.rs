@@ -1,7 +1,11 @@
 //! Parses the snapshot and backup schedules of a storage class.
 
-use crate::{ids::is_name, parameters::refused};
+use crate::{
+    ids::is_name,
+    parameters::{invalid, refused},
+};
 use holdfast_api::types::SetSchedule;
+use holdfast_values::{duration, list, trim};
 use std::collections::BTreeSet;
 use tonic::Status;
 
@@ -21,18 +25,22 @@ pub(crate) fn parse(
     prefix: &str,
     keep_max: u64,
 ) -> Result<Vec<SetSchedule>, Status> {
-    let parse = |entry: &str| {
-        let (name, rest) = entry.trim().split_once('=')?;
-        let (interval, keep) = rest.split_once('/')?;
-        (is_name(name) && prefix.len() + name.len() <= NAME_MAX).then_some(SetSchedule {
-            name: format!("{prefix}{name}"),
-            interval_s: seconds(interval)?,
-            keep: keep.parse().ok().filter(|keep| *keep > 0)?,
-        })
-    };
-    let all: Vec<_> = text.split(',').map(parse).collect::<Option<_>>().ok_or_else(|| {
-        refused(parameter, text, "a list of NAME=INTERVAL/KEEP, such as hourly=1h/24,daily=1d/30")
-    })?;
+    let form = "a list of NAME=INTERVAL/KEEP, such as hourly=1h/24,daily=1d/30";
+    let malformed = || refused(parameter, text, form);
+    let mut all = Vec::new();
+    for entry in list::items(text) {
+        let (name, rest) = entry.split_once('=').ok_or_else(malformed)?;
+        let (interval, keep) = rest.split_once('/').ok_or_else(malformed)?;
+        let (name, keep) = (trim(name), trim(keep).parse::<u32>().map_err(|_| malformed())?);
+        if !is_name(name) || prefix.len() + name.len() > NAME_MAX || keep == 0 {
+            return Err(malformed());
+        }
+        let interval_s = seconds(parameter, interval)?;
+        all.push(SetSchedule { name: format!("{prefix}{name}"), interval_s, keep });
+    }
+    if all.is_empty() {
+        return Err(malformed());
+    }
     let names: BTreeSet<_> = all.iter().map(|it| &it.name).collect();
     let kept: u64 = all.iter().map(|it| u64::from(it.keep)).sum();
     if names.len() < all.len() || all.len() > SCHEDULES_MAX || kept > keep_max {
@@ -45,11 +53,11 @@ pub(crate) fn parse(
     Ok(all)
 }
 
-/// Parses a duration of whole seconds, up to a year. It refuses `M`, which means months to
-/// humantime but is more likely a typo for minutes.
-pub(crate) fn seconds(text: &str) -> Option<u64> {
-    let duration = humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))?;
-    let is_valid =
-        duration.subsec_nanos() == 0 && (1..=DURATION_S_MAX).contains(&duration.as_secs());
-    is_valid.then_some(duration.as_secs())
+/// Parses a duration of whole seconds, up to a year.
+pub(crate) fn seconds(parameter: &str, text: &str) -> Result<u64, Status> {
+    match duration::positive_seconds(text) {
+        Ok(seconds) if seconds <= DURATION_S_MAX => Ok(seconds),
+        Ok(_) => Err(refused(parameter, text, "a duration of up to a year, such as 7d")),
+        Err(cause) => Err(invalid(parameter, &cause)),
+    }
 }

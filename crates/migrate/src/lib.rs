@@ -66,8 +66,12 @@ fn object_name(text: &str) -> Result<String> {
     is_valid.then(|| text.to_owned()).ok_or(Error::Name)
 }
 
-fn size(text: &str) -> Result<String> {
-    quantity::bytes(text).map(|_| text.to_owned())
+/// Returns a quantity for the claim. A text that already is one keeps its meaning in Kubernetes.
+fn size(text: &str) -> std::result::Result<String, String> {
+    match quantity::bytes(text) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => holdfast_values::size::positive(text).map(|bytes| bytes.to_string()),
+    }
 }
 
 /// Begins, resumes or aborts a migration, and reports on standard output and standard error.

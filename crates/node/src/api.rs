@@ -33,6 +33,7 @@ mod snapshots;
 mod stripes;
 mod survey;
 mod trash;
+mod values;
 mod verify;
 mod view;
 mod volume_service;

@@ -92,6 +92,8 @@ pub struct ScheduleDetail {
     /// The time of a cluster recovery. The schedule deletes nothing older until the volume's label
     /// `holdfast.io/recovered-ms` is removed.
     pub recovered_ms: Option<u64>,
+    /// A warning that the schedule selects no volume.
+    pub notice: Option<String>,
 }
 
 /// The restore drills of a volume's backups in one target.

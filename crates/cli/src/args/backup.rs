@@ -3,12 +3,12 @@
 use super::{
     ApiArgs, AtArgs, CallArgs, DataSource, EncodingArgs, OutputArg,
     schedule::{BackupScheduleArgs, DrillCommand, ScheduleCommand},
-    snapshot::{finite, name},
+    snapshot::name,
     typed,
-    values::size,
 };
 use clap::{ArgAction, Args, Subcommand};
 use holdfast_meta::VolumeName;
+use holdfast_values::{duration, size};
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 /// The text below the options in `holdfast backup --help`.
@@ -171,7 +171,7 @@ pub(crate) struct TargetAddArgs {
     pub(crate) key_file: PathBuf,
     /// Limit each node's backup uploads to this many bytes per second, such as 50MiB [default: no
     /// limit]
-    #[arg(long, value_name = "SIZE", value_parser = rate)]
+    #[arg(long, value_name = "SIZE", value_parser = size::rate)]
     pub(crate) rate: Option<u64>,
     /// Keep the data of deleted backups this long, so that running restores can finish [default: 1d]
     #[arg(long, value_name = "TIME", value_parser = grace)]
@@ -341,10 +341,6 @@ fn one_backup(text: &str) -> Result<BackupRef, String> {
     }
 }
 
-pub(super) fn rate(text: &str) -> Result<u64, String> {
-    size(text.strip_suffix("/s").unwrap_or(text))
-}
-
 pub(super) fn grace(text: &str) -> Result<Duration, String> {
-    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { finite(text) }
+    duration::seconds(text).map(Duration::from_secs)
 }

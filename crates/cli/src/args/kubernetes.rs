@@ -2,13 +2,14 @@
 
 use super::{
     ApiArgs, AtArgs, FromArg, ShareServerArgs,
-    backup::{grace, rate},
+    backup::grace,
     restore::Overrides,
     values::{DurationArg, label},
 };
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_api::types::AddBackupTarget;
 use holdfast_kubernetes::{IpNet, NodePool};
+use holdfast_values::{address, size::rate};
 use serde::Deserialize;
 use std::{net::IpAddr, path::PathBuf};
 
@@ -252,7 +253,7 @@ pub(crate) struct PrepareArgs {
     #[arg(long, value_parser = label)]
     pub(crate) name: String,
     /// This pod's address.
-    #[arg(long)]
+    #[arg(long, value_parser = address::ip)]
     pub(crate) ip: IpAddr,
     /// The port on which every node listens for other nodes.
     #[arg(long, value_name = "PORT", default_value_t = 10819)]
@@ -280,7 +281,7 @@ pub(crate) struct PrepareArgs {
     #[arg(long, value_name = "JSON", value_parser = |json: &str| serde_json::from_str::<NodePool>(json))]
     pub(crate) pool: Vec<NodePool>,
     /// Advertise this pod's address in this subnet to other nodes [default: the address of --ip]
-    #[arg(long, value_name = "CIDR")]
+    #[arg(long, value_name = "CIDR", value_parser = address::network)]
     pub(crate) replication_subnet: Option<IpNet>,
     /// Prepare a compute node, which finds the storage nodes through this headless Service.
     #[arg(long, value_name = "SERVICE", conflicts_with_all = ["devices", "pool"])]
@@ -306,7 +307,7 @@ pub(crate) struct PrepareArgs {
 #[derive(Debug, Args)]
 pub(crate) struct StandbyArgs {
     /// This pod's address, on which /healthz is answered while waiting.
-    #[arg(long)]
+    #[arg(long, value_parser = address::ip)]
     pub(crate) ip: IpAddr,
     /// The port of the node's management API.
     #[arg(long, value_name = "PORT", default_value_t = 10829)]

@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use holdfast_api::types::ZoneRule;
 use holdfast_meta::{FillLimits, Tag, Tags, VolumeName};
 use holdfast_node::PlacementConfig;
+use holdfast_values::{list, trim};
 use std::{collections::BTreeMap, path::PathBuf, str::FromStr};
 
 /// The help heading of the placement settings.
@@ -117,11 +118,27 @@ impl FromStr for RequiredTags {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "none" {
+        if trim(text) == "none" {
             return Ok(Self(Vec::new()));
         }
-        let tags = text.split(',').map(|word| word.parse::<Tag>().map(|tag| tag.to_string()));
-        tags.collect::<Result<_, _>>().map(Self).map_err(|bad| bad.to_string())
+        text.parse::<TagList>().map(|tags| Self(tags.0))
+    }
+}
+
+/// One or more tags. An empty text is refused, because it is usually an unset variable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TagList(pub(crate) Vec<String>);
+
+impl FromStr for TagList {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let tags = list::words(text).map(|word| word.parse::<Tag>().map(|tag| tag.to_string()));
+        let tags = tags.collect::<Result<Vec<_>, _>>().map_err(|bad| bad.to_string())?;
+        if tags.is_empty() {
+            return Err("the list is empty; write tags such as ssd,room-2".to_owned());
+        }
+        Ok(Self(tags))
     }
 }
 

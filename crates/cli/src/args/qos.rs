@@ -1,8 +1,9 @@
 //! The flags for a volume's limits and weight.
 
-use super::{typed, values::size};
+use super::typed;
 use clap::Args;
 use holdfast_api::types::SetQos;
+use holdfast_values::{is_keyword, size, trim};
 
 /// The limits and the weight of a volume.
 #[derive(Clone, Copy, Debug, Args)]
@@ -11,7 +12,7 @@ pub(crate) struct QosArgs {
     #[arg(long, value_name = "N", value_parser = iops)]
     max_iops: Option<u64>,
     /// Limit on bytes read and written per second: at least 1MiB, or none.
-    #[arg(long, value_name = "SIZE", value_parser = bandwidth)]
+    #[arg(long, value_name = "SIZE", value_parser = size::limit)]
     max_bandwidth: Option<u64>,
     /// Seconds of its limits that the volume may save up and spend at any speed, at most 3600.
     #[arg(long, value_name = "N", value_parser = typed::seconds(0..=u32::MAX))]
@@ -28,15 +29,8 @@ impl From<QosArgs> for SetQos {
 }
 
 fn iops(text: &str) -> Result<u64, String> {
-    match text {
-        "none" => Ok(0),
-        _ => text.parse().map_err(|_| format!("{text:?} is not a limit; write a number or none")),
+    if is_keyword(text, "none") {
+        return Ok(0);
     }
-}
-
-fn bandwidth(text: &str) -> Result<u64, String> {
-    match text {
-        "none" | "0" => Ok(0),
-        _ => size(text.strip_suffix("/s").unwrap_or(text)),
-    }
+    trim(text).parse().map_err(|_| format!("{text:?} is not a limit; write a number or none"))
 }

@@ -1,11 +1,10 @@
 //! `holdfast` without a subcommand.
 
-use super::{
-    ClientArgs, DirArg, FaultArg, Listen, StoreArgs, TimingArgs, VolumeSize, typed, values,
-};
+use super::{ClientArgs, DirArg, FaultArg, Listen, StoreArgs, TimingArgs, typed, values};
 use clap::Args;
 use holdfast_io::signature::Fingerprint;
 use holdfast_meta::VolumeName;
+use holdfast_values::{address, size};
 use std::{
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
@@ -22,7 +21,7 @@ pub(crate) struct QuickStartArgs {
     pub(crate) nodes: u8,
 
     /// IP address on which the nodes listen.
-    #[arg(long, value_name = "IP", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "HOLDFAST_ADDRESS")]
+    #[arg(long, value_name = "IP", value_parser = address::ip, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "HOLDFAST_ADDRESS")]
     pub(crate) address: IpAddr,
 
     /// Volume to serve; created if it does not exist.
@@ -30,7 +29,7 @@ pub(crate) struct QuickStartArgs {
     pub(crate) volume: VolumeName,
 
     /// Size of a new volume, such as 10GiB [default: 1GiB]
-    #[arg(long, value_parser = volume_bytes, allow_hyphen_values = true, env = "HOLDFAST_SIZE")]
+    #[arg(long, value_parser = size::whole_blocks, allow_hyphen_values = true, env = "HOLDFAST_SIZE")]
     pub(crate) size: Option<u64>,
 
     /// Logical block size of a new volume: 512 or 4096 [default: 512]
@@ -86,8 +85,4 @@ pub(crate) struct SingleArgs {
     /// fingerprint.
     #[arg(long, value_name = "FINGERPRINT", env = "HOLDFAST_OVERWRITE")]
     pub(crate) overwrite: Option<Fingerprint>,
-}
-
-fn volume_bytes(text: &str) -> Result<u64, String> {
-    text.parse().map(|size: VolumeSize| size.bytes)
 }

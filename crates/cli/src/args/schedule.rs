@@ -1,12 +1,9 @@
 //! The `schedule` subcommands of snapshots, backups and drills, and `holdfast backup drill …`
 
-use super::{
-    ApiArgs, CallArgs, FromArg, ToArg,
-    snapshot::{finite, label},
-    typed,
-};
+use super::{ApiArgs, CallArgs, FromArg, ToArg, snapshot::finite, typed};
 use clap::{Args, Subcommand};
 use holdfast_meta::VolumeName;
+use holdfast_values::{cron, selector, time};
 use jiff::civil::Time;
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
 
@@ -55,10 +52,10 @@ pub(crate) struct WhenArgs {
     pub(crate) every: Option<Duration>,
     /// The time of day. A schedule named weekly runs on Mondays, one named monthly on the first of
     /// the month, and any other daily.
-    #[arg(long, value_name = "HH:MM", value_parser = time_of_day, conflicts_with = "cron")]
+    #[arg(long, value_name = "HH:MM", value_parser = time::of_day, conflicts_with = "cron")]
     pub(crate) at: Option<Time>,
     /// The minute, hour, day, month and weekday, such as "30 2 * * MON-FRI".
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPRESSION", value_parser = cron::expression)]
     pub(crate) cron: Option<String>,
     /// The zone of the times and of the retention's periods, such as Europe/Berlin [default: UTC]
     #[arg(long, value_name = "ZONE")]
@@ -133,35 +130,21 @@ pub(crate) enum DrillCommand {
 }
 
 /// Either a volume, or the labels that select volumes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Scope {
     pub(crate) volume: Option<String>,
     pub(crate) selector: BTreeMap<String, String>,
+    pub(crate) typed: String,
 }
 
 impl FromStr for Scope {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut scope = Self::default();
-        if !text.contains('=') {
-            text.parse::<VolumeName>().map_err(|error| error.to_string())?;
-            return Ok(Self { volume: Some(text.to_owned()), ..scope });
+        let (volume, selector) = selector::scope(text)?;
+        if let Some(name) = &volume {
+            name.parse::<VolumeName>().map_err(|error| error.to_string())?;
         }
-        for part in text.split(',') {
-            let (key, value) = label(part.trim())?;
-            if key.ends_with('!')
-                || value.starts_with('=')
-                || scope.selector.insert(key, value).is_some()
-            {
-                return Err("a selector supports only KEY=VALUE, with each key once".to_owned());
-            }
-        }
-        Ok(scope)
+        Ok(Self { volume, selector, typed: text.to_owned() })
     }
-}
-
-fn time_of_day(text: &str) -> Result<Time, String> {
-    Time::strptime("%H:%M", text)
-        .map_err(|_| format!("{text:?} is not a time of day; write it like 02:30"))
 }

@@ -4,7 +4,8 @@ use super::{ApiArgs, KindArg, typed, values::DurationArg};
 use clap::{Args, ValueEnum};
 use holdfast_meta::VolumeName;
 use holdfast_share::IpNet;
-use std::net::{IpAddr, SocketAddr};
+use holdfast_values::{address, list};
+use std::net::SocketAddr;
 
 /// See [`Command::Share`](super::Command::Share).
 #[derive(Debug, Args)]
@@ -12,7 +13,7 @@ pub(crate) struct ShareArgs {
     /// The volume. Clients mount it as ADDRESS:/NAME.
     pub(crate) name: VolumeName,
     /// The address and port at which clients connect, such as 10.0.0.9:2049.
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = address::socket)]
     pub(crate) listen: SocketAddr,
     /// The clients that may mount the share, as addresses or networks such as 10.0.0.0/24. Their root
     /// users have full access to its files.
@@ -63,6 +64,5 @@ pub(crate) enum SharedFs {
 }
 
 fn network(text: &str) -> Result<IpNet, String> {
-    let parsed = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-    parsed.ok_or_else(|| "expected an address or a network, such as 10.0.0.0/24".to_owned())
+    list::item(text, address::network)
 }

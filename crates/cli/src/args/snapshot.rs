@@ -1,13 +1,14 @@
 //! `holdfast snapshot …`, and the names of snapshots on the command line.
 
 use super::{
-    ApiArgs, CallArgs, DurationArg, OutputArg,
+    ApiArgs, CallArgs, OutputArg,
     schedule::{KeepArgs, ScheduleCommand},
     typed,
 };
 use clap::{ArgAction, Args, Subcommand};
 use holdfast_api::types::SnapshotRange;
 use holdfast_meta::VolumeName;
+use holdfast_values::{duration, label};
 use std::{fmt, path::PathBuf, str::FromStr, time::Duration};
 
 /// `holdfast snapshot …`
@@ -23,7 +24,7 @@ pub(crate) enum SnapshotCommand {
         /// Only the snapshots of this volume.
         volume: Option<VolumeName>,
         /// Only snapshots with this label. Can be repeated.
-        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+        #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
         labels: Vec<(String, String)>,
         /// Also show what each snapshot added (WRITTEN), what deleting only that snapshot would free
         /// (EXCLUSIVE), and what deleting all listed ones would free. This takes longer.
@@ -115,7 +116,7 @@ pub(crate) struct SnapshotCreateArgs {
     #[arg(value_parser = name)]
     pub(crate) name: String,
     /// A label for the snapshot. Can be repeated.
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label::parse)]
     pub(crate) labels: Vec<(String, String)>,
     /// Flush and freeze the volumes' file systems during the snapshot. Each volume must be mounted
     /// on this machine with `holdfast device attach`. Needs root.
@@ -249,16 +250,6 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-pub(super) fn label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err(format!("{text:?} is not a label; write KEY=VALUE")),
-    }
-}
-
 pub(super) fn finite(text: &str) -> Result<Duration, String> {
-    match text.parse() {
-        Ok(DurationArg(ms)) if ms != u64::MAX => Ok(Duration::from_millis(ms)),
-        _ => Err(format!("{text:?} is not a finite duration; write 90s, 10m, 2h or 1d")),
-    }
+    duration::positive_seconds(text).map(Duration::from_secs)
 }

@@ -1,8 +1,12 @@
-//! Parsers for numbers, switches, lists and paths as people type them. Flags, variables and the
+//! Parsers for numbers in a range, switches, list items and paths. Flags, variables and the
 //! configuration file share them, and each refusal shows the right form.
 
-use bytesize::ByteSize;
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use holdfast_values::{
+    duration,
+    list::{self, FORM as LIST_FORM},
+    size, trim,
+};
 use std::{fmt::Display, ops::RangeInclusive, path::PathBuf, str::FromStr};
 
 /// A number in `range`. `with_unit` converts a text that is not a bare number.
@@ -15,7 +19,7 @@ where
     T: TryFrom<u128> + PartialOrd + Display + Clone + Send + Sync + 'static,
 {
     move |text: &str| {
-        let number = text.trim().parse().ok().or_else(|| with_unit(text.trim()));
+        let number = trim(text).parse().ok().or_else(|| with_unit(trim(text)));
         let number = number.and_then(|it| T::try_from(it).ok()).filter(|it| range.contains(it));
         number.ok_or_else(|| {
             format!("write a whole number from {} to {}{form}", range.start(), range.end())
@@ -27,11 +31,9 @@ fn exactly(amount: u128, unit: u128) -> Option<u128> {
     amount.is_multiple_of(unit).then_some(amount / unit)
 }
 
-/// Parses a duration as a whole number of `unit_ns`. It refuses `M`, which means months to
-/// humantime but is more likely a typo for minutes.
+/// Parses a duration as a whole number of `unit_ns`.
 fn time_in(text: &str, unit_ns: u128) -> Option<u128> {
-    let time = humantime::parse_duration(text).ok().filter(|_| !text.contains('M'))?;
-    exactly(time.as_nanos(), unit_ns)
+    exactly(duration::parse(text).ok()?.as_nanos(), unit_ns)
 }
 
 /// A number without a unit.
@@ -60,8 +62,7 @@ pub(crate) fn micros(range: RangeInclusive<u32>) -> impl TypedValueParser<Value 
 
 pub(crate) fn mebibytes(range: RangeInclusive<u32>) -> impl TypedValueParser<Value = u32> {
     ranged(range, " (MiB), or a size such as 64MiB or 1GiB", |text| {
-        let size: ByteSize = text.trim_end_matches("/s").parse().ok()?;
-        exactly(size.as_u64().into(), 1 << 20)
+        exactly(size::rate(text).ok()?.into(), 1 << 20)
     })
 }
 
@@ -74,22 +75,9 @@ pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
     }
 }
 
-const LIST_FORM: &str = r#"write a list as a,b in a flag or variable, and as ["a", "b"] in a file"#;
-
-/// One item of a list, which may have spaces around it.
-pub(crate) fn item_with<T, E: Display>(
-    text: &str,
-    parse: fn(&str) -> Result<T, E>,
-) -> Result<T, String> {
-    let text = text.trim();
-    let is_list = text.is_empty() || text.contains([' ', '\t', '\n', ';', '[', '"', '\'']);
-    parse(text)
-        .map_err(|error| if is_list { format!("{error}; {LIST_FORM}") } else { error.to_string() })
-}
-
-/// [`item_with`] for a type that parses itself.
+/// One item of a list, of a type that parses itself.
 pub(crate) fn item<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
-    item_with(text, str::parse)
+    list::item(text, str::parse)
 }
 
 /// A path, under which a node may create a directory. See [`clean_path`].

@@ -1,8 +1,12 @@
-//! Values that arguments take, and their parsers.
+//! The types of arguments, which add keywords and bounds to the parsers of `holdfast-values`.
 
-use bytesize::ByteSize;
 use clap::ValueEnum;
 use holdfast_io::BackendChoice;
+pub(crate) use holdfast_values::{
+    address::{host_and_port, socket as socket_address},
+    size::positive as size,
+};
+use holdfast_values::{duration, is_keyword, list};
 use std::{net::SocketAddr, str::FromStr};
 
 /// How to print what a command found.
@@ -53,30 +57,26 @@ impl FromStr for DurationArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.trim().eq_ignore_ascii_case("never") {
+        if is_keyword(text, "never") {
             return Ok(Self(u64::MAX));
         }
-        // Refuse `M`, which means months to humantime but is more likely a typo for minutes. Refuse
-        // fractions of a second too, because several flags count whole seconds.
-        let duration = humantime::parse_duration(text).ok();
-        let duration = duration.filter(|it| !text.contains('M') && it.subsec_nanos() == 0);
-        match duration.and_then(|it| it.as_secs().checked_mul(1000)) {
-            Some(ms) if ms > 0 => Ok(Self(ms)),
-            _ => Err(format!("{text:?} is not a duration; write 90s, 10m, 2h, 1d or never")),
-        }
+        let seconds =
+            duration::positive_seconds(text).map_err(|error| format!("{error}, or never"))?;
+        Ok(Self(seconds * 1000))
     }
 }
 
 /// A time in the trash, in seconds. It is zero for `none`.
 pub(crate) fn trash_time(text: &str) -> Result<u64, String> {
-    let is_zero = humantime::parse_duration(text).is_ok_and(|it| it.is_zero());
-    if is_zero || ["none", "off", "0"].contains(&&*text.trim().to_lowercase()) {
+    if is_keyword(text, "none") || is_keyword(text, "off") {
         return Ok(0);
     }
-    let seconds = text.parse().ok().and_then(DurationArg::finite).map(|it| it.as_secs());
-    seconds.filter(|it| *it <= holdfast_meta::TrashTerm::KEEP_S_MAX).ok_or_else(|| {
-        format!("{text:?} is not a time of up to a year; write 30m, 24h or 7d, or none to delete for good")
-    })
+    let error = match duration::seconds(text) {
+        Ok(seconds) if seconds <= holdfast_meta::TrashTerm::KEEP_S_MAX => return Ok(seconds),
+        Ok(_) => format!("{text:?} is too long; write 30m, 24h or 7d"),
+        Err(error) => error,
+    };
+    Err(format!("{error}, up to a year, or none to delete for good"))
 }
 
 /// A TCP address to listen on, or `none`.
@@ -87,62 +87,23 @@ impl FromStr for Listen {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match &*text.trim().to_lowercase() {
-            "none" => Ok(Self(None)),
-            _ => socket_address(text).map(|address| Self(Some(address))).map_err(|_| {
-                format!(
-                    "{text:?} is not an address; write IP:PORT, such as 127.0.0.1:10809, or none"
-                )
-            }),
+        if is_keyword(text, "none") {
+            return Ok(Self(None));
         }
+        socket_address(text).map(|it| Self(Some(it))).map_err(|error| format!("{error}, or none"))
     }
-}
-
-/// An address to listen on.
-pub(crate) fn socket_address(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|_| {
-        format!("{text:?} is not an address; write IP:PORT, such as 127.0.0.1:10819 or [::]:10819")
-    })
-}
-
-/// An address that others connect to: a name or an IP, and a port.
-pub(crate) fn host_and_port(text: &str) -> Result<String, String> {
-    let wrong = || {
-        Err(format!(
-            "{text:?} is not an address to connect to; write HOST:PORT, such as n1.lan:10819"
-        ))
-    };
-    let Some((host, port)) = text.rsplit_once(':') else { return wrong() };
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let named = match bare {
-        Some(ip) => ip.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => {
-            let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-            !host.is_empty() && host.chars().all(plain)
-        }
-    };
-    let numbered = port.parse::<u16>().is_ok_and(|port| port != 0);
-    if named && numbered { Ok(text.to_owned()) } else { wrong() }
 }
 
 /// One of several addresses to connect to.
 pub(crate) fn peer(text: &str) -> Result<String, String> {
-    super::typed::item_with(text, host_and_port)
-}
-
-/// A size in bytes: `10GiB`, `500MB`, `4096`.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
-    match text.trim().parse::<ByteSize>() {
-        Ok(size) if size.as_u64() > 0 => Ok(size.as_u64()),
-        _ => Err(format!("{text:?} is not a size; write a number and a unit, such as 10GiB")),
-    }
+    list::item(text, host_and_port)
 }
 
 /// A logical block size.
 pub(crate) fn block_size(text: &str) -> Result<u32, String> {
-    match text {
-        "512" => Ok(512),
-        "4096" => Ok(4096),
+    match size(text) {
+        Ok(512) => Ok(512),
+        Ok(4096) => Ok(4096),
         _ => Err("the logical block size must be 512 or 4096 bytes".to_owned()),
     }
 }

@@ -1,11 +1,8 @@
 //! The size of a volume, as people type it.
 
-use super::values::size;
 use holdfast_types::size::show;
+use holdfast_values::{size, trim};
 use std::str::FromStr;
-
-/// A volume's size is a multiple of this block size.
-const BLOCK_BYTES: u64 = 4096;
 
 /// The value of `--size`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,18 +16,7 @@ impl FromStr for VolumeSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bytes = size(text)?;
-        let whole = bytes
-            .checked_next_multiple_of(BLOCK_BYTES)
-            .ok_or_else(|| format!("{text:?} is too large for a volume"))?;
-        let has_unit = text.ends_with(|c: char| c.is_ascii_alphabetic());
-        if !has_unit && whole != bytes {
-            return Err(format!(
-                "{text} without a unit is a number of bytes, and a volume's size must be a multiple of {BLOCK_BYTES}; \
-                 write the unit, such as {text}GiB, or {whole}"
-            ));
-        }
-        Ok(Self { bytes: whole, typed: text.to_owned() })
+        Ok(Self { bytes: size::whole_blocks(text)?, typed: trim(text).to_owned() })
     }
 }
 
@@ -38,7 +24,7 @@ impl VolumeSize {
     /// Returns a notice if the unit is ambiguous: `G` means 1024³ to LVM, QEMU and fio, but 1000³
     /// to Kubernetes and Holdfast.
     pub(crate) fn notice(&self) -> Option<String> {
-        let typed = self.typed.trim();
+        let typed = self.typed.as_str();
         let number = typed.trim_end_matches(|c: char| c.is_ascii_alphabetic());
         let unit = typed[number.len()..].to_ascii_uppercase();
         let power = "KMGTPE".find(&unit).filter(|_| unit.len() == 1)? + 1;

@@ -7,7 +7,7 @@ use super::{
     show, unless_gone,
 };
 use crate::{
-    args::{ApiArgs, CallArgs, DiskLimitsArgs, OutputArg, values},
+    args::{ApiArgs, CallArgs, DiskLimitsArgs, OutputArg, TagList, values},
     failure::Failure,
     print::remark,
     table::Table,
@@ -18,7 +18,6 @@ use holdfast_api::types::{
     AddDisk, Cause, ChangeTags, Condition, DiskFullness, DiskStatus, Reason, SetDiskLimits,
 };
 use holdfast_io::signature::Fingerprint;
-use holdfast_meta::Tag;
 use holdfast_types::{DiskId, size, text::printable};
 use std::{
     path::{PathBuf, absolute},
@@ -68,7 +67,7 @@ pub(crate) enum DiskCommand {
         disk: String,
         /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
-        tags: Vec<Tag>,
+        tags: Vec<TagList>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -79,7 +78,7 @@ pub(crate) enum DiskCommand {
         disk: String,
         /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
-        tags: Vec<Tag>,
+        tags: Vec<TagList>,
         #[command(flatten)]
         api: ApiArgs,
     },

@@ -5,6 +5,7 @@ use crate::{args::ApiArgs, failure::Failure, print::remark};
 use clap::Subcommand;
 use holdfast_api::types::{ChangeLabels, VolumeStatus};
 use holdfast_meta::{RECOVERED_LABEL, VolumeName};
+use holdfast_values::label;
 use std::collections::BTreeSet;
 
 /// The subcommands of `holdfast volume` that change labels.
@@ -15,7 +16,7 @@ pub(crate) enum LabelCommand {
         /// Name of the volume whose labels change.
         name: VolumeName,
         /// KEY=VALUE sets a label, and KEY- removes it.
-        #[arg(value_name = "LABEL", required = true, value_parser = change)]
+        #[arg(value_name = "LABEL", required = true, value_parser = label::change)]
         changes: Vec<(String, Option<String>)>,
         #[command(flatten)]
         api: ApiArgs,
@@ -36,17 +37,19 @@ pub(crate) enum LabelCommand {
     },
 }
 
-fn change(text: &str) -> Result<(String, Option<String>), String> {
-    match (text.split_once('='), text.strip_suffix('-')) {
-        (Some((key, value)), _) => Ok((key.to_owned(), Some(value.to_owned()))),
-        (None, Some(key)) => Ok((key.to_owned(), None)),
-        (None, None) => Err("write KEY=VALUE to set a label, or KEY- to remove it".to_owned()),
+/// Warns of a label that was probably meant as several.
+pub(super) fn remark_doubtful(key: &str, value: &str) {
+    if let Some(notice) = label::notice(key, value) {
+        remark(&notice);
     }
 }
 
 pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
     match command {
         LabelCommand::Label { name, changes, api } => {
+            for (key, value) in changes {
+                remark_doubtful(key, value.as_deref().unwrap_or_default());
+            }
             let change = ChangeLabels { labels: changes.iter().cloned().collect() };
             api.client().await?.label_volume(name.as_str(), &change).await?;
         }

@@ -7,7 +7,7 @@ use super::{
     show, unless_gone,
 };
 use crate::{
-    args::{ApiArgs, CallArgs, values::host_and_port},
+    args::{ApiArgs, CallArgs, TagList, values::host_and_port},
     failure::Failure,
     print::remark,
     table::Table,
@@ -17,7 +17,6 @@ use holdfast_api::client::Client;
 use holdfast_api::types::{
     ChangeTags, JoinCluster, NodeDuty, NodeRole, NodeStatus, Reason, SetDuty,
 };
-use holdfast_meta::Tag;
 use std::process::ExitCode;
 
 /// `holdfast node list|join|cordon|uncordon|drain|tag|untag|remove`
@@ -78,7 +77,7 @@ pub(crate) enum NodeCommand {
         node: String,
         /// Tags, such as ssd or room-2.
         #[arg(value_name = "TAG", required = true)]
-        tags: Vec<Tag>,
+        tags: Vec<TagList>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -89,7 +88,7 @@ pub(crate) enum NodeCommand {
         node: String,
         /// The tags to remove.
         #[arg(value_name = "TAG", required = true)]
-        tags: Vec<Tag>,
+        tags: Vec<TagList>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -185,8 +184,8 @@ pub(super) fn report_missing_tags(owner: &str, had: &[String], change: &ChangeTa
 }
 
 /// Converts tags to the strings that the API takes.
-pub(super) fn words(tags: &[Tag]) -> Vec<String> {
-    tags.iter().map(ToString::to_string).collect()
+pub(super) fn words(tags: &[TagList]) -> Vec<String> {
+    tags.iter().flat_map(|list| list.0.iter().cloned()).collect()
 }
 
 /// A row for each node.

@@ -7,6 +7,7 @@ use crate::{
         time,
     },
     failure::Failure,
+    print::remark,
     table::Table,
 };
 use holdfast_api::{
@@ -15,8 +16,9 @@ use holdfast_api::{
 };
 use holdfast_meta::ScheduleAction::{self, Backup, Drill, Snapshot};
 use holdfast_types::text::printable;
+use holdfast_values::selector::{self, Selector};
 use serde::{Serialize, de::DeserializeOwned};
-use std::{collections::BTreeMap, slice, time::Duration};
+use std::{slice, time::Duration};
 
 /// Runs a subcommand. `split` takes the target and the retention from the action's options.
 pub(super) async fn run<T: clap::Args>(
@@ -34,7 +36,8 @@ pub(super) async fn run<T: clap::Args>(
                     connect(&call.api, target).await.map(|(client, it)| (client, Some(it)))?
                 }
             };
-            let (Scope { volume, selector }, time_zone) = (scope.clone(), when.time_zone.clone());
+            let (volume, time_zone) = (scope.volume.clone(), when.time_zone.clone());
+            let selector = selector_to_set(&client, action, scope, name).await?;
             let put = PutSchedule {
                 name: name.clone(),
                 volume,
@@ -48,9 +51,11 @@ pub(super) async fn run<T: clap::Args>(
                 keep_weekly,
                 keep_monthly,
             };
-            show(&set(&client, action, put).await?, call.output, |it| {
-                table(action, slice::from_ref(it))
-            })
+            let saved = set(&client, action, put).await?;
+            if let Some(notice) = &saved.notice {
+                remark(notice);
+            }
+            show(&saved, call.output, |it| table(action, slice::from_ref(it)))
         }
         ScheduleCommand::List { volume, call } => {
             let mut found = list(&call.client().await?, action).await?;
@@ -140,12 +145,15 @@ async fn remove(
     name: &str,
 ) -> Result<(), Failure> {
     let differs = |it: &&ScheduleDetail| {
-        it.volume.is_empty() && it.name == name && it.options.selector != scope.selector
+        it.volume.is_empty()
+            && it.name == name
+            && it.options.selector != scope.selector
+            && !selector::is_literally(&scope.typed, &it.options.selector)
     };
     if scope.volume.is_none()
         && let Some(other) = list(client, action).await?.iter().find(differs)
     {
-        let labels = selector(&other.options.selector);
+        let labels = selector::show(&other.options.selector);
         return Err(
             format!("schedule {name} selects {labels}; name those labels to remove it").into()
         );
@@ -160,8 +168,21 @@ async fn remove(
     unless_gone(removed, &[Reason::NoSnapshot, Reason::NoBackup, Reason::NoVolume]).map(drop)
 }
 
-fn selector(labels: &BTreeMap<String, String>) -> String {
-    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+/// The parsed selector, unless the schedule already has the typed text as its literal labels. A
+/// repeated command thus never changes which volumes a schedule selects.
+async fn selector_to_set(
+    client: &Client,
+    action: ScheduleAction,
+    scope: &Scope,
+    name: &str,
+) -> Result<Selector, Failure> {
+    let is_typed = |labels: &Selector| selector::is_literally(&scope.typed, labels);
+    if scope.volume.is_some() || is_typed(&scope.selector) {
+        return Ok(scope.selector.clone());
+    }
+    let mut all = list(client, action).await?.into_iter();
+    let stored = all.find(|it| it.name == name && is_typed(&it.options.selector));
+    Ok(stored.map_or_else(|| scope.selector.clone(), |it| it.options.selector))
 }
 
 fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {
@@ -197,7 +218,7 @@ fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {
         table.row([
             if it.volume.is_empty() { "*".to_owned() } else { it.volume.clone() },
             it.name.clone(),
-            selector(&options.selector),
+            selector::show(&options.selector),
             it.target.clone().unwrap_or_default(),
             if options.cron.is_none() { every.to_string() } else { String::new() },
             options.cron.clone().unwrap_or_default(),

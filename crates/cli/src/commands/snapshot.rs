@@ -22,6 +22,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::ScheduleAction;
+use holdfast_values::trim;
 use std::process::ExitCode;
 
 /// The refusals that mean that a snapshot does not exist.
@@ -41,7 +42,14 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 // A misspelt name is an error, not an empty list.
                 client.volume(&volume).await?;
             }
-            found.retain(|it| labels.iter().all(|(key, value)| it.labels.get(key) == Some(value)));
+            for (key, value) in labels {
+                super::labels::remark_doubtful(key, value);
+                found.retain(|it| {
+                    it.labels
+                        .iter()
+                        .any(|held| trim(held.0) == key.as_str() && trim(held.1) == value.as_str())
+                });
+            }
             found.sort_by_cached_key(|it| {
                 (it.volume.clone(), it.volume_id.clone(), it.lsn.is_none(), it.lsn)
             });

@@ -34,8 +34,8 @@ const UPDATES_MAX: usize = 64;
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
     /// Seconds between updates.
-    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = typed::count::<u64>(1..=3600))]
-    interval: u64,
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = typed::seconds(1..=3600))]
+    interval: u32,
     /// Number of volumes to list, the busiest first.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = typed::count::<u32>(1..=500))]
     volumes: u32,
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<ExitCode, Failure> {
     let mut interrupts = Interrupts::new()?;
     let mut quit = signal(SignalKind::quit()).map_err(terminal_error)?;
     let mut terminal = TerminalGuard::enter()?;
-    let every = Duration::from_secs(args.interval);
+    let every = Duration::from_secs(args.interval.into());
     tokio::select! {
         shown = interrupts.run(interact(&mut terminal.0, screen, client, filter, every)) => shown?,
         _ = quit.recv() => return Ok(ExitCode::FAILURE),

@@ -1,5 +1,5 @@
-//! Shows the cluster's conditions, and the volumes that may write to a single copy, if a node is
-//! running on this host.
+//! Shows the cluster's conditions, the volumes that may write to a single copy, and the schedules
+//! that select nothing, if a node is running on this host.
 
 use super::{Finding, Severity, Verdict};
 use holdfast_api::{client::Client, types::Condition};
@@ -16,7 +16,14 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
     match timeout(ANSWER_MAX, client.health_summary()).await {
         Ok(Ok(summary)) => {
             let causes = summary.conditions.into_iter().filter(|it| !it.symptom).map(finding);
-            causes.chain(timeout(ANSWER_MAX, minimums(&client)).await.unwrap_or_default()).collect()
+            let (minimums, schedules) = tokio::join!(
+                timeout(ANSWER_MAX, minimums(&client)),
+                timeout(ANSWER_MAX, idle_schedules(&client))
+            );
+            causes
+                .chain(minimums.unwrap_or_default())
+                .chain(schedules.unwrap_or_default())
+                .collect()
         }
         // The host is usually checked before its node starts.
         Ok(Err(_)) => Vec::new(),
@@ -64,6 +71,20 @@ async fn minimums(client: &Client) -> Vec<Finding> {
         let message = format!("{} more have a minimum of 1", volumes.len() - VOLUMES_NAMED_MAX);
         let remedy = "see `min_replicas` in `holdfast volume list -o json`";
         findings.push(note("volumes", message, remedy.to_owned()));
+    }
+    findings
+}
+
+/// Finds the schedules that select no volume. They are notes, because their volumes may come later.
+async fn idle_schedules(client: &Client) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for action in ["snapshot", "backup", "drill"] {
+        for schedule in client.schedules_of(action).await.unwrap_or_default() {
+            if let Some(notice) = &schedule.notice {
+                let verdict = Verdict::of_error(Severity::Note, notice, "check its labels");
+                findings.push(verdict.about("schedule", format!("{action} {}", schedule.name)));
+            }
+        }
     }
     findings
 }

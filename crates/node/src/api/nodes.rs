@@ -41,7 +41,7 @@ pub(super) async fn join(
              only copy; then start it with a new data directory, unused disks and --seed of the other cluster",
         ));
     }
-    let seed = join.seed;
+    let seed = holdfast_values::trim(&join.seed).to_owned();
     if seed
         .rsplit_once(':')
         .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())

@@ -23,6 +23,7 @@ use holdfast_meta::{
     ScheduleAction::{self, Backup, Drill, Snapshot},
     ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange, Volume,
 };
+use holdfast_values::{cron, selector, trim};
 
 #[deny(clippy::missing_trait_methods)]
 impl ScheduleApi for ApiService {
@@ -140,8 +141,12 @@ fn build_spec(action: ScheduleAction, put: &PutSchedule) -> Result<ScheduleSpec,
         }
         _ => {}
     }
-    let PutSchedule { cron, time_zone, selector, .. } = put.clone();
-    let options = ScheduleOptions { cron, time_zone, keep_periods, selector };
+    let options = ScheduleOptions {
+        cron: put.cron.as_deref().map(cron::expression).transpose().map_err(invalid)?,
+        time_zone: put.time_zone.as_deref().map(|name| trim(name).to_owned()),
+        keep_periods,
+        selector: put.selector.clone(),
+    };
     options.check().map_err(|error| invalid(error.to_string()))?;
     let cron = schedules::cron(&options).map_err(|error| invalid(error.to_string()))?;
     let interval_s = match (cron, put.interval_s) {
@@ -243,6 +248,25 @@ pub(super) fn last_success_ms(
     }
 }
 
+/// Warns if a schedule with a selector applies to no volume.
+fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) -> Option<String> {
+    let mut cause = "none has";
+    for volume in catalogue.volumes() {
+        if spec.options.selector.iter().all(|(key, value)| volume.labels.get(key) == Some(value)) {
+            match volume.schedule(key) {
+                Some(held) if !held.options.selector.is_empty() => return None,
+                Some(_) => cause = "a schedule of the same name overrides it on each that has",
+                None => {}
+            }
+        }
+    }
+    let (name, labels) = (&key.1, selector::show(&spec.options.selector));
+    Some(format!(
+        "schedule {name} selects no volume, because {cause} the labels {labels:?}; give a volume \
+         these labels, or remove the schedule and set it with other labels"
+    ))
+}
+
 fn describe(
     catalogue: &Catalogue,
     volume: Option<&Volume>,
@@ -276,6 +300,7 @@ fn describe(
         last_ms,
         last: last_ms.map(format_time),
         next_ms,
+        notice: if volume.is_none() { idle_notice(catalogue, key, spec) } else { None },
         next: next_ms.map(format_time),
         error: next_s.err().map(|it| it.to_string()).or(error),
         recovered_ms: volume.and_then(Volume::recovered_ms),

@@ -268,3 +268,30 @@ fn reason<T>(result: Result<T, ClientError>) -> Reason {
         Ok(_) => panic!("the request succeeded, but a refusal was expected"),
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_reads_typed_text() {
+    use serde_json::{from_value, json};
+    let dir = tempfile::tempdir().unwrap();
+    let node = Running::up(config(dir.path())).await;
+    for (kind, text, field, value) in [
+        ("size", "1 mb", "size_bytes", json!(245 * 4096)),
+        ("rate", "1MB/s", "rate_bytes", json!(1_000_000)),
+        ("duration", "1H 30m", "duration_s", json!(5400)),
+        ("tags", "a b,c,", "tags", json!(["a", "b", "c"])),
+        ("scope", " db ", "volume", json!("db")),
+        ("scope", "a = b c d=e", "selector", json!({ "a": "b c", "d": "e" })),
+    ] {
+        let parsed = node.client.parse_values(from_value(json!({ kind: text })).unwrap()).await;
+        assert_eq!(json!(parsed.unwrap())[field], value, "{text}");
+    }
+    for (kind, text, cause) in [("rate", "100", "no unit"), ("scope", "a=b,c", "not KEY=VALUE")] {
+        let parsed = node.client.parse_values(from_value(json!({ kind: text })).unwrap()).await;
+        assert!(refused(parsed).1.contains(cause), "{text}");
+    }
+    let put = json!({ "name": "s", "selector": { "a": "b" }, "cron": "25 6\t* * *\n", "keep": 1 });
+    let saved = node.client.put_schedule("snapshot", &from_value(put).unwrap()).await.unwrap();
+    assert_eq!(saved.options.cron.unwrap(), "25 6 * * *");
+    assert!(saved.notice.unwrap().contains("selects no volume"));
+    node.stop().await;
+}

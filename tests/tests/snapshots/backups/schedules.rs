@@ -23,6 +23,25 @@ fn wait_for_expiry(rig: &CliCluster, old: &[BTreeSet<String>; 2]) {
 }
 
 #[test]
+fn typed_selectors_select_and_a_schedule_without_volumes_says_so() {
+    let (rig, _store) = cluster_with_store(nodes(1), BYTES);
+    let set = || {
+        let mut command = rig.command("backup schedule set --keep 1");
+        command.args(["tier = gold env=prod", "typed", "--cron", "25 6\t* * *"]);
+        let output = tools::run(&mut command).unwrap();
+        assert_eq!(output.code, 0, "{output:?}");
+        output.err
+    };
+    let warnings =
+        || [set(), rig.try_run("doctor").out].map(|it| it.contains("typed selects no volume"));
+    assert!(rig.try_run("volume label demo tier=gold,env=prod").err.contains("one label"));
+    assert_eq!(warnings(), [true, true]);
+    rig.run("volume label demo tier=gold env=prod");
+    assert_eq!(warnings(), [false, false]);
+    assert_eq!(rig.show("backup schedule list demo")[0]["cron"], "25 6 * * *");
+}
+
+#[test]
 fn calendar_schedules_select_expire_and_are_restored_with_the_limits() {
     let (rig, store) = cluster_with_store(nodes(1), BYTES);
     for (options, words) in [

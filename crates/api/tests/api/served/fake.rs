@@ -88,6 +88,7 @@ forward! {
     ScheduleApi {}
     SecurityApi {}
     DiagnosticsApi {}
+    ValueApi {}
 }
 
 fn parse<T: DeserializeOwned>(value: Value) -> T {

@@ -3,7 +3,11 @@
 
 use super::{hook::hook, tables};
 use crate::{
-    args::SnapshotCreateArgs, commands::show, failure::Failure, print::remark, stop::Interrupts,
+    args::SnapshotCreateArgs,
+    commands::{labels::remark_doubtful, show},
+    failure::Failure,
+    print::remark,
+    stop::Interrupts,
 };
 use holdfast_api::{
     client::{Client, ClientError},
@@ -35,6 +39,9 @@ impl Created {
 }
 
 pub(super) async fn run(args: &SnapshotCreateArgs) -> Result<(), Failure> {
+    for (key, value) in &args.labels {
+        remark_doubtful(key, value);
+    }
     let client = args.call.client().await?;
     for volume in &args.volumes {
         // Refuse a name that exists. The API would return the old snapshot, which a user could

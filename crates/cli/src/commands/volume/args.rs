@@ -354,7 +354,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long, value_name = "REPLICA", requires = "accept_data_loss")]
     pub(crate) from: Option<String>,
     /// Choose a history although these stripes keep the other one, which can corrupt a file system.
-    #[arg(long, value_name = "STRIPES", value_delimiter = ',', requires = "from")]
+    #[arg(long, value_name = "STRIPES", value_delimiter = ',', value_parser = typed::item::<u32>, requires = "from")]
     pub(crate) accept_mixed_stripes: Vec<u32>,
     #[command(flatten)]
     pub(crate) expect: ExpectArgs,

@@ -115,7 +115,7 @@ fn select(catalogue: &Catalogue, names: &str) -> Result<Vec<Snapshot>, ErrorBody
     let invalid =
         |text: String| ErrorBody::new(ErrorCode::Invalid, text, "see `holdfast snapshot list`");
     let mut all = Vec::new();
-    for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+    for name in holdfast_values::list::words(names) {
         match SnapshotRange::parse(name) {
             None => all.push(name.to_owned()),
             Some(range) => {
