@@ -1,7 +1,7 @@
 //! A loop device over a file that this process serves.
 
 use super::{
-    FORCED, Helper, HelperSignal,
+    FORCED_DETACH_REASON, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
     run_blocking,
@@ -28,7 +28,7 @@ struct FuseDevice {
     tree: RefCell<Option<Arc<DetachedMount>>>,
 }
 
-pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
+pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
     let name = format!("holdfast:{}", helper.source().volume);
     let (fuse, inherited) = match offer {
         Some(offer) => {
@@ -37,7 +37,7 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Hel
             (fuse, Some(device))
         }
         None => {
-            let (first, agreed) = helper.first(Mode::Extended).await?;
+            let (first, agreed) = helper.connect_first(Mode::Extended).await?;
             let uplink = Uplink::new(helper, geometry(&agreed), Some(first));
             let failed = cannot("create a FUSE file system");
             let (channel, tree) = fuse::tree(&name).map_err(failed)?;
@@ -103,7 +103,7 @@ impl FuseDevice {
             loop_device::lay(&file, &name, block_bytes, read_only)
         });
         let device = created.await.map_err(cannot("create a loop device"))?;
-        helper.ready(device.clone())?;
+        helper.publish_device(device.clone())?;
         Ok(device)
     }
 
@@ -112,10 +112,10 @@ impl FuseDevice {
         loop {
             let device = device.clone();
             tokio::select! {
-                told = helper.told() => match told {
-                    HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
+                signal = helper.next_signal() => match signal {
+                    HelperSignal::FailIo => uplink.give_up(FORCED_DETACH_REASON.to_owned()),
                     HelperSignal::RefreshSize => uplink.refresh_size(),
-                    HelperSignal::End => if self.tree.take().is_some() {
+                    HelperSignal::Detach => if self.tree.take().is_some() {
                         // The call waits for writes that this thread forwards, so it needs another
                         // thread.
                         thread::spawn(move || loop_device::lift(&device));

@@ -51,14 +51,14 @@ use tokio::{
 };
 
 /// The longest wait for the first connection to the volume.
-const START_MAX: Duration = Duration::from_secs(30);
+const FIRST_CONNECT_MAX: Duration = Duration::from_secs(30);
 /// The interval between connection attempts.
-const RETRY: Duration = Duration::from_millis(200);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of attempts to take the helper's lock. Retries are needed because a process that
 /// tests the lock holds it briefly.
 const LOCK_TRIES: u32 = 20;
 /// The reason why a device fails after `SIGINT`.
-const FORCED: &str = "the device was detached by force";
+const FORCED_DETACH_REASON: &str = "the device was detached by force";
 
 /// What a helper reads from its standard input.
 #[derive(Serialize, Deserialize)]
@@ -102,7 +102,7 @@ fn start() -> Result<(), HelperError> {
             && let Some(kind) = kinds::with_several_queues(&helper.order)
         {
             let fallback = std::mem::replace(&mut helper.kind, kind);
-            match helper.own(None).await {
+            match helper.serve_device(None).await {
                 Err(error) if helper.record.borrow().is_none() => {
                     tracing::warn!(%error, "cannot create a device with several queues");
                 }
@@ -110,7 +110,7 @@ fn start() -> Result<(), HelperError> {
             }
             helper.kind = fallback;
         }
-        helper.own(offer).await
+        helper.serve_device(offer).await
     })
 }
 
@@ -162,8 +162,8 @@ struct Signals {
 /// The meaning of a signal: `SIGTERM`, `SIGINT` and `SIGHUP`, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HelperSignal {
-    End,
-    GiveUp,
+    Detach,
+    FailIo,
     RefreshSize,
 }
 
@@ -196,12 +196,12 @@ impl Helper {
         })
     }
 
-    async fn own(&self, offer: Option<Offer>) -> Result<(), HelperError> {
+    async fn serve_device(&self, offer: Option<Offer>) -> Result<(), HelperError> {
         match self.kind {
-            DeviceKind::Fuse => fuse_backend::own(self, offer).await,
-            DeviceKind::Nbd => nbd_backend::own(self, offer).await,
-            DeviceKind::Nvme => nvme_backend::own(self, offer).await,
-            DeviceKind::Ublk => ublk_backend::own(self, offer).await,
+            DeviceKind::Fuse => fuse_backend::serve_device(self, offer).await,
+            DeviceKind::Nbd => nbd_backend::serve_device(self, offer).await,
+            DeviceKind::Nvme => nvme_backend::serve_device(self, offer).await,
+            DeviceKind::Ublk => ublk_backend::serve_device(self, offer).await,
         }
     }
 
@@ -210,12 +210,12 @@ impl Helper {
     }
 
     /// Waits for the next signal. Cancel-safe, but only one task may wait at a time.
-    async fn told(&self) -> HelperSignal {
+    async fn next_signal(&self) -> HelperSignal {
         std::future::poll_fn(|cx| {
             let signals = &mut *self.signals.borrow_mut();
             for (signal, told) in [
-                (&mut signals.give_up, HelperSignal::GiveUp),
-                (&mut signals.end, HelperSignal::End),
+                (&mut signals.give_up, HelperSignal::FailIo),
+                (&mut signals.end, HelperSignal::Detach),
                 (&mut signals.refresh_size, HelperSignal::RefreshSize),
             ] {
                 if signal.poll_recv(cx).is_ready() {
@@ -228,8 +228,8 @@ impl Helper {
     }
 
     /// Makes the first connection, which must succeed before the device is created.
-    async fn first(&self, mode: Mode) -> Result<(Stream, AgreedExport), HelperError> {
-        let until = Instant::now() + START_MAX;
+    async fn connect_first(&self, mode: Mode) -> Result<(Stream, AgreedExport), HelperError> {
+        let until = Instant::now() + FIRST_CONNECT_MAX;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             let why = match timeout(left, self.source().connect(mode)).await {
@@ -238,15 +238,15 @@ impl Helper {
                 Ok(Err(ConnectFailure::Unavailable(why))) => why,
                 Err(_) => "no answer".to_owned(),
             };
-            if Instant::now() + RETRY >= until {
+            if Instant::now() + CONNECT_INTERVAL >= until {
                 return Err(HelperError::Unreachable { volume: self.source().volume.clone(), why });
             }
-            sleep(RETRY).await;
+            sleep(CONNECT_INTERVAL).await;
         }
     }
 
     /// Publishes the device's name and record, and reports readiness to the parent process.
-    fn ready(&self, device: PathBuf) -> Result<(), HelperError> {
+    fn publish_device(&self, device: PathBuf) -> Result<(), HelperError> {
         let record = DeviceRecord {
             order: self.order.clone(),
             helper: std::process::id(),
@@ -309,7 +309,7 @@ impl UplinkOwner for Helper {
         self.identity.get()
     }
 
-    fn link(&self, link: LinkState) {
+    fn report_link(&self, link: LinkState) {
         let mut record = self.record.borrow_mut();
         let Some(record) = record.as_mut() else { return };
         let link = match (&record.link, link) {

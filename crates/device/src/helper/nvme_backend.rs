@@ -4,14 +4,14 @@
 //! device when its attachment ends. It learns the volume's state over the node's NBD socket.
 
 use super::{
-    FORCED, Helper, HelperSignal, RETRY, START_MAX,
+    CONNECT_INTERVAL, FIRST_CONNECT_MAX, FORCED_DETACH_REASON, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
     load_module, run_blocking,
     uplink::UplinkOwner as _,
 };
 use crate::{
-    DeviceSpec, LinkState,
+    LinkState,
     nvme::{self, Controller},
     registry,
     source::ConnectFailure,
@@ -29,21 +29,24 @@ use tokio::time::{Instant, sleep, timeout};
 /// The longest wait to open a disk that is about to fail. An open can wait for blocked I/O.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
-    let started = NvmeDevice::start(helper, offer).await;
+pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
+    let started = NvmeDevice::adopt_or_create(helper, offer).await;
     let device = started.map_err(cannot("create an NVMe device"))?;
     device.supervise().await.map_err(cannot("remove the NVMe device"))
 }
 
-async fn in_kernel<T: Send + 'static>(
-    helper: &Helper,
-    call: fn(&DeviceSpec) -> io::Result<T>,
-) -> io::Result<T> {
+/// Returns `None` while the kernel is still reconnecting.
+async fn connect_controller(helper: &Helper) -> io::Result<Option<Controller>> {
     let spec = helper.order.clone();
-    run_blocking(move || call(&spec)).await
+    run_blocking(move || nvme::connect(&spec)).await
 }
 
-async fn create(helper: &Helper) -> io::Result<()> {
+async fn delete_controllers(helper: &Helper) -> io::Result<()> {
+    let spec = helper.order.clone();
+    run_blocking(move || nvme::disconnect(&spec)).await
+}
+
+async fn create_device(helper: &Helper) -> io::Result<()> {
     load_module("nvme-tcp");
     if !nvme::is_supported() {
         return Err(io::Error::other(
@@ -53,49 +56,57 @@ async fn create(helper: &Helper) -> io::Result<()> {
     nvme::local_host(&helper.order).map_err(|error| {
         io::Error::other(format!("it needs a node on this machine that runs with --nvme ({error})"))
     })?;
-    helper.first(Mode::Simple).await.map_err(io::Error::other)?;
-    let until = Instant::now() + START_MAX;
-    while Instant::now() < until {
-        let connected = in_kernel(helper, nvme::connect).await.map_err(|error| {
+    helper.connect_first(Mode::Simple).await.map_err(io::Error::other)?;
+    let deadline = Instant::now() + FIRST_CONNECT_MAX;
+    while Instant::now() < deadline {
+        let connected = connect_controller(helper).await.map_err(|error| {
             io::Error::other(format!("{error}; `dmesg` and the node's log have the reason"))
         })?;
         if let Some(disk) = connected.and_then(|controller| controller.disk()) {
-            let node = nvme::copy_node(&helper.source().volume, &disk)?;
-            return helper.ready(node).map_err(io::Error::other);
+            let device_path = nvme::copy_node(&helper.source().volume, &disk)?;
+            return helper.publish_device(device_path).map_err(io::Error::other);
         }
-        sleep(RETRY).await;
-        helper.first(Mode::Simple).await.map_err(io::Error::other)?;
+        sleep(CONNECT_INTERVAL).await;
+        helper.connect_first(Mode::Simple).await.map_err(io::Error::other)?;
     }
     Err(io::Error::other("the kernel has created no disk; `dmesg` has the reason"))
 }
 
 struct NvmeDevice<'a> {
     helper: &'a Helper,
-    node: PathBuf,
-    controller: Option<Controller>,
+    device_path: PathBuf,
+    live_controller: Option<Controller>,
+    /// Why the device has failed permanently.
     failure: Option<String>,
     /// Holds a failed disk open, so that the kernel cannot reuse its device number for another
     /// volume.
-    pin: Option<OwnedFd>,
+    held_disk: Option<OwnedFd>,
 }
 
 impl<'a> NvmeDevice<'a> {
-    async fn start(helper: &'a Helper, offer: Option<Offer>) -> io::Result<Self> {
-        let (mut failure, mut pin) = (None, None);
-        let known = registry::record(&helper.source().volume);
+    /// Adopts the device of a running or a dead predecessor, or else creates one.
+    async fn adopt_or_create(helper: &'a Helper, offer: Option<Offer>) -> io::Result<Self> {
+        let (mut failure, mut held_disk) = (None, None);
+        let record = registry::record(&helper.source().volume);
         if let Some(mut offer) = offer {
-            (failure, pin) = (offer.state.failure.take(), offer.backend.next());
+            (failure, held_disk) = (offer.state.failure.take(), offer.backend.next());
             helper.take_over(offer)?;
-        } else if let Some(known) = known.filter(|it| it.order.source.is_same(helper.source())) {
-            helper.ready(known.device).map_err(io::Error::other)?;
+        } else if let Some(record) = record.filter(|it| it.order.source.is_same(helper.source())) {
+            helper.publish_device(record.device).map_err(io::Error::other)?;
         } else if !Controller::all(&helper.order).is_empty() {
             return Err(io::Error::other("the volume is already connected; run `nvme disconnect`"));
-        } else if let Err(error) = create(helper).await {
+        } else if let Err(error) = create_device(helper).await {
             // Delete any controller that was created, because it has no record and would leak.
-            let _ = in_kernel(helper, nvme::disconnect).await;
+            let _ = delete_controllers(helper).await;
             return Err(error);
         }
-        Ok(Self { helper, node: helper.inherited_device()?, controller: None, failure, pin })
+        Ok(Self {
+            helper,
+            device_path: helper.inherited_device()?,
+            live_controller: None,
+            failure,
+            held_disk,
+        })
     }
 
     /// Runs until the device is removed, or a successor has taken it. No call into the kernel is
@@ -104,69 +115,69 @@ impl<'a> NvmeDevice<'a> {
         let helper = self.helper;
         loop {
             tokio::select! {
-                told = helper.told() => match told {
-                    HelperSignal::GiveUp => self.fail(FORCED.to_owned()).await?,
-                    HelperSignal::End => break,
+                signal = helper.next_signal() => match signal {
+                    HelperSignal::FailIo => self.fail_permanently(FORCED_DETACH_REASON.to_owned()).await?,
+                    HelperSignal::Detach => break,
                     // The node tells the kernel when the volume grows.
                     HelperSignal::RefreshSize => {}
                 },
                 successor = helper.ownership.successor() => {
                     let failure = self.failure.clone();
                     let state = HandoverState { failure, ..HandoverState::default() };
-                    let pin = self.pin.as_ref().map(AsFd::as_fd);
-                    if helper.hand_over(successor, &state, pin.as_slice()) {
+                    let held_disk = self.held_disk.as_ref().map(AsFd::as_fd);
+                    if helper.hand_over(successor, &state, held_disk.as_slice()) {
                         return Ok(());
                     }
                 }
-                probed = self.next_outage(), if self.failure.is_none() => match probed {
+                node_answer = self.probe_node_after_outage(), if self.failure.is_none() => match node_answer {
                     Ok(()) => self.reconnect().await,
-                    Err(ConnectFailure::Unavailable(why)) => self.report_waiting(why),
-                    Err(ConnectFailure::AttachmentEnded(why)) => self.fail(why).await?,
+                    Err(ConnectFailure::Unavailable(reason)) => self.report_waiting(reason),
+                    Err(ConnectFailure::AttachmentEnded(reason)) => self.fail_permanently(reason).await?,
                 },
             }
         }
-        in_kernel(helper, nvme::disconnect).await?;
+        delete_controllers(helper).await?;
         registry::forget(&helper.source().volume);
         Ok(())
     }
 
     /// Waits until no controller is known to be live, and asks the node about the volume.
-    async fn next_outage(&self) -> Result<(), ConnectFailure> {
-        sleep(RETRY).await;
-        while self.controller.as_ref().is_some_and(Controller::is_live) {
-            sleep(RETRY).await;
+    async fn probe_node_after_outage(&self) -> Result<(), ConnectFailure> {
+        sleep(CONNECT_INTERVAL).await;
+        while self.live_controller.as_ref().is_some_and(Controller::is_live) {
+            sleep(CONNECT_INTERVAL).await;
         }
         if Controller::all(&self.helper.order).is_empty() {
-            let why = "its NVMe controller was deleted".to_owned();
-            return Err(ConnectFailure::AttachmentEnded(why));
+            let reason = "its NVMe controller was deleted".to_owned();
+            return Err(ConnectFailure::AttachmentEnded(reason));
         }
         self.helper.source().connect(Mode::Simple).await.map(drop)
     }
 
     async fn reconnect(&mut self) {
-        match in_kernel(self.helper, nvme::connect).await {
+        match connect_controller(self.helper).await {
             Ok(Some(controller)) => {
-                self.controller = Some(controller);
-                self.helper.link(LinkState::Connected);
+                self.live_controller = Some(controller);
+                self.helper.report_link(LinkState::Connected);
             }
             Ok(None) => self.report_waiting("the kernel is reconnecting over NVMe".to_owned()),
             Err(error) => self.report_waiting(format!("cannot connect over NVMe: {error}")),
         }
     }
 
-    fn report_waiting(&mut self, why: String) {
-        self.controller = None;
-        self.helper.report_waiting(why);
+    fn report_waiting(&mut self, reason: String) {
+        self.live_controller = None;
+        self.helper.report_waiting(reason);
     }
 
-    async fn fail(&mut self, why: String) -> io::Result<()> {
+    async fn fail_permanently(&mut self, reason: String) -> io::Result<()> {
         if self.failure.is_none() {
-            let node = self.node.clone();
-            let opened = timeout(OPEN_MAX, run_blocking(move || File::open(node))).await;
-            self.pin = opened.ok().and_then(Result::ok).map(OwnedFd::from);
-            self.failure = Some(why.clone());
-            self.helper.link(LinkState::Over { why });
+            let device_path = self.device_path.clone();
+            let opened = timeout(OPEN_MAX, run_blocking(move || File::open(device_path))).await;
+            self.held_disk = opened.ok().and_then(Result::ok).map(OwnedFd::from);
+            self.failure = Some(reason.clone());
+            self.helper.report_link(LinkState::Over { why: reason });
         }
-        in_kernel(self.helper, nvme::disconnect).await
+        delete_controllers(self.helper).await
     }
 }

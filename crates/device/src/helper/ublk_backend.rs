@@ -4,7 +4,7 @@
 //! fences what it had in flight.
 
 use super::{
-    FORCED, Helper, HelperSignal,
+    FORCED_DETACH_REASON, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer},
     kinds, load_module, run_blocking,
@@ -26,7 +26,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(45);
 /// The interval between attempts to begin the recovery.
 const RECOVERY_RETRY: Duration = Duration::from_millis(5);
 
-pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
+pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
     let known = registry::record(&helper.source().volume)
         .filter(|record| record.order.source.is_same(helper.source()))
         .and_then(|record| Device::find(&record.device, helper.identity.get().client));
@@ -47,7 +47,7 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
     if !ublk::is_supported() {
         return Err(HelperError::NoUblkDriver);
     }
-    let (_, agreed) = helper.first(Mode::Extended).await?;
+    let (_, agreed) = helper.connect_first(Mode::Extended).await?;
     let geometry = geometry(&agreed);
     let device = Device::add(Params {
         size_bytes: geometry.size_bytes,
@@ -66,7 +66,8 @@ async fn create(helper: &Helper) -> Result<(), HelperError> {
             sysfs::tune(&device.path(), "io_timeout", REQUEST_TIMEOUT_MS);
             Ok(())
         });
-        let named = started.await.map_err(failed).and_then(|()| helper.ready(device.path()));
+        let named =
+            started.await.map_err(failed).and_then(|()| helper.publish_device(device.path()));
         if named.is_err() {
             // A device without a record would leak, so it is removed. The original error is the one
             // to report.
@@ -97,7 +98,7 @@ async fn recover(helper: &Helper, device: Device, mut offer: Option<Offer>) -> i
     let queues = Queues::open(helper, device, geometry, failure).await?;
     device.end_recovery()?;
     if !is_handover {
-        helper.ready(device.path()).map_err(io::Error::other)?;
+        helper.publish_device(device.path()).map_err(io::Error::other)?;
     }
     Ok(queues)
 }
@@ -116,10 +117,10 @@ async fn serve(
     loop {
         // Removal and resize run on other threads, because both wait for requests in flight.
         tokio::select! {
-            told = helper.told() => match told {
-                HelperSignal::GiveUp => give_up(FORCED.to_owned()),
+            signal = helper.next_signal() => match signal {
+                HelperSignal::FailIo => give_up(FORCED_DETACH_REASON.to_owned()),
                 HelperSignal::RefreshSize => queues.failure.send_modify(|_| {}),
-                HelperSignal::End => drop(thread::spawn(move || remove(device))),
+                HelperSignal::Detach => drop(thread::spawn(move || remove(device))),
             },
             successor = helper.ownership.successor() => {
                 let failure = queues.failure.borrow().clone();
@@ -131,12 +132,12 @@ async fn serve(
             Some(event) = queues.events.recv() => match event {
                 QueueEvent::Link(_, LinkState::Over { why }) => {
                     give_up(why.clone());
-                    helper.link(LinkState::Over { why });
+                    helper.report_link(LinkState::Over { why });
                 }
                 QueueEvent::Link(queue, link) => {
                     links[usize::from(queue)] = link;
                     let waiting = links.iter().find(|it| **it != LinkState::Connected);
-                    helper.link(waiting.cloned().unwrap_or(LinkState::Connected));
+                    helper.report_link(waiting.cloned().unwrap_or(LinkState::Connected));
                 }
                 // A connection keeps the size of its handshake, so the device grows with the last queue.
                 QueueEvent::Grown(queue, bytes) => {

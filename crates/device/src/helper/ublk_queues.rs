@@ -133,7 +133,7 @@ impl UplinkOwner for QueueThread {
         self.identity
     }
 
-    fn link(&self, link: LinkState) {
+    fn report_link(&self, link: LinkState) {
         self.is_connected.set(link == LinkState::Connected);
         self.send(QueueEvent::Link(self.index, link));
     }

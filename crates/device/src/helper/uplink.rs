@@ -38,14 +38,14 @@ pub(super) trait UplinkOwner {
     fn identity(&self) -> ClientIdentity;
 
     /// Updates the link state in the device's record.
-    fn link(&self, link: LinkState);
+    fn report_link(&self, link: LinkState);
 
     /// Records that the connection has ended, before the cause is known.
     fn lost(&self);
 
     /// Records that the volume is unavailable for a reason that may be temporary.
     fn report_waiting(&self, why: String) {
-        self.link(LinkState::Waiting { since: now(), why });
+        self.report_link(LinkState::Waiting { since: now(), why });
     }
 }
 
@@ -147,7 +147,7 @@ impl Uplink {
         // Dropping the relay's future has closed the connection, so no request is sent after it has
         // been reported as failed.
         self.session.close();
-        owner.link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
+        owner.report_link(LinkState::Over { why: self.over.borrow().clone().unwrap_or_default() });
         for (session, tag) in self.in_flight.take().into_values() {
             session.complete(Completion { tag, result: Err(BlockError::Io) });
         }
@@ -165,7 +165,7 @@ impl Uplink {
             self.relay.set_geometry(geometry(&agreed));
             self.grows.notify_one();
         }
-        owner.link(LinkState::Connected);
+        owner.report_link(LinkState::Connected);
         Ok(stream)
     }
 
@@ -238,7 +238,7 @@ impl Uplink {
                 // The I/O timeout runs only while there is no connection, so this drops it.
                 self.relay.engine_moved();
             } else if !is_refused && self.relay.is_connected() {
-                owner.link(LinkState::Connected);
+                owner.report_link(LinkState::Connected);
             }
         }
     }

@@ -6,7 +6,7 @@
 
 use super::{
     super::{
-        FORCED, Helper, HelperSignal, RETRY,
+        CONNECT_INTERVAL, FORCED_DETACH_REASON, Helper, HelperSignal,
         handover::HandoverState,
         run_blocking,
         uplink::{STALL_TIMEOUT, geometry_of},
@@ -153,7 +153,7 @@ impl DirectDevice<'_> {
             {
                 return Ok(outcome);
             }
-            self.helper.link(LinkState::Connected);
+            self.helper.report_link(LinkState::Connected);
             // Set the timeout only while connected, because the kernel first waits for the requests
             // in flight.
             let path = path_of(self.index);
@@ -184,7 +184,7 @@ impl DirectDevice<'_> {
                 }
                 Err(ConnectFailure::Unavailable(why)) => self.helper.report_waiting(why),
             }
-            sleep(RETRY).await;
+            sleep(CONNECT_INTERVAL).await;
         };
         // The kernel ignores the socket if it has not noticed the end of the fenced connection yet.
         // It then reports a dead link after this point, and the helper connects once more.
@@ -209,7 +209,7 @@ impl DirectDevice<'_> {
             }
             let is_stalled = || before.is_some() && self.completed_if_busy() == before;
             if !is_stalled() {
-                self.helper.link(LinkState::Connected);
+                self.helper.report_link(LinkState::Connected);
                 continue;
             }
             self.repeat_dead_link().await;
@@ -218,7 +218,7 @@ impl DirectDevice<'_> {
                 Err(ConnectFailure::Unavailable(why)) if is_stalled() => {
                     self.helper.report_waiting(why)
                 }
-                _ => self.helper.link(LinkState::Connected),
+                _ => self.helper.report_link(LinkState::Connected),
             }
         }
     }
@@ -265,12 +265,12 @@ impl DirectDevice<'_> {
         let mut is_ending = false;
         loop {
             tokio::select! {
-                told = self.helper.told() => match told {
-                    HelperSignal::GiveUp => return Outcome::Relay(Some(FORCED.to_owned())),
+                signal = self.helper.next_signal() => match signal {
+                    HelperSignal::FailIo => return Outcome::Relay(Some(FORCED_DETACH_REASON.to_owned())),
                     // Force a reconnect, because the node checks requests against the size that the
                     // volume had during the handshake.
                     HelperSignal::RefreshSize => self.disconnect(),
-                    HelperSignal::End => {
+                    HelperSignal::Detach => {
                         end(self.index, false);
                         is_ending = true;
                     }

@@ -7,7 +7,7 @@
 mod direct;
 
 use super::{
-    FORCED, Helper, HelperSignal,
+    FORCED_DETACH_REASON, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
     run_blocking,
@@ -56,7 +56,7 @@ enum Route {
     Relayed(Rc<Uplink>, KernelSocket),
 }
 
-pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
+pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Result<(), HelperError> {
     let nbd = Nbd::open().map_err(cannot_create)?;
     let links = nbd.dead_links().map_err(cannot_create)?;
     let is_inherited = offer.is_some();
@@ -68,7 +68,7 @@ pub(super) async fn own(helper: &Helper, offer: Option<Offer>) -> Result<(), Hel
         (None, Some(index)) => (index, relayed(helper, index, None).await.map_err(cannot_create)?),
         (None, None) => create(helper, &nbd).await?,
     };
-    if !is_inherited && let Err(why) = helper.ready(path_of(index)) {
+    if !is_inherited && let Err(why) = helper.publish_device(path_of(index)) {
         // A device without a record would leak, so it is removed. The original error is the one to
         // report.
         let _ = nbd.disconnect(index);
@@ -95,7 +95,7 @@ async fn create(helper: &Helper, nbd: &Nbd) -> Result<(u32, Route), HelperError>
         flags: agreed.flags & !(transmission_flag::SEND_FLUSH | transmission_flag::SEND_FUA),
         wait_s: helper.order.wait_s.unwrap_or(FOR_EVER_S),
     };
-    let (first, agreed) = helper.first(Mode::Extended).await?;
+    let (first, agreed) = helper.connect_first(Mode::Extended).await?;
     if direct::is_allowed(&helper.order)
         && let Ok(Some((socket, agreed))) = direct::connect(helper).await
     {
@@ -133,10 +133,10 @@ async fn serve(
     let keep = async {
         loop {
             tokio::select! {
-                told = helper.told() => match told {
-                    HelperSignal::GiveUp => uplink.give_up(FORCED.to_owned()),
+                signal = helper.next_signal() => match signal {
+                    HelperSignal::FailIo => uplink.give_up(FORCED_DETACH_REASON.to_owned()),
                     HelperSignal::RefreshSize => uplink.refresh_size(),
-                    HelperSignal::End => end(index, uplink.is_over()),
+                    HelperSignal::Detach => end(index, uplink.is_over()),
                 },
                 () = uplink.grown() => grow(index, uplink.geometry().size_bytes),
             }
