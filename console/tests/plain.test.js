@@ -260,6 +260,18 @@ test('a hidden tab sends no requests', async () => {
   await Promise.all([page.waitForRequest('**/v1/activity*'), setHidden(false)]);
 });
 
+test('a striped volume shows the replicas of every stripe', async () => {
+  await cluster.shell('holdfast volume create wide --size 64MiB --stripes 8');
+  const other = await open(browser, cluster.url(0));
+  await go(other.page, '#/volumes/wide');
+  for (let index = 0; index < 8; index++) {
+    const stripe = other.page.getByRole('group', { name: `Stripe ${index}` });
+    await until(async () => (await stripe.getByText('In sync').count()) === 3);
+  }
+  assert.deepEqual(other.problems, []);
+  await other.page.close();
+});
+
 test('the page reports that its node has died, and another node shows the damage', async () => {
   cluster.kill(0);
   const notice = page.getByRole('alert').filter({ hasText: 'node1 does not respond' });

@@ -35,7 +35,7 @@ export function replicaState({ state, voter, rebuild }) {
 }
 
 /** The replicas of each stripe. @param {Api.VolumeStatus} volume */
-const byStripe = ({ replicas, stripes }) =>
+export const byStripe = ({ replicas, stripes }) =>
   Array.from({ length: stripes ?? 1 }, (_, index) => replicas.filter((it) => (it.stripe ?? 0) === index));
 
 /** The replicas of the stripe that has the fewest in sync. @param {Api.VolumeStatus} volume */

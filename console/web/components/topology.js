@@ -1,14 +1,30 @@
-// The picture of a volume: its engine above its replicas, which are grouped by zone.
+// The picture of a volume: its engine above its replicas, which are grouped by zone. Each stripe has a row.
 
 import { bytes, count, plural } from '../lib/format.js';
 import { html } from '../lib/html.js';
-import { Rebuild, replicaState, weakestStripe } from './health.js';
+import { Rebuild, byStripe, replicaState } from './health.js';
 import { Badge, Icon } from './widgets.js';
 
 /** @param {{ volume: Api.VolumeStatus, nodes: Api.NodeStatus[] }} props */
 export function Topology({ volume, nodes }) {
+  const stripes = byStripe(volume);
+  const columns = Math.max(volume.replicas_wanted, ...stripes.map((all) => all.length));
+  return html`
+    <div class="topology"><div style=${{ '--columns': columns }}>
+      <${Engine} volume=${volume} />
+      ${stripes.map((members, index) => html`
+        <${ReplicaSet} key=${index} volume=${volume} nodes=${nodes} members=${members}
+          title=${stripes.length > 1 ? `Stripe ${index}` : undefined} />`)}
+    </div></div>`;
+}
+
+/**
+ * A row of replicas, below its title or else below its links to the engine.
+ * @param {{ volume: Api.VolumeStatus, nodes: Api.NodeStatus[], members: Api.ReplicaStatus[], title?: string }} props
+ */
+function ReplicaSet({ volume, nodes, members, title }) {
   const zoneOf = (/** @type {string} */ name) => nodes.find((node) => node.name === name)?.zone ?? '';
-  const replicas = weakestStripe(volume).toSorted(
+  const replicas = members.toSorted(
     (a, b) => zoneOf(a.node).localeCompare(zoneOf(b.node)) || a.node.localeCompare(b.node),
   );
   const zones = [...new Set(replicas.map((replica) => zoneOf(replica.node)))];
@@ -20,11 +36,11 @@ export function Topology({ volume, nodes }) {
     return html`<path class=${tone} d="M50 0 C50 60 ${x} 40 ${x} 100" />`;
   };
   return html`
-    <div class="topology"><div style=${{ '--columns': columns }}>
-      <${Engine} volume=${volume} />
-      <svg class="links" viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
-        ${replicas.map(link)}
-      </svg>
+    <div role="group" aria-label=${title ?? 'Replica set'}>
+      ${title ? html`<strong class="stripe">${title}</strong>` : html`
+        <svg class="links" viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
+          ${replicas.map(link)}
+        </svg>`}
       <div class="zones">
         ${zones.map((zone) => {
           const inZone = replicas.filter((replica) => zoneOf(replica.node) === zone);
@@ -35,9 +51,11 @@ export function Topology({ volume, nodes }) {
             </div>`;
         })}
         ${Array.from({ length: missing }, () => html`
-          <div class="zone"><div class="box absent"><strong>Missing</strong>Not placed yet</div></div>`)}
+          <div class="zone"><div class="box absent">
+            <strong>Missing</strong>${replicas.length > 0 ? 'Not placed yet' : 'No replica exists'}
+          </div></div>`)}
       </div>
-    </div></div>`;
+    </div>`;
 }
 
 /** @param {{ volume: Api.VolumeStatus }} props */
@@ -58,7 +76,6 @@ function Engine({ volume: { attached, state, sessions, relays = [], moves_to } }
 function Replica({ replica }) {
   const [tone, text] = replicaState(replica);
   const details = [
-    replica.stripe != null && `stripe ${replica.stripe}`,
     replica.used_bytes != null && `${bytes(replica.used_bytes)} used`,
     !replica.voter && 'learner',
     tone !== 'good' && replica.lag && `${count(replica.lag)} records behind`,

@@ -124,7 +124,8 @@ function replicaDots(volume) {
     <span class="dots">
       ${states.map(([tone, text], index) => html`<i class="dot ${tone}" title="${replicas[index].node}: ${text}" />`)}
       <span class="muted">${states.filter(([tone]) => tone === 'good').length} of ${volume.replicas_wanted}</span>
-    </span>`;
+    </span>
+    ${(volume.stripes ?? 1) > 1 && html`<small class="muted">in the weakest of ${volume.stripes} stripes</small>`}`;
 }
 
 /** @param {Api.VolumeStatus} volume */
