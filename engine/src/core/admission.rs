@@ -117,7 +117,9 @@ impl Admission<'_> {
                 if self.log.all_is_committed()
                     && (identifies || self.requests.queues.committing.is_empty()) =>
             {
-                self.requests.stats.flushed(wait.until(self.time.now));
+                if !is_continuation {
+                    self.requests.stats.flushed(wait.until(self.time.now));
+                }
                 self.responder().answer(session, tag, Reply::Done);
                 return;
             }

@@ -81,8 +81,8 @@ impl VolumeStats {
                 }
                 WriteBody::Discard | WriteBody::Zero { .. } => counters.discards += 1,
             },
-            (InFlightKind::Flush(_), Ok(_)) => self.flushed(took),
-            (InFlightKind::Status { .. }, Ok(_)) => {}
+            (InFlightKind::Flush(_), Ok(_)) if !op.is_continuation => self.flushed(took),
+            (InFlightKind::Flush(_) | InFlightKind::Status { .. }, Ok(_)) => {}
         }
     }
 

@@ -40,6 +40,11 @@ impl Shard {
             stripes[0].counters.flushes +=
                 self.striped(stripes[0].volume.whole()).map_or(0, |it| it.device.flushes());
         }
+        // The flushes that no engine has seen were answered at once.
+        for status in &mut volumes {
+            let unseen = status.counters.flushes.saturating_sub(status.latencies.flushes.count());
+            status.latencies.flushes.counts[0] += unseen;
+        }
         let devices = inner.devices.borrow();
         let disks = devices.iter().filter_map(|(at, device)| {
             Some(device.status(self.index(), core.disk_store(at)?, only))

@@ -76,7 +76,11 @@ impl VolumeStatus {
         sum.limited_ns = sum.limited_ns.max(more.limited_ns);
         sum.yielded_ns = sum.yielded_ns.max(more.yielded_ns);
         let (sum, more) = (&mut self.latencies, &stripe.latencies);
-        for (sum, more) in [(&mut sum.reads, more.reads), (&mut sum.writes, more.writes)] {
+        for (sum, more) in [
+            (&mut sum.reads, more.reads),
+            (&mut sum.writes, more.writes),
+            (&mut sum.flushes, more.flushes),
+        ] {
             sum.counts.iter_mut().zip(more.counts).for_each(|(sum, more)| *sum += more);
             sum.sum_us += more.sum_us;
         }

@@ -184,6 +184,9 @@ async fn drain_plan(context: &NodeContext, target: TagOwner) -> MovePlan {
     };
     let stuck = drain.stuck.into_iter();
     let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });
+    // The stripes of a volume mostly share their obstacle.
+    let mut seen = std::collections::BTreeSet::new();
+    let stuck = stuck.filter(|it| seen.insert((it.volume.clone(), it.reason.clone())));
     MovePlan { stuck: stuck.collect(), ..to_api(&context.cluster, &catalogue, &drain.moves) }
 }
 

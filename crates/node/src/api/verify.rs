@@ -22,7 +22,8 @@ pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport
             whole.verdict = more.verdict;
         }
         whole.lsn += more.lsn;
-        whole.slots_compared += more.slots_compared;
+        // Every stripe has the address space of the whole volume.
+        whole.slots_compared = whole.slots_compared.max(more.slots_compared);
         whole.blocks_compared += more.blocks_compared;
         whole.differences_found += more.differences_found;
         whole.replicas.extend(more.replicas);
