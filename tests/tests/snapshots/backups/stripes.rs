@@ -5,6 +5,7 @@ mod conversion;
 mod copies;
 mod failures;
 mod threads;
+mod whole;
 
 use super::{access, empty_cluster};
 use crate::{

@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, time::Duration};
 const HEAL_SOON: [&str; 4] = ["--replace-after", "2s", "--rebalance", "asked"];
 
 /// Restarts a node without the disk that has its replica of `stripe`.
-fn lose_disk(rig: &CliCluster, node: usize, stripe: usize) {
+pub(super) fn lose_disk(rig: &CliCluster, node: usize, stripe: usize) {
     let (volume, disks) = (rig.show("volume show demo"), rig.show("disk list"));
     let lost = items(&volume["replicas"])
         .find(|it| it["node"] == rig.name(node) && it["stripe"] == stripe)
