@@ -5,6 +5,7 @@ mod attachments;
 mod clients;
 mod compute;
 mod corrupt;
+mod differential;
 mod disk_takeover;
 mod drain;
 mod explain;

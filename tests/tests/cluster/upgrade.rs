@@ -1,6 +1,7 @@
 //! Rolling upgrades and downgrades between real earlier releases and this one, under the
 //! verifying client. `tests/upgrade` builds those releases and runs these tests.
 
+mod replay;
 mod stored;
 
 use super::successor::Standby;
