@@ -89,11 +89,6 @@ impl FileSystem {
         Ok(found)
     }
 
-    /// Whether reads and writes only copy memory.
-    pub(super) fn is_in_memory(&self) -> bool {
-        matches!(self.name, "tmpfs" | "ramfs")
-    }
-
     /// Returns a warning for the operator if acknowledged writes can be lost.
     pub(super) fn warning(&self) -> Option<String> {
         let Self { name, durability, flushes, .. } = self;

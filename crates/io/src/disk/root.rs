@@ -62,16 +62,14 @@ pub(super) struct OpenFile {
     on_log_disk: bool,
     /// The file is copy-on-write, so overwrites need free space.
     pub(super) is_cow: bool,
-    /// See [`FileSystem::is_in_memory`].
-    pub(super) in_memory: bool,
     pub(super) next: Option<NextPart>,
 }
 
 impl OpenFile {
     fn new(fd: OwnedFd, name: &str, path: PathBuf, read_only: bool) -> io::Result<Self> {
         let (name, identity) = (name.to_owned(), FileIdentity::of(&fs::fstat(&fd)?));
-        let (on_log_disk, is_cow, in_memory) = (false, false, false);
-        Ok(Self { fd, name, path, identity, read_only, on_log_disk, is_cow, in_memory, next: None })
+        let (on_log_disk, is_cow) = (false, false);
+        Ok(Self { fd, name, path, identity, read_only, on_log_disk, is_cow, next: None })
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -292,8 +290,7 @@ impl DiskRoot {
         let fd = directory.open_file(name, mode)?;
         let is_cow = directory.file_system.is_cow && !read_only && !writes_in_place(&fd);
         let file = OpenFile::new(fd, name, directory.path.join(name), read_only)?;
-        let in_memory = directory.file_system.is_in_memory();
-        Ok(self.add(OpenFile { is_cow, in_memory, on_log_disk, ..file }))
+        Ok(self.add(OpenFile { is_cow, on_log_disk, ..file }))
     }
 
     fn add(&mut self, file: OpenFile) -> FileId {

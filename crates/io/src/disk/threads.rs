@@ -184,7 +184,7 @@ fn block_signals() {
 }
 
 /// Makes the step's system call.
-pub(super) fn call(fd: RawFd, step: SyscallStep, iovecs: &[libc::iovec]) -> Result<usize, Errno> {
+fn call(fd: RawFd, step: SyscallStep, iovecs: &[libc::iovec]) -> Result<usize, Errno> {
     let (list, count) = (iovecs.as_ptr(), iovecs.len() as libc::c_int);
     let (Ok(offset), Ok(len)) = (step.offset.try_into(), step.len.try_into()) else {
         return Err(Errno::FBIG);

@@ -12,10 +12,6 @@
 //! of 127 µs instead of 132 µs at queue depth 1, and reach 18,800 IOPS instead of 15,000 at queue
 //! depth 4.
 //!
-//! **Files in memory.** The ring starts direct I/O to a drive within the system call, but passes
-//! each operation on tmpfs to a worker thread. Two thread switches cost more than the copy, so
-//! [`Disk::poll`] copies itself (ADR 0097).
-//!
 //! **Memory in flight.** The kernel reads and writes a buffer until the
 //! operation's completion has been seen. Until then the buffer is owned by the
 //! [`InFlightTable`]; dropping the disk waits for all of them first.
@@ -52,11 +48,6 @@ const FIXED_BYTES_MAX: usize = 1 << 30;
 /// The delay before a submission is retried after the kernel ran out of memory.
 const NO_MEMORY_WAIT: Duration = Duration::from_millis(1);
 
-/// One poll starts no further copy after this many bytes, so that the thread serves its sockets.
-const COPY_BYTES_MAX: u64 = 256 << 10;
-/// A larger read from memory is worth a kernel worker, which copies while the thread sends.
-const COPIED_READ_BYTES_MAX: u64 = 64 << 10;
-
 /// `_IO(0x12, 0)` of linux/blkdev.h: discard as an io_uring command, Linux 6.12.
 const BLOCK_URING_CMD_DISCARD: u32 = 0x1200;
 
@@ -66,8 +57,6 @@ pub(super) struct UringDisk {
     table: InFlightTable,
     /// Operations that wait for room in the ring, or for their next step.
     backlog: VecDeque<u32>,
-    /// Reads and writes of files in memory, which the next poll performs itself.
-    copies: VecDeque<u32>,
     /// The number of submitted entries whose completions have not been reaped.
     in_kernel: u32,
     fixed: Vec<FixedRegion>,
@@ -120,7 +109,6 @@ impl UringDisk {
             root,
             table: InFlightTable::default(),
             backlog: VecDeque::new(),
-            copies: VecDeque::new(),
             in_kernel: 0,
             fixed: Vec::new(),
             vectored_fixed,
@@ -258,10 +246,6 @@ impl UringDisk {
     fn fill(&mut self) {
         while self.in_kernel < COMPLETIONS {
             let Some(&number) = self.backlog.front() else { return };
-            if self.is_copy(number) {
-                self.copies.extend(self.backlog.pop_front());
-                continue;
-            }
             let entry = self.entry(number).user_data(u64::from(number));
             // SAFETY: the memory that the entry names belongs to the buffers and
             // the list of the operation's slot in `table`, which gives neither up
@@ -271,37 +255,6 @@ impl UringDisk {
             }
             self.backlog.pop_front();
             self.in_kernel += 1;
-        }
-    }
-
-    /// Whether the operation's next step is a copy that this thread should make.
-    fn is_copy(&mut self, number: u32) -> bool {
-        let slot = self.table.slot(number);
-        let active = slot.active.as_ref().filter(|active| self.root.file(active.file()).in_memory);
-        slot.at_once.is_none()
-            && active.is_some_and(|active| {
-                let step = active.step(&self.root);
-                match step.call {
-                    Syscall::Read => step.len <= COPIED_READ_BYTES_MAX,
-                    Syscall::Write { .. } => true,
-                    _ => false,
-                }
-            })
-    }
-
-    /// Performs the oldest `copies`, until [`COPY_BYTES_MAX`] are reached.
-    fn copy(&mut self, done: &mut Vec<Completion>) {
-        let mut bytes = 0;
-        while bytes < COPY_BYTES_MAX
-            && let Some(number) = self.copies.pop_front()
-        {
-            let (active, iovecs) = self.table.active(number);
-            let step = active.step(&self.root);
-            active.gather(step.len, iovecs);
-            bytes += step.len;
-            let answer =
-                super::threads::call(self.root.file(step.file).fd().as_raw_fd(), step, iovecs);
-            self.table.answer(number, answer, &mut self.root, &mut self.backlog, done);
         }
     }
 
@@ -428,7 +381,6 @@ impl Disk for UringDisk {
     /// Makes a system call only to submit backlogged or partially completed operations, or when the
     /// ring flags pending completions.
     fn poll(&mut self, done: &mut Vec<Completion>) {
-        self.copy(done);
         self.reap(done);
         let flagged = {
             let submission = self.ring.submission();
@@ -446,8 +398,7 @@ impl Disk for UringDisk {
         self.reap(done);
         while done.len() == before && self.table.len() > 0 {
             self.fill();
-            self.enter(usize::from(self.copies.is_empty()));
-            self.copy(done);
+            self.enter(1);
             self.reap(done);
         }
         self.start();
@@ -455,10 +406,6 @@ impl Disk for UringDisk {
 
     fn in_flight(&self) -> usize {
         self.table.len()
-    }
-
-    fn wants_poll(&self) -> bool {
-        !self.copies.is_empty()
     }
 
     fn wake_fd(&self) -> Option<BorrowedFd<'_>> {

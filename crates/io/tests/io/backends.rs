@@ -375,23 +375,3 @@ fn polling_alone_makes_progress(choice: BackendChoice) {
         );
     }
 }
-
-#[test]
-fn polls_alone_complete_the_copies_of_a_disk_in_memory() {
-    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-    let mut bench = Bench::open(dir.path(), BackendChoice::Uring);
-    let file = bench.disk.open("data", OpenMode::CreateNew).unwrap();
-    let data = bench.pattern(1, 200);
-    let block = |at: usize| data.slice(at * BLOCK..(at + 1) * BLOCK);
-    bench.submit((0..200).map(|at| write_at(file, at, block(at), at % 2 == 0)));
-    let (mut done, mut polls) = (Vec::new(), 0);
-    while bench.disk.wants_poll() {
-        bench.disk.poll(&mut done);
-        polls += 1;
-    }
-    assert_eq!(done.iter().filter(|completion| completion.result.is_ok()).count(), 200);
-    assert!(polls > 1, "one poll made all the copies");
-    assert!(*bench.read(file, 0, data.len()) == *data);
-    let across_the_end = bench.read(file, 199 * BLOCK as u64, 2 * BLOCK);
-    assert!(*across_the_end == [&block(199)[..], &[0; BLOCK]].concat());
-}
