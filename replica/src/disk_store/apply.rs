@@ -9,3 +9,4 @@ pub(crate) mod pace;
 pub(crate) mod pass;
 pub(crate) mod readback;
 pub(crate) mod slot;
+pub(crate) mod throttle;

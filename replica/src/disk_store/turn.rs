@@ -62,7 +62,7 @@ impl DiskStore {
     /// Ends a turn: batches the appended records into frames and queues every disk operation that
     /// can start. Call `drain_events` afterwards.
     pub fn flush(&mut self, queue: &mut IoQueue) {
-        self.logger().empty_outbox();
+        self.empty_outbox();
         self.reserver().retry_reserves(false);
         self.copier().start_due_copies();
         self.filler().turn_fills(false);
@@ -88,7 +88,7 @@ impl DiskStore {
     /// It leaves the start of background work to a later turn, at the latest that of the next tick.
     pub fn flush_writes(&mut self, queue: &mut IoQueue) {
         if self.journal.wal_queue.has_outgoing() {
-            self.logger().empty_outbox();
+            self.empty_outbox();
         }
         if self.replicas.totals().backlog() >= self.reviewed_backlog + REVIEW_BACKLOG_BYTES
             || self.is_log_awaited()
@@ -125,6 +125,12 @@ impl DiskStore {
             || self.health.full.holds()
     }
 
+    #[inline]
+    fn empty_outbox(&mut self) {
+        let room = self.pace().room_for_records();
+        self.logger().empty_outbox(room);
+    }
+
     fn review_credits(&mut self) {
         let credits = self.creditor().credits_now();
         self.storage.space.compare_credits(credits, &mut self.out);
@@ -135,6 +141,9 @@ impl DiskStore {
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
         self.sharing.tick(now_ms, self.clock.clients.is_recent());
+        if let Some(throttle) = &mut self.apply_pass.throttle {
+            throttle.tick(self.journal.wal_queue.is_paced());
+        }
         self.health.full.tick(now_ms);
         self.log_migration.tick(now_ms);
         self.replicas.end_old_holds(now_ms);

@@ -1,6 +1,6 @@
 //! Directories and raw devices that several shards serve (ADR 0099).
 
-use crate::support::{items, qemu_io, soon};
+use crate::support::{items, qemu_io, run_with, soon};
 use holdfast_tests::{
     cluster::{Cluster, Setup},
     command,
@@ -22,7 +22,26 @@ pub(super) fn start(disk: Option<&Path>, args: &str) -> Cluster {
     cluster
 }
 
-fn serve(cluster: &Cluster, name: &str) -> String {
+/// Starts one node with default settings on a new drive with this number of `parts`.
+pub(super) fn start_on(disk: &Path, parts: Option<usize>, args: &str) -> Cluster {
+    let setup = Setup { nodes: 1, disk_shards: parts, ..Setup::with_defaults() };
+    let cluster = Cluster::temporary(setup.with(args.split_whitespace()));
+    cluster.exchange_disk(0, disk.to_owned());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster
+}
+
+/// Runs the same job on all `uris` at once, and returns the results in that order.
+#[track_caller]
+pub(super) fn fio(options: &str, uris: &[String]) -> Value {
+    let mut fio = command!("fio", "--output-format=json", "--thread", "--ioengine=nbd");
+    fio.args(options.split_whitespace());
+    let jobs: Vec<_> = uris.iter().map(|uri| format!("--name=job --uri={uri}")).collect();
+    let out = run_with(fio, &jobs.join(" "));
+    serde_json::from_str::<Value>(&out[out.find('{').unwrap()..]).unwrap()["jobs"].take()
+}
+
+pub(super) fn serve(cluster: &Cluster, name: &str) -> String {
     cluster.run_at(0, &format!("volume create {name} --size 1GiB"));
     cluster.run_at(0, &format!("volume attach {name}"));
     cluster.unix(0, name)

@@ -2,6 +2,7 @@
 
 mod availability;
 mod btrfs;
+mod capped;
 mod client;
 mod damaged;
 mod divided;

@@ -75,7 +75,7 @@ pub(crate) struct ApplyBatch {
     /// The value of `dispatched` up to which the slots' records are prefetched.
     prefetched: usize,
     /// The charge of the chosen records against the unapplied limit.
-    charge: u64,
+    pub(super) charge: u64,
     /// The LSN up to which each volume is applied.
     targets: Vec<(ReplicaNo, Lsn)>,
     /// Whether this is the last batch of the pass.
@@ -177,6 +177,11 @@ impl ApplyBatch {
     /// counting `postponed` of them.
     pub(crate) fn charge_dispatched(&self, postponed: f64) -> f64 {
         self.charge as f64 * (self.dispatched as f64 - postponed) / self.slots.max(1) as f64
+    }
+
+    /// Like [`Self::charge_dispatched`], as a fraction of the batch.
+    pub(super) fn fraction_dispatched(&self, postponed: f64) -> f64 {
+        (self.dispatched as f64 - postponed) / self.slots.max(1) as f64
     }
 
     /// Whether this is the last batch of the pass.

@@ -5,6 +5,7 @@
 //! were freed as soon as it is applied. Actual usage rises during a pass and drops at its end, so a
 //! rate based on it would oscillate, whereas debt is steady under a steady load. A pass starts with
 //! all debt below its cut and ends with as much again above it, so debt must stay below one half.
+//! If the pass cannot keep it there, `throttle` slows the writers down.
 //!
 //! On a disk that needs flushes, the pass and the WAL *alternate*: a group of apply writes follows
 //! each frame, and the next frame follows that group. Entries would queue behind those writes
@@ -167,6 +168,21 @@ impl ApplyPacer<'_> {
         if awaits_frame && self.alternates(depth) { 0 } else { depth }
     }
 
+    /// Returns the charge of the records that may leave the outbox now.
+    #[inline]
+    pub(crate) fn room_for_records(&self) -> u64 {
+        let Some(throttle) = &self.apply_pass.throttle else { return u64::MAX };
+        // A failover must not wait for the pass. A pass that lacks space may itself be waiting for a
+        // record, such as the start of an epoch or the deletion of a snapshot.
+        let is_exempt = self.journal.wal_queue.has_control
+            || self.apply_pass.phase() == ApplyPhase::Carrying
+            || self.health.full.holds();
+        match is_exempt {
+            true => u64::MAX,
+            false => throttle.room(self.apply_pass.usage(self.journal, self.replicas)),
+        }
+    }
+
     /// Whether small WAL entries should wait for the pass's requests in flight.
     pub(crate) fn holds_frames(&self) -> bool {
         self.apply_pass.in_flight() > 0 && self.alternates(self.depth())
@@ -185,6 +201,7 @@ impl ApplyPacer<'_> {
     fn depth(&self) -> usize {
         let is_waited_for = self.apply_pass.is_draining()
             || self.journal.wal_queue.is_blocked()
+            || self.journal.wal_queue.is_paced()
             || self.is_space_awaited()
             || self.is_apply_pass_awaited();
         let (is_quiet, has_clients) = (self.clock.is_quiet(), self.clock.clients.is_recent());

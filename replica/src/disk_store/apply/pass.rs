@@ -32,6 +32,7 @@ use crate::disk_store::{
     apply::commit_note::{note_commits, notify_cut_stored, notify_wal_cut},
     apply::readback::Readback,
     apply::slot::SlotTask,
+    apply::throttle::{LogUsage, WriteThrottle},
     control::PendingControlOps,
     control::rejoin::drop_logs,
     rebuild::tasks::PeerTasks,
@@ -76,6 +77,7 @@ pub(crate) struct ApplyPass {
     /// Number of entries between the previous cut and this one.
     entries_at_cut: u64,
     below: BelowCut,
+    pub(crate) throttle: Option<WriteThrottle>,
     /// Whether this pass ends by abandoning a damaged WAL.
     abandons_log: bool,
     draining: bool,
@@ -104,7 +106,7 @@ impl ApplyPass {
             start,
             entries_at_cut: 0,
             below: BelowCut::default(),
-
+            throttle: None,
             abandons_log: false,
             draining: false,
             checkpointed_ms: 0,
@@ -189,6 +191,30 @@ impl ApplyPass {
     ) {
         if self.batch.choose_more(self.upto, may_fold, replicas, storage) {
             self.phase = ApplyPhase::Applying;
+            if let Some(throttle) = &mut self.throttle {
+                let charge = self.below.applied + self.batch.charge;
+                let end = charge as f64 / self.below.charge.max(1) as f64;
+                throttle.begin_batch(if self.batch.is_last() { 1.0 } else { end });
+            }
+        }
+    }
+
+    /// Returns what was in use at the cut, plus what has been logged since.
+    pub(super) fn usage(&self, journal: &Journal, replicas: &ReplicaTable) -> LogUsage {
+        let totals = replicas.totals();
+        let charge = (totals.unapplied + self.below.applied).saturating_sub(totals.outgoing);
+        LogUsage { ring_bytes: journal.ring_used(), charge }
+    }
+
+    /// Tells the throttle how far the batch has come.
+    fn note_progress(&mut self, has_ended: bool) {
+        match &mut self.throttle {
+            Some(throttle) if has_ended => throttle.end_batch(),
+            Some(throttle) => throttle.advance(
+                self.batch.fraction_dispatched(0.0),
+                self.batch.fraction_dispatched(self.readback.slots_left()),
+            ),
+            None => {}
         }
     }
 
@@ -232,6 +258,7 @@ impl ApplyPass {
         let has_ended =
             self.is_batch_applied() && self.batch.trim_logs(replicas, &mut self.below.applied);
         replicas.finish_snapshot_ops(storage);
+        self.note_progress(has_ended);
         if !has_ended {
             return false;
         }
@@ -288,6 +315,11 @@ impl WalCutter<'_> {
             applied: 0,
             fresh_slots: self.apply_pass.below.fresh_slots + self.journal.fresh.cut(),
         };
+        let limits = self.journal.limits();
+        self.apply_pass.throttle = WriteThrottle::new(
+            self.apply_pass.usage(self.journal, self.replicas),
+            LogUsage { ring_bytes: limits.ring_capacity, charge: limits.unapplied_max },
+        );
         self.apply_pass.upto = self.journal.wal_queue.framed_upto();
         self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_below_cut();
         self.apply_pass.phase = ApplyPhase::Marking;
@@ -343,6 +375,7 @@ impl WalCutter<'_> {
         if self.apply_pass.batch.is_last() {
             self.apply_pass.below = BelowCut::default();
             self.apply_pass.is_urgent = false;
+            self.apply_pass.throttle = None;
             notify_cut_stored(self.replicas);
             self.journal.wal.recycle(self.apply_pass.start.position);
             self.journal.wal_queue.forget_entries(self.apply_pass.entries_at_cut);

@@ -1,7 +1,7 @@
 //! Queues entries for the WAL and tracks them until they are durable.
 //!
 //! Records and control entries pass through one FIFO queue, the *outbox*. It is emptied in the same
-//! turn unless the ring is short of space or the WAL is switching rings.
+//! turn unless the ring is short of space, writers are paced, or the WAL is switching rings.
 
 use crate::disk_store::{
     meta::EntryMeta,
@@ -48,6 +48,14 @@ pub(crate) enum PendingWalEntry {
     Control(ControlOp),
 }
 
+/// Why the last attempt did not empty the outbox.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OutboxWait {
+    RingFull,
+    /// The next record waits for the apply pass to progress.
+    Paced,
+}
+
 /// The outbox, and the WAL entries that are not yet durable.
 #[derive(Debug, Default)]
 pub(crate) struct WalQueue {
@@ -60,8 +68,9 @@ pub(crate) struct WalQueue {
     framed_upto: EntryId,
     /// Number of records and control entries logged since the last apply pass cut the WAL.
     pub(crate) entries_since_cut: u64,
-    /// Whether the ring was too full to empty the outbox.
-    pub(crate) blocked: bool,
+    pub(crate) wait: Option<OutboxWait>,
+    /// Whether a control entry has been queued since the outbox was last empty.
+    pub(crate) has_control: bool,
 }
 
 impl WalQueue {
@@ -71,6 +80,7 @@ impl WalQueue {
     }
 
     pub(crate) fn send(&mut self, outgoing: OutboxItem) {
+        self.has_control |= matches!(outgoing, OutboxItem::Control(_));
         self.outbox.push_back(outgoing);
     }
 
@@ -80,7 +90,11 @@ impl WalQueue {
 
     /// Whether the ring was too full to empty the outbox.
     pub(crate) fn is_blocked(&self) -> bool {
-        self.blocked
+        self.wait == Some(OutboxWait::RingFull)
+    }
+
+    pub(crate) fn is_paced(&self) -> bool {
+        self.wait == Some(OutboxWait::Paced)
     }
 
     /// Entries of the log that are not durable yet.

@@ -31,6 +31,7 @@ mod short;
 mod snapshot_model;
 mod snapshot_rig;
 mod snapshots;
+mod throttle;
 mod usage;
 
 use holdfast_testkit::disk;

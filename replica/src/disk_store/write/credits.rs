@@ -15,6 +15,10 @@ const _: () = assert!(PART_WAL_BYTES_MIN >= 1 << 20);
 /// The size of the largest discard, which is the record with the highest charge.
 const DISCARD_BLOCKS_MAX: u64 = DISCARD_SLOTS_MAX * SLOT_BLOCKS as u64;
 
+/// The most charge that waits in the outbox while writers are paced. Its payload is in memory, and a
+/// replica that the quorum does not wait for could otherwise collect a whole log of it.
+const PACED_OUTBOX_MAX: u64 = 32 << 20;
+
 /// Computes the credits of a disk and of each volume.
 pub(crate) struct CreditCalculator<'a> {
     pub(crate) replicas: &'a ReplicaTable,
@@ -35,6 +39,9 @@ impl CreditCalculator<'_> {
         let ring = self.journal.wal.free_bytes().saturating_sub(outgoing).min(twice);
         // Halve the space, because each payload block may need a header block of its own.
         let mut wal_bytes = limit.min(ring) / 2;
+        if self.journal.wal_queue.is_paced() {
+            wal_bytes = wal_bytes.min(PACED_OUTBOX_MAX.saturating_sub(outgoing) / 2);
+        }
         if unapplied == 0 {
             // If nothing is unapplied, the credits cover the largest record however small the limit
             // is.

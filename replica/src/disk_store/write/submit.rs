@@ -10,7 +10,7 @@ use crate::disk_store::{
         replica::{ReplicaNo, carry_charge},
         replicas::ReplicaTable,
         space::SlotReservations,
-        wal_queue::{OutboxItem, PendingWalEntry},
+        wal_queue::{OutboxItem, OutboxWait, PendingWalEntry},
     },
 };
 use holdfast_types::Lsn;
@@ -27,15 +27,21 @@ pub(crate) struct WalSubmitter<'a> {
 }
 
 impl WalSubmitter<'_> {
-    /// Moves entries from the outbox into the WAL until the ring is full.
-    pub(crate) fn empty_outbox(&mut self) {
-        self.journal.wal_queue.blocked = false;
+    /// Moves entries from the outbox into the WAL until the ring is full, or the records have
+    /// reached a charge of `room`.
+    pub(crate) fn empty_outbox(&mut self, mut room: u64) {
+        self.journal.wal_queue.wait = None;
         if self.log_migration.is_leaving() {
             return;
         }
         while let Some(next) = self.journal.wal_queue.outbox.front() {
             let logged = match next {
-                OutboxItem::Record { replica_no, lsn, .. } => {
+                OutboxItem::Record { .. } if room == 0 => {
+                    self.journal.wal_queue.wait = Some(OutboxWait::Paced);
+                    return;
+                }
+                OutboxItem::Record { replica_no, lsn, charge } => {
+                    room = room.saturating_sub(*charge);
                     let (replica_no, lsn) = (*replica_no, *lsn);
                     self.log_record(replica_no, lsn)
                 }
@@ -56,11 +62,12 @@ impl WalSubmitter<'_> {
                 // A WAL failure is handled with the completion that caused it.
                 Err(AppendError::Failed | AppendError::Damaged) => return,
                 Err(AppendError::Full) => {
-                    self.journal.wal_queue.blocked = true;
+                    self.journal.wal_queue.wait = Some(OutboxWait::RingFull);
                     return;
                 }
             }
         }
+        self.journal.wal_queue.has_control = false;
     }
 
     fn was_logged(&mut self, sent: OutboxItem, entry: Option<EntryId>) {

@@ -1,0 +1,173 @@
+//! Paces writers by the progress of the apply pass (ADR 0113).
+//!
+//! A pass frees its part of the WAL only with its last checkpoint. The space that is free at its cut
+//! must therefore last until then, and is released to writers in proportion to the work done.
+//!
+//! ```text
+//! 0                       start                   start + span      capacity
+//! ├── usable at the cut ────┼── released by progress ──┼── reserve ────┤
+//! ```
+//!
+//! The reserve is released by time, while the pass reads or writes maps instead of data. The throttle
+//! only delays records in the outbox, as a full ring does. It has no effect on what is durable.
+
+/// Writers are not paced below this usage. A pass admits as much as it applies, so twice this value
+/// must leave room for the reserve.
+const UNPACED_PERCENT: u64 = 45;
+/// The reserve is the space above the start divided by this.
+const RESERVE_DIVISOR: u64 = 5;
+/// The span is at least the capacity divided by this, for passes whose work is not in the WAL.
+const SPAN_MIN_DIVISOR: u64 = 3;
+/// Space is released in steps of this size, so that 64 small writes still share a frame.
+const STEP_BYTES: u64 = 512 << 10;
+/// The space that writers have between the cut and the first progress.
+const LEAD_BYTES: u64 = 4 * STEP_BYTES;
+/// The reserve tops up the space that one tick releases to this amount.
+const TICK_BYTES: u64 = 2 * STEP_BYTES;
+/// A tick takes at most the available reserve divided by this, so that the reserve tapers off.
+const DRAW_DIVISOR: u64 = 4;
+/// The part of a batch's reserve that is available before its checkpoint.
+const RESERVE_FOR_PLANNING: f64 = 0.75;
+/// A WAL or a limit up to this size is not paced, because a whole pass is only a few steps.
+const UNPACED_BYTES_MAX: u64 = 32 * STEP_BYTES;
+
+/// An amount of each of the two resources that a record takes until a pass ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogUsage {
+    pub(crate) ring_bytes: u64,
+    /// The charge against the unapplied limit.
+    pub(crate) charge: u64,
+}
+
+/// The schedule on which one resource is released.
+#[derive(Debug)]
+struct Ration {
+    start: u64,
+    span: u64,
+    reserve: u64,
+    /// The released part of the reserve.
+    drawn: u64,
+}
+
+impl Ration {
+    /// Returns `None` if there is too little to ration.
+    fn new(used: u64, capacity: u64) -> Option<Self> {
+        let start = (capacity / 100 * UNPACED_PERCENT).max(used + LEAD_BYTES);
+        let free = capacity.checked_sub(start).filter(|_| capacity > UNPACED_BYTES_MAX)?;
+        let reserve = free / RESERVE_DIVISOR;
+        let span = used.max(capacity / SPAN_MIN_DIVISOR).min(free - reserve);
+        Some(Self { start, span, reserve, drawn: 0 })
+    }
+
+    fn room(&self, used: u64, progress: f64) -> u64 {
+        (self.start + part(self.span, progress) + self.drawn).saturating_sub(used)
+    }
+
+    fn draw(&mut self, progress_in_tick: f64, available: f64) {
+        let missing = TICK_BYTES.saturating_sub(part(self.span, progress_in_tick));
+        let left = part(self.reserve, available).saturating_sub(self.drawn);
+        self.drawn += missing.min(left / DRAW_DIVISOR);
+    }
+}
+
+fn part(bytes: u64, fraction: f64) -> u64 {
+    (bytes as f64 * fraction) as u64
+}
+
+/// The pacing of one pass. All fractions only rise, from 0 to 1.
+#[derive(Debug)]
+pub(crate) struct WriteThrottle {
+    ring: Ration,
+    charge: Ration,
+    /// The progress at the start and at the end of the current batch.
+    batch: (f64, f64),
+    progress: f64,
+    progress_at_tick: f64,
+    /// The fraction of the reserve that may be drawn.
+    reserve_available: f64,
+}
+
+impl WriteThrottle {
+    /// Returns the throttle of a pass that starts with `used`, or `None` if only credits limit writers.
+    pub(crate) fn new(used: LogUsage, capacity: LogUsage) -> Option<Self> {
+        Some(Self {
+            ring: Ration::new(used.ring_bytes, capacity.ring_bytes)?,
+            charge: Ration::new(used.charge, capacity.charge)?,
+            batch: (0.0, 0.0),
+            progress: 0.0,
+            progress_at_tick: 0.0,
+            reserve_available: 0.0,
+        })
+    }
+
+    /// Starts a batch, at whose end the fraction `end` of the pass is done.
+    pub(super) fn begin_batch(&mut self, end: f64) {
+        self.batch = (self.batch.1, end.clamp(self.batch.1, 1.0));
+    }
+
+    /// Takes the fractions of the batch's slots that are planned, and whose writes have started.
+    pub(super) fn advance(&mut self, planned: f64, written: f64) {
+        let (start, end) = self.batch;
+        let of_pass = |fraction: f64| start + (end - start) * fraction;
+        self.progress = self.progress.max(of_pass(written));
+        self.reserve_available = of_pass(planned * RESERVE_FOR_PLANNING);
+    }
+
+    pub(super) fn end_batch(&mut self) {
+        (self.progress, self.reserve_available) = (self.batch.1, self.batch.1);
+    }
+
+    /// Draws on the reserve if records wait, and the pass has released little since the last tick.
+    pub(crate) fn tick(&mut self, has_waiting_records: bool) {
+        let gained = self.progress - std::mem::replace(&mut self.progress_at_tick, self.progress);
+        if has_waiting_records {
+            self.ring.draw(gained, self.reserve_available);
+            self.charge.draw(gained, self.reserve_available);
+        }
+    }
+
+    /// Returns the charge of the records that may be logged now.
+    pub(super) fn room(&self, used: LogUsage) -> u64 {
+        let ring = self.ring.room(used.ring_bytes, self.progress);
+        let room = ring.min(self.charge.room(used.charge, self.progress));
+        if room < STEP_BYTES { 0 } else { room }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn both(bytes: u64) -> LogUsage {
+        LogUsage { ring_bytes: bytes, charge: bytes }
+    }
+
+    /// Each tick applies 300 small writes. Planning and the checkpoint take a tenth as long each.
+    #[test]
+    fn a_writer_never_fills_the_log_and_its_pauses_do_not_grow_with_the_log() {
+        for capacity in [64_u64 << 20, 512 << 20, 8 << 30, 64 << 30] {
+            let (mut below, mut pause) = (capacity / 3, 0);
+            for _ in 0..6 {
+                let mut throttle = WriteThrottle::new(both(below), both(capacity)).unwrap();
+                let (mut used, ticks) = (below, below / (300 * 8192));
+                let fractions = |count: u64| (1..=count).map(move |it| it as f64 / count as f64);
+                let planning = fractions(ticks / 10).map(|it| Some((it, 0.0)));
+                let writing = fractions(ticks).map(|it| Some((1.0, it)));
+                throttle.begin_batch(1.0);
+                for step in planning.chain(writing).chain((0..ticks / 10).map(|_| None)) {
+                    match step {
+                        Some((planned, written)) => throttle.advance(planned, written),
+                        None => throttle.end_batch(),
+                    }
+                    throttle.tick(true);
+                    let room = throttle.room(both(used));
+                    used += room;
+                    pause = if room == 0 { pause + 1 } else { 0 };
+                    assert!(pause <= 1 && used < capacity, "{used} of {capacity}: {throttle:?}");
+                }
+                below = used - below;
+                assert!(below < capacity / 5 * 3, "the next pass has {below} of {capacity}");
+            }
+        }
+    }
+}

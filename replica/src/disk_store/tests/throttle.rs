@@ -1,0 +1,93 @@
+//! A writer that is faster than the apply passes.
+
+use super::rig::{MIB, TestStore, Writer, write_op};
+use crate::disk_store::{DiskStoreOptions, state::apply_phase::ApplyPhase};
+use holdfast_io::BufPool;
+use holdfast_types::{Lsn, VolumeId};
+
+const VOLUME: VolumeId = VolumeId::from_u128(5);
+const DEPTH: u64 = 512;
+/// More blocks than a pass has records. None is next to another, so no writes are merged.
+const BLOCKS: u64 = 16_384;
+
+fn block_of(lsn: u64) -> u64 {
+    lsn * 4099 % BLOCKS * 2
+}
+
+fn start(seed: u64, segments: u32) -> (TestStore, Writer) {
+    let options = DiskStoreOptions::new(u64::MAX, 0, 16 * MIB);
+    let mut rig = TestStore::with_log(seed, 512 * MIB, segments, options);
+    let mut writer = Writer::create(&mut rig, VOLUME, 2 * BLOCKS);
+    // Map every slot first, so that the passes only overwrite.
+    for first in (0..2 * BLOCKS).step_by(1024) {
+        for block in (first..first + 1024).step_by(16) {
+            writer.write(&mut rig, block + 1, 1, 0);
+        }
+        writer.apply_all(&mut rig);
+    }
+    (rig, writer)
+}
+
+/// Fills the writer's queue within its credits, and completes one round of disk operations.
+fn step(rig: &mut TestStore, writer: &mut Writer) {
+    writer.commit = rig.acked_lsn(VOLUME);
+    rig.disk_store.advance_commit(VOLUME, Lsn::new(writer.commit));
+    let credits = rig.disk_store.credits_of(VOLUME).wal_bytes / 4096;
+    let (pool, last) = (BufPool::new(0), (writer.commit + DEPTH).min(writer.last + credits));
+    let ops = (writer.last + 1..=last).map(|lsn| write_op(&pool, block_of(lsn), 1, lsn)).collect();
+    writer.append(rig, ops);
+    rig.turn_with_all_ended();
+}
+
+fn write_until_paced(rig: &mut TestStore, writer: &mut Writer) {
+    for _ in 0..1000 {
+        step(rig, writer);
+        let is_applying = rig.disk_store.apply_pass.phase() == ApplyPhase::Applying;
+        if is_applying && rig.disk_store.journal.wal_queue.is_paced() {
+            return;
+        }
+    }
+    panic!("the writer was never paced");
+}
+
+#[test]
+fn the_longest_pause_of_a_writer_does_not_grow_with_the_log() {
+    for segments in [48, 160] {
+        let (mut rig, mut writer) = start(1, segments);
+        let (end, mut pause, mut now_ms) = (writer.last + u64::from(segments) * 300, 0, 0);
+        while writer.last < end {
+            step(&mut rig, &mut writer);
+            now_ms += 20;
+            if now_ms % 100 == 0 {
+                rig.disk_store.tick(now_ms);
+            }
+            pause = if rig.acked_lsn(VOLUME) == writer.commit { pause + 1 } else { 0 };
+            assert!(pause < 25, "writes have stopped at {} with {segments} MiB", writer.last);
+        }
+    }
+}
+
+#[test]
+fn a_power_cut_while_writers_are_paced_loses_no_acknowledged_write() {
+    for seed in 0..4 {
+        let (mut rig, mut writer) = start(seed, 32);
+        let first = writer.last + 1;
+        write_until_paced(&mut rig, &mut writer);
+        (0..seed * 17).for_each(|_| step(&mut rig, &mut writer));
+        let acked = rig.acked_lsn(VOLUME);
+        rig.crash();
+        let writer = Writer::serve(&mut rig, VOLUME, 2);
+        for lsn in first..=acked {
+            assert_eq!(writer.read(&mut rig, block_of(lsn), 1), [lsn]);
+        }
+    }
+}
+
+#[test]
+fn a_fence_does_not_wait_for_the_pass() {
+    let (mut rig, mut writer) = start(1, 48);
+    write_until_paced(&mut rig, &mut writer);
+    rig.disk.hold_writes = true;
+    assert_eq!(rig.fence(VOLUME, 2).unwrap().last_lsn.get(), writer.last);
+    assert_eq!(rig.disk_store.apply_pass.phase(), ApplyPhase::Applying);
+}
