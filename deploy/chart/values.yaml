@@ -33,10 +33,10 @@ node:
   # devices, and refuses to start if one has foreign data. Setting this makes the node's container
   # privileged.
   devices: []
-  # Data plane threads of each node. 0: several for a fast disk, within the pod's limits on CPUs and memory. Raise the CPU
+  # Data plane threads of each node. 0: one for each disk or part, within the pod's limits on CPUs and memory. Raise the CPU
   # request along with it.
   shards: 0
-  # Divides the new disk in `dir` into this many separate disks of equal size. Existing disks stay whole.
+  # Kept for earlier installations. Use `settings.disk_shards` instead.
   diskParts: 1
   # The limit of each disk's map cache. 0: the disks share a sixteenth of the pod's memory limit, or else of the
   # machine's memory. A TiB of data has 1.4 GiB of maps, so raise the memory request as the data grows.

@@ -30,6 +30,8 @@ const DOCTOR: &str = "doctor";
 const PACKAGED: &str = "/etc/holdfast/node.toml";
 /// The settings that the file cannot contain, namely its own path.
 const NOT_IN_FILE: [&str; 1] = ["config"];
+/// Released settings that a file may still hold, although no help lists them.
+const HIDDEN_IN_FILE: [&str; 1] = ["disk_parts"];
 /// The remedy for a file with the wrong syntax.
 const FORM: &str = r#"write each setting once, without sections, as in voters = 3, full = "92%" or tag = ["a", "b"]"#;
 
@@ -160,7 +162,9 @@ fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
         let is_named = |arg: &&Arg| {
             arg.get_id() == &*id || arg.get_all_aliases().is_some_and(|all| all.contains(&&*id))
         };
-        let Some(arg) = file_settings(node).find(is_named) else {
+        let hidden =
+            node.get_arguments().filter(|it| HIDDEN_IN_FILE.contains(&it.get_id().as_str()));
+        let Some(arg) = file_settings(node).chain(hidden).find(is_named) else {
             let known: Vec<_> = file_settings(node).map(|arg| arg.get_id().as_str()).collect();
             return Err(Failure::usage(
                 match known.iter().find(|it| id.strip_suffix('s') == Some(it)) {
@@ -254,6 +258,11 @@ mod tests {
             Err(ParseFailure::File(text)) => Err(text),
             Err(ParseFailure::Usage { error, .. }) => panic!("{error}"),
         }
+    }
+
+    #[test]
+    fn a_file_may_hold_a_released_setting_that_is_hidden() {
+        assert_eq!(parse_node("disk_parts = 3\n", &[]).unwrap().store.disk_parts, 3);
     }
 
     #[test]

@@ -95,6 +95,7 @@ pub(crate) async fn run(args: DoctorArgs) -> Result<ExitCode, Failure> {
     findings.extend(unreadable);
     for location in locations {
         interrupts.run(async { Ok(()) }).await?;
+        findings.extend(disks::division(&location, &config));
         findings.extend(disks::check(location, &config).await);
     }
     findings

@@ -180,10 +180,6 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
         let mib = (client_bytes_default() >> 20) / u64::from(args.nodes);
         option("--client-memory-mib", mib.max(CLIENT_MEMORY_MIB_MIN).to_string().into());
     }
-    if args.store.disk_shards.is_none() {
-        // The default is for a node that has the machine's CPUs to itself.
-        option("--disk-shards", "1".into());
-    }
     for (name, value) in forwarded_settings(matches) {
         option(&name, value);
     }

@@ -39,7 +39,6 @@ mod wake;
 pub use backing::{BackingFault, BackingFile, FileIdentity, read_start};
 pub use choose::{BackendChoice, UnknownBackend, open_disk, open_disk_with_log};
 pub use extents::{DevicePart, EXTENT_BYTES, ExtentPool};
-pub use queue::is_rotational;
 pub use root::{DeviceClaim, LOG_DISK_PREFIX};
 pub use wake::DiskWake;
 

@@ -34,8 +34,8 @@ pub use dirlock::DirLock;
 pub use disk::{
     BackendChoice, BackingFault, BackingFile, Completion, DeviceClaim, DevicePart, Disk, DiskError,
     DiskErrorKind, DiskWake, EXTENT_BYTES, ExtentPool, FileId, FileIdentity, IoQueue,
-    LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, UnfinishedWrite, UnknownBackend, is_rotational,
-    open_disk, open_disk_with_log, read_start,
+    LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, UnfinishedWrite, UnknownBackend, open_disk,
+    open_disk_with_log, read_start,
 };
 pub use fault::{FAULTS_ENV, FaultConfig, FaultDisk};
 pub use group::group_id;

@@ -134,7 +134,7 @@ pub struct StoreConfig {
     pub shards: Option<u16>,
     /// The number of disks into which each new directory of [`Config::disks`] is divided.
     pub disk_parts: u16,
-    /// The number of shards for each new disk. `None` follows the CPUs and the kind of drive.
+    /// The number of shards for each new disk. `None` leaves it whole.
     pub disk_shards: Option<u8>,
     /// The disk I/O backend.
     pub backend: BackendChoice,

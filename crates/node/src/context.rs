@@ -34,8 +34,6 @@ pub(crate) struct NodeHandles {
     pub(crate) data_dir_fault: DataDirFault,
     /// The layout of disks that are added.
     pub(crate) store: StoreConfig,
-    /// The CPUs among which new drives are divided.
-    pub(crate) cpus_for_drives: usize,
     pub(crate) added_disks: AddedDisks,
     pub(crate) known_disks: KnownDisks,
     pub(crate) diagnostics: Diagnostics,

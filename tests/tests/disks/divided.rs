@@ -1,6 +1,6 @@
 //! Directories and raw devices that several shards serve (ADR 0099).
 
-use crate::support::{items, qemu_io, run_with, soon};
+use crate::support::{holdfast, items, qemu_io, run_with, soon};
 use holdfast_tests::{
     cluster::{Cluster, Setup},
     command,
@@ -186,25 +186,21 @@ fn an_error_in_one_part_fails_the_whole_disk_and_is_reported_once() {
 }
 
 #[test]
-fn only_a_new_solid_state_drive_is_divided_by_default_and_it_stays_as_it_is() {
-    let dir = tempfile::tempdir().unwrap();
-    // The device has room for four parts.
-    let cpus = std::thread::available_parallelism().unwrap().get().min(4);
-    for (rotational, expected) in
-        [(["0", "1"], Value::from((cpus > 1).then_some(cpus))), (["1", "0"], Value::Null)]
-    {
-        let device = LoopDevice::new(&dir.path().join(rotational[0]), 32 << 30).unwrap();
-        let flag = Path::new("/sys/block")
-            .join(device.path().file_name().unwrap())
-            .join("queue/rotational");
-        let cluster = Cluster::temporary(Setup { nodes: 1, disk_shards: None, ..Setup::three() });
-        cluster.exchange_disk(0, device.path().to_owned());
-        for value in rotational {
-            std::fs::write(&flag, value).unwrap();
-            cluster.bootstrap(|node| cluster.start(node)).unwrap();
-            assert_eq!(only_disk(&cluster)["shards"], expected);
-            cluster.stop(0).unwrap();
-        }
+fn a_solid_state_drive_is_divided_only_on_request_and_doctor_names_it() {
+    for parts in [None, Some(2)] {
+        let dir = tempfile::tempdir().unwrap();
+        let device = LoopDevice::new(&dir.path().join("device"), 32 << 30).unwrap();
+        let queue = Path::new("/sys/block").join(device.path().file_name().unwrap()).join("queue");
+        std::fs::write(queue.join("rotational"), "0").unwrap();
+        let cluster = start_on(device.path(), parts, "--shards 4");
+        assert_eq!(only_disk(&cluster)["shards"], Value::from(parts));
+        let mut doctor = holdfast("doctor -o json --data-dir");
+        let report =
+            tools::run(doctor.arg(cluster.dir(0)).arg("--disk").arg(device.path())).unwrap();
+        let report: Value = serde_json::from_str(&report.out).unwrap();
+        let is_named = items(&report["findings"]).any(|it| it["check"] == "disk-shards");
+        assert_eq!(is_named, parts.is_some(), "{report:#}");
+        cluster.stop(0).unwrap();
     }
 }
 

@@ -23,12 +23,12 @@ pub(crate) struct StoreArgs {
     pub(crate) shards: Option<u16>,
 
     /// Number of shards that serve each new disk. They share its free space, and the disk keeps the
-    /// number [default: its share of the CPUs, up to 8 and one per 8 GiB; 1 for a rotational disk]
+    /// number [default: one, which is best unless a CPU limits the disk]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX), env = "HOLDFAST_DISK_SHARDS")]
     pub(crate) disk_shards: Option<u8>,
     /// Divide each new directory of --disk into this many separate disks of equal capacity. Prefer
     /// --disk-shards. Existing disks and raw devices stay whole.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_DISK_PARTS")]
+    #[arg(long, hide = true, value_name = "N", default_value_t = 1, value_parser = typed::count::<u16>(1..=SHARDS_MAX), env = "HOLDFAST_DISK_PARTS")]
     pub(crate) disk_parts: u16,
 
     /// The disk I/O backend.

@@ -73,6 +73,20 @@ pub(super) fn count(locations: &[Location], config: &Config) -> usize {
     locations.iter().filter(|location| location.role == Role::Disk).map(parts).sum()
 }
 
+/// Names a divided drive. This is only a note, because a cap on requests cannot be seen from here.
+pub(super) fn division(location: &Location, config: &Config) -> Option<Finding> {
+    let parts = holdfast_node::known_parts(&config.data_dir, &location.path);
+    (location.role == Role::Disk && parts > 1).then(|| {
+        let message = format!(
+            "it is divided into {parts} parts with a log each; a cloud disk, or any drive that one \
+             CPU can saturate, writes faster as a whole"
+        );
+        let remedy = "unless its shards together need more than one CPU, drain and remove the disk, \
+                      and format it again without --disk-shards";
+        Verdict::new(Severity::Note, message, remedy).about("disk-shards", location.path.display())
+    })
+}
+
 /// Checks one path on a thread of its own, so that a file system that hangs becomes a finding.
 pub(super) async fn check(location: Location, config: &Config) -> Vec<Finding> {
     let (subject, may_overwrite) =

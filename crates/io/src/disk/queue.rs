@@ -26,13 +26,3 @@ pub(super) fn needs_flushes(stat: &Stat) -> bool {
     let is = |name, value| attribute(stat, name).is_some_and(|found| found == value);
     is("write_cache", "write back") && is("fua", "0")
 }
-
-/// Returns whether the kernel knows that the device at or below `path` has moving parts.
-#[must_use]
-pub fn is_rotational(path: &std::path::Path) -> bool {
-    let Ok(stat) = rustix::fs::stat(path) else { return false };
-    // The virtio block protocol has no such flag, so Linux reports all its disks as rotational.
-    let is_virtio = std::fs::read_link(directory(&stat))
-        .is_ok_and(|it| it.to_string_lossy().contains("/block/vd"));
-    !is_virtio && attribute(&stat, "rotational").is_some_and(|it| it == "1")
-}

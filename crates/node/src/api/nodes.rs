@@ -239,12 +239,10 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     let format_config = StoreConfig { overwrite, ..store.clone() };
     let added = context.added_disks.clone();
     let level = context.cluster.meta.feature_level();
-    // A disk often replaces another, so it gets the share that each of the present ones has.
-    let cpus = context.cpus_for_drives.div_ceil(context.disks.open_disks().len().max(1));
     let accepts_damage = add.take_over;
     let prepared = blocking(move || {
         let prepared = disks::prepare(config.clone())?;
-        let parts = disks::parts_of_new(&config, &format_config, cpus, level);
+        let parts = disks::parts_of_new(&config, &format_config, level);
         match disks::format_if_needed(&prepared, &format_config, parts) {
             Err(NodeError::DamagedPart { .. }) if accepts_damage => {}
             other => other?,

@@ -32,8 +32,7 @@ use crate::{
     security::{self, Security, enrol, exposure::Exposure, key_rotation},
     startup::{
         listeners::Listeners,
-        new_drives::{self, NewDrive},
-        preflight,
+        new_drives, preflight,
         quick_start::{self, foreign_disk},
         shards::{self, ShardSettings},
         tasks::Tasks,
@@ -127,7 +126,7 @@ struct RunningNode {
     /// The iSCSI listener, which is bound early and served once the node is up.
     iscsi: Option<holdfast_io::net::Listener>,
     nvme: Option<holdfast_io::net::Listener>,
-    new_drives: Vec<NewDrive>,
+    new_drives: Vec<disks::CandidateDisk>,
     addresses: ListenAddresses,
     seeds: watch::Sender<Vec<String>>,
     acceptor: Acceptor,
@@ -258,7 +257,6 @@ impl RunningNode {
             data_dir: config.data_dir.clone(),
             data_dir_fault: Arc::default(),
             store: config.store.clone(),
-            cpus_for_drives: shards::cpus_for_drives(config),
             added_disks: added,
             known_disks: opened,
             scrubs: ScrubSchedule::load(data.join(scrub::FILE)).map_err(cannot)?,

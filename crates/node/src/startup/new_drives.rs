@@ -11,17 +11,10 @@ use holdfast_meta::FeatureLevel;
 use std::io;
 use tokio::task::spawn_blocking;
 
-/// A drive that is locked and not formatted yet.
-pub(super) struct NewDrive {
-    pub(super) candidate: CandidateDisk,
-    /// The drive's share of the node's CPUs.
-    pub(super) cpus: usize,
-}
-
 /// Formats and opens the drives of a node that has joined its cluster, and has not registered yet.
 pub(super) async fn open_all(
     context: &NodeContext,
-    drives: Vec<NewDrive>,
+    drives: Vec<CandidateDisk>,
 ) -> Result<(), NodeError> {
     let meta = &context.cluster.meta;
     if !drives.is_empty() && meta.feature_level() < FeatureLevel::V7 {
@@ -29,7 +22,7 @@ pub(super) async fn open_all(
         let _ = meta.read_barrier(PROPOSE_MAX).await;
     }
     for drive in drives {
-        let (config, is_required) = (drive.candidate.config.clone(), drive.candidate.is_required);
+        let (config, is_required) = (drive.config.clone(), drive.is_required);
         match open(context, drive, meta.feature_level()).await {
             Ok(()) => {}
             Err(error) if is_required => return Err(error),
@@ -44,14 +37,13 @@ pub(super) async fn open_all(
 
 async fn open(
     context: &NodeContext,
-    drive: NewDrive,
+    candidate: CandidateDisk,
     level: FeatureLevel,
 ) -> Result<(), NodeError> {
-    let NewDrive { candidate, cpus } = drive;
     let (path, store) = (candidate.config.path.clone(), context.store.clone());
     let failed = |source| NodeError::DiskOpen { path: path.clone(), source };
     let divided = spawn_blocking(move || {
-        let parts = disks::parts_of_new(&candidate.config, &store, cpus, level);
+        let parts = disks::parts_of_new(&candidate.config, &store, level);
         disks::divide(candidate, &store, parts)
     });
     let drive = divided.await.map_err(|error| failed(error.into()))??;

@@ -1,6 +1,5 @@
 //! Decides how many shards a node runs and which disks each gets, and starts them (ADR 0060).
 
-use super::new_drives::NewDrive;
 use crate::{
     Config, NodeError, SHARDS_MAX,
     frontends::client_limits,
@@ -8,7 +7,7 @@ use crate::{
 };
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
-use holdfast_meta::{FeatureLevel, LevelPolicy, MetaGroup};
+use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::{DiskId, NodeId};
 use std::{num::NonZeroUsize, sync::mpsc, thread::available_parallelism};
 
@@ -35,12 +34,6 @@ pub fn shard_count(config: &Config, disks: usize) -> usize {
     config.store.shards.map_or_else(|| default_count(disks, cpus, client_bytes), usize::from)
 }
 
-/// The CPUs among which new drives are divided. A node that keeps a downgrade possible divides none, because
-/// earlier releases cannot open them.
-pub(super) fn cpus_for_drives(config: &Config) -> usize {
-    if config.level_policy == LevelPolicy::Manual { 1 } else { shard_count(config, usize::MAX) }
-}
-
 /// Returns one shard per disk, limited by the number of CPUs and by the minimum memory budget of a
 /// shard.
 fn default_count(disks: usize, cpus: usize, client_bytes: u64) -> usize {
@@ -57,16 +50,15 @@ pub(super) async fn start(
     settings: ShardSettings,
     inventory: &DiskInventory,
     forms_alone: bool,
-) -> Result<(ShardHandle, Vec<NewDrive>), NodeError> {
+) -> Result<(ShardHandle, Vec<CandidateDisk>), NodeError> {
     let ((report, failures), disks) = (mpsc::channel(), candidates.len());
     let (mut parts, mut ids) = (Vec::new(), Vec::new());
     let (mut new_drives, mut new_parts) = (Vec::new(), 0);
     for candidate in candidates {
-        let cpus = cpus_for_drives(config).div_ceil(disks);
-        let planned = disks::planned_parts(&candidate, &config.store, cpus);
+        let planned = disks::planned_parts(&candidate, &config.store);
         if planned > 1 && !forms_alone {
             new_parts += usize::from(planned);
-            new_drives.push(NewDrive { candidate, cpus });
+            new_drives.push(candidate);
             continue;
         }
         let (disk, id, is_required) =

@@ -129,7 +129,7 @@ impl DiskSize {
     /// The WAL layout for each of `parts`: its share of the configured one, or else the default.
     fn log(&self, store: &StoreConfig, parts: u64) -> WalLayout {
         store.log.map_or_else(
-            || WalLayout::for_disk(self.capacity_bytes / parts, self.free_bytes / parts),
+            || WalLayout::for_part(self.capacity_bytes, self.free_bytes, parts),
             |log| log.divided(parts),
         )
     }
@@ -157,10 +157,13 @@ fn reconfigure_wal(
         Some(log_disk) => size_and_free(&log_disk.path).map_or(0, |(_, free)| free),
         None => extent.free_bytes,
     };
-    let wanted =
-        DiskSize { free_bytes, ..*extent }.log(store, disk_store.disk_id().parts().len() as u64);
+    let parts = disk_store.disk_id().drive().parts().len() as u64;
+    let wanted = DiskSize { free_bytes, ..*extent }.log(store, parts);
     let moves = disk_store.wal_on_dedicated_disk() != log_disk.is_some();
-    let is_wanted = moves || store.log.is_some() || wanted.is_worth_resizing(held.bytes());
+    let is_wanted = moves
+        || store.log.is_some()
+        || wanted.is_worth_resizing(held.bytes())
+        || held.is_oversized_for(parts);
     let WalLayout { segment_bytes, segments } = if is_wanted { wanted } else { held };
     let (apart, once_used) = (log_disk.is_some(), store.log.is_none() && !moves);
     disk_store.shape_log(disk, &WantedLog { segment_bytes, segments, apart, once_used })

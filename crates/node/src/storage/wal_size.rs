@@ -40,6 +40,16 @@ impl WalLayout {
         Self { segment_bytes: segment_bytes as u32, segments: (bytes / segment_bytes) as u32 }
     }
 
+    /// The default layout for each of a drive's `parts`, which share the log size of a whole drive.
+    pub(crate) fn for_part(size_bytes: u64, free_bytes: u64, parts: u64) -> Self {
+        Self::for_disk(size_bytes.min(BYTES.1 * DISK_FRACTION) / parts, free_bytes / parts)
+    }
+
+    /// Whether the logs of a divided drive together exceed the largest default, as 0.7 allowed.
+    pub(crate) fn is_oversized_for(self, parts: u64) -> bool {
+        parts > 1 && self.bytes() * parts > BYTES.1
+    }
+
     /// The layout of each of `parts` logs that together have about this size.
     pub(crate) fn divided(self, parts: u64) -> Self {
         let bytes = (self.bytes() / parts).max(self.bytes().min(PART_BYTES_MIN));
@@ -76,6 +86,13 @@ mod tests {
         assert_eq!(mib(250 * GIB, 4 * GIB), 1024, "low free space limits the log size");
         assert_eq!(mib(9000 * GIB, 9000 * GIB), 8192);
         assert_eq!(WalLayout::for_disk(0, 0), WalLayout { segment_bytes: 16 << 20, segments: 4 });
+    }
+
+    #[test]
+    fn the_parts_of_a_drive_have_as_much_log_as_the_whole() {
+        let [whole, part] = [1, 8].map(|parts| WalLayout::for_part(4 << 40, 4 << 40, parts));
+        assert_eq!([whole.bytes(), 8 * part.bytes()], [8 << 30; 2]);
+        assert!(whole.is_oversized_for(8) && !part.is_oversized_for(8));
     }
 
     #[test]
