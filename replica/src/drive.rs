@@ -5,6 +5,7 @@
 
 use crate::{
     DiskStore, DiskStoreError, FormatOptions, StoreError,
+    disk_store::DriveLoads,
     store::{
         DriveShares, check_blank, check_reopen, drive_of_further_parts, part_sizes,
         prepare_for_parts, stored_capacity,
@@ -15,6 +16,7 @@ use holdfast_io::{
     open_disk_with_log, signature::WipeConsent,
 };
 use holdfast_types::{DiskId, SLOT_BYTES};
+use parking_lot::Mutex;
 use std::{
     io,
     path::{Path, PathBuf},
@@ -33,6 +35,7 @@ pub struct Drive {
 struct Divided {
     id: DiskId,
     shares: Arc<DriveShares>,
+    loads: Arc<Mutex<DriveLoads>>,
     device: Option<DeviceClaim>,
 }
 
@@ -78,7 +81,10 @@ impl Drive {
             slots_max,
             device.as_ref().map(load).transpose()?,
         ));
-        Ok(Self { path: path.to_owned(), divided: Some(Divided { id, shares, device }) })
+        Ok(Self {
+            path: path.to_owned(),
+            divided: Some(Divided { id, shares, loads: Arc::default(), device }),
+        })
     }
 
     /// Like [`DiskStore::format_over`], for all parts of the divided drive `id`. The log in `options` is
@@ -162,7 +168,7 @@ impl Drive {
         backend: BackendChoice,
         pools: &[BufPool],
     ) -> io::Result<Box<dyn Disk>> {
-        let Some(Divided { id, shares, device }) = &self.divided else {
+        let Some(Divided { id, shares, device, .. }) = &self.divided else {
             return open_disk_with_log(&self.path, log_disk, backend, pools);
         };
         let Some(part) = id.parts().nth(index) else { panic!("disk {id} has no part {index}") };
@@ -184,9 +190,12 @@ impl Drive {
         (0..self.parts()).map(move |index| self.open(index, log_disk, BackendChoice::Threads, &[]))
     }
 
-    /// Makes the store of a part share its capacity, its map cache and its failure with the others.
+    /// Makes the store of a part share its capacity, map cache, loads and failure with the others.
     pub fn join(&self, part: &mut DiskStore) {
-        self.divided.iter().for_each(|it| part.join_drive(it.shares.clone()));
+        if let Some(Divided { shares, loads, .. }) = &self.divided {
+            part.join_drive(shares.clone());
+            part.share_loads(loads.clone());
+        }
     }
 
     /// Tells the parts the current size of the device, or the free space of the directory's file system.

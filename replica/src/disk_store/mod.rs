@@ -44,6 +44,7 @@ pub use api::{
 pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
 pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
+pub(crate) use sharing::DriveLoads;
 pub(crate) use state::log::history_matches;
 
 use self::{

@@ -140,6 +140,7 @@ impl DiskStore {
     /// applies and checkpoints what remains, regardless of the thresholds.
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
+        self.sharing.is_applying = self.apply_pass.in_flight() > 0;
         self.sharing.tick(now_ms, self.clock.clients.is_recent());
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(self.journal.wal_queue.is_paced());
@@ -379,7 +380,7 @@ impl DiskStore {
 
     /// Starts applying more slots of the current batch, and ends the batch when all are done.
     fn apply_more(&mut self) {
-        let at_a_time = self.pace().apply_at_a_time();
+        let at_a_time = self.pace().apply_at_a_time().min(self.sharing.apply_depth_max());
         self.apply_pass.note_start(self.journal.wal.durable());
         if let Err(error) = self.applier().apply_more(at_a_time) {
             return self.fail(error);

@@ -21,3 +21,25 @@ fn writes_slow_down_and_do_not_stop_when_the_log_fills() {
     assert!(longest_ms < 4000, "a write took {longest_ms} ms");
     cluster.stop(0).unwrap();
 }
+
+#[test]
+fn weights_hold_between_the_parts_of_a_drive() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = ThrottledDisk::new(&dir.path().join("device"), 2 << 30).unwrap();
+    let cluster = start_on(disk.path(), Some(2), "--shards 2");
+    let uris = ["db", "batch"].map(|name| serve(&cluster, name));
+    uris.iter().for_each(|uri| qemu_io(uri, &["write 0 64M"]));
+    cluster.run_at(0, "volume qos db --weight 1000");
+    // The restart empties the payload cache.
+    cluster.stop(0).unwrap();
+    cluster.start(0).unwrap();
+    cluster.wait_formed().unwrap();
+    disk.admit(cluster.pids().unwrap()[0]).unwrap();
+    disk.slow_down(500, 500).unwrap();
+    let load = "--rw=randread --size=64M --iodepth=32 --time_based --ramp_time=3 --runtime=6";
+    let jobs = fio(load, &uris);
+    disk.repair().unwrap();
+    let [db, batch] = [0_usize, 1].map(|job| jobs[job]["read"]["iops"].as_f64().unwrap());
+    assert!(db >= 2.0 * batch, "{db} and {batch} reads a second");
+    cluster.stop(0).unwrap();
+}

@@ -1,10 +1,18 @@
 //! The calls that divide the disk between volumes and background work.
 
-use crate::disk_store::DiskStore;
+use crate::disk_store::{DiskStore, sharing::DriveLoads};
 use holdfast_types::VolumeId;
 use holdfast_wire::{ClientLoad, DiskShare};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 impl DiskStore {
+    /// Makes the volumes and the background work of this part compete with those of the other parts.
+    pub(crate) fn share_loads(&mut self, drive: Arc<Mutex<DriveLoads>>) {
+        let part = self.disk_id().part_index();
+        self.sharing.join(drive, part);
+    }
+
     /// Records the load of a volume, and returns its share of the disk.
     pub fn report_load(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.sharing.report(volume, load, now_ms)

@@ -52,7 +52,9 @@ pub(crate) struct BackgroundPacer {
     /// The rate that feedback has found, or `None` while there are no clients.
     found: Option<u64>,
     /// Whether there was background work since the last tick.
-    is_used: bool,
+    pub(super) is_used: bool,
+    /// The other parts of the drive that have background work, and so share the rate.
+    pub(super) other_parts: u64,
     /// The start of the next probe.
     probe_ms: u64,
     is_probing: bool,
@@ -65,8 +67,12 @@ pub(crate) struct BackgroundPacer {
 }
 
 impl BackgroundPacer {
-    /// Returns the limit in bytes per second, if there is one.
+    /// Returns this part's limit in bytes per second, if there is one.
     pub(crate) fn rate(&self) -> Option<u64> {
+        self.drive_rate().map(|rate| rate / (1 + self.other_parts))
+    }
+
+    fn drive_rate(&self) -> Option<u64> {
         self.found.map(|rate| if self.is_probing { RATE_MIN } else { rate })
     }
 
@@ -81,7 +87,7 @@ impl BackgroundPacer {
     /// Takes one step of the feedback loop.
     pub(super) fn adjust(&mut self, clients: ClientState, now_ms: u64) {
         let is_used = std::mem::take(&mut self.is_used);
-        let is_at_minimum = !is_used || self.rate() == Some(RATE_MIN);
+        let is_at_minimum = !is_used || self.drive_rate() == Some(RATE_MIN);
         if is_used && now_ms >= self.probe_ms {
             self.probe_ms = now_ms + PROBE_EVERY_MS;
         }
@@ -106,7 +112,7 @@ impl BackgroundPacer {
         let Some(rate) = self.rate() else { return Grant { start_ms: 0, bytes: bytes_max } };
         let now_us = self.now_ms * 1000;
         let late_us = now_us.saturating_sub(self.paid_us).min(LATE_US_MAX);
-        let wanted = (rate * TRANSFER_US).max(RATE_MIN * late_us) / 1_000_000;
+        let wanted = (rate * TRANSFER_US).max(RATE_MIN.min(rate) * late_us) / 1_000_000;
         let bytes = (wanted as usize).next_multiple_of(SLOT_BYTES).min(bytes_max);
         let cost_us = bytes as u64 * 1_000_000 / rate;
         let start_us = self.paid_us.max(now_us.saturating_sub(CREDIT_US.max(cost_us)));

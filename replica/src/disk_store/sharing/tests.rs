@@ -175,3 +175,23 @@ fn no_report_overflows() {
     }
     assert_eq!(disk.background.rate(), Some(RATE_MIN));
 }
+
+#[test]
+fn the_parts_of_a_drive_share_weights_the_background_rate_and_the_apply_depth() {
+    let (mut first, mut second) = (DiskSharing::default(), DiskSharing::default());
+    second.join(first.drive.clone(), 1);
+    assert_eq!(report(&mut first, 0, load(1000, 3200), 0), None);
+    assert_eq!(report(&mut second, 1, load(100, 3200), 0), Some(320));
+    let depth_alone = first.apply_depth_max();
+    for now_ms in [100, 200] {
+        for part in [&mut first, &mut second] {
+            part.is_applying = true;
+            part.background.grant(4 << 20);
+            part.tick(now_ms, true);
+        }
+    }
+    assert_eq!([first.background.rate(), second.background.rate()], [Some(RATE_MIN / 2); 2]);
+    assert_eq!(second.apply_depth_max(), depth_alone / 2);
+    second.tick(2000, false);
+    assert_eq!((second.background.rate(), second.apply_depth_max()), (None, depth_alone));
+}
