@@ -25,13 +25,16 @@ impl SlotStore {
         !self.fold_scans.is_empty()
     }
 
-    /// Returns the next leaf that has redirects and that its head does not share.
+    /// Returns the next leaf that its head does not share, and that has redirects or is being compacted.
     pub(crate) fn next_fold(&mut self) -> Option<(VolumeId, LeafNo)> {
+        let wants_all = self.compaction.is_running();
         loop {
             let (index, from) = self.fold_scans.pop_first()?;
             let Some(head) = self.volumes.get(index).filter(|it| it.is_replica()) else { continue };
             let (_, inherited) = self.volumes.frozen_at(head.lineage.parent);
-            let found = head.map.next_stored(from, |it| it.generation > inherited && it.annex != 0);
+            let found = head
+                .map
+                .next_stored(from, |it| it.generation > inherited && (wants_all || it.annex != 0));
             if let Some(leaf) = found {
                 self.fold_scans.insert(index, leaf + 1);
                 self.folded_by = self.superblock.generation + 1;

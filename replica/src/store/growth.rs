@@ -29,7 +29,9 @@ pub(super) struct Growth {
     /// Maximum growth step in slots, unless the minimum is higher.
     step_max: u64,
     /// This part's share of its drive's unallocated slots, or zero on an undivided disk.
-    pooled_slots: u64,
+    pub(super) pooled_slots: u64,
+    /// Whether another part of the drive is about to return extents.
+    pub(super) expects_extents: bool,
     /// The ranges of the running step. Those that have completed are `None`.
     running: Vec<Option<GrowthStep>>,
     /// A range of the running step did not fit.
@@ -43,7 +45,7 @@ pub(super) struct Growth {
     /// A caller is waiting for space although some slots are free.
     wanted: bool,
     /// The free slots that are reserved, and so do not count as free space.
-    reserved_slots: u64,
+    pub(super) reserved_slots: u64,
 }
 
 /// The range that a growth step allocates.
@@ -65,6 +67,7 @@ impl Growth {
             capacity,
             step_max: *GROWTH_SLOTS.end(),
             pooled_slots: 0,
+            expects_extents: false,
             step_min,
             running: Vec::new(),
             is_partial: false,
@@ -132,6 +135,11 @@ impl SlotStore {
     /// attempt did not run out of space.
     pub(crate) fn can_grow(&self) -> bool {
         self.growth_slots() > 0 && !self.growth.no_space || self.growth.is_running()
+    }
+
+    /// Whether growth may succeed again once another part of the drive has been compacted.
+    pub(crate) fn expects_extents(&self) -> bool {
+        self.growth.expects_extents
     }
 
     /// Whether growth cannot be relied on to supply more slots.

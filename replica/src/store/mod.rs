@@ -17,6 +17,7 @@ mod cache;
 mod checkpoint;
 mod codec;
 mod collect;
+mod compaction;
 mod compare;
 mod counts;
 mod error;
@@ -83,6 +84,7 @@ use self::{
     cache::{LeafCache, LeafKey},
     checkpoint::{Checkpoint, SpareLists},
     collect::Collector,
+    compaction::Compaction,
     forest::Volumes,
     frozen_load::FrozenLoads,
     frozen_pages::FrozenPages,
@@ -267,6 +269,7 @@ pub(crate) struct SlotStore {
     /// Unused slots whose backing space was punched out. They are marked as held.
     punched: PunchedSlots,
     reclaim_state: ReclaimState,
+    compaction: Compaction,
     removals: Removals,
     checkpoint: Option<Checkpoint>,
     lists: SpareLists,
@@ -359,6 +362,7 @@ impl SlotStore {
             enlarged_slots: 0,
             punched: PunchedSlots::default(),
             reclaim_state: ReclaimState::default(),
+            compaction: Compaction::default(),
             removals,
             checkpoint: None,
             lists: SpareLists::default(),
@@ -421,6 +425,7 @@ impl SlotStore {
     pub(crate) fn tick(&mut self, now_ms: u64) {
         let is_new_second = now_ms / 1000 != self.now_ms / 1000;
         self.now_ms = now_ms;
+        self.review_compaction();
         self.review_shares();
         if is_new_second {
             self.unload_unused();

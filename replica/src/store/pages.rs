@@ -24,6 +24,11 @@ impl PagePool {
         self.free
     }
 
+    /// Returns the number of free pages in the slots below `slot`.
+    pub(super) fn free_below(&self, slot: u64) -> u64 {
+        self.open.range(..slot).map(|it| u64::from(self.slots[it].count_ones())).sum()
+    }
+
     /// Pages in use.
     pub(super) fn used(&self) -> u64 {
         self.slots.len() as u64 * SLOT_PAGES - self.free

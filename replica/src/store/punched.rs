@@ -20,6 +20,10 @@ impl PunchedSlots {
         self.count
     }
 
+    pub(super) fn contains(&self, PhysSlot(slot): PhysSlot) -> bool {
+        self.words.get((slot / BITS) as usize).is_some_and(|word| word & (1 << (slot % BITS)) != 0)
+    }
+
     /// Adds a run of slots, none of which may be in the set already.
     pub(super) fn add(&mut self, run: PhysRun) {
         for PhysSlot(slot) in run.slots() {

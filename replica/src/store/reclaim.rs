@@ -48,6 +48,11 @@ impl ReclaimState {
         self.running.is_some()
     }
 
+    /// Whether the scan has found nothing more to return.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.below == 0 && !self.is_running()
+    }
+
     /// Restarts the scan after more slots have become free.
     pub(super) fn rescan(&mut self, slots: &SlotAllocator) {
         self.below = slots.pages();
@@ -73,6 +78,12 @@ impl SlotStore {
             let first = hole.start.saturating_sub(base) / bytes;
             let end = hole.end.saturating_sub(base).div_ceil(bytes).min(self.slots.count());
             for slot in (first..end).map(PhysSlot) {
+                // The extent of an emptied metadata slot can be returned before a checkpoint records
+                // the slot as free. Another part may own that extent now.
+                if self.superblock.is_thin() && self.pages.is_empty_slot(slot.0) {
+                    self.pages.remove_slot(slot.0);
+                    self.slots.set(slot, SlotState::Free);
+                }
                 // Only free slots count as punched. A slot that is in use can have holes too, for
                 // example after a sparse copy of the file.
                 if self.slots.get(slot) == Some(SlotState::Free) {

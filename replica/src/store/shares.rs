@@ -22,6 +22,8 @@ struct Usage {
     /// The slots of each part that have backing space, or are about to get it.
     slots: Vec<u64>,
     cached_pages: Vec<usize>,
+    /// The parts that are about to return extents.
+    vacating: Vec<bool>,
     /// The free space of the file system, when it was last measured.
     file_system_slots: u64,
 }
@@ -30,8 +32,12 @@ impl DriveShares {
     pub(crate) fn new(parts: usize, slots_max: u64, extents: Option<Arc<ExtentPool>>) -> Self {
         // A part that has not opened yet is assumed to have an equal share.
         let slots = vec![slots_max / parts as u64; parts];
-        let usage =
-            Mutex::new(Usage { slots, cached_pages: vec![0; parts], file_system_slots: u64::MAX });
+        let usage = Mutex::new(Usage {
+            slots,
+            cached_pages: vec![0; parts],
+            vacating: vec![false; parts],
+            file_system_slots: u64::MAX,
+        });
         Self { extents, failure: OnceLock::new(), slots_max, usage }
     }
 
@@ -83,6 +89,8 @@ impl SlotStore {
             usage.slots[part] = self.slots();
         }
         self.growth.share(free_slots.min(usage.file_system_slots), usage.slots.len() as u64);
+        usage.vacating[part] = self.is_vacating();
+        self.growth.expects_extents = usage.vacating.contains(&true);
         // The parts whose caches are full divide what the others leave unused, so that a single large
         // volume has as much cache as on an undivided drive.
         usage.cached_pages[part] = self.cache.pages();
@@ -98,5 +106,8 @@ impl SlotStore {
             others().sum::<usize>() / (1 + others().filter(|unused| *unused == 0).count());
         drop(usage);
         self.cache.set_borrowed(borrowed);
+        if self.superblock.is_thin() && free_slots >= EXTENT_SLOTS {
+            self.retry_growth();
+        }
     }
 }

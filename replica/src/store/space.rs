@@ -297,6 +297,7 @@ impl SlotStore {
     /// if slots run out. Each slot taken may dirty a slot-state page and its ancestors, but
     /// provides more pages than that.
     pub(super) fn reserve_pages(&mut self) -> bool {
+        self.reserve_low_pages();
         while self.pages.free() < self.pages_to_write() {
             let free = self.slots.find_run(1).map(|run| run.start);
             let Some(slot) = free.or_else(|| self.alloc_punched()) else { return false };
@@ -325,6 +326,7 @@ impl SlotStore {
         for slot in slots.drain(..) {
             self.slots.set(slot, SlotState::Free);
         }
+        self.release_high_pages();
         while let Some(slot) = self.pages.surplus(self.pages_wanted()) {
             self.pages.remove_slot(slot);
             self.slots.set(PhysSlot(slot), SlotState::Free);

@@ -223,3 +223,26 @@ fn rebalancing_spreads_replicas_over_the_parts_of_a_new_device() {
     let counts = report.split("\ndisk ").map(|part| part.matches("\nvolume ").count());
     assert_eq!(counts.max(), Some(1), "{report}");
 }
+
+#[test]
+fn space_that_is_freed_in_small_pieces_serves_the_other_parts() {
+    let dir = tempfile::tempdir().unwrap();
+    let device = LoopDevice::new(&dir.path().join("device"), 768 << 20).unwrap();
+    let cluster = start(Some(device.path()), "--rebalance asked --fault withhold");
+    let [first, second] = ["first", "second"].map(|name| serve(&cluster, name));
+    let each = |line: fn(u64) -> String| {
+        let lines: Vec<_> = (0..384).step_by(8).map(line).collect();
+        qemu_io(&first, &Vec::from_iter(lines.iter().map(String::as_str)));
+    };
+    each(|mib| format!("write -P {} {mib}M 8M", 1 + mib / 8));
+    // Every extent keeps some data.
+    each(|mib| format!("discard {}M 7M", mib + 1));
+    soon("the space of the other part", || writes(&second, "0 384M"));
+    cluster.kill(0).unwrap();
+    cluster.start(0).unwrap();
+    cluster.wait_formed().unwrap();
+    each(|mib| format!("read -P {} {mib}M 1M", 1 + mib / 8));
+    qemu_io(&second, &["read -P 8 0 384M"]);
+    cluster.stop(0).unwrap();
+    cluster.run_at(0, &format!("replica inspect --deep --disk {}", device.path().display()));
+}

@@ -78,6 +78,12 @@ impl Merge {
             && (self.old_phys().is_none() || must_leave)
     }
 
+    /// Returns the physical slot if it stays in use, and no other map names it.
+    pub(super) fn movable(&self) -> Option<PhysSlot> {
+        let stays = self.new_phys.is_none() && self.mask | self.kept() != 0;
+        self.old_phys().filter(|_| stays && !self.is_shared)
+    }
+
     /// Whether the written blocks can be redirected instead of going to a new physical slot.
     pub(super) fn fits_redirects(&self) -> bool {
         self.map.is_some_and(|map| map.fits_redirects(self.newest, self.kept(), self.mask))

@@ -117,11 +117,13 @@ impl ApplyPacer<'_> {
             || (self.apply_pass.is_draining() || self.clock.is_idle()) && self.has_work()
     }
 
-    /// Whether a pass may fold the redirected blocks of slots that have no new writes. That only
+    /// Whether a pass may fold or compact slots that have no new writes. That only
     /// frees space, so it waits until the disk is idle or the space is needed.
     pub(crate) fn may_fold(&self) -> bool {
         self.storage.store.has_folds()
-            && (self.clock.is_idle() && !self.clock.clients.is_recent() || self.is_space_awaited())
+            && (self.clock.is_idle() && !self.clock.clients.is_recent()
+                || self.is_space_awaited()
+                || self.storage.store.is_compaction_urgent())
             && !self.health.is_damaged()
             && !self.peers.fills.has_plans()
     }
@@ -253,6 +255,7 @@ impl ApplyPacer<'_> {
             || self.is_apply_pass_awaited()
             || self.peers.is_fetching()
             || self.controls.has_deletions()
+            || self.storage.store.is_compaction_urgent()
     }
 
     /// Whether a pass would apply a snapshot record or free a deleted snapshot's space.

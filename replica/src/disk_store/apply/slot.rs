@@ -320,6 +320,13 @@ impl Applier<'_> {
             }
             merge.new_phys = taken;
         }
+        // Only a batch with folds excludes catch-ups, which also write to mapped slots.
+        if self.batch.has_folds {
+            self.storage.store.vacate_leaf(id, slot);
+            if let Some(old) = merge.movable().filter(|_| self.storage.can_exchange()) {
+                merge.new_phys = self.storage.store.alloc_replacement(old);
+            }
+        }
         if merge.moved() != 0 {
             task.copied = map.map(|map| (merge.moved(), map));
         }

@@ -114,7 +114,7 @@ impl Storage {
         self.claimed() > tolerated
     }
 
-    /// Whether a catch-up may allocate a slot to replace a writable slot.
+    /// Whether a catch-up or a compaction may allocate a slot to replace a writable slot.
     pub(crate) fn can_exchange(&self) -> bool {
         self.store.can_exchange(self.reserved_slots() + self.claimed())
     }
@@ -167,6 +167,7 @@ impl Storage {
             || self.store.is_enlarging()
             || self.store.is_removing()
             || self.store.is_folding()
+            || self.store.expects_extents()
             || (freeing && checkpoints < RESERVE_CHECKPOINTS)
     }
 
@@ -200,7 +201,7 @@ impl Storage {
         let reserved_slots = self.reserved_slots();
         let has_surplus = self.store.surplus(reserved_slots) > 0;
         if self.reclaim_timer.claim_run(has_surplus, now_ms, is_unused)
-            || has_surplus && self.is_surplus_awaited
+            || has_surplus && (self.is_surplus_awaited || self.store.is_drive_short())
         {
             self.store.reclaim(&mut out.ops, reserved_slots);
         }
