@@ -4,7 +4,7 @@
 //! where that of an undivided disk does, and its id names the other parts.
 
 use crate::{
-    DiskStore, DiskStoreError, FormatOptions, StoreError,
+    DiskStore, DiskStoreError, DiskStoreOptions, FormatOptions, RecoveryReport, StoreError,
     disk_store::DriveLoads,
     store::{
         DriveShares, check_blank, check_reopen, drive_of_further_parts, part_sizes,
@@ -188,6 +188,30 @@ impl Drive {
         log_disk: Option<&Path>,
     ) -> impl Iterator<Item = io::Result<Box<dyn Disk>>> {
         (0..self.parts()).map(move |index| self.open(index, log_disk, BackendChoice::Threads, &[]))
+    }
+
+    /// Like [`DiskStore::open`], for one part. A log that far exceeds the unapplied limit is applied
+    /// first, so that its memory is free again before the thread recovers the next part.
+    ///
+    /// # Errors
+    /// As for that function, or the disk has failed while the log was applied.
+    pub fn recover(
+        &self,
+        disk: &mut dyn Disk,
+        pool: &BufPool,
+        options: DiskStoreOptions,
+    ) -> Result<(DiskStore, RecoveryReport), DiskStoreError> {
+        let (mut part, report) = DiskStore::open(disk, pool.clone(), options.clone())?;
+        if report.suspect || !part.exceeds_unapplied_limit() {
+            return Ok((part, report));
+        }
+        tracing::info!(
+            disk = %part.disk_id(), records = report.records,
+            "applying the log before the disk opens, because it exceeds the memory budget"
+        );
+        self.join(&mut part);
+        part.apply_and_close(disk)?;
+        DiskStore::open(disk, pool.clone(), options)
     }
 
     /// Makes the store of a part share its capacity, map cache, loads and failure with the others.

@@ -143,8 +143,8 @@ pub struct StoreConfig {
     pub log: Option<WalLayout>,
     /// A separate disk for the write-ahead logs. With `None`, each disk holds its own log.
     pub log_disk: Option<LogDisk>,
-    /// The limit on data that is logged but not yet applied. `None` uses a fixed default that
-    /// bounds memory use. The log's size also limits this data.
+    /// The limit on data that is logged but not yet applied. `None` derives it from the
+    /// process's memory limit. The log's size also limits this data.
     pub unapplied_bytes_max: Option<u64>,
     /// The limit of each disk's map cache. `None` derives it from the process's memory limit.
     pub map_cache_bytes: Option<u64>,

@@ -65,6 +65,7 @@ pub use storage::added_disks::added_disks;
 pub use storage::catalogue_backups;
 pub use storage::data_dir::{DataDir, DataDirSummary, MARKER, check_mounted};
 pub use storage::disk_parts::divided_disks;
-pub use storage::disks::{arena_bytes, check_new_disk, check_path, drive_without_first_part};
+pub use storage::disks::{check_new_disk, check_path, drive_without_first_part};
 pub use storage::known_disks::known_parts;
+pub use storage::memory::arena_bytes;
 pub use storage::mounts::file_system_of;

@@ -7,6 +7,7 @@ pub(crate) mod disk_format;
 pub(crate) mod disk_parts;
 pub(crate) mod disks;
 pub(crate) mod known_disks;
+pub(crate) mod memory;
 pub(crate) mod mounts;
 pub(crate) mod space;
 pub(crate) mod wal_size;

@@ -356,6 +356,7 @@ impl DiskStore {
     }
 
     fn begin_apply_pass(&mut self) {
+        self.journal.adopt_next_limit();
         if !self.health.is_damaged() {
             if self.pace().is_apply_pass_wanted() {
                 self.controls.resets.cut();

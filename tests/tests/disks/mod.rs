@@ -7,5 +7,6 @@ mod client;
 mod damaged;
 mod divided;
 mod limit;
+mod memory;
 mod resized;
 mod space_reclaim;

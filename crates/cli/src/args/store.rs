@@ -59,7 +59,8 @@ pub(crate) struct StoreArgs {
     pub(crate) wal_disk_leave: Option<PathBuf>,
 
     /// Maximum MiB of logged writes that are not yet applied to the data area. Each GiB needs up to
-    /// 32 MB of memory [default: 4096, or as much as the log holds]
+    /// 64 MiB of memory [default: twice the process's memory limit, divided among the disks;
+    /// at most 4096, or as much as the log holds]
     #[arg(long, value_name = "N", value_parser = typed::mebibytes(1..=65536), env = "HOLDFAST_UNAPPLIED_MIB")]
     pub(crate) unapplied_mib: Option<u32>,
 

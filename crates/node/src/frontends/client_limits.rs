@@ -1,18 +1,14 @@
 //! Derives the limits on client connections and request memory from the process's resource limits.
 
+use crate::storage::memory::MemoryBudget;
 use holdfast_frontend::nbd::{CONNECTION_BYTES, PAYLOAD_BYTES_MAX};
 use holdfast_io::limits::{self, MemoryLimit};
 use std::fmt;
 
-/// By default, client requests get the available memory divided by this. The rest is for caches,
-/// the log, and records that remote replicas have not acknowledged.
-const MEMORY_DIVISOR: u64 = 4;
 /// The upper bound of the default budget, far above what any network has in flight.
 const MEMORY_MAX: u64 = 4 << 30;
 /// The minimum budget, which fits a few requests of the maximum size.
 pub(crate) const MEMORY_MIN: u64 = 64 << 20;
-/// The memory size that is assumed if the system does not report one.
-const ASSUMED_MEMORY_BYTES: u64 = 1 << 30;
 /// The fraction of the budget that connections may reserve up front. The rest stays available for
 /// large requests.
 const FOR_CONNECTIONS: (u64, u64) = (3, 4);
@@ -51,8 +47,7 @@ pub fn client_bytes_default() -> u64 {
 }
 
 fn default_budget(memory: Option<&MemoryLimit>) -> u64 {
-    let all = memory.map_or(ASSUMED_MEMORY_BYTES, |limit| limit.bytes);
-    (all / MEMORY_DIVISOR).clamp(MEMORY_MIN, MEMORY_MAX)
+    MemoryBudget::within(memory).client_bytes().clamp(MEMORY_MIN, MEMORY_MAX)
 }
 
 impl ClientLimits {

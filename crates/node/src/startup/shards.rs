@@ -4,6 +4,7 @@ use crate::{
     Config, NodeError, SHARDS_MAX,
     frontends::client_limits,
     storage::disks::{self, CandidateDisk, DiskInventory},
+    storage::memory::arena_bytes,
 };
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
@@ -85,7 +86,7 @@ pub(super) async fn start(
         let ShardSettings { node, lease_ms, shrink_after_ms, poll_us, proposals } =
             settings.clone();
         move || {
-            let (pool, mut disks) = (BufPool::new(disks::arena_bytes(count)), Vec::new());
+            let (pool, mut disks) = (BufPool::new(arena_bytes(count)), Vec::new());
             for (drive, index, config, is_required) in parts {
                 match disks::open(&drive, index, &store, &pool, &inventory) {
                     Ok(disk) => disks.push(disk),

@@ -16,10 +16,11 @@ pub(crate) use probe::{await_answer, touch};
 
 use self::prepare::PreparedDisk;
 use crate::{
-    DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format, storage::wal_size,
+    DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format,
+    storage::memory::MemoryBudget,
 };
 use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
-use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault, limits};
+use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault};
 use holdfast_meta::{Catalogue, ReplicaMember};
 use holdfast_replica::{
     DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, disk_ids_at,
@@ -34,32 +35,11 @@ use std::{
     time::Instant,
 };
 
-/// Registered buffer memory of a shard: the write-ahead log's frames in flight, the
-/// payload cache and a few large requests fit without falling back to the heap.
-const ARENA_BYTES: usize = 128 << 20;
-/// All arenas together use at most the process's memory limit divided by this.
-const ARENA_DIVISOR: u64 = 8;
 /// Each disk's payload cache is limited to the arena size divided by this. The cache serves reads
 /// of data that was just written, and saves apply passes from reading the log. Requests in flight
 /// need the rest of the arena.
 const PAYLOAD_DIVISOR: usize = 2;
-/// By default, all map caches together are limited to the process's memory limit divided by this.
-const MAP_CACHE_DIVISOR: u64 = 16;
 const NO_SUPERBLOCKS: &str = "a part has lost both of its superblocks";
-
-/// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
-/// that of its shard with io_uring.
-#[must_use]
-pub fn arena_bytes(shards: usize) -> usize {
-    let budget = limits::memory().map(|limit| (limit.bytes / ARENA_DIVISOR) as usize / shards);
-    budget.unwrap_or(ARENA_BYTES).min(ARENA_BYTES)
-}
-
-/// The default limit of the map cache of one of `disks` disks. It is at least half an arena, because
-/// the cache also bounds the map pages that an apply pass can change between checkpoints.
-fn default_map_cache_bytes(memory_bytes: u64, disks: usize, arena_bytes: usize) -> u64 {
-    (memory_bytes / MAP_CACHE_DIVISOR / disks as u64).max(arena_bytes as u64 / 2)
-}
 
 /// Formats a disk that is blank or may be overwritten, and leaves a formatted disk unchanged. This
 /// can block for seconds, during which a shard would serve no I/O.
@@ -203,15 +183,15 @@ pub(crate) fn open(
         disk = Box::new(fault::FaultDisk::new(disk, faults).map_err(open_failed)?);
     }
     let arena_bytes = pool.stats().arena_bytes;
-    let map_cache_bytes = store.map_cache_bytes.map(|bytes| bytes / parts).unwrap_or_else(|| {
-        let memory_bytes = limits::memory().map_or(0, |limit| limit.bytes);
-        let disks = inventory.count_with(drive) * parts as usize;
-        default_map_cache_bytes(memory_bytes, disks, arena_bytes)
-    });
+    let (budget, drives) = (MemoryBudget::of_this_process(), inventory.count_with(drive) as u64);
+    let map_cache_bytes =
+        store.map_cache_bytes.map_or(budget.map_cache_bytes(drives, parts), |bytes| bytes / parts);
     let options = || DiskStoreOptions {
         unapplied_bytes_max: store
             .unapplied_bytes_max
-            .map_or(wal_size::UNAPPLIED_BYTES_MAX, |bytes| (bytes / parts).max(bytes.min(1 << 20))),
+            .map_or(budget.unapplied_bytes(drives, parts), |bytes| {
+                (bytes / parts).max(bytes.min(1 << 20))
+            }),
         payload_cache_bytes: (arena_bytes / PAYLOAD_DIVISOR) as u64,
         map_cache_bytes,
         spare: SpareSpace::default(),
@@ -219,7 +199,7 @@ pub(crate) fn open(
     };
     let unusable = |source| NodeError::Disk { path: path.clone(), source };
     let recovered = deadline::unless_hung(&mut *disk, deadline::SILENCE_MAX, |disk| {
-        DiskStore::open(disk, pool.clone(), options())
+        drive.parts.recover(disk, pool, options())
     });
     let recovered = match recovered {
         Ok(recovered) => recovered,
@@ -342,6 +322,9 @@ pub(crate) async fn add_to_shards(
             Err(error) => failure = failure.or(Some(error)),
         }
     }
+    if opened.is_some() && store.unapplied_bytes_max.is_none() {
+        share_memory(shards, inventory, inventory.count_with(&drive) as u64).await;
+    }
     match (opened, failure) {
         (Some(id), None) => Ok(id),
         (Some(id), Some(error)) => {
@@ -353,15 +336,14 @@ pub(crate) async fn add_to_shards(
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn map_caches_share_a_sixteenth_of_the_memory_and_get_at_least_half_an_arena() {
-        assert_eq!(default_map_cache_bytes(64 << 30, 1, ARENA_BYTES), 4 << 30);
-        assert_eq!(default_map_cache_bytes(64 << 30, 8, ARENA_BYTES), 512 << 20);
-        assert_eq!(default_map_cache_bytes(2 << 30, 8, ARENA_BYTES), 64 << 20);
-        assert_eq!(default_map_cache_bytes(256 << 20, 2, 32 << 20), 16 << 20);
+/// Gives each open disk its share of the memory for unapplied data, on a node with that many `drives`.
+async fn share_memory(shards: &ShardHandle, inventory: &DiskInventory, drives: u64) {
+    let budget = MemoryBudget::of_this_process();
+    for (drive, _) in inventory.open_disks() {
+        let bytes = budget.unapplied_bytes(drives, drive.parts().len() as u64);
+        for part in drive.parts() {
+            // The reconciler reports a shard that has stopped.
+            let _ = shards.change_disk(part, move |it| it.limit_unapplied(bytes)).await;
+        }
     }
 }

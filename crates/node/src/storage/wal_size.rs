@@ -20,9 +20,6 @@ const PART_BYTES_MIN: u64 = 16 * MIB;
 const INITIAL_BYTES_MAX: u64 = 64 * MIB;
 /// The layout with which a larger log starts.
 const INITIAL_LAYOUT: WalLayout = WalLayout { segment_bytes: 4 * MIB as u32, segments: 16 };
-/// The default limit on unapplied data. Each 4 KiB block is charged 8 KiB (ADR 0020), so this
-/// allows 524,288 blocks, whose index takes about 140 MB of memory.
-pub(crate) const UNAPPLIED_BYTES_MAX: u64 = 4 << 30;
 
 impl WalLayout {
     /// The total size of all segments.

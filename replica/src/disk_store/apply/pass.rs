@@ -327,6 +327,7 @@ impl WalCutter<'_> {
             self.journal.wal.request_mark(self.apply_pass.cut.position);
         }
         notify_wal_cut(self.replicas);
+        self.replicas.iter_mut().for_each(Replica::release_spare_memory);
         self.note(|_| true);
     }
 

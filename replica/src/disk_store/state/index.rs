@@ -297,6 +297,10 @@ impl SlotIndex {
         self.discards.used()
     }
 
+    pub(crate) fn shrink_to(&mut self, slots: usize) {
+        self.slots.shrink_to(slots);
+    }
+
     /// Forgets a slot that has neither records nor grants.
     pub(crate) fn forget_if_empty(&mut self, slot: SlotNo) {
         if self.slots.get(&slot).is_some_and(|e| e.head == NIL && e.grants == 0) {

@@ -20,6 +20,9 @@ const CHARGE_PER_RING_BYTE: u64 = 2;
 /// Unsettled records must fit in the ring twice so that they can be carried forward. Otherwise
 /// nothing after them could ever be logged.
 const RING_PER_UNSETTLED: u64 = 2;
+/// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
+/// credits.
+const OVERRUN_BYTES_MAX: u64 = 64 << 20;
 
 /// Limits on the amount of unapplied data.
 #[derive(Debug)]
@@ -42,6 +45,11 @@ impl UnappliedLimits {
         Self { unapplied_max: wanted_max.min(most), ring_capacity, wanted_max }
     }
 
+    /// Returns the charge above which appends are rejected, whatever their credits.
+    pub(crate) fn admitted_max(&self) -> u64 {
+        2 * self.unapplied_max + OVERRUN_BYTES_MAX
+    }
+
     /// Returns the limit on unsettled data, which must fit in the ring twice.
     pub(crate) fn unsettled_max(&self) -> u64 {
         self.ring_capacity / RING_PER_UNSETTLED
@@ -62,12 +70,20 @@ pub(crate) struct Journal {
     pub(crate) wal_queue: WalQueue,
     pub(crate) fresh: FreshWrites,
     limits: UnappliedLimits,
+    /// The unapplied limit that takes effect between two apply passes.
+    pub(crate) next_limit: Option<u64>,
 }
 
 impl Journal {
     pub(crate) fn new(wal: Wal, wal_queue: WalQueue, unapplied_bytes_max: u64) -> Self {
         let limits = UnappliedLimits::of(wal.ring(), unapplied_bytes_max);
-        Self { wal, wal_queue, fresh: FreshWrites::default(), limits }
+        Self { wal, wal_queue, fresh: FreshWrites::default(), limits, next_limit: None }
+    }
+
+    pub(crate) fn adopt_next_limit(&mut self) {
+        if let Some(wanted_max) = self.next_limit.take() {
+            self.limits = UnappliedLimits::of(self.wal.ring(), wanted_max);
+        }
     }
 
     pub(crate) fn limits(&self) -> &UnappliedLimits {

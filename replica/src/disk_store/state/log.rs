@@ -259,6 +259,15 @@ impl ReplicaLog {
         self.records.get_mut(at as usize)
     }
 
+    /// Reduces the capacity to `records` if that at least halves it, and returns whether it did.
+    pub(crate) fn shrink_to(&mut self, records: usize) -> bool {
+        let is_oversized = self.records.capacity() >= 2 * records;
+        if is_oversized {
+            self.records.shrink_to(records);
+        }
+        is_oversized
+    }
+
     /// The unapplied records with their LSNs.
     pub(crate) fn records(&self) -> impl Iterator<Item = (Lsn, &LogRecord)> {
         let first = self.applied.get() + 1;

@@ -17,6 +17,11 @@ use holdfast_wal::EntryId;
 use holdfast_wire::Ack;
 use std::sync::Arc;
 
+/// A log keeps room for this many times its records, so that a steady load never reallocates.
+const SPARE_FACTOR: usize = 4;
+/// A log always keeps room for this many records.
+const SPARE_RECORDS_MIN: usize = 4096;
+
 /// Identifies a replica while the disk is open. Numbers are never reused, so I/O that completes for
 /// a deleted replica finds nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -134,6 +139,16 @@ impl Replica {
         match mutant::active(Mutant::UncommittedRead) {
             true => self.log.last(),
             false => at.max(self.log.floor()),
+        }
+    }
+
+    /// Frees the memory of an earlier burst, because volumes that take turns would otherwise each keep
+    /// the whole budget. Call this at a cut, when the log of a busy volume is long.
+    pub(crate) fn release_spare_memory(&mut self) {
+        let records = (self.log.last().get() - self.log.applied().get()) as usize;
+        let kept = (SPARE_FACTOR * records).max(SPARE_RECORDS_MIN);
+        if self.log.shrink_to(kept) {
+            self.index.shrink_to(kept);
         }
     }
 

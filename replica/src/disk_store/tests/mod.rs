@@ -17,6 +17,7 @@ mod history;
 mod layers;
 mod log_migration;
 mod lost_map;
+mod memory;
 mod missed;
 mod model;
 mod out_of_space;

@@ -17,9 +17,6 @@ use holdfast_wire::{
 };
 use std::collections::BTreeSet;
 
-/// Unapplied bytes tolerated beyond twice the limit, for when several engines spend the same
-/// credits.
-const OVERRUN_BYTES_MAX: u64 = 64 << 20;
 /// The cap on unsettled bytes, as a fraction of the unapplied limit. It is more than one engine's
 /// credits, and less than would stall other volumes.
 const UNSETTLED_MAX: (u64, u64) = (3, 2);
@@ -53,7 +50,7 @@ impl Appender<'_> {
             && new.len() <= BEGIN_RECORDS_MAX;
         let charge: u64 = new.iter().map(|record| charge_on_arrival(&record.op)).sum();
         let (counts, limits) = (self.replicas.totals(), self.journal.limits());
-        let memory = counts.unapplied + charge > 2 * limits.unapplied_max + OVERRUN_BYTES_MAX;
+        let memory = counts.unapplied + charge > limits.admitted_max();
         let unsettled = counts.unapplied - counts.settled;
         let (parts, of) = UNSETTLED_MAX;
         let limit = (limits.unapplied_max * parts / of).min(limits.unsettled_max());

@@ -1,0 +1,33 @@
+//! The calls that keep unapplied records within the node's memory budget (ADR 0112).
+
+use crate::disk_store::{DiskStore, DiskStoreError};
+use holdfast_io::{Disk, IoQueue};
+
+impl DiskStore {
+    /// Changes the limit on unapplied data. A running apply pass ends under the old limit.
+    pub fn limit_unapplied(&mut self, bytes_max: u64) {
+        self.journal.next_limit = Some(bytes_max);
+    }
+
+    /// Whether the log holds more than this store would admit, and so was written under a higher limit.
+    pub(crate) fn exceeds_unapplied_limit(&self) -> bool {
+        self.replicas.totals().settled > self.journal.limits().admitted_max()
+    }
+
+    /// Runs ordinary apply passes until they can do no more. No operation is in flight afterwards, so
+    /// the disk can be opened again. This call blocks.
+    pub(crate) fn apply_and_close(mut self, disk: &mut dyn Disk) -> Result<(), DiskStoreError> {
+        let (mut queue, mut done) = (IoQueue::new(), Vec::new());
+        self.drain();
+        loop {
+            self.flush(&mut queue);
+            disk.submit(&mut queue);
+            if disk.in_flight() > 0 {
+                disk.wait(&mut done);
+                done.drain(..).for_each(|completion| self.complete(completion));
+            } else if !self.wants_turn() {
+                return self.failure().map_or(Ok(()), |it| Err(DiskStoreError::Disk(it.clone())));
+            }
+        }
+    }
+}
