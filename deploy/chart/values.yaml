@@ -118,6 +118,23 @@ secure: true
 # nodes do not manage tokens. See docs/kubernetes-security.md.
 tokenSecret: ""
 
+# The sources of the wrapping key, for classes with `encryption: holdfast`. See docs/kubernetes-encryption.md.
+encryption:
+  # Your Secret whose entry `keys` has one key on each line. The first key wraps.
+  secret: ""
+  vault:
+    # A key of the transit engine: https://HOST:8200/v1/transit/keys/NAME.
+    url: ""
+    # Your Secret with the entry `token`.
+    tokenSecret: ""
+    # Instead of tokenSecret, a file that Vault's agent keeps in the node's container.
+    tokenFile: ""
+    # Your Secret with the entry `ca.crt`. Default: the public certificate authorities.
+    caSecret: ""
+    namespace: ""
+  # The source that wraps if both are set: vault or secret. The other one only unwraps.
+  primary: vault
+
 # Only Holdfast's own pods may reach the nodes. A cluster that is not secure has no other protection.
 networkPolicy:
   enabled: true

@@ -15,7 +15,7 @@ const REPLACED: [(&str, &str); 12] = [
     ("replicaZoneSoftAntiAffinity", "zones (soft or hard)"),
     ("fsType", "csi.storage.k8s.io/fstype"),
     ("mkfsParams", "mkfsOptions"),
-    ("encrypted", "encryption (luks or none)"),
+    ("encrypted", "encryption (holdfast, luks or none)"),
     ("recurringJobSelector", "snapshotSchedules or backupSchedules"),
     ("recurringJobs", "snapshotSchedules or backupSchedules"),
     ("backupTargetName", "backupTarget"),

@@ -23,7 +23,7 @@ const MUTABLE: &str =
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
 /// Further options for the nodes' mounts of a ReadWriteMany file system.
 pub(crate) const NFS_OPTIONS: &str = "nfsOptions";
-/// Whether the machine that uses a volume encrypts it: `luks`, or `none`.
+/// The parameter and volume context key that names an [`Encryption`].
 pub(crate) const ENCRYPTION: &str = "encryption";
 
 /// The parameters of a storage class, or of a class of attributes.
@@ -36,6 +36,7 @@ pub(crate) struct Parameters {
     pub(crate) block_bytes: Option<u32>,
     pub(crate) stripes: Option<u8>,
     pub(crate) local: Option<bool>,
+    pub(crate) encryption: Encryption,
     pub(crate) qos: SetQos,
     pub(crate) snapshot_schedules: Vec<SetSchedule>,
     pub(crate) backups: Option<BackupPolicy>,
@@ -67,7 +68,11 @@ impl Parameters {
                 _ => return Err(unknown(name, KNOWN)),
             }
         }
-        is_encrypted(&found.context)?;
+        found.encryption = Encryption::of(fixed)?;
+        if found.encryption == Encryption::Holdfast {
+            // Staging does not depend on this value, and a driver before 0.8 would refuse it.
+            found.context.remove(ENCRYPTION);
+        }
         found.with(changeable)
     }
 
@@ -128,6 +133,7 @@ impl Parameters {
             .or_else(|| {
                 differs(self.stripes.is_some_and(|it| it != volume.stripes.unwrap_or(1)), "stripes")
             })
+            .or_else(|| differs(self.encryption.is_missing_from(volume), ENCRYPTION))
             .or_else(|| differs(self.tags.as_ref().is_some_and(|it| *it != tags()), "tags"))
             .or_else(|| differs(self.zones.is_some_and(|it| it != volume.placement.zones), "zones"))
             .or_else(|| {
@@ -185,14 +191,39 @@ impl SnapshotParameters {
     }
 }
 
-/// Returns whether a volume's context requests LUKS. The context can be written by hand, so an
-/// unknown value is an error: a typo must not leave the volume unencrypted.
-pub(crate) fn is_encrypted(context: &HashMap<String, String>) -> Result<bool, Status> {
-    match context.get(ENCRYPTION).map(String::as_str) {
-        None | Some("none") => Ok(false),
-        Some("luks") => Ok(true),
-        Some(other) => Err(refused(ENCRYPTION, other, "luks or none")),
+/// What encrypts a volume.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Encryption {
+    /// Nothing is requested. A copy of an encrypted volume is encrypted even so.
+    #[default]
+    None,
+    /// The machine that uses the volume, with a passphrase from a Secret.
+    Luks,
+    /// The volume's engine, with a key that the nodes' wrapping key protects.
+    Holdfast,
+}
+
+impl Encryption {
+    /// Reads a class's parameters or a volume's context. The context can be written by hand, so an
+    /// unknown value is an error there too: a typo must not leave the volume unencrypted.
+    pub(crate) fn of(settings: &HashMap<String, String>) -> Result<Self, Status> {
+        match settings.get(ENCRYPTION).map(String::as_str) {
+            None | Some("none") => Ok(Self::None),
+            Some("luks") => Ok(Self::Luks),
+            Some("holdfast") => Ok(Self::Holdfast),
+            Some(other) => Err(refused(ENCRYPTION, other, "holdfast, luks or none")),
+        }
     }
+
+    /// Whether the engine should encrypt this volume, but does not.
+    pub(crate) fn is_missing_from(self, volume: &VolumeStatus) -> bool {
+        self == Self::Holdfast && volume.wrapped_by.is_none()
+    }
+}
+
+/// Returns whether a volume's context requests LUKS.
+pub(crate) fn is_luks(context: &HashMap<String, String>) -> Result<bool, Status> {
+    Ok(Encryption::of(context)? == Encryption::Luks)
 }
 
 fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {

@@ -5,7 +5,8 @@
 pub enum KeyError {
     /// The keyring is empty.
     #[error(
-        "this node has no wrapping key; start it with --wrapping-key file:PATH, env:NAME or vault:URL"
+        "this node has no wrapping key; start it with --wrapping-key file:PATH, env:NAME or vault:URL, \
+         or set `encryption` in the Helm chart"
     )]
     NoSource,
     /// A source is unreadable or unreachable, or has refused the request.

@@ -2,7 +2,7 @@
 
 use crate::Error;
 use k8s_openapi::{
-    api::core::v1::{Event, EventSource, ObjectReference},
+    api::core::v1::{Event, EventSource, ObjectReference, PersistentVolume},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
     jiff::Timestamp,
 };
@@ -21,6 +21,7 @@ pub(crate) enum Reason {
     DrainBlocked,
     DrainGuardChanged,
     DrainGuardFailed,
+    EncryptionKeyUnavailable,
     JoinTokensRevoked,
     StorageNodeKept,
     StorageNodeMissing,
@@ -28,6 +29,13 @@ pub(crate) enum Reason {
     StorageNodeRemoved,
     HoldfastDeviceFallback,
     ShareImageMissing,
+}
+
+/// Returns the name of the Holdfast volume behind a PersistentVolume, and the claim to report on.
+pub(crate) fn claim_of(volume: PersistentVolume) -> Option<(String, ObjectReference)> {
+    let spec = volume.spec?;
+    let csi = spec.csi.filter(|csi| csi.driver == crate::DRIVER)?;
+    Some((csi.volume_handle.split('.').next()?.to_owned(), spec.claim_ref?))
 }
 
 pub(crate) struct Events {

@@ -26,6 +26,7 @@ mod founder;
 mod lost_devices;
 mod machines;
 mod minimums;
+mod missing_keys;
 mod needs;
 mod node_dir;
 mod pools;
@@ -136,6 +137,7 @@ pub async fn control(
         never = stored_succession::run(&kube, client) => Ok(never),
         never = trash.run(&kube, client) => Ok(never),
         never = minimums::run(&kube, client) => Ok(never),
+        never = missing_keys::run(&kube, client) => Ok(never),
     }
 }
 

@@ -34,6 +34,7 @@ metadata: {{- include "holdfast.metadata" (list . "managed-tokens") | nindent 2 
 {{- $devices := and $stores $anyDevices }}
 {{- $confined := and $stores $.Values.node.ioUring (not $devices) }}
 {{- $mountsToken := not (or $stores $.Values.tokenSecret) }}
+{{- $keys := include "holdfast.keys" $ | fromJson }}
 {{- $batch := $stores | ternary "1" "20%" }}
 {{- with $ }}
 ---
@@ -126,6 +127,9 @@ spec:
             {{- if $mountsToken }}
             - {name: tokens, mountPath: /tokens, readOnly: true}
             {{- end }}
+            {{- range $name, $_ := $keys.secrets }}
+            - {name: keys-{{ $name }}, mountPath: /keys/{{ $name }}, readOnly: true}
+            {{- end }}
             {{- if $devices }}
             - {name: dev, mountPath: /dev}
             {{- end }}
@@ -162,7 +166,12 @@ spec:
             - {name: HOLDFAST_DISK_PARTS, value: {{ quote .Values.node.diskParts }}}
             {{- end }}
             {{- range $key, $value := .Values.node.settings }}
+            {{- if not (hasKey $keys.env (print "HOLDFAST_" (upper $key))) }}
             - {name: HOLDFAST_{{ upper $key }}, value: {{ include "holdfast.text" $value | quote }}}
+            {{- end }}
+            {{- end }}
+            {{- range $name, $value := $keys.env }}
+            - {name: {{ $name }}, value: {{ quote $value }}}
             {{- end }}
             {{- range .Values.node.env }}
             - {{ toJson . }}
@@ -226,6 +235,10 @@ spec:
         - {name: scratch, emptyDir: {}}
         {{- if $mountsToken }}
         - {name: tokens, secret: {secretName: holdfast-managed-tokens, optional: true, items: [{key: join, path: join}]}}
+        {{- end }}
+        {{- /* A node without its keys must still start, to keep its replicas and serve other volumes. */}}
+        {{- range $name, $secret := $keys.secrets }}
+        - {name: keys-{{ $name }}, secret: {secretName: {{ quote $secret }}, optional: true, defaultMode: 256}}
         {{- end }}
         {{- if $confined }}
         - {name: profiles, hostPath: {path: {{ printf "%s/seccomp/holdfast" .Values.kubeletDir | quote }}, type: DirectoryOrCreate}}

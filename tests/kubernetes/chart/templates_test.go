@@ -62,9 +62,9 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 		{"node.nvme=true", "devices.kind=nvme", "node.ioUring=false", "node.standby=false", "devices.restartPods=false", "guard.enabled=false", "networkPolicy.enabled=false", "controller.lostNodes=leave", "controller.forgetAfter=never", "storageClasses.holdfast=null"},
 		{"node.selector.a=b", "node.pools.fast.tags={ssd}", "node.replicationSubnet=10.10.0.0/16", "compute=null"},
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
-		{"tokenSecret=mine", "secure=null", "devices.trimEvery=null", "shares=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
+		{"tokenSecret=mine", "secure=null", "devices.trimEvery=null", "shares=null", "encryption=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
 	}
-	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups"} {
+	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups", "encryption"} {
 		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})
 	}
 	for _, values := range variants {

@@ -78,15 +78,20 @@ func Bare(t testing.TB, machines int) *Cluster {
 // Start creates machines that each run a node and a CSI driver. The driver gets the extra
 // arguments.
 func Start(t testing.TB, machines int, driver ...string) *Cluster {
+	return StartWith(t, machines, nil, driver...)
+}
+
+// StartWith is Start with further arguments for the nodes.
+func StartWith(t testing.TB, machines int, node []string, driver ...string) *Cluster {
 	c := Bare(t, machines)
 	var seeds []string
 	for _, m := range c.Machines {
 		seeds = append(seeds, m.IP+":10819")
 	}
 	c.Boot = func(m *Machine) {
-		m.Spawn("node", m.Command(Holdfast(t), "node", "--name", m.Name, "--data-dir", m.DataDir(), "--nbd", "none",
-			"--listen", m.IP+":10819", "--api", m.IP+":10829", "--seed", strings.Join(seeds, ","),
-			"--wal-segment-mib", "8", "--wal-segments", "8", "--nearly-full", "100", "--full", "100"))
+		m.Spawn("node", m.Command(append([]string{Holdfast(t), "node", "--name", m.Name, "--data-dir", m.DataDir(), "--nbd", "none",
+			"--listen", m.IP + ":10819", "--api", m.IP + ":10829", "--seed", strings.Join(seeds, ","),
+			"--wal-segment-mib", "8", "--wal-segments", "8", "--nearly-full", "100", "--full", "100"}, node...)...))
 		m.Spawn("driver", m.Command(append([]string{Holdfast(t), "csi", "--endpoint", "unix://" + m.Socket(), "--api", m.DataDir() + "/api.sock"}, driver...)...))
 	}
 	for _, m := range c.Machines {

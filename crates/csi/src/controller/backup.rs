@@ -134,6 +134,8 @@ impl ControllerService {
             tags: Some(create.tags),
             zones: Some(create.zones.unwrap_or_default()),
             near: create.near,
+            // A class can add encryption, but never removes it.
+            encrypted: create.encrypted.then_some(true),
             ..RestoreVolume::default()
         };
         self.client.restore_volume(handle.target, &restore).await

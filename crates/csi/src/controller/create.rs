@@ -4,7 +4,7 @@ use super::{ControllerService, describe, source};
 use crate::{
     capability::VolumeUsageMode,
     ids::volume_name,
-    parameters::{Parameters, is_encrypted},
+    parameters::{Encryption, Parameters},
     proto,
     status::{missing, of_api},
     topology,
@@ -89,7 +89,7 @@ impl VolumeRequest {
             size.least = UNIT;
         }
         let parameters = Parameters::of_new(&request.parameters, &request.mutable_parameters)?;
-        let header = if is_encrypted(&parameters.context)? { LUKS_HEADER_BYTES } else { 0 };
+        let header = if parameters.encryption == Encryption::Luks { LUKS_HEADER_BYTES } else { 0 };
         let files = usages.iter().filter_map(|usage| usage.files.as_ref());
         let smallest = files.map(|files| files.fs.bytes_min()).max().unwrap_or(UNIT);
         size.least = size.least.max(header + smallest);
@@ -104,7 +104,7 @@ impl VolumeRequest {
             tags: parameters.tags.iter().flatten().cloned().collect(),
             zones: parameters.zones,
             near: request.accessibility_requirements.as_ref().and_then(topology::preferred),
-            encrypted: false,
+            encrypted: parameters.encryption == Encryption::Holdfast,
             allow_degraded: true,
             source: None,
             qos: parameters.qos,
@@ -166,7 +166,7 @@ impl ControllerService {
             let set = self.client.set_qos(name, &asked.parameters.qos).await;
             set.map_err(|error| of_api(&error))?;
         }
-        if is_encrypted(&asked.parameters.context)? {
+        if asked.parameters.encryption == Encryption::Luks {
             self.mark_luks(&volume).await?;
         }
         for schedule in &asked.parameters.snapshot_schedules {

@@ -19,7 +19,7 @@ mod source;
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
-    parameters::{Parameters, is_encrypted},
+    parameters::{Parameters, is_luks},
     proto::{self, controller_server::Controller, controller_service_capability::rpc},
     status::{is_no_volume, missing, of_api},
     topology,
@@ -78,10 +78,10 @@ impl ControllerService {
     ) -> Result<(), Status> {
         if usages.iter().any(|usage| usage.share().is_some()) {
             self.shares()?;
-            if is_encrypted(context)? {
+            if is_luks(context)? {
                 return Err(Status::invalid_argument(
                     "a ReadWriteMany file system cannot use LUKS, because its NFS server does not \
-                     receive the passphrase",
+                     receive the passphrase; use `encryption: holdfast`",
                 ));
             }
         }

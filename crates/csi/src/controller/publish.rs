@@ -6,7 +6,7 @@ use crate::{
     ids::VolumeHandle,
     journal,
     node::{ATTACHMENT, REPLAY_ATTACHMENT},
-    parameters::make_options,
+    parameters::{Encryption, make_options},
     proto,
     status::{missing, of_api},
 };
@@ -56,6 +56,13 @@ impl ControllerService {
         self.check_usable(std::slice::from_ref(usage), context)?;
         let (volume, nodes) = tokio::join!(self.find(volume_id), self.client.nodes());
         let (volume, nodes) = (volume?, nodes.map_err(|error| of_api(&error))?);
+        if Encryption::of(context)?.is_missing_from(&volume) {
+            return Err(Status::failed_precondition(format!(
+                "volume {} is not encrypted, but its PersistentVolume has `encryption: holdfast`; \
+                 remove that attribute, or copy the data to an encrypted volume",
+                volume.name
+            )));
+        }
         match nodes.iter().find(|it| it.name == *node) {
             None => return Err(Status::not_found(format!("there is no node {node}"))),
             // A delayed call must not give the volume back to a node that has been fenced.

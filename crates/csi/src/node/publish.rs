@@ -4,7 +4,7 @@ use super::{NFS_SERVER, NodeService, blocking, device, path, published, share, s
 use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
-    parameters::is_encrypted,
+    parameters::is_luks,
     proto,
     status::{missing, of_device},
 };
@@ -72,8 +72,8 @@ fn bind_share(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Statu
 }
 
 fn bind_volume(volume: &VolumeHandle, asked: &PublishRequest) -> Result<(), Status> {
-    let is_encrypted = is_encrypted(&asked.restage.volume_context)?;
-    let device = device(volume).filter(|device| device.plain.is_some() || !is_encrypted);
+    let is_luks = is_luks(&asked.restage.volume_context)?;
+    let device = device(volume).filter(|device| device.plain.is_some() || !is_luks);
     let device = device.ok_or_else(|| {
         Status::failed_precondition(format!("volume {} is not staged on this machine", volume.name))
     })?;

@@ -5,7 +5,7 @@ use crate::{
     capability::VolumeUsageMode,
     ids::VolumeHandle,
     journal,
-    parameters::{is_encrypted, make_options},
+    parameters::{is_luks, make_options},
     proto,
     status::{missing, of_api, of_device},
 };
@@ -53,7 +53,7 @@ impl StageRequest {
         }
         let make_options = make_options(&request.volume_context);
         let passphrase = match request.secrets.get(PASSPHRASE) {
-            _ if !is_encrypted(&request.volume_context)? => None,
+            _ if !is_luks(&request.volume_context)? => None,
             Some(text) if (1..=PASSPHRASE_BYTES_MAX).contains(&text.len()) => Some(text.clone()),
             _ => {
                 return Err(Status::invalid_argument(format!(

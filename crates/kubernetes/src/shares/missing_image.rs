@@ -4,7 +4,7 @@
 use super::{Shares, placement::PODS};
 use crate::{
     Error,
-    events::{Events, Reason},
+    events::{Events, Reason, claim_of},
     persist,
     scheduling::has_condition,
 };
@@ -36,11 +36,8 @@ async fn report(kube: &kube::Client, events: &mut Events) -> Result<(), Error> {
     );
     let shares = Shares::new(kube).all().await?;
     let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
-    for (csi, claim) in
-        volumes.into_iter().filter_map(|it| it.spec).filter_map(|it| it.csi.zip(it.claim_ref))
-    {
-        let name = csi.volume_handle.split('.').next().filter(|_| csi.driver == crate::DRIVER);
-        if shares.values().any(|it| it.is_in_use() && Some(&*it.share.volume) == name) {
+    for (name, claim) in volumes.into_iter().filter_map(claim_of) {
+        if shares.values().any(|it| it.is_in_use() && it.share.volume == name) {
             events.record(claim, Reason::ShareImageMissing, &message).await;
         }
     }
