@@ -15,6 +15,9 @@ kubeletDir: /var/lib/kubelet
 podLogsDir: /var/log/pods
 # The SELinux type of the unprivileged containers that use host paths. "" keeps the runtime's type.
 seLinuxType: spc_t
+# Lets the kubelet label a volume with a mount option instead of relabelling each file. Every machine must have SELinux
+# enabled. auto: on OpenShift. true and false override that.
+seLinuxMount: auto
 
 # When the cluster's feature level rises after an upgrade, which rules out a rollback. auto: with the last node.
 # manual: on `holdfast cluster raise-level`.

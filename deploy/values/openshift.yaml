@@ -3,5 +3,6 @@
 # constraint. With `helm template`, pass --api-versions security.openshift.io/v1.
 
 seLinuxType: spc_t
+seLinuxMount: true
 nodeSelector:
   node-role.kubernetes.io/worker: ""

@@ -1,4 +1,5 @@
 {{- $plugin := printf "%s/plugins/csi.holdfast.internal" .Values.kubeletDir }}
+{{- $seLinux := include "holdfast.switchedOn" (list . .Values.seLinuxMount "security.openshift.io/v1") }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -8,6 +9,9 @@ spec:
   attachRequired: true
   storageCapacity: true
   fsGroupPolicy: File
+  {{- if $seLinux }}
+  seLinuxMount: true
+  {{- end }}
   volumeLifecycleModes: [Persistent]
 ---
 apiVersion: apps/v1
@@ -55,6 +59,11 @@ spec:
             - {name: data, mountPath: /var/lib/holdfast, readOnly: true}
             - {name: run, mountPath: /run/holdfast}
             - {name: dev, mountPath: /dev}
+            {{- if $seLinux }}
+            # mount(8) silently drops the option `context` unless it finds both, and the second is writable.
+            - {name: selinux-config, mountPath: /etc/selinux, readOnly: true}
+            - {name: selinux, mountPath: /sys/fs/selinux}
+            {{- end }}
         - name: registrar
           image: {{ quote .Values.sidecars.registrar }}
           {{- include "holdfast.confined" (list . 0) | nindent 10 }}
@@ -73,6 +82,10 @@ spec:
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
         - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev}}
+        {{- if $seLinux }}
+        - {name: selinux-config, hostPath: {path: /etc/selinux, type: Directory}}
+        - {name: selinux, hostPath: {path: /sys/fs/selinux, type: Directory}}
+        {{- end }}
 ---
 apiVersion: v1
 kind: ServiceAccount

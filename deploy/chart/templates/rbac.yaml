@@ -94,4 +94,8 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [""], resources: [services], verbs: [get, list, create, patch, delete]}
   - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-share-clients], verbs: [get]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, create, update, delete]}
+  {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+  # OpenShift requires this of whoever puts a pod's address into an EndpointSlice.
+  - {apiGroups: [discovery.k8s.io], resources: [endpointslices/restricted], verbs: [create]}
+  {{- end }}
 {{- end }}

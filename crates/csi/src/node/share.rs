@@ -34,10 +34,15 @@ impl ShareMount {
         let server = server.parse().map_err(|_| missing("valid NFS server address"))?;
         let usage = VolumeUsageMode::of(request.volume_capability.as_ref())?;
         let mut options = usage.files.ok_or_else(|| missing("file system access type"))?.options;
-        options.retain(|option| CLIENT_OPTIONS.contains(&option.as_str()));
+        options.retain(|option| is_for_client(option));
         options.extend(request.volume_context.get(NFS_OPTIONS).cloned());
         Ok(Some(Self { server, options }))
     }
+}
+
+/// The kubelet passes a pod's SELinux label as `context`, and then does not relabel the files.
+fn is_for_client(option: &str) -> bool {
+    CLIENT_OPTIONS.contains(&option) || option.starts_with("context=")
 }
 
 /// Whether the share of a volume is mounted on `dir`.
@@ -105,4 +110,15 @@ pub(super) fn unstage(volume: &VolumeHandle, dir: &Path) -> Result<(), Status> {
         )));
     }
     client::unmount(dir).map_err(of_share)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_for_client;
+
+    #[test]
+    fn a_share_is_mounted_with_the_label_of_its_pod() {
+        assert!(is_for_client(r#"context="system_u:object_r:container_file_t:s0:c1,c2""#));
+        assert!(is_for_client("ro") && !is_for_client("discard"));
+    }
 }
