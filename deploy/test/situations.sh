@@ -201,12 +201,18 @@ step_device_fallback() {
     if jq -e '.kind == "fuse" and .order.kind == null' "$scratch/device"; then
         eventually matches "node/$home" "$condition" 'module nbd'
         eventually has_event "$home" HoldfastDeviceFallback devices.kind
+        eventually claim_warns fallback HoldfastDeviceFallback "kind fuse on node $home: the kernel module nbd"
         remove pod/fallback
     else
         note "the device has not fallen back to FUSE"
     fi
     eventually silent field "node/$home" "$condition"
     discard --ignore-not-found {pod,pvc}/fallback
+    # The chart's nodes do not serve NVMe by default.
+    class striped 'stripes: "2"'
+    filled striped "$home" ReadWriteOnce holdfast-test-striped
+    eventually claim_warns striped HoldfastDeviceFallback 'all stripes share one queue'
+    discard {pod,pvc}/striped storageclass/holdfast-test-striped
 }
 
 used_mib() { holdfast volume show "$(volume_of "$1")" -o json | jq -e '[.replicas[].used_bytes] | max / 1048576 | floor'; }

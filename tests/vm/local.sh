@@ -161,7 +161,7 @@ prove() {
 # A striped volume gets a kind of device that has several queues.
 auto() {
     local expected=nbd
-    [ "$STRIPES" = 1 ] || expected='nvme|ublk'
+    [ "$STRIPES" = 1 ] || expected=nvme
     attach --mount /srv/db
     says "$expected" readlink /dev/holdfast/db || fail "the device is not of the kind $expected"
     write_block db

@@ -6,6 +6,7 @@ use crate::{
     stop::StopSignals,
 };
 use holdfast_csi::{Config, serve};
+use holdfast_kubernetes::SlowDevice;
 use std::{process::ExitCode, time::Duration};
 
 /// Serves until SIGTERM or Ctrl-C.
@@ -32,7 +33,7 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
     let mut stop = StopSignals::new()?;
     let report = async {
         let node = args.node_name.as_ref().filter(|_| args.report_fallback)?;
-        Some(holdfast_kubernetes::report_fallback(node, holdfast_device::has_fallback).await)
+        Some(holdfast_kubernetes::report_fallback(node, slow_devices).await)
     };
     let served = tokio::select! {
         served = serve(config, async move { stop.next().await }) => served,
@@ -40,4 +41,10 @@ pub(crate) async fn run(args: &CsiArgs) -> Result<ExitCode, Failure> {
     };
     served.map_err(|error| format!("cannot serve on {socket}: {error}"))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn slow_devices() -> Vec<SlowDevice> {
+    holdfast_device::fallbacks()
+        .map(|(volume, kind, why)| SlowDevice { volume, kind: kind.as_str(), why })
+        .collect()
 }

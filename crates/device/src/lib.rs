@@ -54,8 +54,7 @@ pub use luks::{HEADER_BYTES as LUKS_HEADER_BYTES, unlock};
 pub use overdue::overdue_program;
 pub use program::query;
 pub use registry::{
-    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, find, has_fallback, list, lost,
-    now,
+    DeviceKind, DeviceRecord, DeviceSpec, LinkState, ListedDevice, fallbacks, find, list, lost, now,
 };
 pub use sequential::SequentialClient;
 pub use source::Source;

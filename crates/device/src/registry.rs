@@ -50,7 +50,7 @@ pub enum DeviceKind {
     /// The kernel's driver for block devices in user space. Older releases cannot read its record,
     /// so it is used only on request.
     Ublk,
-    /// The kernel's NVMe/TCP host, which is also used only on request.
+    /// The kernel's NVMe/TCP host, which is the default for striped volumes.
     Nvme,
 }
 
@@ -133,6 +133,9 @@ pub struct DeviceRecord {
     pub device: PathBuf,
     /// The state of the connection to the volume.
     pub link: LinkState,
+    /// Why the device is of a slower kind than its volume could use, unless the user chose the kind.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<String>,
 }
 
 /// A device's record, with its current mounts and the state of its helper.
@@ -360,10 +363,14 @@ pub fn lost() -> Vec<ListedDevice> {
     suspects.filter_map(|volume| find(&volume)).filter(|device| device.loss().is_some()).collect()
 }
 
-/// Whether a device uses FUSE because the kernel has no NBD client, and not by choice.
-#[must_use]
-pub fn has_fallback() -> bool {
-    records().any(|it| it.kind == DeviceKind::Fuse && it.order.kind.is_none())
+/// Returns the volume, the kind and the reason of each device that has fallen back to a slower kind.
+pub fn fallbacks() -> impl Iterator<Item = (String, DeviceKind, String)> {
+    records().filter_map(|it| {
+        // A helper before release 0.8 recorded no reason.
+        let lacks_nbd = it.kind == DeviceKind::Fuse && it.order.kind.is_none();
+        let implied = lacks_nbd.then(|| "the kernel module nbd is unavailable".to_owned());
+        Some((it.order.source.volume, it.kind, it.fallback.or(implied)?))
+    })
 }
 
 /// Reads the records of all devices, which is much cheaper than [`list`].

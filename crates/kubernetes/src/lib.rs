@@ -12,7 +12,7 @@
 //!   brings deleted claims back from the trash.
 //! - [`Standby`]: starts a node the moment its predecessor on the machine has stopped.
 //! - [`restart_pods`]: replaces the pods whose block device has failed.
-//! - [`report_fallback`]: marks a node whose devices have fallen back to FUSE.
+//! - [`report_fallback`]: marks the claims and the node whose devices are of a slower kind.
 //! - [`Check`]: the conditions that probes and hooks test.
 
 mod attachments;
@@ -49,7 +49,7 @@ mod watch_cache;
 pub use attachments::ATTACHMENT;
 pub use check::Check;
 pub use failover::{EvictionMethod, FailoverConfig};
-pub use fallback::report_fallback;
+pub use fallback::{SlowDevice, report_fallback};
 pub use ipnet::IpNet;
 pub use lost_devices::{LostMount, restart_pods};
 pub use machines::{Guards, Machines};

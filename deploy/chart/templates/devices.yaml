@@ -42,6 +42,8 @@ spec:
             - {name: run, mountPath: /run/holdfast}
             - {name: dev, mountPath: /dev}
             - {name: modules, mountPath: /lib/modules, readOnly: true}
+            # Some kernels need a ublk helper's process id on the machine. Devices outlast a change of devices.kind.
+            - {name: proc, mountPath: /host/proc, readOnly: true}
         {{- if $restart }}
         # This has its own container, so that its failure cannot end the helpers.
         - name: restart-pods
@@ -61,6 +63,7 @@ spec:
         - {name: run, hostPath: {path: /run/holdfast-csi, type: DirectoryOrCreate}}
         - {name: dev, hostPath: {path: /dev}}
         - {name: modules, hostPath: {path: /lib/modules}}
+        - {name: proc, hostPath: {path: /proc}}
         {{- if $restart }}
         - {name: pod-logs, hostPath: {path: {{ .Values.podLogsDir | default "/var/log/pods" | quote }}}}
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}

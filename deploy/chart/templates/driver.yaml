@@ -94,3 +94,4 @@ metadata: {{- include "holdfast.metadata" (list . "driver") | nindent 2 }}
   # The condition and the event HoldfastDeviceFallback.
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
   - {apiGroups: [""], resources: [events], verbs: [create]}
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get]}

@@ -64,7 +64,7 @@ func TestChartAndExamplesFitTheSchemas(t *testing.T) {
 		// `helm upgrade --reuse-values` of a released chart lacks the newer values.
 		{"tokenSecret=mine", "secure=null", "devices.trimEvery=null", "shares=null", "encryption=null", "seLinuxType=null", "node.podLabels=null", "node.podAnnotations=null", "node.env=null", "controller.forgetAfter=null", "controller.lostNodes=out-of-service"},
 	}
-	for _, platform := range []string{"k3s", "microk8s", "talos", "openshift", "backups", "encryption"} {
+	for _, platform := range []string{"k0s", "k3s", "microk8s", "talos", "openshift", "backups", "encryption"} {
 		variants = append(variants, []string{"--values=" + deploy + "/values/" + platform + ".yaml"})
 	}
 	for _, values := range variants {

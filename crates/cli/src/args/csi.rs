@@ -29,8 +29,8 @@ pub(crate) struct CsiArgs {
     /// The kernel interface that provides new devices.
     #[arg(long, value_enum, default_value_t = KindArg::Auto, env = "HOLDFAST_DEVICE_KIND")]
     pub(crate) device_kind: KindArg,
-    /// Set a condition on this machine's Node object while devices have fallen back to FUSE. Needs
-    /// access to the Kubernetes API.
+    /// Report devices that have fallen back to a slower kind, on their claims and on this machine's
+    /// Node object. Needs access to the Kubernetes API.
     #[arg(long, requires = "node_name")]
     pub(crate) report_fallback: bool,
     /// Trim each file system that the kubelet has staged at this interval.

@@ -1,38 +1,24 @@
 //! Chooses the kind of a device if the user names none.
 
 use super::load_module;
-use crate::{DeviceKind, DeviceSpec, netlink::Nbd, nvme};
+use crate::{DeviceKind, DeviceSpec, netlink::Nbd};
 use holdfast_types::VolumeId;
 
-/// The oldest Linux whose ublk devices can grow.
-const UBLK_KERNEL_MIN: (u32, u32) = (6, 16);
-
-/// Loads the NBD module, and selects NBD if the kernel supports it and FUSE otherwise.
-pub(super) fn best() -> DeviceKind {
-    load_module("nbd");
-    if Nbd::open().is_ok() { DeviceKind::Nbd } else { DeviceKind::Fuse }
+/// Selects NBD if the kernel supports it, and otherwise FUSE, with the reason.
+pub(super) fn best() -> (DeviceKind, Option<String>) {
+    let printed = load_module("nbd");
+    let Err(error) = Nbd::open() else { return (DeviceKind::Nbd, None) };
+    let cause = printed.lines().next_back().map_or_else(|| error.to_string(), str::to_owned);
+    (DeviceKind::Fuse, Some(format!("the kernel module nbd is unavailable ({cause})")))
 }
 
 pub(super) fn stripes(order: &DeviceSpec) -> u8 {
     order.volume_id.parse().map_or(1, |id: VolumeId| id.stripe().count)
 }
 
-/// The kind to try first for a striped volume. NBD and FUSE devices have only one queue (ADR 0100).
-pub(super) fn with_several_queues(order: &DeviceSpec) -> Option<DeviceKind> {
-    let has = |module, is_supported: fn() -> bool| {
-        load_module(module);
-        is_supported()
-    };
-    if order.kind.is_some() || stripes(order) == 1 {
-        None
-    } else if kernel_version() >= UBLK_KERNEL_MIN
-        && has("ublk_drv", holdfast_io::ublk::is_supported)
-    {
-        Some(DeviceKind::Ublk)
-    } else {
-        (nvme::local_host(order).is_ok() && has("nvme-tcp", nvme::is_supported))
-            .then_some(DeviceKind::Nvme)
-    }
+/// Whether to try NVMe first. NBD and FUSE devices have only one queue (ADR 0100).
+pub(super) fn wants_several_queues(order: &DeviceSpec) -> bool {
+    order.kind.is_none() && stripes(order) > 1
 }
 
 /// The major and minor version of the running kernel, or zeroes if they are unknown.

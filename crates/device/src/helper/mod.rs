@@ -98,17 +98,17 @@ fn start() -> Result<(), HelperError> {
             (ownership.map_err(cannot("listen for successors"))?, None)
         };
         let mut helper = Helper::new(launch, ownership)?;
-        if offer.is_none()
-            && let Some(kind) = kinds::with_several_queues(&helper.order)
-        {
-            let fallback = std::mem::replace(&mut helper.kind, kind);
-            match helper.serve_device(None).await {
-                Err(error) if helper.record.borrow().is_none() => {
-                    tracing::warn!(%error, "cannot create a device with several queues");
-                }
+        if offer.is_none() && kinds::wants_several_queues(&helper.order) {
+            let kind = std::mem::replace(&mut helper.kind, DeviceKind::Nvme);
+            let no_nbd = helper.fallback.take().map(|why| why + ", and ").unwrap_or_default();
+            let error = match helper.serve_device(None).await {
+                Err(error) if helper.record.borrow().is_none() => error,
                 ended => return ended,
-            }
-            helper.kind = fallback;
+            };
+            tracing::warn!(%error, "cannot create a device with several queues");
+            helper.kind = kind;
+            helper.fallback =
+                Some(format!("{no_nbd}all stripes share one queue, because Holdfast {error}"));
         }
         helper.serve_device(offer).await
     })
@@ -144,6 +144,8 @@ struct Helper {
     /// The client identity of the latest direct connection. A relay starts from this identity.
     identity: Cell<ClientIdentity>,
     kind: DeviceKind,
+    /// See [`DeviceRecord::fallback`].
+    fallback: Option<String>,
     supervisor: Option<u64>,
     ownership: Ownership,
     record: RefCell<Option<DeviceRecord>>,
@@ -177,17 +179,23 @@ impl Helper {
             give_up: signal(SignalKind::interrupt())?,
             refresh_size: signal(SignalKind::hangup())?,
         };
-        let kind = match (&inherited, order.kind) {
-            (Some(record), _) => record.kind,
-            (None, Some(kind)) if kind != DeviceKind::Nbd => kind,
-            // `best` runs even if a kind was requested, because it loads the NBD module.
-            (None, wanted) => wanted.unwrap_or(kinds::best()),
+        // A device that is recovered or handed over keeps its reason.
+        let recorded = registry::record(&order.source.volume).and_then(|record| record.fallback);
+        let (kind, fallback) = match (&inherited, order.kind) {
+            (Some(record), _) => (record.kind, recorded),
+            (None, Some(DeviceKind::Nbd)) => {
+                load_module("nbd");
+                (DeviceKind::Nbd, recorded)
+            }
+            (None, Some(kind)) => (kind, recorded),
+            (None, None) => kinds::best(),
         };
         let identity = registry::identity(&order.source.volume)?;
         Ok(Self {
             order,
             identity: Cell::new(identity),
             kind,
+            fallback,
             supervisor,
             ownership,
             record: RefCell::new(inherited),
@@ -254,6 +262,7 @@ impl Helper {
             kind: self.kind,
             device,
             link: LinkState::Connected,
+            fallback: self.fallback.clone(),
         };
         let named = record.publish().and_then(|()| name(&self.source().volume, &record.device));
         named.map_err(cannot("name the device"))?;
@@ -379,7 +388,8 @@ fn name(volume: &str, device: &Path) -> io::Result<()> {
     fs::rename(new, name)
 }
 
-fn load_module(name: &str) {
-    // This fails where the kernel lacks the module, or has it built in.
-    let _ = crate::query(Command::new("modprobe").args(["-q", name]));
+/// Returns what `modprobe` printed. Its failure is no error, because the module may be built in.
+fn load_module(name: &str) -> String {
+    crate::query(Command::new("modprobe").arg(name))
+        .unwrap_or_else(|error| format!("cannot run modprobe: {error}"))
 }

@@ -47,15 +47,15 @@ async fn delete_controllers(helper: &Helper) -> io::Result<()> {
 }
 
 async fn create_device(helper: &Helper) -> io::Result<()> {
+    nvme::local_host(&helper.order).map_err(|error| {
+        io::Error::other(format!("it needs a node on this machine that runs with --nvme ({error})"))
+    })?;
     load_module("nvme-tcp");
     if !nvme::is_supported() {
         return Err(io::Error::other(
             "this kernel lacks nvme-tcp or native NVMe multipath; choose another kind of device",
         ));
     }
-    nvme::local_host(&helper.order).map_err(|error| {
-        io::Error::other(format!("it needs a node on this machine that runs with --nvme ({error})"))
-    })?;
     helper.connect_first(Mode::Simple).await.map_err(io::Error::other)?;
     let deadline = Instant::now() + FIRST_CONNECT_MAX;
     while Instant::now() < deadline {

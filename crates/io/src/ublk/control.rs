@@ -13,6 +13,8 @@ use std::{
 };
 
 const CONTROL: &str = "/dev/ublk-control";
+/// Where a container finds the `/proc` of its machine.
+const HOST_PROC: &str = "/host/proc";
 
 /// The size of `struct ublksrv_ctrl_cmd`.
 const COMMAND_BYTES: u32 = 32;
@@ -139,7 +141,7 @@ impl Device {
     /// # Errors
     /// The device was started before.
     pub fn start(self) -> io::Result<()> {
-        self.call(START_DEV, std::process::id().into())
+        with_own_pid(Path::new(HOST_PROC), |pid| self.call(START_DEV, pid))
     }
 
     /// Prepares a device whose server has exited for a new [`Queue`](super::Queue).
@@ -155,7 +157,7 @@ impl Device {
     /// # Errors
     /// The device is not being recovered.
     pub fn end_recovery(self) -> io::Result<()> {
-        self.call(END_USER_RECOVERY, std::process::id().into())
+        with_own_pid(Path::new(HOST_PROC), |pid| self.call(END_USER_RECOVERY, pid))
     }
 
     /// Changes the size of the block device.
@@ -190,6 +192,19 @@ impl Device {
 
     fn call(self, op: u32, data: u64) -> io::Result<()> {
         call(op, self.id, data, Vec::new()).map(drop)
+    }
+}
+
+/// Runs a command that names this process. Kernels that have "ublk: validate ublk server pid" but not
+/// "ublk: fix ublksrv pid handling for pid namespaces" expect its id in the initial PID namespace.
+/// They refuse any other with `EINVAL` before they change the device.
+fn with_own_pid(host_proc: &Path, command: impl Fn(u64) -> io::Result<()>) -> io::Result<()> {
+    match command(std::process::id().into()) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            let link = host_proc.join("self").read_link().ok();
+            command(link.and_then(|pid| pid.to_str()?.parse().ok()).ok_or(error)?)
+        }
+        result => result,
     }
 }
 
@@ -262,4 +277,21 @@ fn prepare(op: u32, id: u32, data: u64, buffer: &mut [u8]) -> io::Result<Control
     // completion or leaks it, and `remove` passes none. The descriptor lives as long as the ring.
     unsafe { uring.submission().push(&entry) }.map_err(io::Error::other)?;
     Ok(ControlRing { uring, _control: control })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_pid_is_replaced_by_that_on_the_machine() {
+        let proc = tempfile::tempdir().unwrap();
+        let is_accepted = |wanted: u64| {
+            let refusal = || Err(io::Error::from(rustix::io::Errno::INVAL));
+            with_own_pid(proc.path(), |pid| if pid == wanted { Ok(()) } else { refusal() }).is_ok()
+        };
+        assert!(!is_accepted(5_000_000));
+        std::os::unix::fs::symlink("5000000", proc.path().join("self")).unwrap();
+        assert!(is_accepted(5_000_000) && is_accepted(std::process::id().into()));
+    }
 }
