@@ -60,11 +60,14 @@ fn xfs_pins(usage: &str, options: &[String]) -> Vec<String> {
     pinned.flat_map(|(group, name)| [group.to_owned(), format!("{name}=0")]).collect()
 }
 
+/// Before btrfs-progs 6.7, the sector size defaults to the page size, and a machine with smaller
+/// pages cannot mount the result.
 fn btrfs_pins(features: &str) -> Vec<String> {
-    match features.contains(BTRFS_NEWER) {
-        true => vec!["-O".to_owned(), format!("^{BTRFS_NEWER}")],
-        false => Vec::new(),
+    let mut pins = vec!["--sectorsize=4096".to_owned()];
+    if features.contains(BTRFS_NEWER) {
+        pins.extend(["-O".to_owned(), format!("^{BTRFS_NEWER}")]);
     }
+    pins
 }
 
 #[cfg(test)]
@@ -83,7 +86,7 @@ mod tests {
         assert_eq!(pins(new, ""), "-m rmapbt=0 -m bigtime=0 -i nrext64=0 -n parent=0");
         assert_eq!(pins(new, "-m crc=1,bigtime=1 -inrext64"), "-m rmapbt=0 -n parent=0");
         assert_eq!(pins(new, "-c options=/etc/xfs.conf"), "");
-        assert_eq!(btrfs_pins("no-holes\nblock-group-tree"), ["-O", "^block-group-tree"]);
-        assert!(btrfs_pins("no-holes").is_empty());
+        assert_eq!(btrfs_pins("no-holes\nblock-group-tree")[1..], ["-O", "^block-group-tree"]);
+        assert_eq!(btrfs_pins("no-holes"), ["--sectorsize=4096"]);
     }
 }

@@ -4,7 +4,7 @@
 /// The bytes that precede a write's payload: `fuse_in_header` and `fuse_write_in`, 40 each. All
 /// fields that are parsed from other requests also lie within this length.
 pub(super) const HEAD_BYTES: usize = 80;
-/// The largest payload of a read or write: 256 pages, which is the kernel's limit.
+/// The largest payload of a read or write: the kernel's limit of 256 pages, at 4 KiB each.
 pub(super) const DATA_BYTES_MAX: usize = 1 << 20;
 /// The node id of the file. The root directory has id 1.
 const FILE: u64 = 2;
@@ -117,6 +117,7 @@ pub(super) fn init(ask: (u32, u32, u32, u32)) -> Option<Vec<u8>> {
     out.extend((DATA_BYTES_MAX as u32).to_ne_bytes());
     // The timestamp granularity is 1 ns.
     out.extend(1_u32.to_ne_bytes());
+    // The field max_pages. With larger pages, max_write and max_read still limit each request.
     out.extend(((DATA_BYTES_MAX / 4096) as u16).to_ne_bytes());
     out.resize(64, 0);
     Some(out)
