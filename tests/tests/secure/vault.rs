@@ -68,7 +68,7 @@ async fn the_mock_vault_wraps_rotates_and_refuses() {
 }
 
 #[tokio::test]
-#[ignore = "needs the program vault"]
+#[ignore = "needs Vault: run tests/run services"]
 async fn the_real_vault_wraps_rotates_and_refuses() {
     let dir = tempfile::tempdir().unwrap();
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();

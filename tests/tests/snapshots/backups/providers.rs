@@ -58,7 +58,7 @@ fn google_cloud_storage_works_with_the_key_of_a_service_account() {
 }
 
 #[test]
-#[ignore = "needs Azurite; run tests/azure"]
+#[ignore = "needs Azurite: run tests/run services"]
 fn azure_works_with_an_account_key_and_with_a_shared_access_signature() {
     let port: u16 = env::var("AZURITE_PORT").unwrap().parse().unwrap();
     let rig = current_cluster();
