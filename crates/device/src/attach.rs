@@ -95,9 +95,7 @@ pub fn recover_orphans() -> ! {
         for device in dead.filter_map(|volume| registry::find(&volume)).filter(is_orphan) {
             let volume = &device.record.order.source.volume;
             let taken = Lock::turn(volume).and_then(|_turn| {
-                registry::find(volume).filter(is_orphan).map_or(Ok(()), |it| {
-                    start(&DeviceSpec { kind: Some(it.record.kind), ..it.record.order })
-                })
+                registry::find(volume).filter(is_orphan).map_or(Ok(()), |it| restart(&it.record))
             });
             match taken {
                 Ok(()) => {
@@ -112,7 +110,12 @@ pub fn recover_orphans() -> ! {
     }
 }
 
-pub(crate) fn start(order: &DeviceSpec) -> Result<(), Error> {
+/// Starts a new helper for an existing device, which keeps its kind.
+pub(crate) fn restart(record: &registry::DeviceRecord) -> Result<(), Error> {
+    start(&DeviceSpec { kind: Some(record.kind), ..record.order.clone() })
+}
+
+fn start(order: &DeviceSpec) -> Result<(), Error> {
     match supervisor::is_there() {
         true => supervisor::ask(&Request::Start(order.clone())),
         false => spawn(&Launch { order: order.clone(), supervisor: None, takes_over: false }),

@@ -3,7 +3,7 @@
 use crate::{
     DeviceKind, Error, LinkState, ListedDevice,
     attach::needs_root,
-    attach::start,
+    attach::restart,
     filesystem::unmount,
     luks,
     netlink::{Nbd, index_of},
@@ -155,7 +155,7 @@ fn is_open(device: &Path) -> bool {
 
 fn with_new_helper(device: &ListedDevice) -> Result<ListedDevice, Error> {
     let order = &device.record.order;
-    start(order)?;
+    restart(&device.record)?;
     let taken_up = registry::find(&order.source.volume).filter(|device| device.helper_lives);
     taken_up
         .ok_or_else(|| Error::Helper("the device's helper process exited immediately".to_owned()))
