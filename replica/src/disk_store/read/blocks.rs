@@ -13,7 +13,7 @@
 use crate::disk_store::{
     Event, ReadError, ReadSegments, Tag,
     read::find::{BlockLocation, BlockLocator},
-    read::runs::{READ_BLOCKS_MAX, ReadRun, ReadSource, join_request},
+    read::runs::{READ_BLOCKS_MAX, ReadRun, ReadSource, join_requests},
     state::{
         output::OutputQueues, record::LogOp, replica::ReplicaNo, replicas::ReplicaTable,
         storage::Storage, waiters::Waiter,
@@ -92,6 +92,8 @@ pub(crate) struct Reads {
     /// Queued disk reads, as task number and run index.
     queue: VecDeque<(usize, u32)>,
     in_flight: usize,
+    /// Scratch space for [`join_requests`].
+    order: Vec<(FileId, u64, usize)>,
     /// The number of reads that never waited for a map leaf.
     pub(crate) hits: u64,
     /// The number of reads that waited for one.
@@ -239,9 +241,12 @@ impl ReadHandler<'_> {
                 }
             }
         }
+        if task.runs.len() > 1 && task.retries == 0 {
+            join_requests(&mut task.runs, &mut self.reads.order);
+        }
         for i in 0..task.runs.len() {
             if matches!(task.runs[i].from, ReadSource::Disk { data: None, .. })
-                && (task.retries > 0 || join_request(&mut task.runs, i).is_none())
+                && !task.runs[i].is_joined
             {
                 task.waiting += 1;
                 self.reads.queue.push_back((number, i as u32));
@@ -311,8 +316,7 @@ impl ReadHandler<'_> {
                 ReadSource::Memory { lsn, block, data: blocks_of(payload, block, 1) }
             }
         };
-        let fetched_by = task.runs.len();
-        task.runs.push(ReadRun { first, count: 1, from, fetched_by, extra: 0 });
+        task.runs.push(ReadRun { first, count: 1, from, is_joined: false, next: None, extra: 0 });
     }
 
     /// Starts disk reads as far as the limit allows.
@@ -470,15 +474,20 @@ impl ReadTask {
 
     /// Divides the result of the request of run `at` among the runs that it fetched.
     fn distribute(&mut self, at: usize, read: Buf) {
-        let ReadRun { first: start, extra, .. } = self.runs[at];
-        if extra == 0 {
+        if self.runs[at].extra == 0 {
             return self.verify(at, read);
         }
-        for nth in at..self.runs.len().min(at + 1 + extra as usize) {
-            let ReadRun { first, count, fetched_by, .. } = self.runs[nth];
-            if fetched_by == at {
-                self.verify(nth, blocks_of(&read, first - start, count));
-            }
+        let offset = |run: &ReadRun| match run.location() {
+            Some((_, offset)) => offset,
+            None => unreachable!("only runs on the disk are joined"),
+        };
+        let (start, mut next) = (offset(&self.runs[at]), Some(at as u32));
+        while let Some(nth) = next {
+            let run = &self.runs[nth as usize];
+            let first = ((offset(run) - start) / BLOCK_BYTES as u64) as u32;
+            let data = blocks_of(&read, first, run.count);
+            next = run.next;
+            self.verify(nth as usize, data);
         }
     }
 

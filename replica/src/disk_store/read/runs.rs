@@ -6,6 +6,9 @@ use holdfast_types::{BLOCK_BYTES, Lsn};
 
 /// Maximum number of blocks in one disk read, which fills the arena's largest buffer.
 pub(super) const READ_BLOCKS_MAX: u32 = 64;
+/// The longest gap that a request reads through, which costs a cloud disk less than a further
+/// request. It is shorter than a slot, so a request touches only slots that its runs use.
+const GAP_BYTES_MAX: u64 = REDIRECTS_MAX as u64 * BLOCK_BYTES as u64;
 
 /// A run of consecutive blocks with the same source.
 #[derive(Debug)]
@@ -14,8 +17,10 @@ pub(super) struct ReadRun {
     pub(super) first: u32,
     pub(super) count: u32,
     pub(super) from: ReadSource,
-    /// The index of the run whose disk request fetches this one.
-    pub(super) fetched_by: usize,
+    /// Whether the disk request of another run fetches this one.
+    pub(super) is_joined: bool,
+    /// The index of the next run that the same disk request fetches.
+    pub(super) next: Option<u32>,
     /// The number of blocks beyond this run that its disk request also reads.
     pub(super) extra: u32,
 }
@@ -37,7 +42,7 @@ pub(super) enum ReadSource {
 }
 
 impl ReadRun {
-    fn location(&self) -> Option<(FileId, u64)> {
+    pub(super) fn location(&self) -> Option<(FileId, u64)> {
         match self.from {
             ReadSource::Disk { file, offset, .. } => Some((file, offset)),
             _ => None,
@@ -45,21 +50,31 @@ impl ReadRun {
     }
 }
 
-/// Extends an earlier request to the run at `at`, if only a few redirected blocks separate them.
-/// Reading their stale versions too costs less than a further request. Returns `None` otherwise.
-pub(super) fn join_request(runs: &mut [ReadRun], at: usize) -> Option<()> {
-    let (ReadRun { first, count, .. }, (file, offset)) = (&runs[at], runs[at].location()?);
-    let mut nearby = runs[..at].iter().rev().take_while(|run| {
-        first - (run.first + run.count) <= REDIRECTS_MAX
-            && run.location().is_some_and(|it| it.0 == file)
-    });
-    let in_line = |run: &&ReadRun| {
-        run.location()
-            .is_some_and(|it| it.1 + u64::from(first - run.first) * BLOCK_BYTES as u64 == offset)
-    };
-    let request = nearby.find(in_line)?.fetched_by;
-    let blocks = Some(first + count - runs[request].first).filter(|it| *it <= READ_BLOCKS_MAX)?;
-    runs[request].extra = blocks - runs[request].count;
-    runs[at].fetched_by = request;
-    Some(())
+/// Gives runs that are close on the disk one request, whatever their order in the volume. After a
+/// snapshot, these are the remains of a shared slot, and the blocks that one pass has redirected.
+/// `order` is scratch space.
+pub(super) fn join_requests(runs: &mut [ReadRun], order: &mut Vec<(FileId, u64, usize)>) {
+    const BLOCK: u64 = BLOCK_BYTES as u64;
+    order.clear();
+    let located = runs.iter().enumerate();
+    order.extend(located.filter_map(|(at, run)| run.location().map(|it| (it.0, it.1, at))));
+    order.sort_unstable_by_key(|&(file, offset, at)| (file.0, offset, at));
+    let Some(mut request) = order.first().copied() else { return };
+    for (&(.., previous), &(file, offset, at)) in order.iter().zip(&order[1..]) {
+        let (request_file, start, head) = request;
+        let end = start + u64::from(runs[head].count + runs[head].extra) * BLOCK;
+        let is_close = file == request_file
+            && offset
+                .checked_sub(end)
+                .is_some_and(|gap| gap <= GAP_BYTES_MAX && gap.is_multiple_of(BLOCK));
+        let blocks = is_close.then(|| ((offset - start) / BLOCK) as u32 + runs[at].count);
+        match blocks.filter(|blocks| *blocks <= READ_BLOCKS_MAX) {
+            Some(blocks) => {
+                runs[head].extra = blocks - runs[head].count;
+                runs[previous].next = Some(at as u32);
+                runs[at].is_joined = true;
+            }
+            None => request = (file, offset, at),
+        }
+    }
 }

@@ -187,7 +187,23 @@ fn a_read_spans_replaced_blocks_unless_that_fails() {
         let result = if buf.len() > BLOCK_BYTES { Err(error.clone()) } else { rig.disk.run(op) };
         rig.disk_store.complete(Completion { token, result, unwritten: None });
     }
-    assert_eq!(sizes, [16, 1, 1, 1]);
+    assert!(sizes.len() <= 2 && sizes.iter().sum::<usize>() == 16 + 3, "{sizes:?}");
     let read = rig.wait(pick!(Event::Read { result, .. } => values(result.as_ref().unwrap())));
     assert_eq!(read, expected);
+}
+
+#[test]
+fn a_scan_fetches_the_redirected_blocks_of_many_slots_together() {
+    let (mut rig, mut subject, _) = shared(10, 16);
+    (0..64).for_each(|nth| subject.write(&mut rig, nth * 37 % 64 * 4 + 1, 1));
+    rig.drain();
+    let expected = Vec::from_iter(subject.head.values().copied());
+    assert_eq!(subject.writer.read(&mut rig, 0, 256), expected);
+
+    let (tag, mut queue) = (rig.tag(), IoQueue::new());
+    let (epoch, at) = (Epoch::new(subject.writer.epoch), Lsn::new(subject.writer.commit));
+    rig.disk_store.read(tag, subject.id, epoch, at, range(0, 256));
+    rig.disk_store.flush_reads(&mut queue);
+    let requests = queue.drain().count();
+    assert!((5..=10).contains(&requests), "{requests} requests for 1 MiB with 64 redirects");
 }
