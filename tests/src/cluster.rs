@@ -18,6 +18,7 @@ mod volume;
 pub use secure::wrapping_key;
 
 use crate::daemon::{Daemon, binary};
+use crate::machine::{Host, Machine};
 use crate::netns::Network;
 use crate::released::FileReleaseGuard;
 use crate::{Error, Result};
@@ -63,8 +64,10 @@ pub struct Setup {
     pub jumping_clocks: bool,
     /// The stripes of the volume that [`Cluster::create_volume`] creates.
     pub stripes: Option<usize>,
-    /// The shards of each new disk. `None` is the product's default, which depends on the machine.
+    /// The shards of each new disk. `None` is the product's default.
     pub disk_shards: Option<usize>,
+    /// The machine that each node runs on, instead of this one.
+    pub machine: Option<Machine>,
 }
 
 impl Setup {
@@ -87,8 +90,15 @@ impl Setup {
             nvme: false,
             jumping_clocks: false,
             stripes: None,
-            disk_shards: Some(1),
+            disk_shards: None,
+            machine: None,
         }
+    }
+
+    /// Three nodes with the default settings, each on a `machine` of its own.
+    #[must_use]
+    pub fn on(machine: Machine) -> Setup {
+        Setup { machine: Some(machine), ..Setup::with_defaults() }
     }
 
     /// Five nodes with small logs, which replace a lost replica after two seconds.
@@ -165,6 +175,8 @@ pub struct Cluster {
     root: PathBuf,
     nodes: Vec<Node>,
     _released: FileReleaseGuard,
+    /// The machine of each node, if the setup names one.
+    pub(crate) hosts: Vec<Host>,
     setup: Setup,
     network: Option<Network>,
     /// The pause between two commands of [`Cluster::wait`].
@@ -191,10 +203,15 @@ impl Cluster {
             program: Mutex::new(None),
             daemon: Mutex::new(None),
         });
-        let (root, nodes) = (dir.to_owned(), nodes.collect());
+        let (root, nodes) = (dir.to_owned(), nodes.collect::<Vec<_>>());
+        let host = |node: &Node| {
+            setup.machine.map(|it| Host::new(it, &node.dir.with_extension("machine")))
+        };
+        let hosts = nodes.iter().filter_map(host).collect::<Result<Vec<_>>>()?;
         Ok(Cluster {
             _released: FileReleaseGuard(root.clone()),
             root,
+            hosts,
             nodes,
             setup,
             network,
@@ -288,6 +305,9 @@ impl Cluster {
         let node = &self.nodes[index];
         let program = node.program.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let serves_nvme = self.setup.nvme && program.is_none();
+        // The default of release 0.7 depends on the machine.
+        let depends_on_this_machine = program.is_some() && self.setup.machine.is_none();
+        let disk_shards = self.setup.disk_shards.or(depends_on_this_machine.then_some(1));
         let program = program.as_deref().unwrap_or(binary()?);
         let mut command = match &self.network {
             Some(network) => network.command(index, program),
@@ -300,8 +320,7 @@ impl Cluster {
             }
         }
         // Earlier releases ignore this variable, whereas they would refuse the flag.
-        command
-            .envs(self.setup.disk_shards.map(|count| ("HOLDFAST_DISK_SHARDS", count.to_string())));
+        command.envs(disk_shards.map(|count| ("HOLDFAST_DISK_SHARDS", count.to_string())));
         command.arg("node").arg("--data-dir").arg(dir);
         command.args(["--name", &node.name]);
         let at = |port: u16| format!("{address}:{port}");
@@ -309,7 +328,7 @@ impl Cluster {
         for seed in &self.nodes {
             command.args(["--seed", &format!("{}:{PEER_PORT}", seed.address())]);
         }
-        if let Some(disk) = self.disk(index) {
+        for disk in self.drives(index) {
             command.arg("--disk").arg(disk);
         }
         command.args(&self.setup.args);
@@ -322,7 +341,16 @@ impl Cluster {
         if self.setup.secure {
             self.secure_args(index, &mut command);
         }
+        if let Some(host) = self.hosts.get(index) {
+            host.confine(&mut command);
+        }
         Ok(command)
+    }
+
+    /// The drives of a node. Without any, it keeps its data in its directory.
+    fn drives(&self, index: usize) -> Vec<PathBuf> {
+        let own = self.hosts.get(index).into_iter().flat_map(|host| &host.drives);
+        self.disk(index).map_or_else(|| own.map(|it| it.path().to_owned()).collect(), |it| vec![it])
     }
 
     fn daemon(&self, index: usize) -> MutexGuard<'_, Option<Daemon>> {
@@ -526,6 +554,7 @@ impl Cluster {
     pub fn wait_formed(&self) -> Result<()> {
         let all = self.nodes.len();
         let voters = all.min(self.voters());
+        let drives: usize = (0..all).map(|node| self.drives(node).len().max(1)).sum();
         let formed = |status: &Value| {
             let count = |test: &dyn Fn(&Value) -> bool| {
                 status["nodes"].as_array().map_or(0, |n| n.iter().filter(|node| test(node)).count())
@@ -535,7 +564,7 @@ impl Cluster {
             formed
                 && status["disks"]
                     .as_array()
-                    .is_some_and(|disks| disks.len() == all * self.setup.disk_parts())
+                    .is_some_and(|disks| disks.len() == drives * self.setup.disk_parts())
         };
         for index in 0..all {
             self.wait(index, &["status"], COME_UP_MAX, "a formed cluster", formed)?;

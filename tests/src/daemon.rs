@@ -131,8 +131,6 @@ impl Options {
                 command.env_remove(name);
             }
         }
-        // The default would make the layout depend on the machine.
-        command.env("HOLDFAST_DISK_SHARDS", "1");
         // The quick start logs only warnings by default, and tests read and print its full log.
         if std::env::var_os("HOLDFAST_LOG").is_none() {
             command.env("HOLDFAST_LOG", "info,openraft=off,rustls=off");

@@ -3,7 +3,9 @@
 //! These modules support the tests in `tests/` and the binary `holdfast-verify`.
 
 pub mod calm;
+pub mod cgroup;
 pub mod chaos;
+mod cleanup;
 pub mod cluster;
 pub mod daemon;
 pub mod device;
@@ -14,6 +16,7 @@ pub mod injectors;
 pub mod iscsi;
 pub mod janitor;
 pub mod loop_device;
+pub mod machine;
 pub mod nbd;
 pub mod netns;
 pub mod nvme;

@@ -1,6 +1,6 @@
 //! A file system that simulates a power cut by discarding all writes that were not synced.
 //!
-//! It is a FUSE file system with one flat directory, which a thread of this process serves from a
+//! It is a FUSE file system that a thread of this process serves from a
 //! backing directory. Each write first saves the data that it replaces. An fsync drops the file's
 //! saved data, and [`PowerCutFs::cut_power`] restores whatever remains. Unlike fault injection
 //! inside the daemon, this sees what really reaches the kernel, so it reverts a write that was
@@ -8,6 +8,7 @@
 
 mod wire;
 
+use crate::machine::{Cap, Pacer};
 use crate::{Error, Result, command, tools};
 use rustix::fs::{FallocateFlags, fallocate};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::{Opcode, Reply, Request};
 
 /// Longest wait for a killed process' last operations to arrive.
@@ -46,12 +47,13 @@ struct State {
     /// The backing directory.
     backing_dir: PathBuf,
     files: BTreeMap<String, BackingFile>,
-    /// Files by node number, from [`FIRST_NODE`].
+    /// The relative paths of files and subdirectories by node number, from [`FIRST_NODE`].
     nodes: Vec<String>,
     /// Open files that were not released.
     open: u64,
     writes: u64,
     syncs: u64,
+    pacer: Option<Pacer>,
 }
 
 /// The node id of the first file. The root directory has id 1.
@@ -59,7 +61,6 @@ const FIRST_NODE: u64 = 2;
 
 #[derive(Debug)]
 struct BackingFile {
-    node: u64,
     file: File,
     /// What writes replaced since the last fsync, oldest first.
     undo_log: Vec<(u64, Vec<u8>)>,
@@ -94,6 +95,11 @@ impl PowerCutFs {
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
+    }
+
+    /// Holds reads and writes together to `cap`, and makes each write durable at once.
+    pub(crate) fn act_as_capped_disk(&self, cap: Cap) {
+        self.shared.lock().pacer = Some(Pacer::new(cap));
     }
 
     /// Returns the numbers of writes and of syncs so far.
@@ -175,16 +181,25 @@ fn errno(error: &io::Error) -> Reply {
 
 impl State {
     fn answer(&mut self, request: &Request<'_>) -> Option<Reply> {
+        if let (Some(pacer), Opcode::Read | Opcode::Write) = (&mut self.pacer, request.opcode) {
+            std::thread::sleep(pacer.charge(request.size() as u32, Instant::now()));
+        }
         let answered = match request.opcode {
             Opcode::Forget => return None,
             Opcode::Init => Ok(Reply::init()),
             Opcode::Lookup => self
-                .open_backing(&request.name(0), false)
+                .open_backing(&self.child(request, 0), false)
                 .and_then(|node| Ok(Reply::entry(node, self.len_of(node)?))),
-            Opcode::Create => self.open_backing(&request.name(16), true).map(|node| {
+            Opcode::Create => self.open_backing(&self.child(request, 16), true).map(|node| {
                 self.open += 1;
                 Reply::created(node)
             }),
+            Opcode::MkDir => {
+                let name = self.child(request, 8);
+                std::fs::create_dir(self.backing_dir.join(&name))
+                    .and_then(|()| self.open_backing(&name, false))
+                    .map(|node| Reply::entry(node, None))
+            }
             Opcode::GetAttr => self.len_of(request.node).map(|len| Reply::attr(request.node, len)),
             Opcode::SetAttr => self.set_attr(request),
             Opcode::Open => {
@@ -214,17 +229,29 @@ impl State {
         Some(answered.unwrap_or_else(|error| errno(&error)))
     }
 
-    /// The node of the file `name`, which must exist unless `create` is set.
+    /// The path of a node below the backing directory.
+    fn path_of(&self, node: u64) -> &str {
+        let path = node.checked_sub(FIRST_NODE).and_then(|at| self.nodes.get(at as usize));
+        path.map_or(".", String::as_str)
+    }
+
+    /// The path of the directory entry whose name begins at `at` in the request.
+    fn child(&self, request: &Request<'_>, at: usize) -> String {
+        format!("{}/{}", self.path_of(request.node), request.name(at))
+    }
+
+    /// The node of the file or directory `name`, which must exist unless `create` is set.
     fn open_backing(&mut self, name: &str, create: bool) -> io::Result<u64> {
-        if let Some(backing) = self.files.get(name) {
-            return Ok(backing.node);
+        if let Some(at) = self.nodes.iter().position(|known| known == name) {
+            return Ok(FIRST_NODE + at as u64);
         }
         let path = self.backing_dir.join(name);
-        let file = OpenOptions::new().read(true).write(true).create(create).open(path)?;
-        let node = FIRST_NODE + self.nodes.len() as u64;
+        if !path.is_dir() {
+            let file = OpenOptions::new().read(true).write(true).create(create).open(path)?;
+            self.files.insert(name.to_owned(), BackingFile { file, undo_log: Vec::new() });
+        }
         self.nodes.push(name.to_owned());
-        self.files.insert(name.to_owned(), BackingFile { node, file, undo_log: Vec::new() });
-        Ok(node)
+        Ok(FIRST_NODE + self.nodes.len() as u64 - 1)
     }
 
     fn backing(&mut self, node: u64) -> io::Result<&mut BackingFile> {
@@ -234,9 +261,9 @@ impl State {
         backing.ok_or_else(|| io::Error::from_raw_os_error(ENOENT))
     }
 
-    /// Length of a file; `None` for the directory.
+    /// Length of a file; `None` for a directory.
     fn len_of(&mut self, node: u64) -> io::Result<Option<u64>> {
-        if node < FIRST_NODE {
+        if !self.files.contains_key(self.path_of(node)) {
             return Ok(None);
         }
         Ok(Some(self.backing(node)?.file.metadata()?.len()))
@@ -251,12 +278,13 @@ impl State {
     }
 
     fn read_dir(&self, request: &Request<'_>) -> Reply {
-        let names: Vec<String> = std::fs::read_dir(&self.backing_dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .collect();
+        let names: Vec<String> =
+            std::fs::read_dir(self.backing_dir.join(self.path_of(request.node)))
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.file_name().to_string_lossy().into_owned())
+                .collect();
         Reply::names(&names, request.offset())
     }
 
@@ -277,11 +305,15 @@ impl State {
     fn write(&mut self, request: &Request<'_>) -> io::Result<Reply> {
         self.writes += 1;
         let (offset, data) = (request.offset(), request.data());
+        let is_volatile = self.pacer.is_none();
         let backing = self.backing(request.node)?;
-        let mut before = vec![0; data.len()];
-        let there = backing.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
-        backing.file.read_exact_at(&mut before[..there as usize], offset)?;
-        backing.undo_log.push((offset, before));
+        if is_volatile {
+            let mut before = vec![0; data.len()];
+            let there =
+                backing.file.metadata()?.len().saturating_sub(offset).min(data.len() as u64);
+            backing.file.read_exact_at(&mut before[..there as usize], offset)?;
+            backing.undo_log.push((offset, before));
+        }
         backing.file.write_all_at(data, offset)?;
         Ok(Reply::written(data.len()))
     }

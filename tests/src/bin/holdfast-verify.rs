@@ -6,6 +6,7 @@ use holdfast_tests::calm;
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::daemon::{DaemonServer, Options};
 use holdfast_tests::janitor::{self, Janitor};
+use holdfast_tests::machine::Machine;
 use holdfast_tests::operate::{self, Scenario, Totals};
 use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
@@ -25,6 +26,7 @@ use tempfile::TempDir;
 /// must never revert. A violation exits with 1 and keeps the data directory.
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("campaigns").conflicts_with_all(["cluster", "rounds", "backend", "fault", "disk", "block_size"]))]
+#[command(group = ArgGroup::new("on_machines").args(["operate", "calm"]))]
 struct Args {
     /// Rounds, each of which ends the daemon's process.
     #[arg(long, default_value_t = 100)]
@@ -92,6 +94,9 @@ struct Args {
     /// should name a release build.
     #[arg(long, conflicts_with_all = ["cluster", "campaigns", "upkeep", "rounds", "backend", "fault", "disk", "block_size", "volume_mib", "connections", "depth", "rest_ms", "output"])]
     calm: bool,
+    /// With --operate or --calm: run each node on a simulated machine. Needs root.
+    #[arg(long, value_enum, requires = "on_machines")]
+    machine: Option<Machine>,
     /// The duration of --operate, --chaos, --calm or --upkeep. The running campaign or task still finishes.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
@@ -233,7 +238,8 @@ fn run_calm(args: &Args, dir: TempDir) -> Result<(), String> {
             calm::DURATION_MIN.as_secs() / 60
         ));
     }
-    let outcome = calm::run(dir.path(), args.seed, duration, &args.daemon_args);
+    let setup = Setup { machine: args.machine, ..Setup::with_defaults() }.with(&args.daemon_args);
+    let outcome = calm::run(dir.path(), args.seed, duration, setup);
     let summary = outcome
         .map_err(|error| format!("{error}\ndata and logs kept in {}", dir.keep().display()))?;
     println!("{summary}");
@@ -327,6 +333,7 @@ impl Args {
         if scenario.campaign.nodes < 3 {
             scenario.sicknesses.clear();
         }
+        scenario.machine = self.machine;
         scenario.keep_going = self.keep_going;
         scenario
     }

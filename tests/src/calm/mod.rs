@@ -30,13 +30,12 @@ const INSPECT_EVERY: Duration = Duration::from_secs(5);
 /// One in this many inspections starts the scrub of a volume. By default, scrubs are weeks apart.
 const INSPECTIONS_PER_SCRUB: usize = 3;
 
-/// Runs a cluster in `dir` for `duration`, and returns a summary. `daemon_args` go to every node.
+/// Runs a cluster in `dir` for `duration`, and returns a summary.
 ///
 /// # Errors
 /// The cluster does not stay quiet, leaks, returns wrong data, or omits its routine work. The
 /// nodes' logs are then in `dir`.
-pub fn run(dir: &Path, seed: u64, duration: Duration, daemon_args: &[String]) -> Result<String> {
-    let setup = Setup { disk_shards: None, ..Setup::with_defaults() }.with(daemon_args);
+pub fn run(dir: &Path, seed: u64, duration: Duration, setup: Setup) -> Result<String> {
     let cluster = Arc::new(Cluster::prepare(dir, setup)?);
     let outcome = set_up(&cluster).and_then(|()| exercise(&cluster, seed, duration));
     let kept = (0..cluster.len()).try_for_each(|node| cluster.keep_log(node));

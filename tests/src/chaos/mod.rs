@@ -144,6 +144,9 @@ pub(crate) fn prepare(dir: &Path, campaign: &Campaign, setup: Setup) -> Result<F
         match disk {
             Ok(disk) => {
                 cluster.exchange_disk(index, disk.disk());
+                if let Some(host) = cluster.hosts.get(index) {
+                    host.cap(disk.path())?;
+                }
                 disks.push(Some(Mutex::new(disk)));
             }
             Err(error) if index == 0 => {

@@ -67,6 +67,8 @@ impl Journal {
             "holdfast-verify --{mode} --minutes 0 --seed {} --campaign {} --nodes {}",
             campaign.seed, campaign.number, campaign.nodes
         );
+        let machine = scenario.machine.as_ref().and_then(clap::ValueEnum::to_possible_value);
+        rerun.extend(machine.map(|it| format!(" --machine {}", it.get_name())));
         rerun.extend(campaign.secure.then_some(" --secure"));
         rerun.extend((!campaign.snapshots).then_some(" --no-snapshots"));
         if scenario.events != Scenario::draw(campaign.seed, campaign.number).events {

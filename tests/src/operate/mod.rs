@@ -56,9 +56,11 @@ use world::World;
 const SITES: [&str; 2] = ["east", "west"];
 /// The length of a simulated day, so an hour simulates about a year. Schedules run daily.
 const DAY_S: u64 = 10;
-/// Settings with which several campaigns fit on a small machine, and lost nodes are soon replaced.
+/// Settings with which several campaigns fit on a small machine.
 const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0 \
-    --replace-after 10s --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
+    --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
+/// Events wait for lost nodes to be replaced.
+const REPLACE_SOON: [&str; 2] = ["--replace-after", "10s"];
 
 /// Runs a campaign with its data below `dir`, prints what it does, and adds that to `totals`.
 ///
@@ -68,12 +70,16 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
     println!("{}", scenario.campaign);
     let mut injectors = Vec::new();
     for (name, campaign) in SITES.iter().zip(scenario.clusters()) {
-        let setup = match campaign.paced {
-            true => Setup::with_defaults().with(PACED_NODE.split(' ')),
-            false => Setup::three(),
+        let divided = |setup: Setup| Setup { disk_shards: Some(2), ..setup };
+        let setup = match (scenario.machine, campaign.paced) {
+            (Some(machine), _) => Setup::on(machine).with(REPLACE_SOON),
+            (None, true) => {
+                divided(Setup::with_defaults().with(PACED_NODE.split(' ')).with(REPLACE_SOON))
+            }
+            (None, false) => divided(Setup::three()),
         };
         let jumping_clocks = scenario.events.contains(&Event::ClockJumps);
-        let setup = Setup { nvme: true, jumping_clocks, disk_shards: Some(2), ..setup };
+        let setup = Setup { nvme: true, jumping_clocks, ..setup };
         let injector = chaos::prepare(&dir.join(name), &campaign, setup)?;
         (0..campaign.nodes)
             .for_each(|node| injector.cluster.set_program(node, scenario.previous.clone()));

@@ -2,6 +2,7 @@
 
 use super::Sickness;
 use crate::chaos::Campaign;
+use crate::machine::Machine;
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::cell::RefCell;
@@ -76,6 +77,8 @@ pub struct Scenario {
     pub previous: Option<PathBuf>,
     /// A tenant whose check fails starts again with a new volume, and the campaign continues.
     pub keep_going: bool,
+    /// The machine of each node, which then has the default log, layout and memory.
+    pub machine: Option<Machine>,
 }
 
 impl Scenario {
@@ -91,6 +94,7 @@ impl Scenario {
             sicknesses: Vec::new(),
             previous: None,
             keep_going: false,
+            machine: None,
         }
     }
 

@@ -25,6 +25,7 @@ pub(super) enum Opcode {
     Forget,
     GetAttr,
     SetAttr,
+    MkDir,
     Open,
     Read,
     Write,
@@ -64,6 +65,7 @@ impl<'a> Request<'a> {
             2 | 42 => Opcode::Forget,
             3 => Opcode::GetAttr,
             4 => Opcode::SetAttr,
+            9 => Opcode::MkDir,
             14 => Opcode::Open,
             15 => Opcode::Read,
             16 => Opcode::Write,
@@ -94,7 +96,7 @@ impl<'a> Request<'a> {
         u64_at(self.body, 8)
     }
 
-    /// Bytes that a read asks for.
+    /// The length of a read or a write.
     pub(super) fn size(&self) -> usize {
         u32_at(self.body, 16) as usize
     }
@@ -208,7 +210,8 @@ impl Reply {
             out.extend(u64::MAX.to_ne_bytes());
             out.extend((at as u64 + 1).to_ne_bytes());
             out.extend((name.len() as u32).to_ne_bytes());
-            out.extend((REGULAR >> 12).to_ne_bytes());
+            // With `DT_UNKNOWN`, the reader looks the type up.
+            out.extend(0_u32.to_ne_bytes());
             out.extend(name.as_bytes());
             out.resize(out.len().next_multiple_of(8), 0);
         }

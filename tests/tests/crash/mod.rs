@@ -3,6 +3,7 @@
 
 mod calm;
 mod chaos;
+mod divided;
 mod interrupted;
 mod one_node;
 mod power;

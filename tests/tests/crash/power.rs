@@ -40,12 +40,13 @@ impl Server for PowerCutDaemon {
     }
 }
 
-fn survives_on(backend: &str, seed: u64) {
+fn survives_on(backend: &str, parts: &str, seed: u64) {
     in_scratch(|dir| {
         let file_system = PowerCutFs::new(dir, "disk").unwrap();
         let args = ["--lease-ms", "100", "--size", "64MiB", "--backend", backend, "--disk"];
         let options = Options::new(dir.join("data")).with_small_log().with(args);
-        let daemon = DaemonServer::new(options.with([file_system.path()]));
+        let daemon =
+            DaemonServer::new(options.with([file_system.path()]).with(["--disk-shards", parts]));
         let mut server = PowerCutDaemon { daemon, file_system };
         let plan = Plan {
             rounds: ROUNDS,
@@ -70,10 +71,15 @@ fn survives_on(backend: &str, seed: u64) {
 
 #[test]
 fn power_loss_loses_nothing_on_fuse_with_io_uring() {
-    survives_on("uring", 11);
+    survives_on("uring", "1", 11);
 }
 
 #[test]
 fn power_loss_loses_nothing_on_fuse_with_threads() {
-    survives_on("threads", 12);
+    survives_on("threads", "1", 12);
+}
+
+#[test]
+fn power_loss_loses_nothing_on_a_divided_drive() {
+    survives_on("uring", "3", 13);
 }

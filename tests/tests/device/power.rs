@@ -19,16 +19,31 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
 fn postgres_on_stripes_loses_no_row_through_a_power_cut() {
+    survives_a_power_cut(&["a", "b", "c"], 1);
+}
+
+#[test]
+fn postgres_on_a_divided_drive_loses_no_row_through_a_power_cut() {
+    survives_a_power_cut(&["a"], 3);
+}
+
+/// Gives the volume a stripe on each of the `parts` of each drive.
+fn survives_a_power_cut(drives: &[&str], parts: usize) {
     in_scratch(|dir| {
         tools::succeed(&mut command!("chmod", "a+x", dir)).unwrap();
-        let mut disks = ["a", "b", "c"].map(|name| PowerCutFs::new(dir, name).unwrap());
-        let paths = disks.each_ref().map(|it| it.path().display().to_string()).join(",");
-        let setup = Setup { nodes: 1, ..Setup::three().with(["--shards", "3", "--disk", &paths]) };
+        let disks: Vec<_> = drives.iter().map(|name| PowerCutFs::new(dir, name).unwrap()).collect();
+        let paths =
+            Vec::from_iter(disks.iter().map(|it| it.path().display().to_string())).join(",");
+        let setup = Setup {
+            nodes: 1,
+            disk_shards: Some(parts),
+            ..Setup::three().with(["--shards", "3", "--disk", &paths])
+        };
         let cluster = &Cluster::prepare(dir, setup).unwrap();
         cluster.start(0).unwrap();
         until("a ready node", || cluster.log(0).contains("ready node"));
         let (name, mount) =
-            (striped_volume(cluster, "power", "512MiB", disks.len()), dir.join("mount"));
+            (striped_volume(cluster, "power", "512MiB", disks.len() * parts), dir.join("mount"));
         let (args, mounts) =
             (["--mount", mount.to_str().unwrap(), "--take-over"], [(name.clone(), mount.clone())]);
         let device = Device::attach(cluster, 0, &name, &args).unwrap();
@@ -44,7 +59,7 @@ fn postgres_on_stripes_loses_no_row_through_a_power_cut() {
 
         // pgbench is still writing.
         cluster.kill(0).unwrap();
-        disks.iter_mut().for_each(|disk| disk.cut_power().unwrap());
+        disks.iter().for_each(|disk| disk.cut_power().unwrap());
         kill_process(Pid::from_raw(device.helper().unwrap().cast_signed()).unwrap(), Signal::INT)
             .unwrap();
         device.wait("over", COME_UP_MAX).unwrap();

@@ -7,6 +7,7 @@ mod client;
 mod damaged;
 mod divided;
 mod limit;
+mod machines;
 mod memory;
 mod resized;
 mod space_reclaim;

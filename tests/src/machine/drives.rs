@@ -1,0 +1,119 @@
+//! Simulated drives: capped ones, and one that is as fast as memory.
+
+use crate::{Error, Result, cleanup::Cleanup, loop_device::LoopDevice, power_cut_fs::PowerCutFs};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// The unused allowance that a drive may catch up on, which makes up for late wakeups.
+const BURST: Duration = Duration::from_millis(20);
+/// A longer request counts as several.
+const REQUEST_BYTES_MAX: u32 = 256 << 10;
+
+/// The limits of a drive.
+#[derive(Clone, Copy, Debug)]
+pub struct Cap {
+    /// The requests in a second.
+    pub iops: u32,
+    /// The throughput.
+    pub bytes_per_s: u32,
+}
+
+impl Cap {
+    /// The disk of the small machine.
+    pub const SLOW: Self = Self { iops: 500, bytes_per_s: 50_000_000 };
+    /// The disk of the cloud machine.
+    pub const CLOUD: Self = Self { iops: 3000, bytes_per_s: 125_000_000 };
+}
+
+/// Holds a sequence of requests to a [`Cap`].
+#[derive(Debug)]
+pub(crate) struct Pacer {
+    cap: Cap,
+    /// The times up to which the allowances of requests and of bytes are spent.
+    spent: [Instant; 2],
+}
+
+impl Pacer {
+    pub(crate) fn new(cap: Cap) -> Self {
+        Self { cap, spent: [Instant::now(); 2] }
+    }
+
+    /// Charges a request, and returns the time that it has to wait.
+    pub(crate) fn charge(&mut self, bytes: u32, now: Instant) -> Duration {
+        let costs =
+            [(bytes.div_ceil(REQUEST_BYTES_MAX), self.cap.iops), (bytes, self.cap.bytes_per_s)];
+        for (spent, (amount, rate)) in self.spent.iter_mut().zip(costs) {
+            *spent = (*spent).max(now) + Duration::from_secs(amount.into()) / rate;
+        }
+        self.spent[0].max(self.spent[1]).saturating_duration_since(now + BURST)
+    }
+}
+
+/// Creates a device without a page cache below it, which would count against a memory limit.
+pub(super) fn ssd(file: &Path, bytes: u64) -> Result<LoopDevice> {
+    let device = LoopDevice::with(file, bytes, &["--direct-io=on"])?;
+    device.set_queue("rotational", "0").map(|()| device)
+}
+
+/// A device whose reads and writes share one cap, as on a cloud disk. A cgroup caps them
+/// separately, and may miss the writeback of a file system.
+#[derive(Debug)]
+pub struct SharedCapDrive {
+    /// The block device.
+    pub device: LoopDevice,
+    _file_system: PowerCutFs,
+    _cleanup: Cleanup,
+}
+
+impl SharedCapDrive {
+    /// Creates a device of `bytes`, with its files in `dir`.
+    ///
+    /// # Errors
+    /// Without root, FUSE or loop devices.
+    pub fn new(dir: &Path, name: &str, bytes: u64, cap: Cap) -> Result<Self> {
+        let file_system = PowerCutFs::new(dir, name)?;
+        let cleanup = Cleanup::new(&[file_system.path()])?;
+        cleanup.defer(r#"umount --lazy "$1" 2>/dev/null"#)?;
+        file_system.act_as_capped_disk(cap);
+        let device = ssd(&file_system.path().join("drive"), bytes)?;
+        device.set_queue("write_cache", "write through")?;
+        Ok(Self { device, _file_system: file_system, _cleanup: cleanup })
+    }
+}
+
+/// A write-through loop device over tmpfs, on which the CPU is the only limit.
+#[derive(Debug)]
+pub struct FastDrive {
+    /// The block device.
+    pub device: LoopDevice,
+}
+
+impl FastDrive {
+    /// Creates a sparse device of `bytes`.
+    ///
+    /// # Errors
+    /// Without root, `/dev/shm` or loop devices.
+    pub fn new(bytes: u64) -> Result<Self> {
+        // The file is unlinked on return, so its memory is freed with the device.
+        let file =
+            tempfile::NamedTempFile::new_in("/dev/shm").map_err(Error::io("use /dev/shm"))?;
+        let device = LoopDevice::new(file.path(), bytes)?;
+        device.set_queue("rotational", "0")?;
+        device.set_queue("write_cache", "write through")?;
+        Ok(Self { device })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tighter_limit_sets_the_pace() {
+        for (count, bytes) in [(500, 4096), (50, 1_000_000)] {
+            let (mut pacer, now) = (Pacer::new(Cap::SLOW), Instant::now());
+            let longest = (0..count).map(|_| pacer.charge(bytes, now)).max();
+            assert_eq!(longest, Some(Duration::from_secs(1) - BURST));
+        }
+    }
+}
