@@ -36,9 +36,14 @@ pub(crate) struct Nodes {
     writes: Cell<u64>,
 }
 
+/// Configures three nodes with the default settings.
+pub(crate) fn defaults() -> Setup {
+    Setup::with_defaults().with(["--parent", &std::process::id().to_string()])
+}
+
 /// Configures three nodes with `args`, and with logs of `log_mib` unless `args` set their size.
 pub(crate) fn setup(log_mib: u64, args: &[String]) -> Setup {
-    let setup = Setup::with_defaults().with(["--parent", &std::process::id().to_string()]);
+    let setup = defaults();
     if args.iter().any(|arg| arg.starts_with("--wal-")) {
         return setup.with(args);
     }
@@ -59,7 +64,21 @@ pub(crate) fn log_bytes(args: &[String]) -> u64 {
 impl Nodes {
     /// Starts a cluster, of another `program` if one is given, and waits for its logs.
     pub(crate) fn start(dir: &Path, setup: Setup, program: Option<PathBuf>) -> Result<Self> {
+        Self::bootstrap(Cluster::prepare(dir, setup)?, program)
+    }
+
+    /// Starts a cluster whose nodes have one of `drives` each.
+    pub(crate) fn on_drives<'a>(
+        dir: &Path,
+        setup: Setup,
+        drives: impl Iterator<Item = &'a Path>,
+    ) -> Result<Self> {
         let cluster = Cluster::prepare(dir, setup)?;
+        drives.enumerate().for_each(|(node, path)| cluster.exchange_disk(node, path.to_owned()));
+        Self::bootstrap(cluster, None)
+    }
+
+    fn bootstrap(cluster: Cluster, program: Option<PathBuf>) -> Result<Self> {
         cluster.bootstrap(|node| {
             cluster.set_program(node, program.clone());
             cluster.start(node)

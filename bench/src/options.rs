@@ -6,6 +6,7 @@ use bytesize::ByteSize;
 use clap::builder::PossibleValuesParser;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches as _, value_parser};
+use holdfast_tests::machine::Machine;
 use holdfast_tests::{Error, Result};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -93,6 +94,9 @@ pub(crate) struct Options {
     /// volumes are created and deleted again
     #[arg(long, value_name = "DIR")]
     pub(crate) node: Option<PathBuf>,
+    /// The simulated machine of each node
+    #[arg(long, value_enum, default_value_t = Machine::Cloud)]
+    pub(crate) machine: Machine,
     /// Use tiny sizes and one short round, which only shows that the measurement works
     #[arg(long)]
     pub(crate) smoke: bool,

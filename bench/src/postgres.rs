@@ -1,6 +1,7 @@
 //! PostgreSQL on a mounted volume, or on the local disk for comparison.
 
 use crate::nodes::Nodes;
+use holdfast_tests::cgroup::Cgroup;
 use holdfast_tests::device::Device;
 use holdfast_tests::{Error, Result, command, tools};
 use rustix::fs::{major, minor};
@@ -59,11 +60,27 @@ impl Postgres {
         let server = Self { dir: dir.to_owned() };
         tools::succeed(&mut command!("chown", "postgres:", dir))?;
         tools::succeed(server.command("initdb").args(["--auth=trust", "--no-sync"]))?;
-        let settings =
-            format!("-c listen_addresses= -c track_wal_io_timing=on -k '{}'", dir.display());
+        let settings = server.settings();
         tools::succeed(server.command("pg_ctl").args(["start", "-l", "log", "-o", &settings]))?;
         tools::succeed(server.command("pgbench").args(["-i", "-q", "-s", &scale.to_string()]))?;
         Ok(server)
+    }
+
+    fn settings(&self) -> String {
+        format!("-c listen_addresses= -c track_wal_io_timing=on -k '{}'", self.dir.display())
+    }
+
+    /// Restarts the server in `group`, with `bytes` for its processes and its page cache together.
+    pub(crate) fn confine(&self, group: &Cgroup, bytes: u64) -> Result<()> {
+        tools::succeed(self.command("pg_ctl").args(["stop", "-t", "600"]))?;
+        tools::succeed(&mut command!("sync", "--file-system", &self.dir))?;
+        // Pages that are already cached would not count against the limit.
+        let evict = "-type f -size +1M -exec dd if={} iflag=nocache count=0 status=none ;";
+        tools::succeed(command!("find", &self.dir).args(evict.split(' ')))?;
+        group.limit_memory(bytes)?;
+        let settings = format!("{} -c shared_buffers={}kB", self.settings(), bytes / 4 / 1024);
+        let mut start = self.command("pg_ctl");
+        tools::succeed(group.confine(start.args(["start", "-l", "log", "-o", &settings]))).map(drop)
     }
 
     fn command(&self, name: &str) -> Command {

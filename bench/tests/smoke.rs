@@ -119,6 +119,32 @@ fn stripes_are_compared_with_one() {
 }
 
 #[test]
+fn cloud_machines_are_compared_with_one_disk() {
+    let table = measure("machine");
+    for row in [
+        "4k-randread-qd32, IOPS",
+        "1m-read-qd8 after a snapshot, MB/s",
+        "Sustained 4k-randwrite-qd256, IOPS",
+        "pgbench, 16 clients, TPS",
+    ] {
+        assert!(table.get(row, "Ratio") > Some(0.0), "{table:?}");
+    }
+}
+
+#[test]
+fn fast_drives_have_every_figure() {
+    let table = measure("fast");
+    for row in [
+        "4k-randrw70-qd32, IOPS",
+        "Sustained 4k-randwrite-qd32 after a snapshot, IOPS",
+        "FUSE to NBD: write and flush, IOPS",
+        "Stripes to one: 4k-randwrite-qd128, busiest shard µs",
+    ] {
+        assert!(table.get(row, "Result") > Some(0.0), "{table:?}");
+    }
+}
+
+#[test]
 fn every_part_of_scale_has_figures() {
     let table = measure("scale");
     for row in [

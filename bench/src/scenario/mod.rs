@@ -4,7 +4,9 @@
 mod backups;
 mod compare;
 mod device;
+mod fast;
 mod heal;
+mod machine;
 mod network;
 mod qos;
 mod ratios;
@@ -43,6 +45,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scale::SCENARIO,
     shards::SCENARIO,
     stripes::SCENARIO,
+    machine::SCENARIO,
+    fast::SCENARIO,
 ];
 
 /// Returns the results of the baseline and of the measured side, which goes first in odd rounds.

@@ -82,16 +82,8 @@ fn measure(
     for rw in ["randwrite", "randread"] {
         for round in options.rounds_of("cpu") {
             let sides = both(round, |side| {
-                let volume = &volumes[usize::from(side)];
-                let before = volume.shard_seconds()?;
-                let (figures, used) = usage(processes, || volume.load(deep(rw, options), options))?;
-                let shards = volume
-                    .shard_seconds()?
-                    .into_iter()
-                    .zip(before)
-                    .map(|(now, before)| now - before);
-                let [busiest, all] = [shards.fold(0.0, f64::max), used.cpu_s]
-                    .map(|it| it * 1e6 / figures.requests());
+                let (figures, [busiest, all]) =
+                    volumes[usize::from(side)].cpu_us(deep(rw, options), options, processes)?;
                 Ok([figures.iops(), busiest, all, 1e6 / busiest])
             })?;
             for (at, unit) in ["IOPS", "busiest shard µs", "all threads µs", "calculated ceiling"]
@@ -114,6 +106,38 @@ fn measure(
     for round in options.rounds_of("pause") {
         let ms = both(round, |side| volumes[usize::from(side)].snapshot_pause_ms(round))?;
         table.compare("Longest write during snapshots, ms", &SIDES, &ms);
+    }
+    Ok(())
+}
+
+/// Compares the CPU times and the throughput, including those of a client with a single queue.
+pub(super) fn costs(
+    options: &Options,
+    nodes: &Nodes,
+    columns: &[&str; 2],
+    table: &mut Table,
+) -> Result<()> {
+    let (volumes, processes) = (Volume::pair(nodes.cluster.dir(0), options)?, nodes.processes()?);
+    for (name, job) in [
+        ("4k-randwrite-qd32 on each connection", deep("randwrite", options)),
+        ("4k-randwrite-qd128", Job::small("randwrite", 128)),
+        ("1m-write-qd8", Job::large("write")),
+        ("1m-read-qd8", Job::large("read")),
+    ] {
+        for round in 0..options.rounds {
+            let sides = both(round, |side| {
+                let (figures, [busiest, all]) =
+                    volumes[usize::from(side)].cpu_us(job, options, &processes)?;
+                Ok([figures.megabytes_per_s(), busiest, all])
+            })?;
+            for (at, unit) in ["MB/s", "busiest shard µs", "all threads µs"].iter().enumerate() {
+                table.compare(
+                    &format!("Stripes to one: {name}, {unit}"),
+                    columns,
+                    &sides.map(|it| it[at]),
+                );
+            }
+        }
     }
     Ok(())
 }
@@ -172,6 +196,21 @@ impl Volume {
     fn load(&self, job: Job, options: &Options) -> Result<Figures> {
         let figures = Fio::run(job, &self.target, Length::Seconds(options.seconds))?;
         self.settle().map(|()| figures)
+    }
+
+    /// Like [`Self::load`], with the CPU time per request of the busiest shard and of `processes`.
+    fn cpu_us(
+        &self,
+        job: Job,
+        options: &Options,
+        processes: &[Process],
+    ) -> Result<(Figures, [f64; 2])> {
+        let before = self.shard_seconds()?;
+        let (figures, used) = usage(processes, || self.load(job, options))?;
+        let shards =
+            self.shard_seconds()?.into_iter().zip(before).map(|(now, before)| now - before);
+        let us = [shards.fold(0.0, f64::max), used.cpu_s].map(|it| it * 1e6 / figures.requests());
+        Ok((figures, us))
     }
 
     fn settle(&self) -> Result<()> {
