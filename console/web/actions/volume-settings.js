@@ -66,7 +66,7 @@ export const setPlacement = (volume) => ({
 
 /** @param {Api.VolumeStatus} volume @returns {Action} */
 export function setLimits(volume) {
-  const { max_iops, max_bytes_per_s, burst_seconds = 0, weight } = volume.qos ?? {};
+  const { max_iops, max_bytes_per_s, burst_seconds = 0, weight, cross_zone_reads = false } = volume.qos ?? {};
   const shown = max_bytes_per_s ? sizeArgument(max_bytes_per_s) : '';
   return {
     verb: 'Limits',
@@ -86,9 +86,15 @@ export function setLimits(volume) {
         name: 'weight', label: 'Weight', type: 'number', range: [1, 10_000], value: String(weight ?? DEFAULT_WEIGHT),
         hint: 'Busy volumes share a disk in proportion to their weights.',
       },
+      {
+        name: 'crossZone', label: 'Let reads overflow to other zones', type: 'checkbox', value: cross_zone_reads ? 'on' : '',
+        hint: 'A busy volume then reads from all replicas. Clouds charge for the traffic between zones.',
+      },
     ],
     typed: ({ bandwidth }) => ({ rate: bandwidth }),
-    plan: ({ iops, bandwidth, burst, weight }, parsed) => {
+    plan: ({ iops, bandwidth, burst, weight, crossZone }, parsed) => {
+      const mayCross = crossZone !== '';
+      const isChanged = mayCross !== cross_zone_reads;
       const limit = parsed.rate_bytes ?? 0;
       return {
         command: command('volume qos', [volume.name], {
@@ -96,11 +102,15 @@ export function setLimits(volume) {
           'max-bandwidth': bandwidth || 'none',
           'burst-seconds': burst,
           weight,
+          ...(isChanged && { 'cross-zone-reads': String(mayCross) }),
         }),
         request: {
           path: { name: volume.name },
           query: { if_id: volume.id },
-          body: { max_iops: Number(iops), max_bytes_per_s: limit, burst_seconds: Number(burst), weight: Number(weight) },
+          body: {
+            max_iops: Number(iops), max_bytes_per_s: limit, burst_seconds: Number(burst), weight: Number(weight),
+            ...(isChanged && { cross_zone_reads: mayCross }),
+          },
         },
         done: `Changed the limits of ${volume.name}.`,
       };

@@ -108,6 +108,7 @@ function facts(volume) {
       qos?.burst_seconds && `bursts of ${duration(qos.burst_seconds)}`,
       qos?.weight && qos.weight !== DEFAULT_WEIGHT && `weight ${qos.weight}`,
     ].filter(Boolean).join(', ') || 'None'],
+    ['Reads', qos?.cross_zone_reads && 'May overflow to other zones'],
     ['Encryption', volume.wrapped_by ? `Key wrapped by ${volume.wrapped_by}` : 'None'],
     ['Deletion', volume.deletion_protection && 'Locked'],
     ['Cloned from', origin && html`

@@ -16,9 +16,9 @@ const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
-                     maxIops, maxBandwidth, burstSeconds, weight, stripes";
-const MUTABLE: &str =
-    "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight";
+                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads";
+const MUTABLE: &str = "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight, \
+     crossZoneReads";
 /// The parameter and volume context key that holds options for `mkfs`.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
 /// Further options for the nodes' mounts of a ReadWriteMany file system.
@@ -102,6 +102,10 @@ impl Parameters {
                 self.qos.burst_seconds = Some(quantity(name, value, duration::seconds)?)
             }
             "weight" => self.qos.weight = Some(number(name, value)?),
+            "crossZoneReads" => {
+                let allowed = value.parse().map_err(|_| refused(name, value, "true or false"))?;
+                self.qos.cross_zone_reads = Some(allowed);
+            }
             "local" => {
                 self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
             }

@@ -388,6 +388,13 @@ pub enum Command {
         /// The new settings.
         qos: holdfast_types::Qos,
     },
+    /// Sets whether a volume's reads may overflow to other zones.
+    SetCrossZoneReads {
+        /// The volume that the setting applies to.
+        volume: VolumeId,
+        /// Whether they may.
+        allowed: bool,
+    },
     /// Turns a volume's deletion protection on or off.
     SetDeletionProtection {
         /// The volume that the setting applies to.

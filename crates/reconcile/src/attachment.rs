@@ -3,7 +3,7 @@
 use holdfast_engine::{
     Encryption,
     core::QosConfig,
-    shard::{AttachVolume, MemberSpec, ReplicaList},
+    shard::{AttachVolume, MemberSpec, ReadZones, ReplicaList},
 };
 use holdfast_meta::{Attachment, Catalogue, FeatureLevel, Volume, placement};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId, ReplicaId};
@@ -28,6 +28,8 @@ pub struct DesiredAttachment {
     pub doubted: BTreeSet<ReplicaId>,
     /// The limits that the engine should enforce.
     pub qos: QosConfig,
+    /// The nodes to which reads may overflow.
+    pub read_zones: ReadZones,
     /// The same for each further stripe, which differs in its history and its replicas.
     pub further: Vec<Self>,
 }
@@ -79,7 +81,13 @@ impl DesiredAttachment {
         let access = access(volume, catalogue, me).filter(|_| volume.id.is_whole())?;
         let further =
             catalogue.stripes(volume.id).skip(1).map(|it| Self::of_stripe(it, catalogue, access));
-        Some(Self { further: further.collect(), ..Self::of_stripe(volume, catalogue, access) })
+        let holders = catalogue.stripes(volume.id).flat_map(|it| it.set.all()).map(|it| it.node);
+        let read_zones = read_zones(volume, holders, catalogue, me);
+        Some(Self {
+            further: further.collect(),
+            read_zones,
+            ..Self::of_stripe(volume, catalogue, access)
+        })
     }
 
     /// The desired state of each stripe, in order.
@@ -103,6 +111,7 @@ impl DesiredAttachment {
         Self {
             access,
             further: Vec::new(),
+            read_zones: ReadZones::default(),
             moves_to: catalogue.moves_to(volume.id),
             relays: catalogue.relays(volume.id).collect(),
             history: volume.history,
@@ -126,6 +135,18 @@ impl DesiredAttachment {
         (self.access, self.history) == (access, granted.history)
             && !self.replicas.members.iter().any(|now| now.voter && has_moved(now))
     }
+}
+
+/// Finds those `holders` of replicas that share the zone of `me`. Nodes without a zone form one zone.
+fn read_zones(
+    volume: &Volume,
+    holders: impl Iterator<Item = NodeId>,
+    catalogue: &Catalogue,
+    me: NodeId,
+) -> ReadZones {
+    let zone = |node| catalogue.node(node).map(|it| it.zone.as_str());
+    let near = holders.filter(|node| zone(*node) == zone(me)).collect();
+    ReadZones { near, may_cross: volume.cross_zone_reads }
 }
 
 fn access(volume: &Volume, catalogue: &Catalogue, me: NodeId) -> Option<AttachMode> {

@@ -4,6 +4,7 @@
 //! costs only a network hop.
 
 use super::ops::{Fetch, OpId, OpPart};
+use super::overflow::Overflow;
 use super::read::{fetch_of, peek};
 use super::{MEMBERS_MAX, MemberId, MemberSet, ReadHandler, Time, member::MemberProgress};
 
@@ -36,6 +37,8 @@ pub(super) struct Hedges {
     silent: MemberSet,
     /// The boot clock time at which each member ceased to be silent.
     settled_ms: [u64; MEMBERS_MAX as usize],
+    /// The choice among the members that are not late.
+    pub(super) overflow: Overflow,
 }
 
 impl Hedges {
@@ -98,6 +101,7 @@ impl ReadHandler<'_> {
     #[cold]
     pub(super) fn hedge_late_fetches(&mut self) {
         self.requests.hedges.begin_search(self.time);
+        self.requests.hedges.overflow.review(&self.requests.ops, self.time);
         // A repair without the key needs the copy of every member.
         if self.encryption.is_locked() {
             return;

@@ -11,7 +11,7 @@ mod meter;
 pub use limits::SharedLimits;
 
 use super::{
-    CommandBuffer, EngineCommand, EngineCore, LinkState, MEMBERS_MAX, MemberId, Members,
+    CommandBuffer, EngineCommand, EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members,
     stats::VolumeStats,
 };
 use bucket::TokenBucket;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 /// and guests give up.
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Each multiple of this size in a request adds the cost of one small request.
-const BYTES_PER_REQUEST: usize = 32 << 10;
+pub(super) const BYTES_PER_REQUEST: usize = 32 << 10;
 /// A share is dropped unless its replica confirms it within this time.
 const DISK_SHARE_LIFETIME: Duration = Duration::from_millis(500);
 
@@ -224,19 +224,24 @@ impl Throttle {
     }
 
     /// Reports the load to every member that has promised, and drops the shares that have expired.
-    pub(super) fn report(&mut self, members: &Members, now: Instant, out: &mut CommandBuffer) {
+    pub(super) fn report(
+        &mut self,
+        members: &Members,
+        readers: MemberSet,
+        now: Instant,
+        out: &mut CommandBuffer,
+    ) {
         let Some(config) = self.config else { return };
         self.apply_shares(now);
         let has_background = std::mem::take(&mut self.has_background);
         let Some(sample) = self.meter.take_sample(has_background) else { return };
-        let reader = members.iter().find(|it| it.is(LinkState::Streaming)).map(|it| it.id);
         for member in members.iter() {
             let has_promised = member.is(LinkState::Streaming) || member.is(LinkState::Behind);
             if !has_promised || !(member.is_local() || config.reports_to_peers) {
                 continue;
             }
-            // Writes go to every member, and reads normally to the nearest.
-            let reads = Some(member.id) == reader;
+            // Writes go to every member, and any read may go to any of the readers.
+            let reads = readers.contains(member.id);
             let load = ClientLoad {
                 weight: config.qos.weight,
                 depth: if reads { sample.depth } else { sample.write_depth },

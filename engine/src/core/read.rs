@@ -1,6 +1,6 @@
 //! The read path. A read is served at the current commit LSN by the nearest member that holds every
-//! committed record, preferring members that are not slow. If that member fails, the read is
-//! retried on the next. Client reads wait until a quorum's leases are held.
+//! committed record, preferring members that are neither late (`hedge`) nor busy (`overflow`). If that
+//! member fails, the read is retried on the next. Client reads wait for a quorum's leases.
 
 use super::ops::{Fetch, InFlightKind, OpId, OpPart, Write};
 use super::{
@@ -62,7 +62,12 @@ impl ReadHandler<'_> {
             let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
             (member.is_complete(at) || lags) && used.and(member.alone).is_empty()
         });
-        let prompt = able.clone().find(|member| hedges.is_prompt(member));
+        let prompt = match able.clone().find(|member| hedges.is_prompt(member)) {
+            Some(first) if hedges.overflow.has_choice(first) && !is_status => hedges
+                .overflow
+                .choose(able.clone().filter(|member| hedges.is_prompt(member)), fetch),
+            first => first,
+        };
         let best = prompt.or_else(|| able.min_by_key(|member| hedges.rank(member)))?;
         fetch.on = fetch.on.union(best.alone);
         fetch.unanswered = fetch.unanswered.union(best.alone);
@@ -71,6 +76,7 @@ impl ReadHandler<'_> {
         self.out.push(if is_status {
             EngineCommand::Status { member, tag, epoch, at, range }
         } else {
+            self.requests.hedges.overflow.asked(member, fetch, self.time);
             EngineCommand::Read { member, tag, epoch, at, range }
         });
         Some(member)
@@ -184,7 +190,12 @@ impl ReadHandler<'_> {
     /// `member`.
     fn answered(&mut self, member: MemberId, id: OpId, part: OpPart) -> Option<&Fetch> {
         self.requests.hedges.settle(member, self.time);
-        let fetch = fetch_of(&mut self.requests.ops.get_mut(id)?.kind, part)?;
+        let kind = &mut self.requests.ops.get_mut(id)?.kind;
+        let is_status = matches!(kind, InFlightKind::Status { .. });
+        let fetch = fetch_of(kind, part)?;
+        if !is_status {
+            self.requests.hedges.overflow.answered(member, fetch, self.time);
+        }
         fetch.unanswered.remove(member);
         if !fetch.on.contains(member) {
             return None;

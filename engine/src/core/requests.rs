@@ -40,7 +40,7 @@ impl Requests {
     ) {
         if self.throttle.tick(now, self.sessions.waiting(), &mut self.stats) && self.in_flight() > 0
         {
-            self.throttle.report(members, now, out);
+            self.throttle.report(members, self.hedges.overflow.readers(members), now, out);
         }
     }
 

@@ -1,16 +1,17 @@
 //! The control plane's calls for quality of service.
 
 use super::Shard;
-use crate::core::QosConfig;
+use crate::{core::QosConfig, shard::ReadZones};
 use holdfast_types::VolumeId;
 use std::time::{Duration, Instant};
 
 impl Shard {
-    /// Sets the limits and the weight of a volume, if it has an engine on this shard.
-    pub fn set_qos(&self, volume: VolumeId, config: QosConfig) {
+    /// Sets the limits, the weight and the read zones of a volume, if it has an engine on this shard.
+    pub fn set_qos(&self, volume: VolumeId, config: QosConfig, zones: ReadZones) {
         let mut core = self.inner.core.borrow_mut();
         if let Some(no) = core.attached_volume_of(volume) {
             core.set_qos(no, config);
+            core.set_read_zones(no, zones);
         }
     }
 

@@ -71,6 +71,7 @@ pub(super) struct AttachedVolume {
     pub(super) target: ReplicaTarget,
     /// The replica set last proposed to the metadata group.
     pub(super) proposed: MemberSet,
+    pub(super) read_zones: Option<super::ReadZones>,
     /// The volume was idle at the last check, and its engine has not run since.
     pub(super) is_idle: Cell<bool>,
 }
@@ -153,6 +154,7 @@ impl AttachedVolume {
             generation,
             target,
             proposed: MemberSet::EMPTY,
+            read_zones: None,
             is_idle: Cell::new(false),
         })
     }

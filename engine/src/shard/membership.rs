@@ -49,6 +49,7 @@ impl AttachedVolume {
             return joined;
         }
         self.target = target;
+        self.apply_read_zones();
         let near = |(id, spec): &(MemberId, MemberSpec)| (*id, spec.node == reach.node);
         self.request_queue.queue_event(EngineEvent::MembershipUpdate(MembershipUpdate {
             generation: *generation,

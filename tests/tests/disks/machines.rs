@@ -1,7 +1,7 @@
 //! Nodes with default settings on the three machines (ADR 0114).
 
 use super::divided::{fio, serve};
-use crate::support::{demo_cluster, qemu_io};
+use crate::support::{demo_cluster, qemu_io, soon};
 use holdfast_tests::cluster::{Cluster, Setup};
 use holdfast_tests::machine::Machine;
 use holdfast_tests::verify::Load;
@@ -47,4 +47,30 @@ fn a_busy_node_stays_within_the_memory_of_a_small_machine() {
     cluster.start(0).unwrap();
     cluster.until_at(0, "volume show db", |it| it["state"] == "serving");
     qemu_io(&uris[0], &["read -P 7 0 4k"]);
+}
+
+#[test]
+fn reads_overflow_within_their_zone_and_beyond_it_once_that_is_allowed() {
+    let cluster = &Cluster::temporary(Setup::on(Machine::Small));
+    let start =
+        |node: usize| cluster.start_with(node, &["--zone".into(), ["a", "a", "b"][node].into()]);
+    cluster.bootstrap(start).unwrap();
+    let uris = [serve(cluster, "db")];
+    qemu_io(&uris[0], &["write 0 256M"]);
+    cluster.until_at(0, "volume show db", |volume| {
+        let replicas = volume["replicas"].as_array().unwrap();
+        replicas.iter().all(|it| it["applied_lsn"] == volume["commit_lsn"])
+    });
+    let read_bytes = |node| proc_field(cluster, node, "io", "read_bytes:");
+    // A node counts if it reads a tenth of the data.
+    let readers = |depth: u32| {
+        let before = [0, 1, 2].map(read_bytes);
+        fio(&format!("--rw=randread --bs=64k --size=256M --io_size=160M --iodepth={depth}"), &uris);
+        [0, 1, 2].map(|node| read_bytes(node) - before[node] > 16 << 20)
+    };
+    soon("a light load that stays local", || readers(1) == [true, false, false]);
+    soon("overflow within the zone", || readers(16) == [true, true, false]);
+    cluster.run_at(0, "volume qos db --cross-zone-reads true");
+    assert_eq!(cluster.show_at(0, "volume show db")["qos"]["cross_zone_reads"], true);
+    soon("overflow to the other zone", || readers(16) == [true; 3]);
 }

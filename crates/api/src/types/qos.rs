@@ -20,6 +20,9 @@ pub struct SetQos {
     /// Busy volumes share a disk in proportion to their weights, from 1 to 10000. The default is 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
+    /// Whether reads may overflow from a busy replica to one in another zone. The default is false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cross_zone_reads: Option<bool>,
 }
 
 impl SetQos {
@@ -44,6 +47,9 @@ pub struct VolumeQos {
     pub weight: Option<u32>,
     /// Reported for a single served volume, not in lists.
     pub throttled: Option<ThrottledTime>,
+    /// Whether reads may overflow to other zones; absent if they may not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cross_zone_reads: bool,
 }
 
 /// For how long a volume has had throttled requests, since its engine started.

@@ -20,11 +20,16 @@ pub(crate) struct QosArgs {
     /// Share of a busy disk relative to other volumes, from 1 to 10000. Volumes start with 100.
     #[arg(long, value_name = "N")]
     weight: Option<u32>,
+    /// Let reads overflow from a busy replica to other zones, whose traffic clouds charge for.
+    #[arg(long, value_name = "true|false")]
+    cross_zone_reads: Option<bool>,
 }
 
 impl From<QosArgs> for SetQos {
-    fn from(QosArgs { max_iops, max_bandwidth, burst_seconds, weight }: QosArgs) -> Self {
-        Self { max_iops, max_bytes_per_s: max_bandwidth, burst_seconds, weight }
+    fn from(
+        QosArgs { max_iops, max_bandwidth, burst_seconds, weight, cross_zone_reads }: QosArgs,
+    ) -> Self {
+        Self { max_iops, max_bytes_per_s: max_bandwidth, burst_seconds, weight, cross_zone_reads }
     }
 }
 

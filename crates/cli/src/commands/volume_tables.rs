@@ -140,6 +140,7 @@ fn qos_lines(qos: &VolumeQos) -> String {
         [waited(time.limit_ms, "by its limits"), waited(time.share_ms, "for other volumes")];
     line("limits", &[iops, bandwidth, burst])
         + &line("weight", &[qos.weight.map(|weight| weight.to_string())])
+        + &line("reads", &[qos.cross_zone_reads.then(|| "may cross zones".to_owned())])
         + &line("throttled", &waits)
 }
 

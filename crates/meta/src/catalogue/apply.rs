@@ -122,6 +122,9 @@ impl Catalogue {
                 self.cluster_mut().defaults_to_two_copies = *two_copies;
                 Ok(CommandOutcome::Done)
             }
+            Command::SetCrossZoneReads { volume, allowed } => {
+                self.update(*volume, |it| it.cross_zone_reads = *allowed)
+            }
             Command::SetDeletionProtection { volume, enabled } => {
                 self.active(*volume)?.check_writable()?;
                 self.update(*volume, |it| it.deletion_protection = *enabled)

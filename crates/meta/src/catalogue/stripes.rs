@@ -55,6 +55,7 @@ impl Volume {
             self.epoch = first.epoch;
         }
         self.qos = first.qos;
+        self.cross_zone_reads = first.cross_zone_reads;
         (self.attached, self.attachment_generation) = (first.attached, first.attachment_generation);
         (self.maintenance_node, self.engine_move) = (first.maintenance_node, first.engine_move);
         self.shared_attachments.clone_from(&first.shared_attachments);

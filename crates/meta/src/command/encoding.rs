@@ -98,6 +98,7 @@ tags! {
     58 => CreateStriped(new),
     59 => Progress(change),
     67 => Trash(change),
+    71 => SetCrossZoneReads { volume, allowed },
 }
 
 tags! {

@@ -24,7 +24,9 @@ fn changed(held: Qos, set: SetQos) -> Qos {
 pub(super) async fn check(cluster: &Cluster, set: SetQos) -> Result<(), ErrorBody> {
     let qos = changed(Qos::default(), set);
     qos.check().map_err(|error| ErrorBody::new(ErrorCode::Invalid, error.to_string(), ""))?;
-    if qos != Qos::default() {
+    if set.cross_zone_reads == Some(true) {
+        errors::require_level(cluster, FeatureLevel::V8).await?;
+    } else if qos != Qos::default() {
         errors::require_level(cluster, FeatureLevel::V5).await?;
     }
     Ok(())
@@ -38,8 +40,16 @@ pub(super) async fn set(
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let qos = changed(volume.qos, set);
+    let cross_zone_reads = set.cross_zone_reads.filter(|it| *it != volume.cross_zone_reads);
+    if cross_zone_reads.is_some() {
+        errors::require_level(cluster, FeatureLevel::V8).await?;
+    }
     if qos != volume.qos {
         let command = Command::SetQos { volume: volume.id, qos };
+        preconditions::propose(cluster, &volume, expect, command).await?;
+    }
+    if let Some(allowed) = cross_zone_reads {
+        let command = Command::SetCrossZoneReads { volume: volume.id, allowed };
         preconditions::propose(cluster, &volume, expect, command).await?;
     }
     Ok(())
@@ -49,7 +59,13 @@ pub(super) fn from_api(qos: VolumeQos) -> Qos {
     let VolumeQos { max_iops, max_bytes_per_s, burst_seconds, weight, .. } = qos;
     changed(
         Qos::default(),
-        SetQos { max_iops, max_bytes_per_s, burst_seconds: Some(burst_seconds), weight },
+        SetQos {
+            max_iops,
+            max_bytes_per_s,
+            burst_seconds: Some(burst_seconds),
+            weight,
+            cross_zone_reads: None,
+        },
     )
 }
 

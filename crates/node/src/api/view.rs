@@ -359,7 +359,7 @@ impl ClusterView {
             snapshots: self.catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count()
                 as u32,
             labels: volume.labels.clone(),
-            qos: super::qos::to_api(volume.qos),
+            qos: super::qos::to_api(volume),
             deletion_protection: volume.deletion_protection,
         }
     }

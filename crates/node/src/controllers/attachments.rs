@@ -29,6 +29,7 @@ use holdfast_block::BlockDevice;
 use holdfast_engine::{
     core::QosConfig,
     runtime::{AttachError, DetachError, ReplicaList, Shard, ShardGone},
+    shard::ReadZones,
 };
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
@@ -73,7 +74,7 @@ struct RunningEngine {
     access: AttachMode,
     /// The replica list that was last sent to the engine of each stripe.
     replicas: BTreeMap<VolumeId, ReplicaList>,
-    qos: QosConfig,
+    qos: (QosConfig, ReadZones),
 }
 
 impl RunningEngine {
@@ -306,8 +307,8 @@ impl AttachmentTask {
         if for_clients {
             cluster.events.record(format!("volume {}: is served here", granted.name));
         }
-        let (access, qos) = (wanted.access, wanted.qos);
-        self.set_qos(qos).await?;
+        let (access, qos) = (wanted.access, (wanted.qos, wanted.read_zones.clone()));
+        self.set_qos(qos.clone()).await?;
         let serving =
             RunningEngine { volume: granted, further, access, replicas: BTreeMap::new(), qos };
         let transfers = self.backups.prepare(&held, has_data).await;
@@ -356,8 +357,8 @@ impl AttachmentTask {
         has_transfer()
     }
 
-    async fn set_qos(&self, config: QosConfig) -> Result<(), ShardGone> {
-        let set = move |shard: Shard, stripe| async move { shard.set_qos(stripe, config) };
+    async fn set_qos(&self, (config, zones): (QosConfig, ReadZones)) -> Result<(), ShardGone> {
+        let set = move |shard: Shard, stripe| async move { shard.set_qos(stripe, config, zones) };
         self.cluster.shard.each_stripe(self.volume, set).await.map(drop)
     }
 
@@ -390,8 +391,9 @@ impl AttachmentTask {
                     return;
                 }
             }
-            let is_new = std::mem::replace(&mut serving.qos, wanted.qos) != wanted.qos;
-            if is_new && self.set_qos(wanted.qos).await.is_err() {
+            let qos = (wanted.qos, wanted.read_zones.clone());
+            let is_new = std::mem::replace(&mut serving.qos, qos.clone()) != qos;
+            if is_new && self.set_qos(qos).await.is_err() {
                 return;
             }
             if relays != wanted.relays {

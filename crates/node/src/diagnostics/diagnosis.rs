@@ -62,6 +62,7 @@ fn apply_rules(report: &mut Report<'_>) {
         tasks::share(report, volume);
         load::volume(report, volume);
         throttling::volume(report, volume);
+        throttling::zones(report, volume);
     }
     upgrades::changes(report);
     orphans::nodes(report);

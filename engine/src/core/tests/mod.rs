@@ -14,6 +14,7 @@ mod membership;
 mod minimum;
 mod model;
 mod network;
+mod overflow;
 mod overlap;
 mod qos;
 mod random;

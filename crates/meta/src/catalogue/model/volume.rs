@@ -94,6 +94,8 @@ pub struct Volume {
     pub jobs: ViewJobs,
     /// The volume's QoS limits and weight.
     pub qos: Qos,
+    /// Whether reads may overflow from a busy replica to one in another zone.
+    pub cross_zone_reads: bool,
     /// Whether the catalogue rejects the volume's deletion.
     pub deletion_protection: bool,
     /// Rises whenever the volume enters or leaves the trash, or gets a new term, and is odd while
@@ -150,6 +152,7 @@ impl From<VolumeSummary> for Volume {
             backups: BackupState::default(),
             jobs: ViewJobs::default(),
             qos: Qos::default(),
+            cross_zone_reads: false,
             deletion_protection: false,
             trash_version: 0,
             nvme_paths: BTreeSet::new(),

@@ -74,6 +74,7 @@ impl Fields for Volume {
         write_optional(out, 68, &self.jobs.is_copied);
         write_optional(out, 69, &self.backups.branch);
         write_optional(out, 70, &self.backups.epoch_offset);
+        write_optional(out, 71, &self.cross_zone_reads);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -115,6 +116,7 @@ impl Fields for Volume {
             snapshots_unchecked: records.optional(29)?,
             labels: records.optional(31)?,
             qos: records.optional(39)?,
+            cross_zone_reads: records.optional(71)?,
             deletion_protection: records.optional(56)?,
             trash_version: records.optional(59)?,
             nvme_paths: records.optional(57)?,

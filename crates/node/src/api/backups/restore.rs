@@ -410,7 +410,15 @@ async fn apply_settings(
     let local = settings.local.then_some(Command::KeepLocal { volume: id, local: true });
     let qos = settings.qos.map(crate::api::qos::from_api).filter(|qos| *qos != volume.qos);
     let qos = qos.map(|qos| Command::SetQos { volume: id, qos });
-    for command in local.into_iter().chain(qos).chain(request.with_schedules.then_some(labels)) {
+    let allowed = settings.qos.is_some_and(|qos| qos.cross_zone_reads)
+        && context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8;
+    let cross_zone = allowed.then_some(Command::SetCrossZoneReads { volume: id, allowed });
+    for command in local
+        .into_iter()
+        .chain(qos)
+        .chain(cross_zone)
+        .chain(request.with_schedules.then_some(labels))
+    {
         context
             .cluster
             .propose(command)

@@ -104,6 +104,7 @@ impl ClusterView {
         NodeEvidence {
             name: node.name.clone(),
             address: node.peer.clone(),
+            zone: node.zone.clone(),
             is_voter: self.meta.voters.contains(&node.id),
             down: self.reports.get(&node.id).and_then(|it| Some(it.as_ref().err()?.to_string())),
             silent_ms: self.silent_ms.get(&node.id).copied(),
@@ -160,7 +161,7 @@ impl ClusterView {
             placement_problem: is_short
                 .then(|| placement::obstacle(&self.catalogue, volume))
                 .flatten(),
-            qos: qos::to_api(volume.qos),
+            qos: qos::to_api(volume),
             keys: Vec::new(),
         }
     }

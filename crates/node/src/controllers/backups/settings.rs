@@ -241,7 +241,7 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
         snapshot_schedules: stored_schedules(volume, ScheduleAction::Snapshot, target),
         backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
-        qos: Some(qos_to_api(volume.qos)),
+        qos: Some(qos_to_api(volume)),
         protection_keep_s: protection.map(|it| it.keep_s),
         labels,
         as_of: None,
@@ -249,13 +249,15 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
     })
 }
 
-pub(crate) fn qos_to_api(qos: Qos) -> VolumeQos {
+pub(crate) fn qos_to_api(volume: &Volume) -> VolumeQos {
+    let qos = volume.qos;
     VolumeQos {
         max_iops: Some(qos.max_iops).filter(|limit| *limit > 0),
         max_bytes_per_s: Some(qos.max_bytes_per_s).filter(|limit| *limit > 0),
         burst_seconds: qos.burst_seconds,
         weight: Some(qos.weight).filter(|weight| *weight != Qos::WEIGHT_DEFAULT),
         throttled: None,
+        cross_zone_reads: volume.cross_zone_reads,
     }
 }
 

@@ -62,6 +62,7 @@ pub(crate) struct NodeEvidence {
     pub(crate) name: String,
     /// The address at which peers reach the node.
     pub(crate) address: String,
+    pub(crate) zone: String,
     /// Absent if the node did not respond, or runs a release before 0.6.
     pub(crate) vitals: Option<Vitals>,
     /// The failing paths from this node to running nodes.

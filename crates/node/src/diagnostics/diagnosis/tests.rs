@@ -139,6 +139,22 @@ fn a_healthy_volume_has_no_finding_whether_busy_idle_or_detached() {
 }
 
 #[test]
+fn cross_zone_reads_are_suggested_only_where_they_would_help() {
+    let suggests = |zone: &str, depth: u64, disk_us: u64, is_allowed: bool| {
+        let mut evidence = healthy();
+        zone.clone_into(&mut evidence.nodes.get_mut(&node(1)).unwrap().zone);
+        evidence.volumes[0].qos.cross_zone_reads = is_allowed;
+        probe(&mut evidence, 1).disks[0].1 = work(750, disk_us);
+        trace(&mut evidence).io =
+            IoSample { reads: 3000, read_us: depth * SECOND_US, ..IoSample::default() };
+        diagnose(&evidence).findings.iter().any(|it| it.remedy.contains("--cross-zone-reads"))
+    };
+    assert!(suggests("a", 16, 5000, false));
+    assert!(!suggests("a", 16, 5000, true) && !suggests("", 16, 5000, false));
+    assert!(!suggests("a", 1, 5000, false) && !suggests("a", 16, 400, false));
+}
+
+#[test]
 fn a_map_cache_is_blamed_only_if_it_is_full_too_small_and_often_missed() {
     let with = |cache: MapCacheSample| {
         let mut evidence = healthy();

@@ -159,6 +159,11 @@ const MEASURED: &[Change] = &[
     |it| trace(it).in_flight_min = 5000,
     |it| trace(it).io.errors = 3,
     |it| trace(it).throttled.limit_us = SECOND_US,
+    |it| {
+        it.nodes.get_mut(&node(1)).unwrap().zone.push('a');
+        probe(it, 1).disks[0].1 = work(750, 5000);
+        trace(it).io.read_us = 16 * SECOND_US;
+    },
     |it| probe(it, 1).connection_limit = Some((4, "raise it".to_owned())),
     |it| {
         let (limit_bytes, used_bytes, map_bytes) = (1 << 20, 1 << 20, 9 << 20);

@@ -1,0 +1,174 @@
+//! Reads overflow from a busy member to the one that will answer soonest (ADR 0114).
+//!
+//! A member's expected delay is the work that it owes, times the time that it has recently needed
+//! for a unit of work. The engine measures both only while reads wait, so fast disks cost nothing.
+
+use super::ops::{Fetch, InFlightKind, OpPart, OpTable};
+use super::{
+    EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, Time, member::MemberProgress,
+    qos::BYTES_PER_REQUEST, read::peek,
+};
+use std::time::Instant;
+
+/// A read overflows only if that saves this much, because a remote read costs CPU on two nodes.
+pub const OVERFLOW_GAIN_MS: u64 = 2;
+/// A member keeps this many reads however slow it is, so a light load stays on it.
+pub const LIGHT_READ_DEPTH: u64 = 2;
+/// The further saving that each unit of work needs, which is its time on a link of 2 Gbit/s.
+const TRANSFER_US: u64 = 128;
+/// The measurement ends when no read has waited for this long.
+const MEASURE_MS: u64 = 1000;
+/// Each review forgets one part in this many of the past. The memory then spans several refills of
+/// a capped disk's allowance, and a member that was slow is eventually tried again.
+const DECAY: u64 = 8;
+/// The fixed-point scale of [`Backlog::done`].
+const SCALE: u64 = 256;
+/// A longer time without any event is a pause of the engine, or makes the member late.
+const STEP_US_MAX: u128 = 200_000;
+
+/// What a member owes, and how fast it has been.
+#[derive(Clone, Copy, Debug, Default)]
+struct Backlog {
+    fetches: u64,
+    /// The work of those fetches.
+    owed: u64,
+    /// The recent time in which the member owed anything.
+    busy_us: u64,
+    /// The work that it finished in that time.
+    done: u64,
+}
+
+impl Backlog {
+    fn add(&mut self, work: u64) {
+        self.fetches += 1;
+        self.owed += work;
+    }
+
+    fn delay_us(&self, work: u64) -> u64 {
+        (self.owed + work) * (1 + self.busy_us * SCALE / (self.done + SCALE))
+    }
+}
+
+/// The backlogs of a volume's members, and the zones that its reads may use.
+#[derive(Debug, Default)]
+pub(super) struct Overflow {
+    /// The members in other zones than the engine's.
+    far: MemberSet,
+    /// Whether reads may overflow to those. Nothing overflows until the zones are known.
+    may_cross: Option<bool>,
+    /// The boot clock time until which the backlogs are measured.
+    until_ms: u64,
+    /// The time up to which the backlogs have been measured, while they are.
+    measured: Option<Instant>,
+    backlogs: [Backlog; MEMBERS_MAX as usize],
+}
+
+impl EngineCore {
+    /// Names the members in other zones, and whether reads may overflow to them.
+    pub(crate) fn set_read_zones(&mut self, far: MemberSet, may_cross: bool) {
+        let overflow = &mut self.requests.hedges.overflow;
+        (overflow.far, overflow.may_cross) = (far, Some(may_cross));
+    }
+}
+
+impl Overflow {
+    /// Returns whether [`Self::choose`] could prefer another member to `first`.
+    #[inline]
+    pub(super) fn has_choice(&self, first: &MemberProgress) -> bool {
+        self.measured.is_some() || !self.far.and(first.alone).is_empty()
+    }
+
+    /// Chooses the member for a fetch among the `prompt` ones, which come nearest first.
+    #[inline(never)]
+    pub(super) fn choose<'a>(
+        &self,
+        prompt: impl Iterator<Item = &'a MemberProgress> + Clone,
+        fetch: &Fetch,
+    ) -> Option<&'a MemberProgress> {
+        let nearest = prompt.clone().min_by_key(|it| self.far.contains(it.id))?;
+        if self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH {
+            return Some(nearest);
+        }
+        // Without a member in this zone, the read crosses a zone in any case.
+        let may_cross = self.may_cross == Some(true) || self.far.contains(nearest.id);
+        let work = work(fetch);
+        let detour_us = OVERFLOW_GAIN_MS * 1000 + work * TRANSFER_US;
+        prompt.filter(|it| may_cross || !self.far.contains(it.id)).min_by_key(|it| {
+            self.backlog(it.id).delay_us(work) + if it.id == nearest.id { 0 } else { detour_us }
+        })
+    }
+
+    #[inline]
+    pub(super) fn asked(&mut self, member: MemberId, fetch: &Fetch, time: &Time) {
+        if self.measured.is_some() {
+            self.advance(time);
+            self.backlogs[usize::from(member.0)].add(work(fetch));
+        }
+    }
+
+    #[inline]
+    pub(super) fn answered(&mut self, member: MemberId, fetch: &Fetch, time: &Time) {
+        if time.awake_ms >= fetch.asked_ms + OVERFLOW_GAIN_MS {
+            self.until_ms = time.boot_ms + MEASURE_MS;
+        }
+        if self.measured.is_some() {
+            self.advance(time);
+            let backlog = &mut self.backlogs[usize::from(member.0)];
+            backlog.fetches = backlog.fetches.saturating_sub(1);
+            backlog.owed = backlog.owed.saturating_sub(work(fetch));
+            backlog.done += work(fetch) * SCALE;
+        }
+    }
+
+    /// Starts or ends the measurement, and ages it. The backlogs are counted anew, because a fetch
+    /// can end without an answer.
+    pub(super) fn review(&mut self, ops: &OpTable, time: &Time) {
+        if self.may_cross.is_none() || time.boot_ms >= self.until_ms {
+            if self.measured.take().is_some() {
+                self.backlogs.fill(Backlog::default());
+            }
+            return;
+        }
+        self.advance(time);
+        for backlog in &mut self.backlogs {
+            let [busy_us, done] = [backlog.busy_us, backlog.done].map(|it| it - it.div_ceil(DECAY));
+            *backlog = Backlog { busy_us, done, ..Backlog::default() };
+        }
+        for (_, op) in ops.iter() {
+            if matches!(op.kind, InFlightKind::Status { .. }) {
+                continue;
+            }
+            for fetch in OpPart::ALL.into_iter().filter_map(|part| peek(&op.kind, part)) {
+                for member in fetch.unanswered.iter() {
+                    self.backlogs[usize::from(member.0)].add(work(fetch));
+                }
+            }
+        }
+    }
+
+    /// Returns the members whose disks the volume's reads use at present.
+    pub(super) fn readers(&self, members: &Members) -> MemberSet {
+        let streaming = members.iter().filter(|it| it.is(LinkState::Streaming));
+        let nearest = streaming.map(|it| it.id).min_by_key(|id| self.far.contains(*id));
+        members.which(|it| Some(it.id) == nearest || self.backlog(it.id).done >= SCALE)
+    }
+
+    fn backlog(&self, member: MemberId) -> &Backlog {
+        &self.backlogs[usize::from(member.0)]
+    }
+
+    fn advance(&mut self, time: &Time) {
+        let before = std::mem::replace(&mut self.measured, time.now);
+        if let Some((before, now)) = before.zip(time.now).filter(|(before, now)| before < now) {
+            let step_us = (now - before).as_micros().min(STEP_US_MAX) as u64;
+            for backlog in self.backlogs.iter_mut().filter(|it| it.fetches > 0) {
+                backlog.busy_us += step_us;
+            }
+        }
+    }
+}
+
+/// The cost of a fetch, in small requests.
+fn work(fetch: &Fetch) -> u64 {
+    1 + fetch.len / BYTES_PER_REQUEST as u64
+}

@@ -1,0 +1,63 @@
+//! Reads overflow from a busy member.
+
+use super::rig::TestEngine;
+use crate::core::MemberId;
+use holdfast_block::Op;
+use std::time::Duration;
+
+/// The reads that each member can answer in a period, and the period in milliseconds.
+type Caps = ([u64; 3], u64);
+
+const STEADY: Caps = ([1; 3], 1);
+/// A cgroup refills its allowance ten times a second.
+const BURSTY: Caps = ([100; 3], 100);
+
+/// Keeps `depth` reads in flight, and returns what each member answers in the second second.
+fn served(depth: usize, (caps, period_ms): Caps, far: &[u8], may_cross: bool) -> [u64; 3] {
+    let mut rig = TestEngine::serving(3);
+    rig.core.set_read_zones(far.iter().copied().map(MemberId).collect(), may_cross);
+    let (mut served, mut allowance, mut tag) = ([0; 3], caps, 0);
+    for ms in 0..2000_u64 {
+        for _ in rig.calls.len()..depth {
+            tag += 1;
+            rig.request(1, tag, Op::Read { offset: 0, len: 4096 });
+        }
+        rig.turn();
+        rig.replies.clear();
+        rig.tick(Duration::from_millis(1));
+        if ms.is_multiple_of(period_ms) {
+            allowance = caps;
+        }
+        while let Some(at) = rig.calls.iter().position(|(it, _)| allowance[usize::from(it.0)] > 0) {
+            rig.calls[..=at].rotate_right(1);
+            let member = usize::from(rig.calls[0].0.0);
+            allowance[member] -= 1;
+            served[member] += ms / 1000;
+            rig.read_done(1, 7);
+        }
+    }
+    served
+}
+
+#[test]
+fn a_deep_queue_reaches_the_caps_of_all_members() {
+    for caps in [STEADY, BURSTY] {
+        let served = served(32, caps, &[], false);
+        assert!(served.iter().sum::<u64>() >= 2800, "{served:?}");
+    }
+}
+
+#[test]
+fn a_light_load_and_a_fast_disk_keep_reads_local() {
+    assert_eq!(served(2, ([1; 3], 10), &[], false), [100, 0, 0]);
+    assert_eq!(served(8, ([8; 3], 1), &[], false), [8000, 0, 0]);
+}
+
+#[test]
+fn reads_overflow_to_another_zone_only_if_that_is_allowed_or_unavoidable() {
+    let used = |far: &[u8], may_cross| served(32, STEADY, far, may_cross).map(|it| it > 0);
+    assert_eq!(used(&[1], false), [true, false, true]);
+    assert_eq!(used(&[0, 1], false), [false, false, true]);
+    assert_eq!(used(&[1, 2], true), [true; 3]);
+    assert_eq!(used(&[0, 1, 2], false), [true; 3]);
+}
