@@ -64,6 +64,16 @@ impl Drive {
         Self::divided(path, id, slots_max, device, part_sizes)
     }
 
+    /// The directory drive to which `part` belongs, for a caller that opens the parts itself and only
+    /// needs [`Self::join`], as the simulator does.
+    #[must_use]
+    pub fn of_open_parts(part: DiskId, capacity_bytes: u64) -> Self {
+        let (id, slots_max) = (part.drive(), capacity_bytes / SLOT_BYTES as u64);
+        let shares = Arc::new(DriveShares::new(id.parts().len(), slots_max, None));
+        let divided = Divided { id, shares, loads: Arc::default(), device: None };
+        Self { path: PathBuf::new(), divided: Some(divided) }
+    }
+
     fn divided(
         path: &Path,
         id: DiskId,

@@ -26,6 +26,7 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::Nvme => NVME,
         Scenario::Stripes => STRIPES,
         Scenario::Calm => CALM,
+        Scenario::Divided => DIVIDED,
     }
 }
 
@@ -172,6 +173,14 @@ const CLUSTER: &[(&str, u64)] = &[
     ("snapshots_compared", 25_000),
     ("changes_compared", 5_000),
     ("reachability_checks", 3_000),
+];
+
+const DIVIDED: &[(&str, u64)] = &[
+    ("cuts", 1_000),
+    ("kills", 200),
+    ("served", 2_000),
+    ("disks_compared", 3_000),
+    ("operations", 500_000),
 ];
 
 const FULL_DISKS: &[(&str, u64)] = &[

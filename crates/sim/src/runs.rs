@@ -41,6 +41,8 @@ pub enum Scenario {
     Stripes,
     /// A cluster without faults, whose clients rest most of the time.
     Calm,
+    /// A cluster with divided drives, whose reads overflow.
+    Divided,
 }
 
 /// Turns of an [`Scenario::EveryCut`] workload.
@@ -50,7 +52,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -62,6 +64,7 @@ impl Scenario {
         Self::Nvme,
         Self::Stripes,
         Self::Calm,
+        Self::Divided,
     ];
 
     /// Runs one seed.
@@ -79,6 +82,7 @@ impl Scenario {
                 scenario::cluster::plan(seed, DiskCapacity::Drawn, trim)
             }
             Self::FullDisks => scenario::cluster::plan(seed, DiskCapacity::Little, trim),
+            Self::Divided => scenario::cluster::plan(seed, DiskCapacity::Divided, trim),
             Self::Forgery => scenario::forgery::plan(trim),
             Self::Backups => scenario::backup::plan(seed, trim),
             Self::Nvme => scenario::nvme::plan(trim),
@@ -104,6 +108,7 @@ impl Scenario {
             Self::Epochs => scenario::epochs::run_seed(seed, trim, trace),
             Self::Cluster => scenario::cluster::run_seed(seed, DiskCapacity::Drawn, trim, trace),
             Self::FullDisks => scenario::cluster::run_seed(seed, DiskCapacity::Little, trim, trace),
+            Self::Divided => scenario::cluster::run_seed(seed, DiskCapacity::Divided, trim, trace),
             Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
             Self::Backups => scenario::backup::run_seed(seed, trim, trace),
@@ -132,6 +137,7 @@ impl fmt::Display for Scenario {
             Self::Nvme => "nvme",
             Self::Stripes => "stripes",
             Self::Calm => "calm",
+            Self::Divided => "divided",
         })
     }
 }

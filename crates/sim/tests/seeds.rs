@@ -60,6 +60,7 @@ scenarios! {
     successive_engines_are_safe_under_any_message_order: Epochs, 250;
     a_cluster_survives_random_faults: Cluster, 250;
     a_cluster_survives_random_faults_on_full_disks: FullDisks, 100;
+    a_cluster_survives_random_faults_on_divided_drives: Divided, 100;
     scrubs_raise_no_false_alarm_and_leave_no_bad_block: Scrubs, 40;
     forged_blocks_of_an_encrypted_volume_are_noticed: Forgery, 100;
     backups_and_restorable_times_survive_crashes_moves_and_collectors: Backups, 100;

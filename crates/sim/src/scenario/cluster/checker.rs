@@ -419,9 +419,12 @@ impl World {
             }
             Event::DiskFailed(error) => {
                 self.disk_failed(node);
-                let drive = &self.machines[node].drives[at];
-                let failed = drive.disk.counts().io_errors > drive.io_errors;
-                i10_bounded::check_disk_failure(node, failed || drive.has_damage(), error)?;
+                // The parts of a drive fail together.
+                let drives = &self.machines[node].drives;
+                let parts = if self.params.divided { &drives[..] } else { &drives[at..=at] };
+                let has_cause =
+                    |it: &Drive| it.disk.counts().io_errors > it.io_errors || it.has_damage();
+                i10_bounded::check_disk_failure(node, parts.iter().any(has_cause), error)?;
             }
             Event::VolumeChanged { result: Ok(()), .. }
                 if self.machines[node].drives[at].damaged =>

@@ -69,6 +69,10 @@ impl World {
     /// data or an error. So is one whose node cannot read its log, or has lost the record of the
     /// replica's creation.
     pub(super) fn is_exempt(&self, site: ReplicaLocation) -> bool {
-        self.drive_at(site).store_damaged || self.machines[site.0].is_down_with_damage()
+        let fails_with_sibling =
+            self.params.divided && self.machines[site.0].drives.iter().any(|it| it.store_damaged);
+        self.drive_at(site).store_damaged
+            || fails_with_sibling
+            || self.machines[site.0].is_down_with_damage()
     }
 }

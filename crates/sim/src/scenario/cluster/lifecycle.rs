@@ -71,11 +71,15 @@ impl World {
         for node in 0..params.nodes {
             let mut rng = SimRng::nth(seed, "machine", node);
             let mut drives = Vec::new();
-            for _ in 0..params.disks {
+            // Shards order their work by disk id, so the id must follow from the seed.
+            let mut next_id = || DiskId::from_u128(u128::from(ids.bits()) << 64 | 7);
+            let disk_ids: Vec<_> = match params.divided {
+                true => next_id().drive().divided_into(params.disks as u8).parts().collect(),
+                false => (0..params.disks).map(|_| next_id()).collect(),
+            };
+            for id in disk_ids {
                 let mut disk = SimDisk::new(rng.bits(), params.disk, trace.of_node(node));
                 disk.set_taken(params.taken_bytes());
-                // Shards order their work by disk id, so the id must follow from the seed.
-                let id = DiskId::from_u128(u128::from(ids.bits()) << 64 | 7);
                 let id =
                     DiskStore::format_over(&mut disk, id, &params.format, &WipeConsent::default())
                         .map_err(|error| i5_nothing_acknowledged_is_lost::check_opens(&error))?;
@@ -160,6 +164,8 @@ impl World {
         self.command(&Command::InitCluster { cluster });
         if self.params.tight_slots.is_some() {
             self.command(&Command::RaiseFeatureLevel { level: holdfast_meta::FeatureLevel::V6 });
+        } else if self.params.divided {
+            self.command(&Command::RaiseFeatureLevel { level: holdfast_meta::FeatureLevel::V7 });
         }
         for node in 0..self.machines.len() {
             let id = self.machines[node].id;
@@ -298,6 +304,11 @@ impl World {
                 Err(_) if drive.damaged || drive.store_damaged => return Ok(None),
                 Err(error) => return Err(i5_nothing_acknowledged_is_lost::check_opens(&error)),
             }
+        }
+        if let Some(bytes) = self.params.format.capacity_bytes.filter(|_| self.params.divided) {
+            let (part, bytes) = (self.machines[node].drives[0].id, bytes * opened.len() as u64);
+            let drive = holdfast_replica::Drive::of_open_parts(part, bytes);
+            opened.iter_mut().for_each(|(store, _)| drive.join(store));
         }
         Ok(Some(opened))
     }

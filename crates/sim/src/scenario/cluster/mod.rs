@@ -245,6 +245,8 @@ pub enum DiskCapacity {
     Drawn,
     /// The disks have less space than the volumes need.
     Little,
+    /// Each node has one drive, whose two parts share its capacity.
+    Divided,
 }
 
 /// Returns the plan of a seed. Each step is a fault.

@@ -65,6 +65,8 @@ pub(super) struct ClusterParams {
     pub(super) replace_after_ms: Option<u64>,
     /// Disks of each node.
     pub(super) disks: usize,
+    /// The disks of a node are the parts of one drive, and reads overflow.
+    pub(super) divided: bool,
     /// Shards of each node.
     pub(super) shards: usize,
     /// Nodes relay volumes, and engines move while clients stay connected.
@@ -121,7 +123,7 @@ impl ClusterParams {
         let slots = 1 << SimRng::of(seed, "answers").within(0..7);
         params.disk_store.slots_bytes_max = slots * SLOT_BYTES;
         // With relays, too few clients write to fill a disk.
-        params.relays = disk_capacity == DiskCapacity::Drawn
+        params.relays = disk_capacity != DiskCapacity::Little
             && SimRng::of(seed, "relays").percent(RELAYS_PERCENT);
         params.identified =
             params.relays && SimRng::of(seed, "identified").percent(IDENTIFIED_PERCENT);
@@ -153,6 +155,7 @@ impl ClusterParams {
         let tight_percent = match disk_capacity {
             DiskCapacity::Drawn => 12,
             DiskCapacity::Little => 100,
+            DiskCapacity::Divided => 0,
         };
         let tight_slots = rng.percent(tight_percent).then(|| rng.within(TIGHT_SLOTS));
         let (volumes, blocks) = match tight_slots {
@@ -190,6 +193,7 @@ impl ClusterParams {
             disk_store: draw_options(rng),
             replace_after_ms: None,
             disks: 1,
+            divided: disk_capacity == DiskCapacity::Divided,
             shards: 1,
             relays: false,
             identified: false,
@@ -202,7 +206,12 @@ impl ClusterParams {
         if params.volumes > 1 && params.tight_slots.is_none() && rng.percent(TWO_DISKS_PERCENT) {
             params.disks = 2;
         }
-        if params.tight_slots.is_none() && (params.nodes > params.replicas || params.disks > 1) {
+        if params.divided {
+            (params.volumes, params.disks, params.disk.device) = (2, 2, false);
+        }
+        if params.tight_slots.is_none()
+            && (params.nodes > params.replicas || params.disks > 1 && !params.divided)
+        {
             params.replace_after_ms = Some(rng.within(200..2500));
         }
         params

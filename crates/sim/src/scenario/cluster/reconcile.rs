@@ -81,6 +81,10 @@ impl World {
         let qos = self.params.qos[(volume.epoch.get() % 2) as usize];
         let config = holdfast_engine::core::QosConfig { qos, reports_to_peers: true };
         process.core.set_qos(attached_volume, config);
+        if self.params.divided {
+            let zones = holdfast_engine::shard::ReadZones { near: [me].into(), may_cross: true };
+            process.core.set_read_zones(attached_volume, zones);
+        }
         let host = EngineHost {
             volume: volume.id,
             epoch: volume.epoch,

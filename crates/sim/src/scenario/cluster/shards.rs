@@ -211,6 +211,7 @@ impl Shards {
         resize(&mut; blocks: u64);
         retire(&mut;);
         set_qos(&mut; config: QosConfig);
+        set_read_zones(&mut; zones: holdfast_engine::shard::ReadZones);
         set_replicas(&mut; replicas: &ReplicaList) -> Vec<(MemberId, MemberSpec)>;
     }
 }
