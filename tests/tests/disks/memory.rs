@@ -2,49 +2,8 @@
 
 use super::divided::{fio, serve, start_on};
 use crate::support::qemu_io;
-use holdfast_tests::{daemon::binary, loop_device::LoopDevice};
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
-};
-
-/// A cgroup with a memory limit. Its processes must end before it is dropped.
-struct MemoryGroup(PathBuf);
-
-impl MemoryGroup {
-    fn new(limit: &str) -> Self {
-        let own = fs::read_to_string("/proc/self/cgroup").unwrap();
-        let (parent, file) = match own.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}"), "memory.limit_in_bytes"),
-            None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
-        };
-        let group =
-            Self(Path::new(&parent).join(format!("holdfast-memory-{}", std::process::id())));
-        fs::create_dir(&group.0).unwrap();
-        fs::write(group.0.join(file), limit).unwrap();
-        group
-    }
-
-    /// Writes a script that runs the binary under test in this group.
-    fn program(&self, dir: &Path) -> PathBuf {
-        let (path, group, binary) =
-            (dir.join("limited"), self.0.display(), binary().unwrap().display());
-        let script =
-            format!("#!/bin/sh\necho $$ >'{group}/cgroup.procs' && exec '{binary}' \"$@\"\n");
-        fs::write(&path, script).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        path
-    }
-}
-
-impl Drop for MemoryGroup {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.0) {
-            eprintln!("remove {}: {error}", self.0.display());
-        }
-    }
-}
+use holdfast_tests::{cgroup::Cgroup, loop_device::LoopDevice};
+use std::fs;
 
 #[test]
 fn an_idle_node_with_eight_shards_stays_small() {
@@ -62,8 +21,8 @@ fn an_idle_node_with_eight_shards_stays_small() {
 
 #[test]
 fn eight_busy_parts_and_their_recovery_stay_within_a_memory_limit() {
-    let (dir, group) = (tempfile::tempdir().unwrap(), MemoryGroup::new("208M"));
-    let limited = group.program(dir.path());
+    let (dir, group) = (tempfile::tempdir().unwrap(), Cgroup::new().unwrap());
+    group.limit_memory(208 << 20).unwrap();
     let device =
         LoopDevice::with(&dir.path().join("device"), 4 << 40, &["--direct-io=on"]).unwrap();
     // These are the logs of 8 GiB that 0.7 gave each part.
@@ -77,12 +36,11 @@ fn eight_busy_parts_and_their_recovery_stay_within_a_memory_limit() {
         );
         uris.iter().for_each(|uri| qemu_io(uri, &[&format!("write -P {} 0 4k", mib % 256)]));
         cluster.kill(0).unwrap();
-        cluster.start(0).unwrap();
+        cluster.start_as(0, |node| group.confine(node)).unwrap();
         cluster.wait_formed().unwrap();
         uris.iter().for_each(|uri| qemu_io(uri, &[&format!("read -P {} 0 4k", mib % 256)]));
     };
     // The limit takes effect at the restart, so the first logs come from a larger budget.
-    cluster.set_program(0, Some(limited));
     load(100);
     load(460);
     cluster.stop(0).unwrap();
