@@ -6,7 +6,7 @@
 //! namespace instead. Clients then use its Unix sockets, which work across network namespaces.
 
 mod alerts;
-pub(crate) mod api;
+pub mod api;
 pub(crate) mod clocks;
 mod commands;
 pub mod image;

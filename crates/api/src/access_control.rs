@@ -1,6 +1,9 @@
 //! The authentication and audit hooks that the server needs from a node.
 
-use crate::types::{AuditEntry, ErrorBody, Role};
+use crate::{
+    operation::{Needs, ServiceFuture},
+    types::{AuditEntry, ErrorBody, Role},
+};
 use rustls::ServerConfig;
 use std::{fmt, net::SocketAddr, pin::Pin, sync::Arc};
 
@@ -86,9 +89,10 @@ pub trait AccessControl: Send + Sync + 'static {
     /// The token is missing or invalid, or the address is rate limited.
     fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody>;
 
-    /// Waits briefly if the node has just started, and returns whether it is still starting.
-    fn wait_for_start(&self) -> GuardFuture<'_, bool> {
-        Box::pin(async { false })
+    /// Waits briefly for the part of the node's start that an operation needs, and otherwise says
+    /// what the node is waiting for.
+    fn wait_for_start(&self, _needs: Needs) -> ServiceFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
     }
 
     /// Records a refused request.

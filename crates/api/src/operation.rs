@@ -10,7 +10,7 @@ pub(crate) use input::encode_query;
 pub use input::{Call, Force, Input, Query, Since};
 pub use paging::{PageKey, Pages};
 pub use reply::{Empty, Json, List, Null, Reply, Text};
-pub use route::{Method, Route};
+pub use route::{Method, Needs, Route};
 
 use crate::{
     Service,

@@ -13,7 +13,7 @@ use holdfast_io::net::{Address, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeTicket, SuspendedHandshake};
 use hyper::{
     Request,
-    body::Incoming,
+    body::{Bytes, Incoming},
     server::conn::http1,
     service::{Service as _, service_fn},
 };
@@ -134,6 +134,19 @@ pub async fn serve(
     // Each connection has a receiver until it ends.
     let _ = timeout(FINISH_MAX, stopping.closed()).await;
     Ok(())
+}
+
+/// Answers every request on a Unix socket with `error` for some time. A node does so while it cannot
+/// open the state that its [`Service`] needs.
+pub async fn refuse_for(socket: &Listener, error: ErrorBody, time: Duration) {
+    // The body is read, because closing a socket with unread data resets the connection.
+    let router: Router = Router::new().fallback(move |_: Bytes| std::future::ready(error));
+    let until = tokio::time::Instant::now() + time;
+    while let Ok(Ok((stream, _))) = tokio::time::timeout_at(until, socket.accept()).await {
+        let context = ConnectionContext::from(RequestOrigin::Socket(stream.peer_uid()));
+        tokio::spawn(connection(stream, context, router.clone(), sleep(FINISH_MAX)));
+    }
+    tokio::time::sleep_until(until).await;
 }
 
 async fn open(

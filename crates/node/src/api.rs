@@ -26,6 +26,7 @@ mod placement_rules;
 mod preconditions;
 mod qos;
 mod read_only;
+mod readiness;
 mod rebuild_progress;
 mod recover;
 mod schedules;
@@ -50,13 +51,14 @@ use crate::{
 };
 use holdfast_api::{
     Caller, ClusterApi, HealthApi, ServiceFuture,
+    operation::Needs,
     types::{
         CallerStatus, Changed, ClusterExport, ErrorBody, ErrorCode, Event, FeatureLevelStatus,
         MovePlan, RaiseLevel, RebalanceCluster, SetDefaults, Status, Version, VolumeDefaults,
         WrappingKeys,
     },
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 use view::ClusterView;
 
 /// Serves the management API on this node.
@@ -65,7 +67,7 @@ pub(crate) struct ApiService {
     /// Where NBD clients connect, as URIs without a volume's name.
     listeners: Vec<String>,
     registered: watch::Receiver<bool>,
-    started: Instant,
+    readiness: readiness::Readiness,
     seeds: watch::Sender<Vec<String>>,
     metrics: Metrics,
     diagnostics: diagnostics::SharedResults,
@@ -80,10 +82,10 @@ impl ApiService {
     ) -> Self {
         let (metrics, diagnostics) = (Metrics::default(), diagnostics::SharedResults::default());
         Self {
+            readiness: readiness::Readiness::new(context.cluster.clone()),
             context,
             listeners,
             registered,
-            started: Instant::now(),
             seeds,
             metrics,
             diagnostics,
@@ -100,13 +102,6 @@ impl ApiService {
         let volume = ClusterView::volume(&self.context, name).await?;
         Ok(Changed { volume, notice })
     }
-
-    /// Waits briefly for registration, because a node that has just started serves the API before
-    /// the catalogue lists its disks.
-    async fn wait_until_registered(&self) {
-        let mut registered = self.registered.clone();
-        let _ = tokio::time::timeout(PROPOSE_MAX / 2, registered.wait_for(|is| *is)).await;
-    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -117,16 +112,7 @@ impl HealthApi for ApiService {
 
     fn ready(&self) -> ServiceFuture<'_, ()> {
         Box::pin(async {
-            if self.context.cluster.meta.cluster().is_none() {
-                let remedy = "start a majority of its seed nodes, or configure other seeds";
-                let message = "the node is not part of a cluster yet";
-                return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
-            }
-            if !*self.registered.borrow() {
-                let message = "the node has not registered with the cluster since it started";
-                let remedy = "start a majority of the metadata group's voters";
-                return Err(ErrorBody::new(ErrorCode::Unavailable, message, remedy));
-            }
+            self.readiness.check(Needs::Cluster)?;
             let gate = &self.context.security.gate;
             if gate.is_secure() && !gate.key_store().is_enrolled(self.context.cluster.me.id) {
                 let message = "the node has no key that the cluster trusts";

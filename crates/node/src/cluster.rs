@@ -13,12 +13,14 @@ mod rollback;
 mod room;
 mod snapshot_changes;
 mod snapshot_queries;
+mod start;
 pub(crate) mod work;
 
 pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;
+pub(crate) use start::Stage;
 
 use crate::peer::{PeerHandler, PeerPool};
 use events::EventLog;
@@ -52,6 +54,7 @@ pub(crate) struct Cluster {
     pub(crate) shard: ShardHandle,
     pub(crate) clock: Arc<clocks::ClusterClock>,
     pub(crate) events: EventLog,
+    pub(crate) start: Arc<start::StartProgress>,
     pub(crate) work: Arc<work::WorkCounters>,
     pub(crate) failures: Arc<failures::Failures>,
     progress: Arc<progress::ProgressRecorder>,
@@ -78,6 +81,7 @@ impl Cluster {
             shard,
             clock: Arc::new(clocks::ClusterClock::start()),
             events,
+            start: Arc::new(start::StartProgress::new()),
             work: Arc::default(),
             failures: Arc::default(),
             progress: Arc::default(),

@@ -12,23 +12,23 @@ const REQUEST_MAX: Duration = Duration::from_secs(90);
 /// A request that did not succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{request}: {status} {body}")]
-pub(crate) struct ApiError {
+pub struct ApiError {
     request: String,
     /// The HTTP status, or 0 without a response.
-    pub(crate) status: u16,
+    pub status: u16,
     body: Value,
 }
 
 impl ApiError {
     /// Whether the response has this machine-readable reason.
-    pub(crate) fn is(&self, reason: &str) -> bool {
+    pub fn is(&self, reason: &str) -> bool {
         self.body["reason"] == reason
     }
 }
 
 impl Cluster {
     /// Sends a request to a node. A response that is not JSON becomes a string.
-    pub(crate) async fn request(
+    pub async fn request(
         &self,
         index: usize,
         method: &str,

@@ -36,6 +36,7 @@ mod sick_disks;
 mod sick_metadata;
 mod sick_paths;
 mod stale;
+mod starting;
 mod successor;
 mod top;
 mod two_histories;

@@ -33,6 +33,19 @@ impl Method {
     }
 }
 
+/// How much of its start a node must have completed to serve an operation (ADR 0117).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// The operation does not depend on the cluster.
+    Nothing,
+    /// The operation reports what the node knows, which helps to find out why a start is stuck.
+    OwnState,
+    /// The operation reads the catalogue, which may be the copy from before a restart.
+    Catalogue,
+    /// The operation changes something, so the start must be complete.
+    Cluster,
+}
+
 /// An operation's method, path and rules. By default only an admin may call it, and it is audited
 /// unless it is a read.
 #[derive(Clone, Copy, Debug)]
@@ -50,8 +63,8 @@ pub struct Route {
     /// The only fields of the body that are audited, if the others can hold secrets.
     pub(crate) audited_fields: Option<&'static [&'static str]>,
     pub(crate) cancellable: bool,
-    /// Whether a node that has just started first waits until it has reached its cluster.
-    pub(crate) needs_cluster: bool,
+    /// When a starting node begins to serve the operation.
+    pub needs: Needs,
     /// The protocol version from which nodes check the operation's preconditions.
     pub(crate) conditional_since: u16,
     pub(crate) timeout: Duration,
@@ -70,7 +83,7 @@ impl Route {
             path,
             roles: &[],
             public: false,
-            needs_cluster: true,
+            needs: if reads { Needs::Catalogue } else { Needs::Cluster },
             audited: !reads,
             audited_fields: None,
             cancellable: reads,
@@ -113,7 +126,7 @@ impl Route {
 
     /// Admits callers without a token. The response must reveal nothing about the cluster.
     pub(crate) const fn public(self) -> Self {
-        Self { public: true, ..self }
+        Self { public: true, needs: Needs::Nothing, ..self }
     }
 
     /// Audits a read. Like a change, it then runs to completion, so that its outcome is recorded.
@@ -133,7 +146,12 @@ impl Route {
 
     /// Serves the operation at once on a node that is still starting.
     pub(crate) const fn without_cluster(self) -> Self {
-        Self { needs_cluster: false, ..self }
+        Self { needs: Needs::Nothing, ..self }
+    }
+
+    /// Serves a report also on a node that cannot finish its start.
+    pub(crate) const fn diagnostic(self) -> Self {
+        Self { needs: Needs::OwnState, ..self }
     }
 
     /// Lets the client wait for hours.

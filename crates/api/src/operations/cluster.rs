@@ -21,16 +21,16 @@ operations! {
 
     /// Returns the name and role of the caller, and the name of this node.
     fn caller(context caller: Caller) -> Json<CallerStatus>
-        = Route::get("/v1/caller").id("show_caller").roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/caller").diagnostic().id("show_caller").roles(&[User, Viewer, Operator]);
 
     /// Returns the cluster, nodes, disks and volumes as this node sees them. A `user` token sees
     /// the nodes and its own volume.
     fn status(context caller: Caller) -> Json<Status>
-        = Route::get("/v1/status").roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/status").diagnostic().roles(&[User, Viewer, Operator]);
 
     /// Lists events, oldest first, with at most 1000 from each node.
     fn events(query since_ms: Since) -> Pages<Event>
-        = Route::get("/v1/events").roles(&[Viewer, Operator]);
+        = Route::get("/v1/events").diagnostic().roles(&[Viewer, Operator]);
 
     /// Exports the catalogue as a file from which a lost metadata group can be recovered.
     fn export_cluster() -> Json<ClusterExport>
@@ -46,7 +46,7 @@ operations! {
 
     /// Lists the wrapping keys that volumes and backup targets use, and tests each on this node.
     fn wrapping_keys() -> Json<WrappingKeys>
-        = Route::get("/v1/wrapping-keys").id("test_wrapping_keys");
+        = Route::get("/v1/wrapping-keys").diagnostic().id("test_wrapping_keys");
 
     /// Returns the defaults for creating and deleting volumes.
     fn defaults() -> Json<VolumeDefaults>

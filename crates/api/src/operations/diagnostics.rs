@@ -17,17 +17,17 @@ operations! {
     /// Returns the current I/O rates of the busiest volumes, and the load of every node and disk.
     /// It may be polled every second: callers share one sample, and idle volumes are not measured.
     fn activity(query filter: ActivityFilter) -> Json<Activity>
-        = Route::get("/v1/activity").roles(&[Viewer, Operator]);
+        = Route::get("/v1/activity").diagnostic().roles(&[Viewer, Operator]);
 
     /// Lists the conditions of the cluster, and counts the volumes in each state of health. It
     /// may be polled every second, and is up to five seconds old.
     fn health_summary() -> Json<HealthSummary>
-        = Route::get("/v1/health").roles(&[Viewer, Operator]);
+        = Route::get("/v1/health").diagnostic().roles(&[Viewer, Operator]);
 
     /// Measures the cluster for about two seconds, and explains what is slow, degraded or
     /// unavailable.
     fn explain_cluster() -> Json<Explanation>
-        = Route::get("/v1/explain").roles(&[Viewer, Operator]);
+        = Route::get("/v1/explain").diagnostic().roles(&[Viewer, Operator]);
 
     /// Measures a volume for about two seconds, and explains why it is slow, degraded or cannot be
     /// attached.

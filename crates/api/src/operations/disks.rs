@@ -16,7 +16,7 @@ operations! {
 
     /// Lists all disks.
     fn disks() -> Pages<DiskStatus>
-        = Route::get("/v1/disks").id("list_disks").roles(&[Viewer, Operator]);
+        = Route::get("/v1/disks").diagnostic().id("list_disks").roles(&[Viewer, Operator]);
 
     /// Adds a disk to a node, and formats it if it is blank.
     fn add_disk(body add: AddDisk) -> Json<DiskStatus>

@@ -20,9 +20,9 @@ operations! {
     /// Returns this node's metrics in the Prometheus text format. A node with many volumes omits
     /// the I/O and replica series of those that are idle.
     fn metrics() -> Text
-        = Route::get("/metrics").roles(&[Viewer, Operator]);
+        = Route::get("/metrics").diagnostic().roles(&[Viewer, Operator]);
 
     /// Returns this node's metrics, with every series of its idle volumes.
     fn full_metrics() -> Text
-        = Route::get("/metrics/full").roles(&[Viewer, Operator]);
+        = Route::get("/metrics/full").diagnostic().roles(&[Viewer, Operator]);
 }

@@ -15,11 +15,11 @@ operations! {
 
     /// Lists all nodes.
     fn nodes() -> Pages<NodeStatus>
-        = Route::get("/v1/nodes").id("list_nodes").roles(&[Viewer, Operator]);
+        = Route::get("/v1/nodes").diagnostic().id("list_nodes").roles(&[Viewer, Operator]);
 
     /// Compares the wall clock of every other node with this node's.
     fn clocks() -> List<NodeClock>
-        = Route::get("/v1/clocks").id("list_clocks").roles(&[Viewer, Operator]);
+        = Route::get("/v1/clocks").diagnostic().id("list_clocks").roles(&[Viewer, Operator]);
 
     /// Joins this node to a cluster.
     fn join(body join: JoinCluster) -> List<NodeStatus>

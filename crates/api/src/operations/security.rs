@@ -59,7 +59,7 @@ operations! {
     /// Lists audit log entries, oldest first. For each node and kind, returns the first 1000 from
     /// `since_ms` on, or the latest 1000 without it.
     fn audit(query since_ms: Since) -> Pages<AuditEntry>
-        = Route::get("/v1/audit");
+        = Route::get("/v1/audit").diagnostic();
 }
 
 impl PageKey for GrantStatus {

@@ -99,21 +99,8 @@ impl Target {
     async fn invoke(self, service: &dyn Service, call: &Call<'_>) -> Result<Response, ErrorBody> {
         match self {
             Self::Operation(operation) => {
-                let waits = call.route.needs_cluster && !call.route.public;
-                let is_starting = async || waits && service.wait_for_start().await;
-                let was_starting = is_starting().await;
-                match (operation.invoke)(service, call).await {
-                    Err(mut error)
-                        if was_starting
-                            && error.code != ErrorCode::Invalid
-                            && is_starting().await =>
-                    {
-                        error.message +=
-                            " (this node is still starting, and has not reached its cluster)";
-                        Err(error)
-                    }
-                    result => result,
-                }
+                service.wait_for_start(call.route.needs).await?;
+                (operation.invoke)(service, call).await
             }
             Self::UnknownMethod => {
                 let message = "the path does not support this method";

@@ -99,6 +99,8 @@ pub enum Reason {
     WouldLoseData,
     /// 409: the volume has deletion protection.
     DeletionProtected,
+    /// 503: the node has not finished its start.
+    Starting,
     /// There is no more specific reason than the code.
     #[default]
     #[serde(other)]
@@ -130,6 +132,13 @@ impl ErrorBody {
     pub fn new(code: ErrorCode, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         let reason = Reason::Other;
         Self { code, reason, message: message.into(), remedy: remedy.into() }
+    }
+
+    /// The error of a node whose start is not complete. `activity` completes "this node".
+    #[must_use]
+    pub fn starting(activity: &str, remedy: &str) -> Self {
+        let message = format!("this node is still starting, and {activity}");
+        Self::new(ErrorCode::Unavailable, message, remedy).because(Reason::Starting)
     }
 
     /// Sets the machine-readable reason.

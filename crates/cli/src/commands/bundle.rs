@@ -14,7 +14,17 @@ fn part(answer: Result<impl Serialize, ClientError>) -> Value {
 
 pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, Failure> {
     let client = api.client().await?;
-    let orphans = part(client.orphans().await);
+    // A starting node delays each of these before it refuses them.
+    let (orphans, targets, schedules, drills, transfers, tokens, clients) = tokio::join!(
+        client.orphans(),
+        client.backup_targets(),
+        client.backup_schedules(),
+        client.drills(Default::default()),
+        client.transfers(VolumeFilter::default()),
+        client.grants(GrantKind::Token),
+        client.grants(GrantKind::Client)
+    );
+    let orphans = part(orphans);
     let bundle = json!({
         "version": client.version().await?,
         "status": part(client.status().await),
@@ -22,12 +32,12 @@ pub(crate) async fn run(file: Option<&Path>, api: &ApiArgs) -> Result<ExitCode, 
         "orphans": orphans,
         "events": part(client.events(0).await),
         "audit": part(client.audit(0).await),
-        "backup_targets": part(client.backup_targets().await),
-        "backup_schedules": part(client.backup_schedules().await),
-        "drills": part(client.drills(Default::default()).await),
-        "transfers": part(client.transfers(VolumeFilter::default()).await),
-        "tokens": part(client.grants(GrantKind::Token).await),
-        "clients": part(client.grants(GrantKind::Client).await),
+        "backup_targets": part(targets),
+        "backup_schedules": part(schedules),
+        "drills": part(drills),
+        "transfers": part(transfers),
+        "tokens": part(tokens),
+        "clients": part(clients),
     });
     write_output(file, &format!("{bundle:#}\n"))
 }

@@ -2,7 +2,10 @@
 //! that select nothing, if a node is running on this host.
 
 use super::{Finding, Severity, Verdict};
-use holdfast_api::{client::Client, types::Condition};
+use holdfast_api::{
+    client::{Client, ClientError},
+    types::{Condition, Reason},
+};
 use std::{path::Path, time::Duration};
 use tokio::time::timeout;
 
@@ -24,6 +27,10 @@ pub(super) async fn check(data_dir: &Path) -> Vec<Finding> {
                 .chain(minimums.unwrap_or_default())
                 .chain(schedules.unwrap_or_default())
                 .collect()
+        }
+        Ok(Err(ClientError::Refused(error))) if error.reason == Reason::Starting => {
+            let verdict = Verdict::new(Severity::Warning, error.message, error.remedy);
+            vec![verdict.about("cluster", "this host")]
         }
         // The host is usually checked before its node starts.
         Ok(Err(_)) => Vec::new(),

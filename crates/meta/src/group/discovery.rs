@@ -2,6 +2,7 @@
 //! nodes have moved at once, they must find each other first.
 
 use super::Incarnation;
+use super::formation::with_failures;
 use super::inner::GroupInner;
 use super::message::{Discovery, GroupRequest, GroupResponse};
 use super::network::NetworkContext;
@@ -49,8 +50,11 @@ impl GroupInner {
                 // answers and its volumes are waiting.
                 let within = if round == 0 { STARTUP_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
                 self.probe_members(&mut search, within).await;
-            } else if member && self.leads() && round.is_multiple_of(INCARNATION_PROBE_PASSES) {
-                self.probe_for_newer_group().await;
+            } else if member {
+                *self.obstacle.lock() = None;
+                if self.leads() && round.is_multiple_of(INCARNATION_PROBE_PASSES) {
+                    self.probe_for_newer_group().await;
+                }
             }
             if self.pause(DISCOVERY_INTERVAL_MS).await {
                 return;
@@ -129,7 +133,16 @@ impl GroupInner {
             self.record_address(*id, at);
         }
         self.log_missing_quorum(search, &voters, &others, &failures);
-        self.announce(others).await;
+        let cause = match self.announce(others, &mut failures).await {
+            true => format!(
+                "the leader has admitted this node, but has not reached it at {here}; check \
+                 --advertise and the firewall"
+            ),
+            false => "no leader of the metadata group admits this node; a majority of the voters \
+                 must be running and reachable"
+                .to_owned(),
+        };
+        *self.obstacle.lock() = Some(with_failures(&cause, &failures));
     }
 
     /// Records a member's discovered address, which overrides the listed one.
@@ -142,8 +155,8 @@ impl GroupInner {
     }
 
     /// Announces this node's address. The leader updates the membership, and until there is a
-    /// leader, the other nodes use it as an override.
-    async fn announce(&self, others: BTreeMap<NodeId, String>) {
+    /// leader, the other nodes use it as an override. Returns whether a leader has accepted it.
+    async fn announce(&self, others: BTreeMap<NodeId, String>, failures: &mut Vec<String>) -> bool {
         let here = &self.shared.config.advertise;
         let join = || GroupRequest::Join { address: here.clone() };
         let mut asked = JoinSet::new();
@@ -156,6 +169,7 @@ impl GroupInner {
             match answered {
                 Ok(Ok(GroupResponse::Joined)) => joined = true,
                 Ok(Ok(GroupResponse::NotLeader(Some(redirect)))) => leader = Some(redirect),
+                Ok(Err(error)) => failures.push(error.to_string()),
                 other => tracing::debug!(
                     ?other,
                     "this node has not been admitted to the metadata group yet"
@@ -169,7 +183,9 @@ impl GroupInner {
         {
             let answer = self.shared.ask(Some(id), &at, join(), PROBE_TIMEOUT).await;
             tracing::debug!(?answer, "sent a join request to the leader");
+            joined = matches!(answer, Ok(GroupResponse::Joined));
         }
+        joined
     }
 
     /// Logs a rate-limited warning while this node cannot find a majority of the voters.

@@ -30,6 +30,8 @@ const POLL_MS: u64 = 20;
 const PAUSE_MS: u64 = 150;
 /// A failure is logged once in this many attempts.
 const LOG_EVERY: u32 = 50;
+/// The most errors in one cause, which is enough for five voters.
+const FAILURES_SHOWN: usize = 5;
 
 /// The phase in which a Paxos round found too few seeds.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +40,11 @@ enum NoQuorum {
     Prepare { count: usize, seeds: usize, majority: usize, silent: String },
     #[error("{count} of {seeds} seeds accept")]
     Accept { count: usize, seeds: usize },
+}
+
+/// Appends the first errors of the addresses that were tried to a cause.
+pub(super) fn with_failures(cause: &str, failures: &[String]) -> String {
+    failures.iter().take(FAILURES_SHOWN).fold(cause.to_owned(), |text, it| text + "; " + it)
 }
 
 impl GroupInner {
@@ -111,14 +118,13 @@ impl GroupInner {
                 if seeds.iter().all(|seed| *seed == here) {
                     return Err(MetaError::Forgotten);
                 }
+                let cause = "this node holds volumes of a cluster but has lost its metadata, and is \
+                     waiting for that cluster; if no node still has the metadata, recover it \
+                     on one node (holdfast cluster recover)";
                 if attempts.is_multiple_of(LOG_EVERY) {
-                    tracing::warn!(
-                        ?seeds,
-                        "this node holds volumes of a cluster but has lost its metadata, and is \
-                         waiting for that cluster; if no node still has the metadata, recover it \
-                         on one node (holdfast cluster recover)"
-                    );
+                    tracing::warn!(?seeds, "{cause}");
                 }
+                *self.obstacle.lock() = Some(with_failures(cause, &silent));
                 attempts += 1;
                 if self.pause(PAUSE_MS).await {
                     return Err(MetaError::Stopped("it was shut down".to_owned()));
@@ -143,7 +149,9 @@ impl GroupInner {
             let all = started.elapsed() < GATHER;
             let mut pause_ms = PAUSE_MS;
             let cause = if forms == BootstrapMode::Never {
-                Some("this node does not form a cluster itself, and is waiting for a seed that belongs to one".to_owned())
+                let cause = "this node does not form a cluster itself, and is waiting for a seed \
+                     that belongs to one";
+                Some(with_failures(cause, &silent))
             } else if !is_seed {
                 Some(format!(
                     "this node is not one of its own seeds, and some seeds do not answer: {}",
@@ -161,6 +169,7 @@ impl GroupInner {
                 if attempts.is_multiple_of(LOG_EVERY) {
                     tracing::info!(cause, ?seeds, "no cluster yet; retrying");
                 }
+                *self.obstacle.lock() = Some(cause);
                 attempts += 1;
             }
             if self.shared.cluster.borrow().is_none() && self.pause(pause_ms).await {
@@ -362,6 +371,7 @@ impl GroupInner {
         self.store.run(move |store| store.bind(cluster, incarnation)).await?;
         self.shared.incarnation.send_replace(incarnation);
         self.shared.cluster.send_replace(Some(cluster));
+        *self.obstacle.lock() = None;
         drop(bootstrap);
         Ok(())
     }

@@ -40,6 +40,8 @@ pub(crate) struct GroupInner {
     pub(crate) receiving: tokio::sync::Mutex<RaftSnapshotReceiver>,
     /// Addresses at which members may be found, from the seeds and from discovery.
     pub(crate) contacts: Mutex<BTreeSet<String>>,
+    /// See `MetaGroup::obstacle`.
+    pub(crate) obstacle: Mutex<Option<String>>,
     /// The last entry that peers remember this node acknowledging, if its log has lost it.
     pub(crate) lost_log_id: Option<LogId>,
     /// A lower bound for the end of the log before a rollback that the catalogue has revealed.
@@ -145,6 +147,7 @@ impl GroupInner {
             bootstrap: tokio::sync::Mutex::new(bootstrap),
             receiving: tokio::sync::Mutex::default(),
             contacts: Mutex::new(contacts),
+            obstacle: Mutex::default(),
             lost_log_id: lost,
             rolled_back_from: OnceLock::new(),
             opened_at,

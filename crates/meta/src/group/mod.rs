@@ -313,6 +313,12 @@ impl MetaGroup {
         self.inner.form_or_join(seeds).await
     }
 
+    /// Why the last attempt to form, join or find the group has failed, unless a later one succeeded.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<String> {
+        self.inner.obstacle.lock().clone()
+    }
+
     /// Returns when this process has yielded to another that runs as the same node with a copy of
     /// its data. The caller must then exit.
     pub async fn is_second(&self) -> MetaError {

@@ -186,7 +186,9 @@ impl GroupInner {
     /// # Errors
     /// Another process runs as this node.
     pub(super) async fn has_caught_up(&self) -> Result<bool, MetaError> {
-        if self.read_barrier(RESPONSE_MAX).await.is_err() {
+        let failure = self.read_barrier(RESPONSE_MAX).await.err();
+        *self.obstacle.lock() = failure.as_ref().map(ToString::to_string);
+        if failure.is_some() {
             return Ok(false);
         }
         let elsewhere = self.registered_elsewhere().into_iter().collect();

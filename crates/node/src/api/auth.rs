@@ -11,6 +11,7 @@ use crate::{
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
     ServerConfig, ServiceFuture,
+    operation::Needs,
     types::{
         AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
@@ -43,6 +44,10 @@ impl AccessControl for ApiService {
             (RequestOrigin::Socket(None), _) => return Ok(Caller::admin("anybody")),
             _ if !security.gate.is_secure() => return Ok(Caller::admin("anybody")),
             (RequestOrigin::Tls(from), Some(token)) => {
+                // A node without the catalogue would call every token unknown.
+                if catalogue.node(self.context.cluster.me.id).is_none() {
+                    self.readiness.check(Needs::Catalogue)?;
+                }
                 security.authenticate_token(&catalogue, token.parse(), from.ip())
             }
             _ => {
@@ -68,8 +73,8 @@ impl AccessControl for ApiService {
         Ok(Caller { name: format!("token {name}"), role, volume })
     }
 
-    fn wait_for_start(&self) -> GuardFuture<'_, bool> {
-        Box::pin(formation::wait_for_start(self.registered.clone(), self.started))
+    fn wait_for_start(&self, needs: Needs) -> ServiceFuture<'_, ()> {
+        Box::pin(self.readiness.wait(needs))
     }
 
     fn audit_refusal(&self, event: AuditEvent, why: &str) {
@@ -114,7 +119,7 @@ impl SecurityApi for ApiService {
             let context = &self.context;
             let mut left_out = None;
             if generation(context).await? == 0 {
-                left_out = formation::wait_for_nodes(context).await?;
+                left_out = formation::wait_for_nodes(context).await;
                 renew(context, 0).await?;
             }
             let catalogue = context.cluster.catalogue();

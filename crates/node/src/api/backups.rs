@@ -109,7 +109,6 @@ impl BackupApi for ApiService {
 
     fn restore_volume(&self, target: String, restore: RestoreVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            self.wait_until_registered().await;
             let (name, notice) =
                 restore::restore(&open(&self.context, &target).await?, restore).await?;
             self.changed(&name, notice).await

@@ -54,7 +54,9 @@ pub(super) async fn join(
         Ok(_) => Ok(()),
         Err(_) => Err(ErrorBody::new(
             ErrorCode::Timeout,
-            format!("the node has not joined the cluster of {seed} yet; it keeps retrying"),
+            context.cluster.with_start_obstacle(format!(
+                "the node has not joined the cluster of {seed} yet; it keeps retrying"
+            )),
             "check that this is the peer address of a cluster member (holdfast node list)",
         )),
     }

@@ -83,7 +83,10 @@ impl ClusterView {
             id: self.meta.cluster.map(|id| id.to_string()),
             leader: self.meta.leader.map(|node| self.name(node)),
             term: self.meta.term,
-            stale: stale_reason(&self.meta)
+            stale: self
+                .evidence
+                .stale
+                .clone()
                 .or_else(|| self.conditions.blind_spot.map(str::to_owned)),
         }
     }

@@ -50,7 +50,6 @@ impl VolumeApi for ApiService {
 
     fn create_volume(&self, create: CreateVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            self.wait_until_registered().await;
             let (name, qos) = (create.name.clone(), create.qos);
             qos::check(&self.context.cluster, qos).await?;
             let notice = match create.source.clone() {

@@ -81,11 +81,13 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
             Err(ProposeError::Rejected(Rejected::NodeNameTaken { holder, .. }))
                 if may_yield_name(cluster, holder).await =>
             {
+                cluster.start.record_obstacle(format!("node {holder} still has this node's name"));
                 return Ok(false);
             }
             Err(ProposeError::Rejected(rejected)) => return Err(NodeError::NotTaken(rejected)),
             Err(error) => {
                 tracing::debug!(%error, "this node is not registered yet");
+                cluster.start.record_obstacle(error.to_string());
                 return Ok(false);
             }
         }
@@ -198,6 +200,7 @@ async fn register_disk(
         }
         Err(error) => {
             tracing::debug!(disk = %disk.disk, %error, "a disk is not registered yet");
+            cluster.start.record_obstacle(format!("disk {}: {error}", disk.label));
             false
         }
     }

@@ -48,6 +48,7 @@ pub(crate) async fn join(
     let mut logged = BTreeSet::new();
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
+        let mut causes = Vec::new();
         for seed in addresses(security, seeds) {
             let cause = match security.gate.apply(&seed, Some(applicant.clone())).await {
                 Ok(AdmissionReply::No(cause)) => {
@@ -68,7 +69,9 @@ pub(crate) async fn join(
             if logged.len() < CAUSES_MAX && logged.insert(cause.clone()) {
                 tracing::warn!(seed, cause, "not admitted to the cluster yet; retrying");
             }
+            causes.push(format!("{seed}: {cause}"));
         }
+        security.cluster.start.record_obstacle(causes.join("; "));
         sleep(backoff.next_delay()).await;
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     Config, DataDir, NodeError, Ready,
     api::ApiService,
     cluster::{
-        Cluster,
+        Cluster, Stage,
         events::{self, EventLog},
     },
     context::{NodeContext, NodeHandles},
@@ -29,7 +29,7 @@ use crate::{
     },
     peer::{NodeIdentity, PeerHandler, PeerListener, PeerPool, until_stopped},
     peer_service::NodePeerHandler,
-    security::{self, Security, enrol, exposure::Exposure, key_rotation},
+    security::{self, Security, enrol, exposure::Exposure},
     startup::{
         listeners::Listeners,
         new_drives, preflight,
@@ -219,8 +219,9 @@ impl RunningNode {
         };
         let events = EventLog::load(data.join(events::FILE)).map_err(cannot)?;
         let transport = Arc::new(links.clone());
-        let meta =
-            Box::pin(super::metadata::open(meta, transport, &data, &events, &me.name)).await?;
+        let socket = &listeners.api[0];
+        let meta = super::metadata::open(meta, transport, &data, &events, &me.name, socket);
+        let meta = Box::pin(meta).await?;
         // Leases are suspended before any peer can connect, because the promises of replicas on a
         // missing disk are unknown.
         let found = status.disks.iter().map(|disk| (disk.label.clone().into(), disk.disk.drive()));
@@ -371,8 +372,11 @@ impl RunningNode {
                 ));
             }
         }
+        self.context.cluster.start.enter(Stage::Joining);
         self.join().await?;
+        self.context.cluster.start.enter(Stage::Formatting);
         new_drives::open_all(&self.context, std::mem::take(&mut self.new_drives)).await?;
+        self.context.cluster.start.enter(Stage::Registering);
         let monitoring = self.acceptor.monitor_clients().await;
         monitoring.map_err(|_| NodeError::shard_gone())?;
         super::controllers::spawn(
@@ -396,17 +400,11 @@ impl RunningNode {
             let acceptor = self.acceptor.clone();
             self.tasks.spawn(async move { acceptor.accept(listener, protocol).await });
         }
-        let volume = {
-            let (context, registered) = (self.context.clone(), self.registered.subscribe());
-            let ready = quick_start::start(&context, registered, config.volume.as_ref());
-            tokio::select! {
-                ready = ready => ready?,
-                failed = self.reconciling.first_failure() => return Err(failed),
-            }
+        let finish = super::ready::finish(&self.context, config, self.registered.subscribe());
+        let volume = tokio::select! {
+            volume = finish => volume?,
+            failed = self.reconciling.first_failure() => return Err(failed),
         };
-        if config.security.secure {
-            key_rotation::renew(&self.context.security, 0).await?;
-        }
         let Ok(shard) = self.context.cluster.shard.status().await else {
             return Err(NodeError::shard_gone());
         };

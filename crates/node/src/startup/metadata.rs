@@ -1,6 +1,8 @@
 //! Opens the metadata group, after replacing its store if that is damaged (ADR 0108).
 
 use crate::{DataDir, cluster::events::EventLog, storage::catalogue_backups};
+use holdfast_api::{server::refuse_for, types::ErrorBody};
+use holdfast_io::net::Listener;
 use holdfast_meta::{
     CatalogueExport, MetaConfig, MetaError, MetaGroup, RefetchError, Transport, refetch_store,
 };
@@ -14,14 +16,20 @@ use std::{
 const RETRY: Duration = Duration::from_secs(1);
 /// How often the node repeats why it waits.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Requests wait in the socket's backlog for this long, which is enough for a fetch that succeeds.
+const REFUSE_AFTER: Duration = Duration::from_secs(3);
+const REMEDY: &str = "start the other voters; if they cannot form a majority, run \
+    `holdfast cluster recover` on a stopped node, preferably one with an intact store";
 
-/// A node with a damaged store waits here until the other voters have a quorum without it.
+/// A node with a damaged store waits here until the other voters have a quorum without it, and says
+/// so on the API's `socket`.
 pub(super) async fn open(
     config: MetaConfig,
     transport: Arc<dyn Transport>,
     data: &DataDir,
     events: &EventLog,
     name: &str,
+    socket: &Listener,
 ) -> Result<MetaGroup, MetaError> {
     let damage = match MetaGroup::open(config.clone(), transport.clone()).await {
         Err(damage @ MetaError::Damaged { .. }) => damage,
@@ -45,6 +53,7 @@ pub(super) async fn open(
             data.path.display()
         )));
     }
+    let started = Instant::now();
     let mut logged_at: Option<Instant> = None;
     loop {
         let contacts: Vec<String> = contacts.iter().cloned().collect();
@@ -58,12 +67,15 @@ pub(super) async fn open(
             logged_at = Some(Instant::now());
             tracing::error!(
                 cause,
-                "{damage}; this node cannot vote until it has fetched the metadata again; start the \
-                 other voters; if they cannot form a majority, run `holdfast cluster recover` on a \
-                 stopped node, preferably one with an intact store"
+                "{damage}; this node cannot vote until it has fetched the metadata again; {REMEDY}"
             );
         }
-        tokio::time::sleep(RETRY).await;
+        if started.elapsed() < REFUSE_AFTER {
+            tokio::time::sleep(RETRY).await;
+        } else {
+            let activity = format!("has to fetch the metadata again: {damage}; {cause}");
+            refuse_for(socket, ErrorBody::starting(&activity, REMEDY), RETRY).await;
+        }
     }
     let outcome = format!("{damage}; it was kept aside, and the metadata was fetched again");
     tracing::warn!("{outcome}");

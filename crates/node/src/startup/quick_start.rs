@@ -11,7 +11,6 @@ use crate::{
 use holdfast_api::types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, Expect};
 use holdfast_meta::{Catalogue, MetaError};
 use std::{path::PathBuf, time::Duration};
-use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -33,14 +32,11 @@ pub(crate) fn check(catalogue: &Catalogue, wanted: Option<&VolumeConfig>) -> Res
     })
 }
 
-/// Returns when the node is registered, and the volume, if one is wanted, is served.
+/// Returns when the volume, if one is wanted, is served.
 pub(crate) async fn start(
     context: &NodeContext,
-    mut registered: watch::Receiver<bool>,
     wanted: Option<&VolumeConfig>,
 ) -> Result<Option<ReadyVolume>, NodeError> {
-    // This cannot fail, because the node owns the sender.
-    let _ = registered.wait_for(|registered| *registered).await;
     let Some(wanted) = wanted else { return Ok(None) };
     refuse_foreign_disk(context).await?;
     let name = wanted.name.to_string();

@@ -1,8 +1,27 @@
-//! The information that a node reports when it is ready.
+//! The last stages of a node's start, and what the node reports when it is ready.
 
+use crate::{Config, NodeError, cluster::Stage, context::NodeContext, security::key_rotation};
 use holdfast_io::net::Address;
 use holdfast_types::NodeId;
 use std::path::PathBuf;
+use tokio::sync::watch;
+
+/// Returns when the node serves all operations, and the quick start's volume if it has one.
+pub(super) async fn finish(
+    context: &NodeContext,
+    config: &Config,
+    mut registered: watch::Receiver<bool>,
+) -> Result<Option<ReadyVolume>, NodeError> {
+    // This cannot fail, because the node owns the sender.
+    let _ = registered.wait_for(|registered| *registered).await;
+    if config.security.secure {
+        context.cluster.start.enter(Stage::Securing);
+        key_rotation::renew(&context.security, 0).await?;
+    }
+    // The API opens first, because the volume may need an operator's command before it can serve.
+    context.cluster.start.enter(Stage::Up);
+    super::quick_start::start(context, config.volume.as_ref()).await
+}
 
 /// The identity and addresses of a node that is part of a cluster and accepts connections.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -53,7 +53,7 @@ impl ClusterView {
         Evidence {
             now_ms: now_ms(),
             me: self.me.id,
-            stale: stale_reason(&self.meta),
+            stale: stale_reason(&self.meta).map(|it| context.cluster.with_start_obstacle(it)),
             is_store_hung: self.is_store_hung(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),

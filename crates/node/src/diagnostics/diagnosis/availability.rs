@@ -75,7 +75,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         let (summary, remedy) = match voters().next().is_none() {
             true => (
                 "This node is still starting, and is not part of a cluster yet.",
-                "Start a majority of its seeds. If it still does not join, read its log.",
+                "Remove the obstacle that the reason names. The node keeps trying to join.",
             ),
             false => (
                 "The metadata group has no quorum, so volumes cannot be attached, changed or repaired.",

@@ -1,0 +1,64 @@
+//! How far the node's start has come, and what it is waiting for (ADR 0117).
+
+use super::Cluster;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+/// The stages that follow the opening of the disks and the metadata store, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    Enrolling,
+    Joining,
+    Formatting,
+    Registering,
+    Securing,
+    Up,
+}
+
+pub(crate) struct StartProgress {
+    stage: watch::Sender<Stage>,
+    /// Why the last attempt in this stage has failed.
+    obstacle: Mutex<Option<String>>,
+}
+
+impl StartProgress {
+    pub(super) fn new() -> Self {
+        Self { stage: watch::Sender::new(Stage::Enrolling), obstacle: Mutex::default() }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        *self.stage.borrow()
+    }
+
+    pub(crate) fn enter(&self, stage: Stage) {
+        *self.obstacle.lock() = None;
+        let previous = self.stage.send_replace(stage);
+        assert!(previous < stage, "the start went from {previous:?} to {stage:?}");
+    }
+
+    pub(crate) fn record_obstacle(&self, cause: String) {
+        *self.obstacle.lock() = Some(cause);
+    }
+
+    pub(crate) async fn until_up(&self) {
+        let mut stages = self.stage.subscribe();
+        // This cannot fail, because `self` owns the sender.
+        let _ = stages.wait_for(|stage| *stage == Stage::Up).await;
+    }
+}
+
+impl Cluster {
+    /// Appends to `text` what keeps this node from finishing its start, if anything does.
+    pub(crate) fn with_start_obstacle(&self, text: String) -> String {
+        let own = self.start.obstacle.lock().clone();
+        let obstacle = match self.start.stage() {
+            Stage::Up | Stage::Formatting => None,
+            Stage::Enrolling => own,
+            Stage::Joining | Stage::Registering | Stage::Securing => self.meta.obstacle().or(own),
+        };
+        match obstacle {
+            Some(obstacle) => format!("{text}: {obstacle}"),
+            None => text,
+        }
+    }
+}
