@@ -67,7 +67,7 @@ pub(crate) use time::AtArgs;
 pub(crate) use values::{DurationArg, Listen, Output};
 pub(crate) use volume_size::VolumeSize;
 
-use crate::commands::{DiskCommand, TopArgs, VolumeCommand};
+use crate::commands::{BenchArgs, DiskCommand, TopArgs, VolumeCommand};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
@@ -189,6 +189,12 @@ pub(crate) enum Command {
     },
     /// Watch the load of volumes, nodes and disks live.
     Top(TopArgs),
+    /// Measure the cluster with fio, on a temporary volume.
+    ///
+    /// The command fills a new volume, runs six standard jobs on it, and deletes it, also after
+    /// Ctrl-C. It never writes to an existing volume, but other volumes share the disks with its
+    /// load. It prints each job's rates and latencies, what limited it, and its fio command.
+    Bench(Box<BenchArgs>),
     /// Show cluster events, such as node failures, rebuilds and failovers.
     Events {
         /// Number of recent events to show.

@@ -2,6 +2,7 @@
 
 mod audit;
 mod backup;
+mod bench;
 mod bundle;
 mod cluster;
 mod deletion;
@@ -28,6 +29,7 @@ mod volume_tables;
 
 pub(crate) use audit::run as audit;
 pub(crate) use backup::{connect as connect_to_target, run as backup, standby};
+pub(crate) use bench::{BenchArgs, run as bench};
 pub(crate) use bundle::run as bundle;
 pub(crate) use cluster::{defaults, export, raise_level};
 pub(crate) use device::run as device;

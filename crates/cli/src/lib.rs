@@ -214,6 +214,7 @@ async fn run(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
         Command::Explain { volume, call } => {
             commands::explain(volume.as_deref(), &call.api, call.output).await
         }
+        Command::Bench(args) => commands::bench(&args).await,
         Command::Top(args) => commands::top(&args).await,
         Command::Events { last, watch, output, api } => {
             commands::events(last, watch, &api, output).await

@@ -1,6 +1,7 @@
 //! Tests the `holdfast` command line: errors, reports, hostile clients, a full disk and a long log.
 
 mod abuse;
+mod bench;
 mod browsers;
 mod by_hand;
 mod commands;

@@ -13,7 +13,7 @@ use holdfast_types::text::printable;
 use std::process::ExitCode;
 
 /// The width at which sentences are wrapped.
-const WIDTH: usize = 100;
+pub(super) const WIDTH: usize = 100;
 
 /// Explains a volume, or the cluster if `volume` is absent.
 pub(crate) async fn run(
@@ -73,7 +73,7 @@ fn aligned(measurements: &[Measurement], width: usize) -> String {
 }
 
 /// Wraps `text` after `prefix` with a hanging indent. It does not break commands in backticks.
-fn wrapped(prefix: &str, text: &str, width: usize) -> String {
+pub(super) fn wrapped(prefix: &str, text: &str, width: usize) -> String {
     let (text, mut in_command) = (printable(text), false);
     let words = text.split(|character| {
         in_command ^= character == '`';

@@ -75,7 +75,7 @@ async fn with_nbd_export(
 }
 
 /// The name has a random suffix, because containers that start together have the same process id.
-fn temporary_name(purpose: &str) -> String {
+pub(super) fn temporary_name(purpose: &str) -> String {
     format!("{purpose}-{}-{:.8}", holdfast_device::now(), VolumeId::random().to_string())
 }
 

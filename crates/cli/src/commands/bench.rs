@@ -1,0 +1,224 @@
+//! `holdfast bench`
+//!
+//! The volume has a random name, and every change to it is conditional on its id. A signal takes
+//! effect only while fio runs, so the deletion is never skipped.
+
+mod fio;
+
+use super::{
+    device,
+    explain::{WIDTH, wrapped},
+    show,
+    transfer::temporary_name,
+    volume::{VolumeOptions, check_name_is_free},
+};
+use crate::{
+    args::{CallArgs, VolumeSize, typed},
+    failure::Failure,
+    print::remark,
+    stop::Interrupts,
+    table::Table,
+};
+use clap::Args;
+use fio::{FILL, Figures, Fio, JOBS};
+use holdfast_api::{
+    client::{ApiEndpoint, Client, ClientError},
+    types::{AttachVolume, ErrorCode, Expect, Explanation, Reason, Status, VolumeStatus},
+};
+use holdfast_device::DeviceSpec;
+use holdfast_meta::VolumeName;
+use holdfast_types::size;
+use serde::Serialize;
+use std::{process::ExitCode, time::Duration};
+
+/// `explain` measures for about two seconds, and starts this long before a job ends.
+const EXPLAIN_LEAD_S: u32 = 3;
+
+/// `holdfast bench`
+#[derive(Debug, Args)]
+pub(crate) struct BenchArgs {
+    /// Size of the temporary volume, all of which is written.
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", allow_hyphen_values = true)]
+    size: VolumeSize,
+    /// Duration of each job, at least 4 seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = typed::seconds(EXPLAIN_LEAD_S + 1..=86_400))]
+    runtime: u32,
+    #[command(flatten)]
+    options: VolumeOptions,
+    #[command(flatten)]
+    call: CallArgs,
+}
+
+#[derive(Serialize)]
+struct Report {
+    volume: String,
+    node: String,
+    size_bytes: u64,
+    replicas: u8,
+    stripes: u8,
+    runtime_s: u32,
+    jobs: Vec<JobReport>,
+}
+
+#[derive(Serialize)]
+struct JobReport {
+    name: &'static str,
+    #[serde(flatten)]
+    figures: Figures,
+    verdict: String,
+    explanation: Option<Explanation>,
+    command: String,
+}
+
+pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
+    let least = fio::REQUEST_BYTES_MAX * u64::from(args.options.stripes.unwrap_or(1));
+    if args.size.bytes < least {
+        let least = size::show(least);
+        return Err(Failure::usage(format!("--size must be at least {least}")));
+    }
+    args.size.notice().iter().for_each(|notice| remark(notice));
+    fio::check_installed().await?;
+    let client = args.call.client().await?;
+    let name = temporary_name("bench").parse::<VolumeName>().map_err(|it| it.to_string())?;
+    let (create, name) = (args.options.request(&name, args.size.bytes), name.as_str());
+    check_name_is_free(&client, name).await?;
+    let status = client.status().await?;
+    if status.security.secure && matches!(client.target(), ApiEndpoint::Tcp(_)) {
+        let message = "fio cannot be given the client certificate that a secure cluster needs; \
+             run the command on a node, with --data-dir instead of --api";
+        return Err(message.to_owned().into());
+    }
+
+    let mut interrupts = Interrupts::new()?;
+    let created = match client.create_volume(&create).await {
+        Ok(created) => created,
+        Err(ClientError::Refused(error)) if error.code != ErrorCode::Timeout => {
+            return Err(ClientError::Refused(error).into());
+        }
+        Err(unknown) => {
+            if let Err(failure) = delete(&client, name).await {
+                remark(&failure.to_string());
+            }
+            return Err(unknown.into());
+        }
+    };
+    created.notice.iter().for_each(|notice| remark(notice));
+    let own = client.expecting(Expect { if_id: Some(created.volume.id), ..Expect::default() });
+    let measured: Result<Report, Failure> = async {
+        let volume = own.attach_volume(name, &AttachVolume::default()).await?.volume;
+        check_space(&status, &volume)?;
+        interrupts.run(measure(&client, &status, &volume, args.runtime)).await
+    }
+    .await;
+    let deleted = delete(&own, name).await.inspect_err(|failure| remark(&failure.to_string()));
+    show(&measured?, args.call.output, text)?;
+    Ok(deleted.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
+}
+
+/// Refuses to take more than half of a disk's free space, because a full disk purges the trash and
+/// fails the writes of other volumes.
+fn check_space(status: &Status, volume: &VolumeStatus) -> Result<(), String> {
+    let replica_bytes = volume.size_bytes / u64::from(volume.stripes.unwrap_or(1));
+    for disk in &status.disks {
+        let replicas = volume.replicas.iter().filter(|it| it.disk == disk.id).count();
+        let needed = replica_bytes * replicas as u64;
+        if let Some(free) = disk.available_bytes.filter(|free| needed > free / 2) {
+            let (needed, free) = (size::show(needed), size::show(free));
+            return Err(format!(
+                "the benchmark would write {needed} to disk {}:{}, which is more than half of its \
+                 free {free}; give a smaller --size",
+                disk.node, disk.path
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
+    // The deletion reports the cause if the volume stays attached.
+    let _ = client.detach_volume(name).await;
+    match client.delete_volume_for_good(name).await {
+        Ok(()) => Ok(()),
+        Err(ClientError::Refused(error)) if error.reason == Reason::NoVolume => Ok(()),
+        Err(error) => Err(format!(
+            "the temporary volume may remain ({error}); run `holdfast volume detach {name}` and \
+             `holdfast volume delete {name}`"
+        )
+        .into()),
+    }
+}
+
+async fn measure(
+    client: &Client,
+    status: &Status,
+    volume: &VolumeStatus,
+    runtime_s: u32,
+) -> Result<Report, Failure> {
+    let source = DeviceSpec::of(client.target(), status, volume, device::number(volume))?.source;
+    let stripes = volume.stripes.unwrap_or(1);
+    let fio = Fio { source, size_bytes: volume.size_bytes, connections: stripes };
+    remark(&format!(
+        "filling the temporary volume {}, and then running {} jobs of {runtime_s} s",
+        volume.name,
+        JOBS.len()
+    ));
+    // A read of a block that was never written would not reach a disk.
+    fio.run(&FILL, None).await?;
+    let mut jobs = Vec::new();
+    for job in &JOBS {
+        let explain = async {
+            tokio::time::sleep(Duration::from_secs((runtime_s - EXPLAIN_LEAD_S).into())).await;
+            Ok::<_, Failure>(client.explain_volume(&volume.name).await)
+        };
+        let (figures, explained) = tokio::try_join!(fio.run(job, Some(runtime_s)), explain)?;
+        remark(&format!("{}: {:.0} IOPS", job.name, figures.iops));
+        jobs.push(JobReport {
+            name: job.name,
+            figures,
+            verdict: explained.as_ref().map_or_else(|error| format!("Unknown: {error}"), verdict),
+            explanation: explained.ok(),
+            command: fio.command_line(job, runtime_s),
+        });
+    }
+    Ok(Report {
+        volume: volume.name.clone(),
+        node: status.name.clone(),
+        size_bytes: volume.size_bytes,
+        replicas: volume.replicas_wanted,
+        stripes,
+        runtime_s,
+        jobs,
+    })
+}
+
+fn verdict(explanation: &Explanation) -> String {
+    let first = explanation.findings.first();
+    first.map_or("No limit was found in the cluster.", |it| it.summary.as_str()).to_owned()
+}
+
+fn text(report: &Report) -> String {
+    let headings = ["JOB", "IOPS", "THROUGHPUT", "MEAN", "P50", "P99"];
+    let mut table = Table::new(&headings, &[1, 2, 3, 4, 5]);
+    let (mut verdicts, mut commands) = (String::new(), String::new());
+    let latency = |us: f64| format!("{:.3} ms", us / 1000.0);
+    for job in &report.jobs {
+        table.row([
+            job.name.to_owned(),
+            format!("{:.0}", job.figures.iops),
+            format!("{}/s", size::show(job.figures.bytes_per_s)),
+            latency(job.figures.mean_us),
+            latency(job.figures.p50_us),
+            latency(job.figures.p99_us),
+        ]);
+        verdicts += &wrapped(&format!("  {:<19}", job.name), &job.verdict, WIDTH);
+        commands += &format!("  {}\n", job.command);
+    }
+    format!(
+        "A volume of {} with {} and {}, served by {}:\n\n{table}\nWhat limited each job:\n{verdicts}\n\
+         To repeat a job, put the URI of a volume whose data you do not need into its command:\n{commands}",
+        size::show(report.size_bytes),
+        super::counted(report.replicas.into(), "replica"),
+        super::counted(report.stripes.into(), "stripe"),
+        report.node
+    )
+}
