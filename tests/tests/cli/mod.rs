@@ -15,6 +15,7 @@ mod log_disk;
 mod mounts;
 mod old_data_dirs;
 mod pasted;
+mod plugin;
 mod quick_start;
 mod readme;
 mod refusals;
