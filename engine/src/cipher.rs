@@ -17,7 +17,7 @@ use aws_lc_rs::{
     rand::{SecureRandom, SystemRandom},
 };
 use holdfast_types::{
-    BlockNo, VolumeId,
+    BlockNo, StripeId, VolumeId,
     mutant::{Mutant, active},
 };
 use holdfast_wire::BlockAuth;
@@ -40,7 +40,7 @@ pub struct VolumeKey {
     bytes: Arc<Zeroizing<[u8; KEY_BYTES]>>,
     /// The volume whose id the working keys are derived from, if that differs from the volume being
     /// served.
-    owner: Option<VolumeId>,
+    owner: Option<StripeId>,
 }
 
 impl VolumeKey {
@@ -56,7 +56,7 @@ impl VolumeKey {
     /// it inherits. The engines' salts keep the working keys of related volumes apart.
     #[must_use]
     pub fn owned_by(self, owner: VolumeId) -> Self {
-        Self { owner: Some(owner), ..self }
+        Self { owner: Some(owner.first_stripe()), ..self }
     }
 
     fn derive(&self, parts: &[&[u8]]) -> hmac::Tag {
@@ -109,7 +109,7 @@ fn expand(key: &[u8]) -> LessSafeKey {
 /// written.
 pub struct Cipher {
     key: VolumeKey,
-    volume: VolumeId,
+    volume: StripeId,
     salt: Salt,
     /// The count of the last encrypted block. Counts start at 1, so that no block's metadata equals
     /// that of a hole.
@@ -122,7 +122,7 @@ pub struct Cipher {
 impl Cipher {
     /// Creates the cipher for a new engine.
     #[must_use]
-    pub fn new(key: VolumeKey, volume: VolumeId, salt: Salt) -> Self {
+    pub fn new(key: VolumeKey, volume: StripeId, salt: Salt) -> Self {
         let salt = if active(Mutant::SaltRepeated) { Salt([1; SALT_BYTES]) } else { salt };
         let volume = key.owner.unwrap_or(volume);
         Self { key, volume, salt, count: 0, working: Box::default(), oldest: 0 }

@@ -2,7 +2,7 @@
 
 use crate::core::StopReason;
 use holdfast_replica::DiskStoreError;
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 
 /// The shard's thread has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum AttachError {
     Gone(#[from] ShardGone),
     /// The volume is already attached on this shard.
     #[error("volume {0} is attached already; detach it first")]
-    Attached(VolumeId),
+    Attached(StripeId),
     /// The only voter is on this node, but its disk is not open.
     #[error("disk {0} is not open; check the node's disks")]
     NoDisk(DiskId),
@@ -39,7 +39,7 @@ pub enum AttachError {
     )]
     NoReplica {
         /// The volume that could not be attached.
-        volume: VolumeId,
+        volume: StripeId,
         /// The missing replica.
         replica: ReplicaId,
         /// The requested size in blocks.
@@ -49,7 +49,7 @@ pub enum AttachError {
     #[error("the members of volume {volume} are not a valid replica set: {why}")]
     Members {
         /// The volume that could not be attached.
-        volume: VolumeId,
+        volume: StripeId,
         /// The rule that the member list violates.
         why: &'static str,
     },
@@ -63,7 +63,7 @@ pub enum AttachError {
     #[error("volume {volume} cannot be served: {reason}")]
     Stopped {
         /// The volume that could not be attached.
-        volume: VolumeId,
+        volume: StripeId,
         /// The reason why the engine stopped.
         reason: StopReason,
     },
@@ -71,7 +71,7 @@ pub enum AttachError {
     #[error(
         "volume {0} did not become ready in time; see the log for its replicas, then try again"
     )]
-    TimedOut(VolumeId),
+    TimedOut(StripeId),
 }
 
 /// The reason why a detach failed.
@@ -82,7 +82,7 @@ pub enum DetachError {
     Gone(#[from] ShardGone),
     /// The volume is not attached on this shard.
     #[error("volume {0} is not attached here")]
-    NotAttached(VolumeId),
+    NotAttached(StripeId),
 }
 
 /// The reason why an operation on a replica failed.
@@ -96,7 +96,7 @@ pub enum ReplicaError {
     NoDisk(DiskId),
     /// A local engine uses the replica, so it cannot be deleted.
     #[error("volume {0} is attached; detach it first")]
-    Attached(VolumeId),
+    Attached(StripeId),
     /// The replica's disk store returned an error.
     #[error(transparent)]
     DiskStore(#[from] DiskStoreError),
@@ -113,12 +113,12 @@ pub enum ResizeError {
     Gone(#[from] ShardGone),
     /// The volume is not attached on this shard.
     #[error("volume {0} is not attached here")]
-    NotAttached(VolumeId),
+    NotAttached(StripeId),
     /// The volume is already larger than the requested size.
     #[error("volume {volume} has {blocks} blocks already; a volume cannot shrink")]
     Shrinks {
         /// The volume that was to be resized.
-        volume: VolumeId,
+        volume: StripeId,
         /// The current size in blocks.
         blocks: u64,
     },
@@ -126,7 +126,7 @@ pub enum ResizeError {
     #[error("volume {volume} stopped before the resize completed: {reason}")]
     Stopped {
         /// The volume that was to be resized.
-        volume: VolumeId,
+        volume: StripeId,
         /// The reason why the engine stopped.
         reason: StopReason,
     },

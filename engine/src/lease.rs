@@ -16,7 +16,7 @@
 //! [`LEASE_MARGIN_DIVISOR`](holdfast_wire::peer::LEASE_MARGIN_DIVISOR) sets the tolerated drift.
 
 use holdfast_types::{
-    Epoch, IdMap, NodeId, VolumeId,
+    Epoch, IdMap, NodeId, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
@@ -61,7 +61,7 @@ struct PeerLease {
     /// Unanswered renewals as sequence number and send time, oldest first.
     open: VecDeque<(u64, u64)>,
     /// The fenced volumes to confirm in the next renewal.
-    to_confirm: Vec<(VolumeId, Epoch)>,
+    to_confirm: Vec<(StripeId, Epoch)>,
     /// The update that carries those volumes to the other shards.
     shared: Option<Arc<LeaseUpdate>>,
 }
@@ -73,7 +73,7 @@ pub struct LeaseUpdate {
     /// The granting node.
     pub from: NodeId,
     /// The fenced volumes that the grant lists.
-    pub fenced: Vec<(VolumeId, Epoch)>,
+    pub fenced: Vec<(StripeId, Epoch)>,
     until_ms: u64,
     last_grant_ms: Option<u64>,
     /// The number of shards that have not applied this update.
@@ -114,7 +114,7 @@ impl LeaseHolder {
         now_ms: u64,
         from: NodeId,
         grant: &LeaseGrant,
-    ) -> Vec<(VolumeId, Epoch)> {
+    ) -> Vec<(StripeId, Epoch)> {
         let Some(peer) = self.peers.get_mut(&from) else { return Vec::new() };
         // A grant that matches no open renewal extends nothing, but its fenced list is still valid.
         if let Some(at) = peer.open.iter().position(|(seq, _)| *seq == grant.seq) {

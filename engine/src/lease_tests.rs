@@ -1,12 +1,13 @@
 //! Unit tests of the lease holder. `engine/tests/cluster/leases.rs` tests it with a granter.
 
 use super::*;
+use holdfast_types::StripeId;
 
 fn node(number: u128) -> NodeId {
     NodeId::from_u128(number)
 }
 
-fn grant(renew: &LeaseRenewal, fenced: &[(VolumeId, Epoch)]) -> LeaseGrant {
+fn grant(renew: &LeaseRenewal, fenced: &[(StripeId, Epoch)]) -> LeaseGrant {
     LeaseGrant { seq: renew.seq, lease_ms: 1000, fenced: fenced.to_vec() }
 }
 
@@ -37,7 +38,7 @@ fn an_unsolicited_grant_does_not_extend_the_lease() {
     let made_up = LeaseGrant {
         seq: 7,
         lease_ms: 1000,
-        fenced: vec![(VolumeId::from_u128(1), Epoch::new(2))],
+        fenced: vec![(StripeId::from_u128(1), Epoch::new(2))],
     };
     assert!(holder.granted(10, node(1), &made_up).is_empty(), "no renewal was sent to that node");
     let renew = holder.renewal(10, node(1));
@@ -69,7 +70,7 @@ fn a_longer_lease_is_not_cut_by_a_shorter_one() {
 #[test]
 fn the_next_renewal_confirms_the_fenced_volumes() {
     let mut holder = LeaseHolder::new();
-    let fenced = [(VolumeId::from_u128(1), Epoch::new(8))];
+    let fenced = [(StripeId::from_u128(1), Epoch::new(8))];
     let renew = holder.renewal(100, node(1));
     assert!(renew.confirmed.is_empty());
     assert_eq!(holder.granted(110, node(1), &grant(&renew, &fenced)), fenced);

@@ -28,11 +28,11 @@ pub enum RevertStep {
 /// The steps of a revert to `target`. `marker` is an unused id.
 #[must_use]
 pub fn steps(target: SnapshotId, marker: SnapshotId) -> Vec<RevertStep> {
-    if !target.is_striped() || active(Mutant::RevertUnmarked) {
+    if target.place().count == 1 || active(Mutant::RevertUnmarked) {
         return vec![RevertStep::Revert(target)];
     }
     let (marker, label) =
-        (marker.on(target.stripe()), [&[LABEL_VERSION][..], &target.to_bytes()].concat());
+        (marker.on(target.place()), [&[LABEL_VERSION][..], &target.to_bytes()].concat());
     vec![RevertStep::Mark(marker, label), RevertStep::Revert(target), RevertStep::Unmark(marker)]
 }
 

@@ -15,7 +15,7 @@ use holdfast_io::{
     BackendChoice, BufPool, DeviceClaim, DevicePart, Disk, ExtentPool, crashsafe, open_disk,
     open_disk_with_log, signature::WipeConsent,
 };
-use holdfast_types::{DiskId, SLOT_BYTES};
+use holdfast_types::{DiskId, DriveId, SLOT_BYTES};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -33,7 +33,7 @@ pub struct Drive {
 }
 
 struct Divided {
-    id: DiskId,
+    id: DriveId,
     shares: Arc<DriveShares>,
     loads: Arc<Mutex<DriveLoads>>,
     device: Option<DeviceClaim>,
@@ -47,12 +47,12 @@ impl Drive {
     /// A divided device is in use, or its extent tables contradict each other.
     pub fn at(path: &Path, capacity_bytes: Option<u64>) -> io::Result<Self> {
         // Opening the only part reports why a superblock is unusable.
-        let found =
-            stored_capacity(path).or_else(|| Some((drive_of_further_parts(path)?, u64::MAX)));
-        let Some((id, slots_max)) = found.filter(|(id, _)| id.is_divided()) else {
+        let found = stored_capacity(path)
+            .or_else(|| Some((drive_of_further_parts(path)?.first_part(), u64::MAX)));
+        let Some((id, slots_max)) = found.filter(|(id, _)| id.drive().is_divided()) else {
             return Ok(Self { path: path.to_owned(), divided: None });
         };
-        if !id.is_drive() {
+        if !id.is_first() {
             return Err(io::Error::other(
                 "it is only a part of a disk; give the directory above it",
             ));
@@ -61,7 +61,7 @@ impl Drive {
         let slots_max = capacity_bytes
             .filter(|_| device.is_some())
             .map_or(slots_max, |it| it / SLOT_BYTES as u64);
-        Self::divided(path, id, slots_max, device, part_sizes)
+        Self::divided(path, id.drive(), slots_max, device, part_sizes)
     }
 
     /// The directory drive to which `part` belongs, for a caller that opens the parts itself and only
@@ -76,10 +76,10 @@ impl Drive {
 
     fn divided(
         path: &Path,
-        id: DiskId,
+        id: DriveId,
         slots_max: u64,
         device: Option<DeviceClaim>,
-        sizes: fn(&mut dyn Disk, DiskId) -> io::Result<Vec<u64>>,
+        sizes: fn(&mut dyn Disk, DriveId) -> io::Result<Vec<u64>>,
     ) -> io::Result<Self> {
         let load = |device: &DeviceClaim| {
             let mut whole = device.open(None, BackendChoice::Threads, &[])?;
@@ -104,7 +104,7 @@ impl Drive {
     /// The disk is not empty, is too small, or has failed.
     pub fn format(
         path: &Path,
-        id: DiskId,
+        id: DriveId,
         options: &FormatOptions,
         consent: &WipeConsent,
     ) -> Result<(), DiskStoreError> {
@@ -154,7 +154,8 @@ impl Drive {
     /// # Errors
     /// The format is too new, or a part or its log is missing or read-only.
     pub fn check_reopen(path: &Path, log_disk: Option<&Path>) -> Result<(), StoreError> {
-        let mut further = check_reopen(path, log_disk)?.parts().skip(1).filter(|_| path.is_dir());
+        let mut further =
+            check_reopen(path, log_disk)?.drive().parts().skip(1).filter(|_| path.is_dir());
         further.try_for_each(|part| check_reopen(&directory(path, part), log_disk).map(drop))
     }
 
@@ -243,5 +244,5 @@ impl Drive {
 }
 
 fn directory(drive: &Path, part: DiskId) -> PathBuf {
-    if part.is_drive() { drive.to_owned() } else { drive.join(format!("{PART_PREFIX}{part}")) }
+    if part.is_first() { drive.to_owned() } else { drive.join(format!("{PART_PREFIX}{part}")) }
 }

@@ -7,7 +7,7 @@ use crate::{
     store::{SlotStore, fsck},
 };
 use holdfast_io::{BufPool, Disk};
-use holdfast_types::{BlockNo, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, Lsn, ReplicaId, StripeId};
 use holdfast_wal::{Dump, RecoverError};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,7 @@ pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectErr
     let volumes = names.volumes.iter().map(|v| (v.replica, v.volume)).collect();
     let live = LogOwnedData::of(&log, volumes);
     let store = if deep {
-        let skip = |volume: VolumeId, block: BlockNo| live.blocks.contains(&(volume, block));
+        let skip = |volume: StripeId, block: BlockNo| live.blocks.contains(&(volume, block));
         fsck(disk, &FsckOptions { deep, skip: &skip, external: &live.slots })?
     } else {
         fsck(disk, &FsckOptions { external: &live.slots, ..FsckOptions::default() })?
@@ -84,12 +84,12 @@ pub fn inspect(disk: &mut dyn Disk, deep: bool) -> Result<Inspection, InspectErr
 /// overwrite, and slots that only the log refers to.
 #[derive(Default)]
 struct LogOwnedData {
-    blocks: BTreeSet<(VolumeId, BlockNo)>,
+    blocks: BTreeSet<(StripeId, BlockNo)>,
     slots: Vec<PhysSlot>,
 }
 
 impl LogOwnedData {
-    fn of(log: &Dump, mut volumes: BTreeMap<ReplicaId, VolumeId>) -> Self {
+    fn of(log: &Dump, mut volumes: BTreeMap<ReplicaId, StripeId>) -> Self {
         let mut live = Self::default();
         let entries = || log.frames.iter().flat_map(|frame| &frame.entries);
         let metas = || entries().filter_map(|entry| EntryMeta::decode(&entry.meta).ok());

@@ -7,7 +7,7 @@ use crate::{
     store::SlotStore,
 };
 use holdfast_io::Disk;
-use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, StripeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InventoriedReplica {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The id of the replica.
     pub replica: ReplicaId,
     /// The volume's history.

@@ -29,7 +29,7 @@
 //! prolongs a debt. See also `docs/adr/0013`.
 
 use holdfast_types::{
-    DiskId, Epoch, NodeId, VolumeId,
+    DiskId, Epoch, NodeId, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal, less_margin_ms};
@@ -69,13 +69,13 @@ pub struct LeaseGranter {
     node: NodeId,
     lease_ms: u64,
     started_ms: u64,
-    volumes: HashMap<VolumeId, LatestPromise>,
+    volumes: HashMap<StripeId, LatestPromise>,
     /// The disks that hold a replica of each volume, with that replica's promise.
-    copies: HashMap<VolumeId, Vec<(DiskId, Epoch)>>,
+    copies: HashMap<StripeId, Vec<(DiskId, Epoch)>>,
     holders: HashMap<NodeId, LeaseGrantee>,
     /// Volumes whose local replica may have lost a promise, each with the time since which nothing
     /// has been granted for it.
-    unfloored: HashMap<VolumeId, u64>,
+    unfloored: HashMap<StripeId, u64>,
 }
 
 /// The latest promise of a volume's replica.
@@ -108,7 +108,7 @@ struct OutstandingLease {
 struct LeaseGrantee {
     granted_until_ms: u64,
     /// The fenced volumes that the node has not yet confirmed.
-    fenced: BTreeMap<VolumeId, Epoch>,
+    fenced: BTreeMap<StripeId, Epoch>,
 }
 
 impl LeaseGranter {
@@ -136,7 +136,7 @@ impl LeaseGranter {
     /// Registers a replica on a newly opened disk that promised `epoch` to an unknown node, and for
     /// which nothing has been granted since `since_ms`. Call this before answering any renewal. If
     /// the node has several copies of a volume, such as an abandoned one, the highest promise wins.
-    pub fn adopt(&mut self, since_ms: u64, volume: VolumeId, epoch: Epoch) {
+    pub fn adopt(&mut self, since_ms: u64, volume: StripeId, epoch: Epoch) {
         let known = self.volumes.get(&volume).map_or(Epoch::ZERO, |promised| promised.epoch);
         if epoch <= known {
             return;
@@ -156,13 +156,13 @@ impl LeaseGranter {
     ///
     /// Call this along with [`Self::adopt`] for a suspect replica, or instead of it for a missing
     /// disk that may hold one.
-    pub fn suspend(&mut self, since_ms: u64, volume: VolumeId) {
+    pub fn suspend(&mut self, since_ms: u64, volume: StripeId) {
         self.unfloored.insert(volume, since_ms);
     }
 
     /// Sets `epoch` as the upper bound on the promises that a suspect replica may have lost. The
     /// replica is then treated as having promised that epoch before its disk was opened.
-    pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
+    pub fn floor(&mut self, volume: StripeId, epoch: Epoch) {
         let Some(since_ms) = self.unfloored.remove(&volume) else { return };
         for (_, promised) in self.copies.get_mut(&volume).into_iter().flatten() {
             *promised = epoch.max(*promised);
@@ -175,12 +175,12 @@ impl LeaseGranter {
 
     /// Returns the volumes that currently block grants (see [`Self::suspend`]).
     #[must_use]
-    pub fn unfloored(&self) -> Vec<VolumeId> {
+    pub fn unfloored(&self) -> Vec<StripeId> {
         self.unfloored.keys().copied().collect()
     }
 
     /// Records the promise of the volume's replica on `disk`, for [`Self::remove_copy`].
-    pub(crate) fn note_copy(&mut self, disk: DiskId, volume: VolumeId, epoch: Epoch) {
+    pub(crate) fn note_copy(&mut self, disk: DiskId, volume: StripeId, epoch: Epoch) {
         let copies = self.copies.entry(volume).or_default();
         copies.retain(|(other, _)| *other != disk);
         copies.push((disk, epoch));
@@ -188,7 +188,7 @@ impl LeaseGranter {
 
     /// Drops the state of a replica that has left `disk`. If the node has another replica of the
     /// volume, on whichever shard, the other replica's promise is adopted in the same step.
-    pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, volume: VolumeId) {
+    pub(crate) fn remove_copy(&mut self, now_ms: u64, disk: DiskId, volume: StripeId) {
         let mut copies = self.copies.remove(&volume).unwrap_or_default();
         copies.retain(|(other, _)| *other != disk);
         let suspended_ms = self.unfloored.get(&volume).copied();
@@ -201,7 +201,7 @@ impl LeaseGranter {
     }
 
     /// Drops the state of a deleted volume, which no engine can read from any more.
-    pub fn forget(&mut self, volume: VolumeId) {
+    pub fn forget(&mut self, volume: StripeId) {
         self.volumes.remove(&volume);
         self.copies.remove(&volume);
         self.unfloored.remove(&volume);
@@ -213,7 +213,7 @@ impl LeaseGranter {
     /// Whether the replica may promise `epoch` to an engine on `node`. It may not if it has
     /// promised a higher epoch, or the same epoch to another node.
     #[must_use]
-    pub fn may_promise(&self, volume: VolumeId, epoch: Epoch, node: NodeId) -> bool {
+    pub fn may_promise(&self, volume: StripeId, epoch: Epoch, node: NodeId) -> bool {
         let other = |promised: &LatestPromise| match promised.to {
             Promisee::Node(to) => to != node,
             Promisee::Unknown | Promisee::Nobody => false,
@@ -227,7 +227,7 @@ impl LeaseGranter {
     ///
     /// # Panics
     /// If [`Self::may_promise`] returns `false`.
-    pub fn promise(&mut self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) {
+    pub fn promise(&mut self, now_ms: u64, volume: StripeId, epoch: Epoch, node: NodeId) {
         assert!(self.may_promise(volume, epoch, node), "the promise conflicts with an earlier one");
         // A volume without an adopted or earlier promise has a new replica, which has no
         // outstanding leases.
@@ -276,7 +276,7 @@ impl LeaseGranter {
     /// Returns how long the engine of `epoch` on `node` must wait for older leases to expire before
     /// it serves.
     #[must_use]
-    pub fn owed_ms(&self, now_ms: u64, volume: VolumeId, epoch: Epoch, node: NodeId) -> u64 {
+    pub fn owed_ms(&self, now_ms: u64, volume: StripeId, epoch: Epoch, node: NodeId) -> u64 {
         let Some(promised) = self.volumes.get(&volume) else { return 0 };
         if promised.epoch != epoch {
             // The replica has not promised this epoch, so this engine will not serve.
@@ -287,7 +287,7 @@ impl LeaseGranter {
     }
 
     /// Records that the engine of `epoch` on `node` has stopped serving reads.
-    pub fn release(&mut self, volume: VolumeId, epoch: Epoch, node: NodeId) {
+    pub fn release(&mut self, volume: StripeId, epoch: Epoch, node: NodeId) {
         if let Some(promised) = self.volumes.get_mut(&volume)
             && promised.epoch == epoch
             && promised.to == Promisee::Node(node)

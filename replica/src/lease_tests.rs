@@ -1,12 +1,13 @@
 //! Unit tests of the granter. `engine/tests/cluster/leases.rs` tests it with a lease holder.
 
 use super::*;
+use holdfast_types::StripeId;
 
 const A: NodeId = NodeId::from_u128(1);
 const B: NodeId = NodeId::from_u128(2);
 const C: NodeId = NodeId::from_u128(3);
-const VOLUME: VolumeId = VolumeId::from_u128(10);
-const OTHER: VolumeId = VolumeId::from_u128(11);
+const VOLUME: StripeId = StripeId::from_u128(10);
+const OTHER: StripeId = StripeId::from_u128(11);
 
 fn epoch(number: u64) -> Epoch {
     Epoch::new(number)
@@ -17,7 +18,7 @@ fn granter() -> LeaseGranter {
     LeaseGranter::new(B, 1000, 0)
 }
 
-fn renew(granter: &mut LeaseGranter, now_ms: u64, from: NodeId) -> Vec<(VolumeId, Epoch)> {
+fn renew(granter: &mut LeaseGranter, now_ms: u64, from: NodeId) -> Vec<(StripeId, Epoch)> {
     confirm(granter, now_ms, from, &[])
 }
 
@@ -25,8 +26,8 @@ fn confirm(
     granter: &mut LeaseGranter,
     now_ms: u64,
     from: NodeId,
-    confirmed: &[(VolumeId, Epoch)],
-) -> Vec<(VolumeId, Epoch)> {
+    confirmed: &[(StripeId, Epoch)],
+) -> Vec<(StripeId, Epoch)> {
     let grant =
         granter.renew(now_ms, from, &LeaseRenewal { seq: 3, confirmed: confirmed.to_vec() });
     assert_eq!((grant.seq, grant.lease_ms), (3, 875));
@@ -220,7 +221,7 @@ fn a_grant_that_cannot_list_all_fences_extends_no_lease() {
     let mut granter = LeaseGranter::new(B, 1000, 0);
     let volumes = FENCED_PER_GRANT_MAX as u128 + 5;
     for volume in 0..volumes {
-        granter.adopt(0, VolumeId::from_u128(volume), epoch(1));
+        granter.adopt(0, StripeId::from_u128(volume), epoch(1));
     }
     let first = granter.renew(5000, A, &LeaseRenewal { seq: 1, confirmed: Vec::new() });
     assert_eq!((first.lease_ms, first.fenced.len()), (0, FENCED_PER_GRANT_MAX));

@@ -14,6 +14,7 @@ use crate::{
     image::{Decoded, Fetched, PIECES_MAX},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream::BoxStream};
+use holdfast_types::StripePlace;
 use std::{
     ops::Range,
     sync::{
@@ -65,6 +66,8 @@ pub struct Hydrator {
     locks: [tokio::sync::Mutex<()>; LOCKS],
     /// Counts the downloads that clients are waiting for. Each of them holds a clone of this `Arc`.
     demands: Arc<()>,
+    /// See [`Self::without_stripes`].
+    finished: Vec<StripePlace>,
 }
 
 impl Hydrator {
@@ -104,7 +107,14 @@ impl Hydrator {
             done_bytes: done_bytes.into(),
             locks,
             demands: Arc::default(),
+            finished: Vec::new(),
         }
+    }
+
+    /// Leaves out stripes whose restore has ended. Clients may have discarded their unallocated slots.
+    #[must_use]
+    pub fn without_stripes(self, finished: Vec<StripePlace>) -> Self {
+        Self { finished, ..self }
     }
 
     /// Restores any absent slots among `slots`, which must lie in one leaf. Returns the ranges in
@@ -197,7 +207,12 @@ impl Hydrator {
         let size_bytes = self.image.size_bytes();
         let allocated = allocated_slots(&*self.blocks, first..last + 1, size_bytes).await?;
         let cursor = self.cursor.load(SeqCst);
-        let is_absent = |slot: &u64| *slot >= cursor && allocated.binary_search(slot).is_err();
+        let is_finished = |slot: u64| {
+            self.finished.iter().any(|it| StripePlace::at(slot * SLOT, it.count) == *it)
+        };
+        let is_absent = |slot: &u64| {
+            *slot >= cursor && !is_finished(*slot) && allocated.binary_search(slot).is_err()
+        };
         Ok(slots.iter().copied().filter(is_absent).collect())
     }
 

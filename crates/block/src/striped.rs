@@ -6,7 +6,7 @@ mod split;
 use crate::{
     BlockDevice, BlockError, Completion, Context, Geometry, Op, Reply, Request, Session, SessionId,
 };
-use holdfast_types::{IdMap, STRIPE_UNIT_BYTES, Stripe};
+use holdfast_types::{IdMap, STRIPE_UNIT_BYTES, StripePlace};
 use split::Split;
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -132,7 +132,7 @@ impl BlockDevice for StripedDevice {
             (Some(bytes), _)
                 if bytes.end <= (bytes.start / STRIPE_UNIT_BYTES + 1) * STRIPE_UNIT_BYTES =>
             {
-                let to = Stripe::at(bytes.start, self.stripes.len() as u8).index;
+                let to = StripePlace::at(bytes.start, self.stripes.len() as u8).index;
                 return client.send(to, request.op, Sent { tag, context, part: None });
             }
             // Every acknowledged write is durable, so a flush needs no stripe.

@@ -89,7 +89,9 @@ fn describe(survey: &RecoverySurvey) -> String {
     let headings = ["VOLUME", "SIZE", "EPOCH", "ATTACHED", "REPLICAS ON"];
     let mut volumes = Table::new(&headings, &[1, 2]);
     for volume in catalogue.volumes().filter(|it| !it.is_internal()) {
-        let on: Vec<String> = volume.set.members.iter().map(|copy| name(copy.node)).collect();
+        let mut seen = std::collections::BTreeSet::new();
+        let on: Vec<String> =
+            volume.voters().filter(|it| seen.insert(it.node)).map(|copy| name(copy.node)).collect();
         volumes.row([
             volume.name.to_string(),
             size::show(volume.size_bytes),

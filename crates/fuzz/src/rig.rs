@@ -9,7 +9,7 @@ use holdfast_replica::{
 use holdfast_testkit::disk::{Image, TestDisk};
 use holdfast_testkit::pick;
 use holdfast_testkit::records::{self, HISTORY, filled_write, fills, range};
-use holdfast_types::{BlockRange, Epoch, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Lsn, ReplicaId, StripeId};
 use holdfast_wire::{Promise, RecordOp, Refusal};
 
 /// A disk store that is still busy after this many turns is considered hung. Each disk operation
@@ -102,7 +102,7 @@ impl FuzzedStore {
         self.disk_store.is_drained()
     }
 
-    pub(crate) fn create(&mut self, volume: VolumeId, blocks: u64) {
+    pub(crate) fn create(&mut self, volume: StripeId, blocks: u64) {
         let tag = self.tag();
         let replica = ReplicaId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ 0xff00);
         let new = NewVolume { volume, replica, history: HISTORY, blocks, encrypted: false };
@@ -112,7 +112,7 @@ impl FuzzedStore {
 
     pub(crate) fn fence(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: u64,
     ) -> Option<Result<Promise, Refusal>> {
         let tag = self.tag();
@@ -123,7 +123,7 @@ impl FuzzedStore {
     /// Reads a range and returns each block's fill byte. Panics if a block is not uniformly filled.
     pub(crate) fn read(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
@@ -139,7 +139,7 @@ impl FuzzedStore {
     }
 
     /// Appends records in epoch 1 after the LSN `prev`, which also becomes the commit LSN.
-    pub(crate) fn append(&mut self, volume: VolumeId, prev: u64, ops: Vec<RecordOp>) {
+    pub(crate) fn append(&mut self, volume: StripeId, prev: u64, ops: Vec<RecordOp>) {
         self.disk_store.append(records::append(volume, 1, (prev, prev.min(1)), ops));
         self.settle();
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange, Reservations};
 use holdfast_types::{
-    ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
+    ClusterId, DiskId, DriveId, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId, VolumeId,
 };
 
 /// A proposed change to the catalogue.
@@ -51,20 +51,10 @@ pub enum Command {
     /// abandoned.
     RemoveDisk {
         /// The disk to remove.
-        disk: DiskId,
+        disk: DriveId,
     },
-    /// Adds a volume with its first replica set, at generation 1 and epoch 0.
-    CreateVolume {
-        /// The volume to create.
-        volume: NewVolume,
-        /// The placement rules for the volume's replicas.
-        rules: PlacementRules,
-        /// The volume's wrapped key, if it is encrypted.
-        wrapped_key: Option<String>,
-        /// Whether the volume may have fewer members than replicas. The repair controller adds the
-        /// others.
-        degraded: bool,
-    },
+    /// Adds a volume with its stripes, its source and its settings.
+    CreateVolume(Box<crate::Creation>),
     /// Deletes a detached volume. Its name is freed at once, but it stays in
     /// [`LifecyclePhase::Deleting`] until the deletion of every replica is confirmed.
     ///
@@ -77,15 +67,15 @@ pub enum Command {
     Trash(crate::TrashChange),
     /// Confirms that a replica has been created on its disk.
     ReplicaReady {
-        /// The replica's volume.
-        volume: VolumeId,
+        /// The replica's stripe.
+        stripe: StripeId,
         /// The replica that was created.
         replica: ReplicaId,
     },
     /// Confirms that a dropped replica, or one of a deleted volume, is absent from its disk.
     ReplicaGone {
-        /// The replica's volume.
-        volume: VolumeId,
+        /// The replica's stripe.
+        stripe: StripeId,
         /// The replica that was deleted.
         replica: ReplicaId,
     },
@@ -122,8 +112,8 @@ pub enum Command {
     /// Adds or removes one voter, or swaps two replicas on the same node. A removed voter becomes a
     /// learner. The engine enforces the minimum size of the set.
     ChangeSet {
-        /// The volume whose set changes.
-        volume: VolumeId,
+        /// The stripe whose set changes.
+        stripe: StripeId,
         /// The proposing engine's epoch.
         epoch: Epoch,
         /// The generation that the proposer believes to be in force.
@@ -140,8 +130,8 @@ pub enum Command {
     },
     /// Adds a replica to a volume, as a learner that is yet to be created.
     AddReplica {
-        /// The volume that gets the replica.
-        volume: VolumeId,
+        /// The stripe that gets the replica.
+        stripe: StripeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The new replica's id and location.
@@ -150,8 +140,8 @@ pub enum Command {
     /// Drops a learner. It is kept as a [`DroppedReplica`](crate::DroppedReplica) until
     /// [`Self::ReplicaGone`] confirms its deletion.
     DropReplica {
-        /// The learner's volume.
-        volume: VolumeId,
+        /// The learner's stripe.
+        stripe: StripeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The replica to drop.
@@ -215,8 +205,8 @@ pub enum Command {
     /// Each of those is kept as a [`DroppedReplica`](crate::DroppedReplica) until its deletion is
     /// confirmed.
     RecoverVolume {
-        /// The volume to recover.
-        volume: VolumeId,
+        /// The stripe to recover.
+        stripe: StripeId,
         /// The epoch that the proposer believes to be in force.
         epoch: Epoch,
         /// The generation of its set that the proposer believes to be in force.
@@ -297,8 +287,8 @@ pub enum Command {
     /// Marks a replica to be replaced on another disk. It stays until its replacement is in sync.
     /// Naming its current disk cancels the move.
     MoveReplica {
-        /// The replica's volume.
-        volume: VolumeId,
+        /// The replica's stripe.
+        stripe: StripeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The replica to move.
@@ -309,7 +299,7 @@ pub enum Command {
     /// Sets or clears a disk's own fill limits.
     SetFillLimits {
         /// The disk that the limits apply to.
-        disk: DiskId,
+        disk: DriveId,
         /// The limits, or `None` to use the configured ones.
         limits: Option<FillLimits>,
     },
@@ -350,15 +340,15 @@ pub enum Command {
     /// replicas move.
     DrainDisk {
         /// The disk to empty.
-        disk: DiskId,
+        disk: DriveId,
         /// `false` cancels the drain.
         draining: bool,
     },
     /// Adds a learner on a node that already has a replica of the volume, and marks that replica as
     /// moving to the learner's disk.
     MoveWithinNode {
-        /// The volume whose replica moves.
-        volume: VolumeId,
+        /// The stripe whose replica moves.
+        stripe: StripeId,
         /// The generation of its set that the proposer believes to be in force.
         generation: Generation,
         /// The new replica.
@@ -434,16 +424,13 @@ pub enum Command {
         /// The node to remove.
         node: NodeId,
     },
-    /// Adds a volume with several stripes.
-    CreateStriped(Box<crate::NewStripedVolume>),
 }
 
 impl Command {
     /// Creates an unencrypted volume with all its replicas and without placement rules.
     #[must_use]
     pub fn create(volume: NewVolume) -> Self {
-        let rules = PlacementRules::default();
-        Self::CreateVolume { volume, rules, wrapped_key: None, degraded: false }
+        Self::CreateVolume(Box::new(volume.into()))
     }
 
     /// Attaches a volume exclusively and for writing, at any feature level.

@@ -6,7 +6,7 @@
 //! describes both.
 
 use crate::raft::{ReplicatedState, snapshot};
-use crate::{Catalogue, Disk, DiskSpec, Incarnation, Node, NodeSpec, Volume, VolumeSummary};
+use crate::{Catalogue, DiskSpec, Incarnation, Node, NodeSpec, PartRef, StripeRef, VolumeSummary};
 use holdfast_types::{ClusterId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -117,8 +117,8 @@ impl CatalogueExport {
                 log_index: self.log_index,
             },
             nodes: catalogue.nodes().map(Node::spec).collect(),
-            disks: catalogue.disks().map(Disk::spec).collect(),
-            volumes: catalogue.volumes().map(Volume::summary).collect(),
+            disks: catalogue.parts().map(PartRef::spec).collect(),
+            volumes: catalogue.stripes().map(StripeRef::summary).collect(),
             catalogue: hex::encode(snapshot::encode(&self.state)),
         };
         let (text, value) =

@@ -64,10 +64,10 @@ impl Command {
     pub fn minimum_level(&self) -> FeatureLevel {
         let released = || Released::of(self).as_ref().map(Released::level);
         match self {
-            Self::CreateVolume { .. }
-            | Self::Attach { .. }
-            | Self::Release { .. }
-            | Self::Security(_) => released().unwrap_or(FeatureLevel::V7),
+            Self::CreateVolume(_) => released().unwrap_or(FeatureLevel::V8),
+            Self::Attach { .. } | Self::Release { .. } | Self::Security(_) => {
+                released().unwrap_or(FeatureLevel::V7)
+            }
             Self::If { command, .. } => {
                 released().unwrap_or_else(|| FeatureLevel::V7.max(command.minimum_level()))
             }
@@ -112,8 +112,7 @@ impl Command {
             | Self::SetDeletionProtection { .. } => FeatureLevel::V6,
             Self::SetReplicasWithDefaultMinimum { .. }
             | Self::SetDefaults { .. }
-            | Self::ForgetNode { .. }
-            | Self::CreateStriped(_) => FeatureLevel::V7,
+            | Self::ForgetNode { .. } => FeatureLevel::V7,
             Self::Snapshot(_) => FeatureLevel::V4,
             Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
             Self::Progress(_) | Self::Trash(_) | Self::SetCrossZoneReads { .. } => FeatureLevel::V8,

@@ -31,12 +31,13 @@ mod tag;
 pub use catalogue::{
     Attachment, AttachmentGeneration, BACKUP_LABEL, BackupChange, BackupCheck, BackupJob,
     BackupKind, BackupRejection, BackupSchedule, BackupTarget, CLONE_EPOCH, COPY_LABEL, Catalogue,
-    CloneOrigin, Disk, DroppedReplica, FillLimits, FoundSnapshot, Fullness, GROUP_VOLUMES_MAX,
-    Inflow, InflowStage, LifecyclePhase, Lineage, MEMBERS_MAX, NewClone, NewStripedVolume, Node,
-    PlacementRules, Precondition, Protection, RebalanceRequest, ReplicaMember, ReplicaMove,
-    ReplicaSet, ReplicaState, RetainReason, SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState,
-    SecurityChange, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart, SnapshotRejection,
-    SnapshotStage, TagOwner, TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeReservations,
+    CloneOrigin, Creation, Drive, DroppedReplica, FillLimits, FoundSnapshot, Fullness,
+    GROUP_VOLUMES_MAX, Inflow, InflowStage, InitialSetting, LifecyclePhase, Lineage, MEMBERS_MAX,
+    NewClone, Node, Part, PartRef, PlacementRules, Precondition, Protection, RebalanceRequest,
+    ReplicaMember, ReplicaMove, ReplicaSet, ReplicaState, RestorePoint, RetainReason,
+    SNAPSHOTS_PER_VOLUME_MAX, Schedule, SchedulingState, SecurityChange, Snapshot, SnapshotChange,
+    SnapshotLabel, SnapshotPart, SnapshotRejection, SnapshotStage, Stripe, StripeRef, TagOwner,
+    TargetKey, TargetName, UnconfirmedVolume, Volume, VolumeReservations, VolumeSource,
     VolumeTotals, ZonePolicy,
 };
 pub use catalogue::{

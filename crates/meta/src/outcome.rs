@@ -3,7 +3,7 @@
 
 use crate::{DiskSpec, NodeSpec, SnapshotRejection, VolumeName, VolumeSummary};
 use holdfast_types::{
-    AttachmentNo, ClusterId, DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, ClusterId, DriveId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
     reservations::ReservationError,
 };
 use serde::{Deserialize, Serialize};
@@ -81,12 +81,12 @@ pub enum Rejected {
     Text(String),
     /// No such disk.
     #[error("there is no disk {0}; see `holdfast disk list`")]
-    NoDisk(DiskId),
+    NoDisk(DriveId),
     /// The disk belongs to another node.
     #[error("disk {disk} belongs to node {node}; remove it there first")]
     DiskElsewhere {
         /// The disk named in the command.
-        disk: DiskId,
+        disk: DriveId,
         /// The node that owns the disk.
         node: NodeId,
     },

@@ -2,8 +2,8 @@
 //! that the catalogue can answer alone.
 
 use crate::{
-    Catalogue, Disk, FillLimits, Fullness, PlacementRules, Rejected, ReplicaMember,
-    SchedulingState, Volume, ZonePolicy,
+    Catalogue, FillLimits, Fullness, PartRef, PlacementRules, Rejected, ReplicaMember,
+    SchedulingState, StripeRef, ZonePolicy,
     catalogue::check_numbers,
     planner::{self, PartAt, Planner, Stage},
     repair_controller::{Adapter, ObservedState},
@@ -39,7 +39,7 @@ pub fn place_volume(
     request: PlacementRequest<'_>,
     count: u8,
     near: Option<NodeId>,
-    usable: &dyn Fn(&Disk) -> bool,
+    usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
     check(catalogue, request, usable)?;
     check_numbers(request.replicas, 1)?;
@@ -55,7 +55,12 @@ pub fn place_volume(
     })?;
     let member = |part: &PartAt| {
         let disk = adapter.disk(*part);
-        ReplicaMember { replica: ReplicaId::random(), node: disk.node, disk: disk.id, ready: false }
+        ReplicaMember {
+            replica: ReplicaId::random(),
+            node: disk.drive.node,
+            disk: disk.id,
+            ready: false,
+        }
     };
     Ok(layout.iter().map(|parts| parts.iter().map(member).collect()).collect())
 }
@@ -67,11 +72,12 @@ pub fn place_volume(
 pub fn check(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
-    usable: &dyn Fn(&Disk) -> bool,
+    usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<(), Rejected> {
     let PlacementRequest { replicas, rules, .. } = request;
-    let fits = |disk: &&Disk| usable(disk) && is_tagged(catalogue, rules, disk.id);
-    let nodes: BTreeSet<NodeId> = catalogue.disks().filter(fits).map(|disk| disk.node).collect();
+    let fits = |disk: &PartRef<'_>| usable(*disk) && is_tagged(catalogue, rules, disk.id);
+    let nodes: BTreeSet<NodeId> =
+        catalogue.parts().filter(fits).map(|disk| disk.drive.node).collect();
     let zones: BTreeSet<&str> = nodes.iter().map(|node| zone(catalogue, *node)).collect();
     let wanted = usize::from(replicas);
     let tagged = match rules.tags.is_empty() {
@@ -116,32 +122,32 @@ fn zone(catalogue: &Catalogue, node: NodeId) -> &str {
 
 /// Whether the replicas of a volume are where its rules allow them.
 #[must_use]
-pub fn satisfies_rules(catalogue: &Catalogue, volume: &Volume) -> bool {
-    let rules = catalogue.placement_rules(volume.id);
-    volume.set.members.iter().all(|copy| {
+pub fn satisfies_rules(catalogue: &Catalogue, stripe: StripeRef<'_>) -> bool {
+    let rules = &stripe.volume.rules;
+    stripe.set.members.iter().all(|copy| {
         is_tagged(catalogue, rules, copy.disk)
             && (rules.zones == ZonePolicy::Soft
-                || in_zone(catalogue, &volume.set.members, copy) == 1)
+                || in_zone(catalogue, &stripe.set.members, copy) == 1)
     })
 }
 
 /// Whether a disk accepts a new replica, as far as the catalogue knows. A cordoned node keeps the
 /// replicas that it has, so it accepts one that moves `within_node`.
 #[must_use]
-pub fn accepts(catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
-    let scheduling_state = catalogue.scheduling_state(disk.node);
+pub fn accepts(catalogue: &Catalogue, disk: PartRef<'_>, within_node: bool) -> bool {
+    let scheduling_state = catalogue.scheduling_state(disk.drive.node);
     (scheduling_state == SchedulingState::Full
         || within_node && scheduling_state == SchedulingState::Cordoned)
-        && !disk.draining
+        && !disk.drive.draining
         && disk.fullness == Fullness::Normal
 }
 
 /// Whether a disk can keep or receive one of the volume's replicas, as far as the catalogue knows.
 #[must_use]
-pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
-    match volume.set.members.iter().find(|copy| copy.node == disk.node) {
+pub fn is_open(catalogue: &Catalogue, stripe: StripeRef<'_>, disk: PartRef<'_>) -> bool {
+    match stripe.set.members.iter().find(|copy| copy.node == disk.drive.node) {
         Some(copy) if copy.disk == disk.id => {
-            catalogue.scheduling_state(disk.node) != SchedulingState::Draining
+            catalogue.scheduling_state(disk.drive.node) != SchedulingState::Draining
                 && !catalogue.is_draining(disk.id)
         }
         on_node => accepts(catalogue, disk, on_node.is_some()),
@@ -151,14 +157,17 @@ pub fn is_open(catalogue: &Catalogue, volume: &Volume, disk: &Disk) -> bool {
 /// Explains why the volume's placement rules cannot be satisfied, with a remedy. Returns `None` if
 /// they can.
 #[must_use]
-pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
-    let rules = catalogue.placement_rules(volume.id);
-    let open = |disk: &Disk| is_open(catalogue, volume, disk);
-    let request =
-        PlacementRequest { replicas: volume.replicas, size_bytes: volume.size_bytes, rules };
+pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<String> {
+    let rules = &stripe.volume.rules;
+    let open = |disk: PartRef<'_>| is_open(catalogue, stripe, disk);
+    let request = PlacementRequest {
+        replicas: stripe.volume.replicas,
+        size_bytes: stripe.volume.size_bytes,
+        rules,
+    };
     let refused = check(catalogue, request, &open).err()?;
-    let full = catalogue.drives().filter(|disk| catalogue.fullness(disk.id) != Fullness::Normal);
-    let full = full.filter(|disk| !open(disk)).count();
+    let full = catalogue.drives().filter(|it| catalogue.drive_fullness(it.id) != Fullness::Normal);
+    let full = full.filter(|drive| !drive.parts().any(open)).count();
     Some(match full {
         0 => refused.to_string(),
         full => format!("{refused}; {full} disks are too full for a new replica"),
@@ -168,14 +177,14 @@ pub fn obstacle(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
 /// The replicas that should leave the volume: those being replaced and, if there are too many, the
 /// worst placed. The engine chooses among equally placed ones.
 #[must_use]
-pub fn leaving(catalogue: &Catalogue, volume: &Volume) -> BTreeSet<ReplicaId> {
-    let rules = catalogue.placement_rules(volume.id);
+pub fn leaving(catalogue: &Catalogue, stripe: StripeRef<'_>) -> BTreeSet<ReplicaId> {
+    let rules = &stripe.volume.rules;
     let goes = |copy: &&ReplicaMember| catalogue.is_leaving(copy);
-    let mut leaving: BTreeSet<_> = volume.set.all().filter(goes).map(|copy| copy.replica).collect();
+    let mut leaving: BTreeSet<_> = stripe.set.all().filter(goes).map(|copy| copy.replica).collect();
     loop {
-        let stay = volume.set.members.iter().filter(|copy| !leaving.contains(&copy.replica));
+        let stay = stripe.set.members.iter().filter(|copy| !leaving.contains(&copy.replica));
         let stay: Vec<&ReplicaMember> = stay.collect();
-        if stay.len() <= usize::from(volume.replicas) {
+        if stay.len() <= usize::from(stripe.volume.replicas) {
             return leaving;
         }
         let flaws = |copy: &&ReplicaMember| {
@@ -207,7 +216,7 @@ pub(crate) fn choose_stripes(
     request: PlacementRequest<'_>,
     count: u8,
     near: Option<NodeId>,
-    usable: &dyn Fn(&Disk) -> bool,
+    usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
     place_volume(
         catalogue,
@@ -224,7 +233,7 @@ pub(crate) fn choose_stripes(
 pub(crate) fn select_disks(
     catalogue: &Catalogue,
     request: PlacementRequest<'_>,
-    usable: &dyn Fn(&Disk) -> bool,
+    usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<(NodeId, DiskId)>, Rejected> {
     let members = choose_stripes(catalogue, request, 1, None, usable)?.concat();
     Ok(members.iter().map(|it| (it.node, it.disk)).collect())

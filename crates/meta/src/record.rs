@@ -97,12 +97,27 @@ impl<'a> Records<'a> {
 pub(crate) trait Fields: Sized {
     fn write(&self, out: &mut Vec<u8>);
     fn read(payload: &[u8]) -> Result<Self, DecodeError>;
+}
 
-    /// The size of the record that holds these fields.
+/// An entry of the catalogue. One that has stripes or parts is stored as a record for each of them.
+pub(crate) trait Stored {
+    fn write_records(&self, out: &mut Vec<u8>, tag: u16);
+    fn record_count(&self) -> usize;
+
     fn stored_bytes(&self) -> usize {
-        let mut payload = Vec::with_capacity(512);
-        self.write(&mut payload);
-        HEADER_BYTES + payload.len()
+        let mut records = Vec::with_capacity(512);
+        self.write_records(&mut records, 0);
+        records.len()
+    }
+}
+
+impl<T: Fields> Stored for T {
+    fn write_records(&self, out: &mut Vec<u8>, tag: u16) {
+        write(out, tag, |out| self.write(out));
+    }
+
+    fn record_count(&self) -> usize {
+        1
     }
 }
 

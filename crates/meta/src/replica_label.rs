@@ -4,8 +4,8 @@
 //! disk store treats it as opaque bytes: a version byte, followed by the encoding of
 //! [`holdfast_types::codec`].
 
-use crate::{Catalogue, Incarnation, Lineage, ReplicaMember, ReplicaSet, Volume, VolumeName};
-use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId, codec};
+use crate::{Catalogue, Incarnation, Lineage, ReplicaMember, ReplicaSet, StripeRef, VolumeName};
+use holdfast_types::{ClusterId, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId, codec};
 use serde::{Deserialize, Serialize};
 
 /// The version of a label without a lineage.
@@ -54,25 +54,29 @@ pub struct ReplicaLabel {
 impl ReplicaLabel {
     /// Returns the volume's current label, or `None` if the catalogue has no cluster id yet.
     #[must_use]
-    pub fn of(catalogue: &Catalogue, volume: &Volume, incarnation: Incarnation) -> Option<Self> {
+    pub fn of(
+        catalogue: &Catalogue,
+        stripe: StripeRef<'_>,
+        incarnation: Incarnation,
+    ) -> Option<Self> {
         let name = |node: NodeId| {
             let name = catalogue.node(node).map(|node| node.name.as_str()).unwrap_or_default();
             name.chars().take(NODE_NAME_CHARS).collect()
         };
-        let lineage = volume.lineage();
+        let lineage = stripe.lineage();
         let named =
             if lineage == Lineage::default() { usize::MAX } else { NODE_NAMES_WITH_LINEAGE };
         Some(Self {
             cluster: catalogue.cluster()?,
             incarnation,
-            history: volume.history,
-            name: volume.name.clone(),
-            size_bytes: volume.size_bytes,
-            logical_block_bytes: volume.logical_block_bytes,
-            replicas: volume.replicas,
-            min_replicas: volume.min_replicas,
-            set: volume.set.clone(),
-            nodes: volume.set.all().take(named).map(|copy| name(copy.node)).collect(),
+            history: stripe.history,
+            name: stripe.volume.name.clone(),
+            size_bytes: stripe.volume.size_bytes,
+            logical_block_bytes: stripe.volume.logical_block_bytes,
+            replicas: stripe.volume.replicas,
+            min_replicas: stripe.min_replicas,
+            set: stripe.set.clone(),
+            nodes: stripe.set.all().take(named).map(|copy| name(copy.node)).collect(),
             lineage,
         })
     }
@@ -122,7 +126,7 @@ impl ReplicaLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabelReport {
     /// The replica's volume.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The replica that reports its label.
     pub replica: ReplicaId,
     /// The history that its log belongs to.
@@ -140,8 +144,8 @@ impl LabelReport {
     /// stripe gets one missing replica on the disk of `beside`, so the volume is reported as unavailable
     /// and can be deleted. It stays unconfirmed, and the label of any real replica replaces its set.
     #[must_use]
-    pub fn placeholder(&self, stripe: VolumeId, beside: ReplicaMember) -> (Self, ReplicaMember) {
-        let (replica, history) = (ReplicaId::random(), self.history.on(stripe.stripe()));
+    pub fn placeholder(&self, stripe: StripeId, beside: ReplicaMember) -> (Self, ReplicaMember) {
+        let (replica, history) = (ReplicaId::random(), self.history.on(stripe.place()));
         let member = ReplicaMember { replica, ..beside };
         let replica_label = self.replica_label.clone().map(|label| ReplicaLabel {
             incarnation: Incarnation::FIRST,
@@ -195,7 +199,7 @@ mod tests {
     fn the_largest_label_with_a_lineage_fits_on_disk_and_round_trips() {
         let mut label = largest();
         let snapshot = "s".repeat(63).parse().unwrap();
-        let (volume_name, volume) = (label.name.clone(), VolumeId::from_u128(u128::MAX));
+        let (volume_name, volume) = (label.name.clone(), StripeId::from_u128(u128::MAX));
         label.name = volume_name.at(&snapshot);
         label.nodes.truncate(NODE_NAMES_WITH_LINEAGE);
         let origin = crate::CloneOrigin {
@@ -207,7 +211,7 @@ mod tests {
         };
         label.lineage = Lineage {
             origin: Some(origin),
-            key_owner: Some(volume),
+            key_owner: Some(volume.volume()),
             retained: true,
             trash_version: 0,
         };

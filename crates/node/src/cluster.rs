@@ -8,6 +8,7 @@ mod outdated;
 mod paths;
 mod progress;
 mod queries;
+mod repeats;
 mod reports;
 mod rollback;
 mod room;

@@ -22,7 +22,8 @@ use crate::{
     peer::{DiagnosticsQuery, DiagnosticsResponse, Exceptions, HealthHistory, ThrottledSample},
     storage::disks::DiskInventory,
 };
-use holdfast_engine::runtime::{DiskStatus, ShardGone};
+use holdfast_engine::runtime::ShardGone;
+use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -124,7 +125,7 @@ impl Diagnostics {
                     .shard
                     .status_of(volume.stripes().collect())
                     .await?
-                    .with_whole_volumes()
+                    .summed()
                     .volumes
                     .pop();
                 let time =
@@ -134,7 +135,7 @@ impl Diagnostics {
         })
     }
 
-    fn disk_paces(&self) -> Vec<(holdfast_types::DiskId, crate::peer::DiskPace)> {
+    fn disk_paces(&self) -> Vec<(holdfast_types::DriveId, crate::peer::DiskPace)> {
         let mut paces = self.paces.report();
         for (disk, pace) in &mut paces {
             pace.is_hung |= pace.recent_us.is_none() && self.disks.is_check_overdue(*disk);
@@ -151,7 +152,7 @@ impl Diagnostics {
         iscsi.into_iter().chain(nvme.map(|error| ("NVMe".to_owned(), error.to_string()))).collect()
     }
 
-    fn failure(&self, disk: &DiskStatus) -> Option<String> {
-        disk.failure.clone().or_else(|| self.disks.failure(disk.disk))
+    fn failure(&self, drive: DriveId, of_store: &Option<String>) -> Option<String> {
+        of_store.clone().or_else(|| self.disks.failure(drive))
     }
 }

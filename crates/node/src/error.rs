@@ -3,7 +3,7 @@
 
 use holdfast_meta::{MetaError, Rejected};
 use holdfast_replica::DiskStoreError;
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 use std::{io, path::PathBuf};
 
 /// Why a node does not start or had to stop.
@@ -199,7 +199,7 @@ pub enum NodeError {
         /// The directory or device.
         path: PathBuf,
         /// The disk that was last opened at this path.
-        disk: DiskId,
+        disk: DriveId,
     },
     /// The node had a disk at this path, which now holds no Holdfast superblock.
     #[error("the disk that was at {} is no longer there; mount or reconnect it, or give its new path (--disk); `holdfast disk add` formats a replacement", path.display())]
@@ -213,7 +213,7 @@ pub enum NodeError {
         /// The second path.
         path: PathBuf,
         /// The disk id found at both paths.
-        disk: DiskId,
+        disk: DriveId,
     },
     /// The directory for the write-ahead logs cannot be read.
     #[error("cannot use {} for the log: {source}; mount or create that directory (--wal-disk)", path.display())]

@@ -24,9 +24,9 @@ use crate::{
         space::{self, SpaceReport},
     },
 };
-use holdfast_engine::runtime::{ShardGone, ShardStatus};
+use holdfast_engine::runtime::{ShardGone, SummedStatus};
 use holdfast_meta::{Catalogue, FillLimits, MetaStatus};
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 use idle::IdleTracker;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
@@ -52,10 +52,10 @@ pub(crate) enum Detail {
 /// The state of this node at one scrape.
 struct MetricSources {
     me: NodeId,
-    shard: ShardStatus,
+    shard: SummedStatus,
     /// The engines whose I/O and replica series are omitted.
     idle: BTreeSet<VolumeId>,
-    spaces: Vec<SpaceReport>,
+    spaces: Vec<SpaceReport<DriveId>>,
     disks: DiskInventory,
     fill_limits: FillLimits,
     meta: MetaStatus,
@@ -71,7 +71,7 @@ impl Metrics {
     /// Notes which engines have completed requests, and returns those that the default page omits.
     pub(crate) fn track_idle(
         &self,
-        shard: &ShardStatus,
+        shard: &SummedStatus,
         catalogue: &Catalogue,
     ) -> BTreeSet<VolumeId> {
         let engines = idle::samples(shard, catalogue);
@@ -84,10 +84,8 @@ impl Metrics {
         context: &NodeContext,
         detail: Detail,
     ) -> Result<String, ShardGone> {
-        let (shard, catalogue) = (
-            context.cluster.shard.status().await?.with_whole_volumes().with_whole_drives(),
-            context.cluster.catalogue(),
-        );
+        let (shard, catalogue) =
+            (context.cluster.shard.status().await?.summed(), context.cluster.catalogue());
         let idle = self.track_idle(&shard, &catalogue);
         let sources = MetricSources {
             me: context.cluster.me.id,

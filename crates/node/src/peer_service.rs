@@ -14,7 +14,7 @@ use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_meta::{BoxFuture, FeatureLevel, OutdatedPeer};
 use holdfast_trust::Fingerprint;
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use std::net::SocketAddr;
 
 pub(crate) struct NodePeerHandler {
@@ -53,7 +53,7 @@ impl PeerHandler for NodePeerHandler {
         &self,
         stream: Stream,
         from: RelayOrigin,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> BoxFuture<'_, ()> {
         Box::pin(relay::admit(
             &self.context.cluster,

@@ -5,8 +5,8 @@ use holdfast_engine::{
     core::QosConfig,
     shard::{AttachVolume, MemberSpec, ReadZones, ReplicaList},
 };
-use holdfast_meta::{Attachment, Catalogue, FeatureLevel, Volume, placement};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId, ReplicaId};
+use holdfast_meta::{Attachment, Catalogue, FeatureLevel, StripeRef, Volume, placement};
+use holdfast_types::{AttachmentNo, BLOCK_BYTES, HistoryId, NodeId, ReplicaId, StripeId};
 use std::collections::BTreeSet;
 
 /// The desired state of a volume on this node, according to the catalogue.
@@ -18,20 +18,27 @@ pub struct DesiredAttachment {
     pub moves_to: Option<NodeId>,
     /// The nodes that forward their clients' requests to the engine.
     pub relays: BTreeSet<NodeId>,
-    /// The volume's history. A new one needs a new engine.
-    pub history: HistoryId,
     /// The size that the engine should grow the volume to.
     pub size_bytes: u64,
-    /// The replicas that the engine should write to.
-    pub replicas: ReplicaList,
-    /// The replicas whose logs a starting engine must not count.
-    pub doubted: BTreeSet<ReplicaId>,
     /// The limits that the engine should enforce.
     pub qos: QosConfig,
     /// The nodes to which reads may overflow.
     pub read_zones: ReadZones,
-    /// The same for each further stripe, which differs in its history and its replicas.
-    pub further: Vec<Self>,
+    /// The volume's stripes, in order.
+    pub stripes: Vec<DesiredStripe>,
+}
+
+/// The desired state of one stripe's engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredStripe {
+    /// The stripe that the engine serves.
+    pub id: StripeId,
+    /// The stripe's history. A new one needs a new engine.
+    pub history: HistoryId,
+    /// The replicas that the engine should write to.
+    pub replicas: ReplicaList,
+    /// The replicas whose logs a starting engine must not count.
+    pub doubted: BTreeSet<ReplicaId>,
 }
 
 /// How a node serves a volume. Any change restarts the engine.
@@ -78,21 +85,24 @@ impl DesiredAttachment {
     /// The desired state on node `me`, or `None` if that node does not serve the volume.
     #[must_use]
     pub fn of(volume: &Volume, catalogue: &Catalogue, me: NodeId) -> Option<Self> {
-        let access = access(volume, catalogue, me).filter(|_| volume.id.is_whole())?;
-        let further =
-            catalogue.stripes(volume.id).skip(1).map(|it| Self::of_stripe(it, catalogue, access));
-        let holders = catalogue.stripes(volume.id).flat_map(|it| it.set.all()).map(|it| it.node);
-        let read_zones = read_zones(volume, holders, catalogue, me);
+        let desired = |stripe: StripeRef<'_>| DesiredStripe {
+            id: stripe.id,
+            history: stripe.history,
+            replicas: replica_list(stripe, catalogue),
+            doubted: stripe.doubts.keys().copied().collect(),
+        };
         Some(Self {
-            further: further.collect(),
-            read_zones,
-            ..Self::of_stripe(volume, catalogue, access)
+            access: access(volume, catalogue, me)?,
+            moves_to: catalogue.moves_to(volume.id),
+            relays: catalogue.relays(volume.id).collect(),
+            size_bytes: volume.size_bytes,
+            qos: QosConfig {
+                qos: volume.qos,
+                reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
+            },
+            read_zones: read_zones(volume, volume.copies().map(|it| it.node), catalogue, me),
+            stripes: volume.stripes().map(desired).collect(),
         })
-    }
-
-    /// The desired state of each stripe, in order.
-    pub fn stripes(&self) -> impl Iterator<Item = &Self> {
-        std::iter::once(self).chain(&self.further)
     }
 
     /// Whether engines that are starting for `earlier` may continue. A resize needs no restart,
@@ -100,29 +110,16 @@ impl DesiredAttachment {
     #[must_use]
     pub fn continues(&self, earlier: &Self) -> bool {
         self.access == earlier.access
-            && self.stripes().map(|it| it.history).eq(earlier.stripes().map(|it| it.history))
             && self
-                .stripes()
-                .zip(earlier.stripes())
+                .stripes
+                .iter()
+                .map(|it| it.history)
+                .eq(earlier.stripes.iter().map(|it| it.history))
+            && self
+                .stripes
+                .iter()
+                .zip(earlier.stripes.iter())
                 .all(|(now, then)| now.doubted.is_subset(&then.doubted))
-    }
-
-    fn of_stripe(volume: &Volume, catalogue: &Catalogue, access: AttachMode) -> Self {
-        Self {
-            access,
-            further: Vec::new(),
-            read_zones: ReadZones::default(),
-            moves_to: catalogue.moves_to(volume.id),
-            relays: catalogue.relays(volume.id).collect(),
-            history: volume.history,
-            size_bytes: volume.size_bytes,
-            replicas: replica_list(volume, catalogue),
-            doubted: volume.doubts.keys().copied().collect(),
-            qos: QosConfig {
-                qos: volume.qos,
-                reports_to_peers: catalogue.feature_level() >= FeatureLevel::V5,
-            },
-        }
     }
 
     /// Whether an engine may keep running that was started in mode `access` for `granted`. It must
@@ -130,10 +127,15 @@ impl DesiredAttachment {
     #[must_use]
     pub fn keeps_engine(&self, access: AttachMode, granted: &Volume) -> bool {
         let has_moved = |now: &MemberSpec| {
-            granted.set.all().any(|copy| copy.replica == now.replica && copy.node != now.node)
+            granted.copies().any(|copy| copy.replica == now.replica && copy.node != now.node)
         };
-        (self.access, self.history) == (access, granted.history)
-            && !self.replicas.members.iter().any(|now| now.voter && has_moved(now))
+        self.access == access
+            && self.stripes.iter().map(|it| it.history).eq(granted.stripes().map(|it| it.history))
+            && !self
+                .stripes
+                .iter()
+                .flat_map(|it| &it.replicas.members)
+                .any(|now| now.voter && has_moved(now))
     }
 }
 
@@ -163,31 +165,31 @@ fn access(volume: &Volume, catalogue: &Catalogue, me: NodeId) -> Option<AttachMo
     }
 }
 
-/// The parameters of an engine for the epoch that `volume` was granted.
+/// The parameters of an engine for the epoch that `stripe` was granted.
 #[must_use]
 pub fn attach_spec(
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     catalogue: &Catalogue,
     access: AttachMode,
     encryption: Encryption,
 ) -> AttachVolume {
     AttachVolume {
-        volume: volume.id,
-        history: volume.history,
-        epoch: volume.epoch,
-        size_blocks: volume.size_bytes / BLOCK_BYTES as u64,
-        logical_block_bytes: volume.logical_block_bytes,
+        volume: stripe.id,
+        history: stripe.history,
+        epoch: stripe.volume.epoch,
+        size_blocks: stripe.volume.size_bytes / BLOCK_BYTES as u64,
+        logical_block_bytes: stripe.volume.logical_block_bytes,
         encryption,
         read_only: !matches!(access, AttachMode::Clients { read_only: false, .. }),
-        bounds: catalogue.bounds(volume),
-        replicas: replica_list(volume, catalogue),
+        bounds: catalogue.bounds(stripe),
+        replicas: replica_list(stripe, catalogue),
     }
 }
 
 /// The volume's replicas as its engine needs them.
 #[must_use]
-pub fn replica_list(volume: &Volume, catalogue: &Catalogue) -> ReplicaList {
-    let leaving = placement::leaving(catalogue, volume);
+pub fn replica_list(stripe: StripeRef<'_>, catalogue: &Catalogue) -> ReplicaList {
+    let leaving = placement::leaving(catalogue, stripe);
     let member = |member: &holdfast_meta::ReplicaMember, voter| MemberSpec {
         replica: member.replica,
         node: member.node,
@@ -195,12 +197,12 @@ pub fn replica_list(volume: &Volume, catalogue: &Catalogue) -> ReplicaList {
         voter,
         leaving: leaving.contains(&member.replica),
     };
-    let voters = volume.set.members.iter().map(|copy| member(copy, true));
-    let learners = volume.set.learners.iter().map(|copy| member(copy, false));
+    let voters = stripe.set.members.iter().map(|copy| member(copy, true));
+    let learners = stripe.set.learners.iter().map(|copy| member(copy, false));
     ReplicaList {
-        generation: volume.set.generation,
+        generation: stripe.set.generation,
         members: voters.chain(learners).collect(),
-        wanted: volume.replicas,
-        least: catalogue.minimum_in_force(volume),
+        wanted: stripe.volume.replicas,
+        least: catalogue.minimum_in_force(stripe),
     }
 }

@@ -1,7 +1,7 @@
 //! Replica labels. Each replica stores its volume's catalogue record, and reports it to a catalogue
 //! that was restored from an older backup.
 
-use holdfast_meta::{Catalogue, Incarnation, LabelReport, LifecyclePhase, ReplicaLabel, Volume};
+use holdfast_meta::{Catalogue, Incarnation, LabelReport, LifecyclePhase, ReplicaLabel, StripeRef};
 use holdfast_replica::VolumeReport;
 
 /// The next step for a replica's label.
@@ -31,19 +31,19 @@ pub fn label_report(held: &VolumeReport) -> LabelReport {
 #[must_use]
 pub fn label_action(
     catalogue: &Catalogue,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     held: &VolumeReport,
     incarnation: Incarnation,
 ) -> Option<LabelAction> {
-    if volume.phase != LifecyclePhase::Active {
+    if stripe.volume.phase != LifecyclePhase::Active {
         return None;
     }
-    if let Some(unconfirmed) = catalogue.unconfirmed_volume(volume.id) {
+    if let Some(unconfirmed) = catalogue.unconfirmed_stripe(stripe.id) {
         let is_reported = unconfirmed.reported.contains(&held.replica);
         return (!is_reported).then(|| LabelAction::Report(label_report(held)));
     }
-    volume.set.all().find(|member| member.replica == held.replica)?;
-    let label = ReplicaLabel::of(catalogue, volume, incarnation)?;
+    stripe.set.all().find(|member| member.replica == held.replica)?;
+    let label = ReplicaLabel::of(catalogue, stripe, incarnation)?;
     let stored = ReplicaLabel::from_bytes(&held.replica_label);
     // A move into or out of the trash does not change the rank.
     let order = |it: &ReplicaLabel| (it.rank(), it.lineage.trash_version);

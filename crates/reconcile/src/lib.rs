@@ -12,7 +12,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-pub use attachment::{AttachMode, DesiredAttachment, attach_spec, replica_list};
+pub use attachment::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec, replica_list};
 pub use label::{LabelAction, label_action, label_report};
 pub use replica::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,

@@ -1,6 +1,8 @@
 //! The life cycle of a replica that the catalogue places on this node.
 
-use holdfast_meta::{Catalogue, Command, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
+use holdfast_meta::{
+    Catalogue, Command, LifecyclePhase, ReplicaMember, ReplicaSet, Stripe, StripeRef,
+};
 use holdfast_replica::{NewVolume, VolumeReport};
 use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, ReplicaId, SnapshotId};
 
@@ -93,16 +95,16 @@ pub enum ReplicaFault {
 /// What is wrong with `member`, if anything.
 #[must_use]
 pub fn replica_fault(
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     member: &ReplicaMember,
     disk: LocalDisk<'_>,
 ) -> Option<ReplicaFault> {
-    if volume.phase != LifecyclePhase::Active || !member.ready {
+    if stripe.volume.phase != LifecyclePhase::Active || !member.ready {
         return None;
     }
     match disk.report(member.replica) {
         None => Some(ReplicaFault::Missing),
-        Some(held) if needs_new_history(volume, held) => None,
+        Some(held) if needs_new_history(stripe, held) => None,
         Some(held) if held.map_lost => Some(ReplicaFault::DamagedMap),
         Some(held) => held.suspect.then_some(ReplicaFault::DamagedLog),
     }
@@ -112,51 +114,51 @@ pub fn replica_fault(
 #[must_use]
 pub fn replica_action(
     catalogue: &Catalogue,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     member: &ReplicaMember,
     disk: LocalDisk<'_>,
 ) -> Option<ReplicaAction> {
     let LocalDisk::Open { failed, held } = disk else { return None };
     // Leave an unconfirmed volume alone, because its record comes from a backup and may be
     // outdated.
-    if catalogue.unconfirmed_volume(volume.id).is_some() {
+    if catalogue.unconfirmed_stripe(stripe.id).is_some() {
         return None;
     }
-    let (id, replica) = (volume.id, member.replica);
-    match (volume.phase, disk.report(replica)) {
+    let (id, replica) = (stripe.id, member.replica);
+    match (stripe.volume.phase, disk.report(replica)) {
         (LifecyclePhase::Deleting, Some(own)) if own.suspect => Some(ReplicaAction::Discard),
         (LifecyclePhase::Deleting, Some(_)) => Some(ReplicaAction::Delete),
         (LifecyclePhase::Deleting, None) => {
-            Some(ReplicaAction::Propose(Command::ReplicaGone { volume: id, replica }))
+            Some(ReplicaAction::Propose(Command::ReplicaGone { stripe: id, replica }))
         }
-        (LifecyclePhase::Active, own) if member.ready => repair(catalogue, volume, own?),
+        (LifecyclePhase::Active, own) if member.ready => repair(catalogue, stripe, own?),
         (LifecyclePhase::Active, _) if failed => None,
         (LifecyclePhase::Active, Some(_)) => {
-            Some(ReplicaAction::Propose(Command::ReplicaReady { volume: id, replica }))
+            Some(ReplicaAction::Propose(Command::ReplicaReady { stripe: id, replica }))
         }
         // Wait until the volume's retired replica has been deleted from this disk.
         (LifecyclePhase::Active, None) if held.is_some() => None,
-        (LifecyclePhase::Active, None) => Some(create(volume, replica)),
+        (LifecyclePhase::Active, None) => Some(create(stripe, replica)),
     }
 }
 
-fn create(volume: &Volume, replica: ReplicaId) -> ReplicaAction {
+fn create(stripe: StripeRef<'_>, replica: ReplicaId) -> ReplicaAction {
     let new = NewVolume {
-        volume: volume.id,
+        volume: stripe.id,
         replica,
-        history: volume.history,
+        history: stripe.history,
         // The replica learns its size from the log, which may not have reached the catalogue's
         // size.
         blocks: 0,
-        encrypted: volume.wrapped_key.is_some(),
+        encrypted: stripe.volume.wrapped_key.is_some(),
     };
     // Only voters are cloned from a local snapshot. A learner starts blank and receives the
     // origin's data by catch-up, so it can be on any disk.
-    match volume.origin.as_ref().filter(|_| !is_learner(&volume.set, replica)) {
+    match stripe.origin().filter(|_| !is_learner(&stripe.set, replica)) {
         Some(origin) => ReplicaAction::CreateClone {
             new: NewVolume { blocks: origin.size_bytes / BLOCK_BYTES as u64, ..new },
             origin: origin.snapshot,
-            read_only: volume.name.is_snapshot_view(),
+            read_only: stripe.volume.name.is_snapshot_view(),
         },
         None => ReplicaAction::Create(new),
     }
@@ -169,18 +171,23 @@ pub fn may_reset(epoch: Epoch, set: &ReplicaSet, held: &VolumeReport) -> bool {
     held.heard >= epoch && is_learner(set, held.replica)
 }
 
-fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option<ReplicaAction> {
-    let Volume { id, epoch, history, ref set, .. } = *volume;
+fn repair(
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    held: &VolumeReport,
+) -> Option<ReplicaAction> {
+    let Stripe { id, history, ref set, .. } = *stripe;
+    let epoch = stripe.volume.epoch;
     // A replica that may have forgotten which epochs it promised must first learn an upper bound
     // for them (`floored`).
-    if needs_new_history(volume, held) {
+    if needs_new_history(stripe, held) {
         held.floored.then_some(ReplicaAction::BeginHistory { epoch, history })
     } else if held.map_lost {
-        replace(catalogue, volume, held.replica).map(ReplicaAction::Propose)
+        replace(catalogue, stripe, held.replica).map(ReplicaAction::Propose)
     } else if held.suspect && held.floored && may_reset(epoch, set, held) {
         let members = set.members.iter().map(|member| member.replica).collect();
         let generation = set.generation;
-        Some(ReplicaAction::Seal(Command::ChangeSet { volume: id, epoch, generation, members }))
+        Some(ReplicaAction::Seal(Command::ChangeSet { stripe: id, epoch, generation, members }))
     } else {
         None
     }
@@ -188,21 +195,25 @@ fn repair(catalogue: &Catalogue, volume: &Volume, held: &VolumeReport) -> Option
 
 /// Drops a replica once an engine has removed it from the voters, and starts an engine if there is
 /// none.
-fn replace(catalogue: &Catalogue, volume: &Volume, replica: ReplicaId) -> Option<Command> {
-    let Volume { id, epoch, ref set, .. } = *volume;
+fn replace(catalogue: &Catalogue, stripe: StripeRef<'_>, replica: ReplicaId) -> Option<Command> {
+    let (Stripe { id, set, .. }, volume) = (stripe.get(), stripe.volume);
     if is_learner(set, replica) {
-        return Some(Command::DropReplica { volume: id, generation: set.generation, replica });
+        return Some(Command::DropReplica { stripe: *id, generation: set.generation, replica });
     }
     let node = Some(set.members.iter().find(|other| other.replica != replica)?.node);
     let has_no_engine = catalogue.engine_node(volume).is_none();
-    has_no_engine.then_some(Command::MaintenanceAttach { volume: id, epoch, node })
+    has_no_engine.then_some(Command::MaintenanceAttach {
+        volume: volume.id,
+        epoch: volume.epoch,
+        node,
+    })
 }
 
 /// Whether `held` is the survivor that `volume recover` chose, and has yet to begin the new
 /// history. It stays the only voter until then.
-fn needs_new_history(volume: &Volume, held: &VolumeReport) -> bool {
-    let is_only = matches!(volume.set.members.as_slice(), [only] if only.replica == held.replica);
-    is_only && held.history != volume.history
+fn needs_new_history(stripe: StripeRef<'_>, held: &VolumeReport) -> bool {
+    let is_only = matches!(stripe.set.members.as_slice(), [only] if only.replica == held.replica);
+    is_only && held.history != stripe.history
 }
 
 fn is_learner(set: &ReplicaSet, replica: ReplicaId) -> bool {

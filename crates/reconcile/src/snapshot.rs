@@ -3,7 +3,7 @@
 
 use crate::AttachMode;
 use holdfast_meta::{Catalogue, Command, FoundSnapshot, Inflow, SnapshotChange, SnapshotLabel};
-use holdfast_types::{BLOCK_BYTES, Epoch, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::{CLONE_EPOCH, SnapshotReport};
 use std::collections::BTreeSet;
 
@@ -57,14 +57,15 @@ pub fn snapshot_work(
 #[must_use]
 pub fn check_commands(
     catalogue: &Catalogue,
-    volume: VolumeId,
+    stripe: StripeId,
     epoch: Epoch,
     holds: &[SnapshotReport],
 ) -> Vec<Command> {
     let held: BTreeSet<_> = holds.iter().map(|report| report.id).collect();
-    let ready = catalogue.snapshots_of(volume).filter(|it| it.lsn().is_some());
-    let mut lost: Vec<_> = ready.map(|it| it.id).filter(|id| !held.contains(id)).collect();
-    let unknown = holds.iter().filter(|report| catalogue.snapshot(report.id).is_none());
+    let ready = catalogue.snapshots_of(stripe.volume()).filter(|it| it.lsn().is_some());
+    let mut lost: Vec<_> =
+        ready.map(|it| it.id.on(stripe.place())).filter(|id| !held.contains(id)).collect();
+    let unknown = holds.iter().filter(|report| catalogue.snapshot(report.id.whole()).is_none());
     let found: Vec<_> =
         unknown.filter(|it| Inflow::from_marker(&it.label).is_none()).map(found).collect();
     let count = found.len().div_ceil(BATCH_SNAPSHOTS).max(1);
@@ -73,7 +74,7 @@ pub fn check_commands(
         let found = batches.next().unwrap_or_default().to_vec();
         // The lost snapshots go first, so that found ones can have their names.
         let (lost, complete) = (std::mem::take(&mut lost), number == count);
-        Command::Snapshot(SnapshotChange::Checked { volume, epoch, found, lost, complete })
+        Command::Snapshot(SnapshotChange::Checked { stripe, epoch, found, lost, complete })
     };
     (1..=count).map(command).collect()
 }

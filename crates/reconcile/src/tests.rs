@@ -66,18 +66,18 @@ fn volume(catalogue: &Catalogue) -> Volume {
 fn change(catalogue: &Catalogue, members: &[u128]) -> Command {
     let now = volume(catalogue);
     Command::ChangeSet {
-        volume: VOLUME,
+        stripe: VOLUME.first_stripe(),
         epoch: now.epoch,
-        generation: now.set.generation,
+        generation: now.stripes[0].set.generation,
         members: members.iter().map(|n| copy(*n).replica).collect(),
     }
 }
 
 fn report(volume: &Volume) -> VolumeReport {
     VolumeReport {
-        volume: VOLUME,
+        volume: VOLUME.first_stripe(),
         replica: copy(1).replica,
-        history: volume.history,
+        history: volume.stripes[0].history,
         blocks: 1,
         promised: Epoch::ZERO,
         last_lsn: Lsn::ZERO,
@@ -101,7 +101,7 @@ fn seal(catalogue: &Catalogue, n: u128, heard: u64) -> Option<Command> {
     let (replica, heard) = (copy(n).replica, Epoch::new(heard));
     let held = VolumeReport { replica, suspect: true, heard, ..report(&volume) };
     let disk = LocalDisk::Open { failed: false, held: Some(&held) };
-    match replica_action(catalogue, &volume, &copy(n), disk)? {
+    match replica_action(catalogue, volume.lowest_stripe(), &copy(n), disk)? {
         ReplicaAction::Seal(command) => Some(command),
         other => panic!("{other:?}"),
     }
@@ -140,10 +140,15 @@ fn a_replica_is_sealed_only_as_a_learner_that_the_current_engine_has_fenced() {
 fn a_replica_that_was_ready_is_never_created_again() {
     let catalogue = single_voter();
     let (volume, empty) = (volume(&catalogue), LocalDisk::Open { failed: false, held: None });
-    assert_eq!(replica_action(&catalogue, &volume, &copy(1), empty), None);
-    assert_eq!(replica_fault(&volume, &copy(1), empty), Some(ReplicaFault::Missing));
-    let new =
-        replica_action(&catalogue, &volume, &Copy { ready: false, ..copy(1) }, empty).unwrap();
+    assert_eq!(replica_action(&catalogue, volume.lowest_stripe(), &copy(1), empty), None);
+    assert_eq!(replica_fault(volume.lowest_stripe(), &copy(1), empty), Some(ReplicaFault::Missing));
+    let new = replica_action(
+        &catalogue,
+        volume.lowest_stripe(),
+        &Copy { ready: false, ..copy(1) },
+        empty,
+    )
+    .unwrap();
     assert!(matches!(new, ReplicaAction::Create(_)) && new.needs_read_barrier(), "{new:?}");
 }
 
@@ -152,7 +157,8 @@ fn a_label_is_replaced_only_by_a_newer_one() {
     let mut catalogue = single_voter();
     catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
     let volume = volume(&catalogue);
-    let action = |held: &VolumeReport, at| label_action(&catalogue, &volume, held, at);
+    let action =
+        |held: &VolumeReport, at| label_action(&catalogue, volume.lowest_stripe(), held, at);
     let mut held = report(&volume);
     let Some(LabelAction::Write(mut label)) = action(&held, Incarnation::FIRST) else { panic!() };
     assert_eq!(label.set.members[0], copy(1));
@@ -209,15 +215,18 @@ fn a_check_removes_lost_snapshots_and_keeps_one_whose_label_is_unreadable() {
     let held = holdfast_wire::snapshot::SnapshotReport {
         id: SnapshotId::from_u128(2),
         lsn: Lsn::new(5),
-        history: volume(&catalogue).history,
+        history: volume(&catalogue).stripes[0].history,
         blocks: 1,
         label: vec![255],
         parent: None,
         applied: true,
     };
-    for command in
-        check_commands(&catalogue.clone(), VOLUME, Epoch::new(1), std::slice::from_ref(&held))
-    {
+    for command in check_commands(
+        &catalogue.clone(),
+        VOLUME.first_stripe(),
+        Epoch::new(1),
+        std::slice::from_ref(&held),
+    ) {
         catalogue.apply(&command).unwrap();
     }
     let listed = catalogue.snapshots_of(VOLUME).map(|it| (it.id, it.lsn(), it.is_listed()));
@@ -239,7 +248,8 @@ fn a_first_member_of_a_clone_is_never_created_blank() {
     });
     let action = |n| {
         let disk = LocalDisk::Open { failed: false, held: None };
-        replica_action(&catalogue, &clone, &Copy { ready: false, ..copy(n) }, disk).unwrap()
+        replica_action(&catalogue, clone.lowest_stripe(), &Copy { ready: false, ..copy(n) }, disk)
+            .unwrap()
     };
     assert!(
         matches!(action(1), ReplicaAction::CreateClone { new, origin: from, .. } if from == origin && new.blocks == 2)

@@ -2,7 +2,7 @@
 //! enters it. A map stores the checksum mixed with the block's address, so that a misdirected read
 //! fails verification.
 
-use crate::{BLOCK_BYTES, BlockNo, VolumeId};
+use crate::{BLOCK_BYTES, BlockNo, StripeId};
 
 /// CRC-32 of one block of payload.
 ///
@@ -16,17 +16,17 @@ pub fn block_crc(block: &[u8]) -> u32 {
 
 /// Binds `crc` to the block's volume and address. Map records store checksums in this form.
 #[must_use]
-pub fn bound_crc(crc: u32, volume: VolumeId, block: BlockNo) -> u32 {
+pub fn bound_crc(crc: u32, volume: StripeId, block: BlockNo) -> u32 {
     crc ^ address_crc(volume, block)
 }
 
 /// Recovers the payload checksum from the result of [`bound_crc`].
 #[must_use]
-pub fn unbind_crc(bound: u32, volume: VolumeId, block: BlockNo) -> u32 {
+pub fn unbind_crc(bound: u32, volume: StripeId, block: BlockNo) -> u32 {
     bound ^ address_crc(volume, block)
 }
 
-fn address_crc(volume: VolumeId, block: BlockNo) -> u32 {
+fn address_crc(volume: StripeId, block: BlockNo) -> u32 {
     let mut address = [0u8; 24];
     address[..16].copy_from_slice(&volume.to_bytes());
     address[16..].copy_from_slice(&block.get().to_le_bytes());
@@ -40,10 +40,10 @@ mod tests {
     #[test]
     fn a_bound_checksum_differs_by_volume_and_by_block() {
         let crc = block_crc(&[7; BLOCK_BYTES]);
-        let volume = VolumeId::from_u128(1);
+        let volume = StripeId::from_u128(1);
         let here = bound_crc(crc, volume, BlockNo::new(5));
         assert_ne!(here, bound_crc(crc, volume, BlockNo::new(6)));
-        assert_ne!(here, bound_crc(crc, VolumeId::from_u128(2), BlockNo::new(5)));
+        assert_ne!(here, bound_crc(crc, StripeId::from_u128(2), BlockNo::new(5)));
         assert_eq!(unbind_crc(here, volume, BlockNo::new(5)), crc);
     }
 }

@@ -72,6 +72,10 @@ id! {
     VolumeId
 }
 id! {
+    /// Identifies a stripe: one log with its replicas and its engine. An unstriped volume has one.
+    StripeId
+}
+id! {
     /// Identifies one replica of a volume on one disk. A blank or restored store never takes over
     /// the id of the replica that it replaces.
     ReplicaId
@@ -89,7 +93,11 @@ id! {
     NodeId
 }
 id! {
-    /// A disk: a directory or raw block device given to Holdfast.
+    /// Identifies a directory or raw block device given to Holdfast, which users call a disk.
+    DriveId
+}
+id! {
+    /// Identifies one part of a drive: a disk store with its log. An undivided drive has one.
     DiskId
 }
 id! {

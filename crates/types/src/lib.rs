@@ -25,12 +25,14 @@ pub use backoff::Backoff;
 pub use checksum::{block_crc, bound_crc, unbind_crc};
 pub use counters::{AttachmentNo, Epoch, EpochSpan, Generation, Lsn};
 pub use idmap::{IdHasher, IdMap};
-pub use ids::{ClusterId, DiskId, HistoryId, NodeId, ReplicaId, SnapshotId, VolumeId};
+pub use ids::{
+    ClusterId, DiskId, DriveId, HistoryId, NodeId, ReplicaId, SnapshotId, StripeId, VolumeId,
+};
 pub use progress::{ProgressBounds, ProgressReport};
 pub use qos::{Qos, QosError};
 pub use range::{BlockMask, BlockNo, BlockRange, SlotNo};
 pub use rng::Rng;
-pub use stripes::{STRIPE_UNIT_BYTES, STRIPES_MAX, Stripe};
+pub use stripes::{STRIPE_UNIT_BYTES, STRIPES_MAX, StripePlace};
 
 /// Bytes in a block: the unit of checksums and of the presence mask.
 pub const BLOCK_BYTES: usize = 4096;

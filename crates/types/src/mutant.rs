@@ -204,10 +204,6 @@ mutants! {
     OneStripeFenced,
     /// The stripes revert without a marker, so only the catalogue knows of an unfinished revert.
     RevertUnmarked,
-    /// A resize is recorded only for the first stripe.
-    StripeKeepsSize,
-    /// A new epoch is granted only to the first stripe.
-    StripeKeepsEpoch,
     /// An NVMe queue returns its writes to the host while the controller's other queues keep their claims.
     QueuesKeepClaims,
     /// Recovery counts the log of a replica that was rolled back.

@@ -1,15 +1,15 @@
 //! How far a volume's log has come. Engines report this to the catalogue, so that later engines can
 //! recognise a replica that was restored from an image (ADR 0102).
 
-use crate::{Epoch, EpochSpan, Generation, HistoryId, Lsn, ReplicaId, VolumeId};
+use crate::{Epoch, EpochSpan, Generation, HistoryId, Lsn, ReplicaId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// An engine's report, once it has committed the first record of its epoch. Log entries encode
 /// these fields by position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgressReport {
-    /// The volume or stripe.
-    pub volume: VolumeId,
+    /// The stripe whose engine reports.
+    pub volume: StripeId,
     /// The history that the LSNs belong to.
     pub history: HistoryId,
     /// The generation of the replica set that the engine uses.

@@ -4,8 +4,8 @@
 //! Volumes are thin, so the other units take no space, and no address is ever translated.
 
 use crate::{
-    DISCARD_SLOTS_MAX, DiskId, HistoryId, Lsn, RECORD_BYTES_MAX, ReplicaId, SLOT_BYTES, SnapshotId,
-    VolumeId,
+    DISCARD_SLOTS_MAX, DiskId, DriveId, HistoryId, Lsn, RECORD_BYTES_MAX, ReplicaId, SLOT_BYTES,
+    SnapshotId, StripeId, VolumeId,
 };
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ pub const STRIPES_MAX: u8 = 32;
 /// The stripes take turns in units of this size (5.75 MiB). It is the least common multiple of a
 /// log record and of the 46 slots in a leaf of a block map, so neither spans two stripes.
 pub const STRIPE_UNIT_BYTES: u64 = 23 * RECORD_BYTES_MAX as u64;
-/// The [positions](Stripe::position) that one record of a striped volume takes. A discard needs one
+/// The [positions](StripePlace::position) that one record of a striped volume takes. A discard needs one
 /// for each unit that it covers.
 const POSITIONS_PER_RECORD: u64 = 128;
 const _: () = assert!(
@@ -28,14 +28,14 @@ const ID_VERSION: u8 = 8;
 
 /// One stripe's place in its volume. An ordinary volume is stripe 0 of 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stripe {
+pub struct StripePlace {
     /// The number of this stripe, from 0.
     pub index: u8,
     /// The number of stripes in the volume.
     pub count: u8,
 }
 
-impl Stripe {
+impl StripePlace {
     /// The stripe that owns the byte at `offset`.
     #[must_use]
     pub fn at(offset: u64, count: u8) -> Self {
@@ -59,6 +59,10 @@ impl Stripe {
     #[must_use]
     pub fn position(self, lsn: Lsn) -> u64 {
         if self.count == 1 { lsn.get() } else { lsn.get().saturating_mul(POSITIONS_PER_RECORD) }
+    }
+
+    fn all(self) -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator + Clone {
+        (0..self.count).map(move |index| Self { index, ..self })
     }
 
     fn of_id(id: [u8; 16]) -> Self {
@@ -86,72 +90,98 @@ macro_rules! per_stripe {
             /// # Panics
             /// If the index or the count is out of range.
             #[must_use]
-            pub fn on(self, stripe: Stripe) -> Self {
+            pub fn on(self, stripe: StripePlace) -> Self {
                 Self::from_bytes(stripe.mark(self.to_bytes()))
             }
         }
     )+};
 }
-per_stripe!(VolumeId, SnapshotId, ReplicaId, HistoryId);
+per_stripe!(StripeId, SnapshotId, ReplicaId, HistoryId);
 
-macro_rules! striped {
-    ($($name:ident),+) => {$(
-        impl $name {
-            /// The stripe that this id names.
-            #[must_use]
-            pub fn stripe(self) -> Stripe {
-                Stripe::of_id(self.to_bytes())
-            }
+impl VolumeId {
+    /// The id of a new volume with `count` stripes.
+    ///
+    /// # Panics
+    /// Unless the count is from 1 to [`STRIPES_MAX`].
+    #[must_use]
+    pub fn with_stripes(self, count: u8) -> Self {
+        Self::from_bytes(StripePlace { index: 0, count }.mark(self.to_bytes()))
+    }
 
-            /// Whether the volume has several stripes.
-            #[must_use]
-            pub fn is_striped(self) -> bool {
-                self.stripe().count > 1
-            }
+    /// The number of stripes, which never changes.
+    #[must_use]
+    pub fn stripe_count(self) -> u8 {
+        self.first_stripe().place().count
+    }
 
-            /// The id on the first stripe, which also names the whole. Users see no other.
-            #[must_use]
-            pub fn whole(self) -> Self {
-                self.on(Stripe { index: 0, ..self.stripe() })
-            }
+    /// Whether the volume has several stripes.
+    #[must_use]
+    pub fn is_striped(self) -> bool {
+        self.stripe_count() > 1
+    }
 
-            /// Whether this is the id of the [whole](Self::whole).
-            #[must_use]
-            pub fn is_whole(self) -> bool {
-                self.stripe().index == 0
-            }
+    /// The stripe whose id has the same bytes.
+    #[must_use]
+    pub const fn first_stripe(self) -> StripeId {
+        StripeId::from_bytes(self.to_bytes())
+    }
 
-            /// The ids on all stripes of the volume, in order.
-            pub fn stripes(self) -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator + Clone {
-                let count = self.stripe().count;
-                (0..count).map(move |index| self.on(Stripe { index, count }))
-            }
-        }
-    )+};
+    /// The ids of all stripes, in order.
+    pub fn stripes(self) -> impl DoubleEndedIterator<Item = StripeId> + ExactSizeIterator + Clone {
+        let first = self.first_stripe();
+        first.place().all().map(move |place| first.on(place))
+    }
 }
-striped!(VolumeId, SnapshotId);
 
-/// The parts of a drive are numbered like the stripes of a volume (ADR 0099). An undivided disk is part 0 of 1.
-impl DiskId {
+impl StripeId {
+    /// The stripe's index, and the number of stripes in its volume.
+    #[must_use]
+    pub fn place(self) -> StripePlace {
+        StripePlace::of_id(self.to_bytes())
+    }
+
+    /// The volume that owns the stripe.
+    #[must_use]
+    pub fn volume(self) -> VolumeId {
+        VolumeId::from_bytes(self.to_bytes()).with_stripes(self.place().count)
+    }
+
+    /// Whether the index is zero.
+    #[must_use]
+    pub fn is_first(self) -> bool {
+        self.place().index == 0
+    }
+}
+
+/// Each stripe logs a snapshot under an id of its own, because two stripes can share a disk.
+impl SnapshotId {
+    /// The place of the stripe that logs this id.
+    #[must_use]
+    pub fn place(self) -> StripePlace {
+        StripePlace::of_id(self.to_bytes())
+    }
+
+    /// The id that users and the catalogue know, which is that on the first stripe.
+    #[must_use]
+    pub fn whole(self) -> Self {
+        self.on(StripePlace { index: 0, ..self.place() })
+    }
+
+    /// The ids on all stripes of the volume, in order.
+    pub fn stripes(self) -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator + Clone {
+        self.place().all().map(move |place| self.on(place))
+    }
+}
+
+/// The parts of a drive are numbered like the stripes of a volume (ADR 0099).
+impl DriveId {
     /// The id of a new drive with `count` parts.
     ///
     /// # Panics
     /// Unless the count is from 1 to [`STRIPES_MAX`].
     #[must_use]
     pub fn divided_into(self, count: u8) -> Self {
-        Self::from_bytes(Stripe { index: 0, count }.mark(self.to_bytes()))
-    }
-
-    /// The id of the first part, which also names the drive. Users see no other.
-    #[must_use]
-    pub fn drive(self) -> Self {
-        self.divided_into(Stripe::of_id(self.to_bytes()).count)
-    }
-
-    /// Whether this is the id of the [drive](Self::drive).
-    #[must_use]
-    pub fn is_drive(self) -> bool {
-        self.part_index() == 0
+        Self::from_bytes(StripePlace { index: 0, count }.mark(self.to_bytes()))
     }
 
     /// Whether the drive has several parts.
@@ -160,16 +190,36 @@ impl DiskId {
         self.parts().len() > 1
     }
 
+    /// The part whose id has the same bytes.
+    #[must_use]
+    pub const fn first_part(self) -> DiskId {
+        DiskId::from_bytes(self.to_bytes())
+    }
+
+    /// The ids of all parts, in order.
+    pub fn parts(self) -> impl DoubleEndedIterator<Item = DiskId> + ExactSizeIterator + Clone {
+        let id = self.to_bytes();
+        StripePlace::of_id(id).all().map(move |place| DiskId::from_bytes(place.mark(id)))
+    }
+}
+
+impl DiskId {
+    /// The drive that owns the part.
+    #[must_use]
+    pub fn drive(self) -> DriveId {
+        DriveId::from_bytes(self.to_bytes()).divided_into(StripePlace::of_id(self.to_bytes()).count)
+    }
+
     /// The number of this part, from 0.
     #[must_use]
     pub fn part_index(self) -> usize {
-        Stripe::of_id(self.to_bytes()).index.into()
+        StripePlace::of_id(self.to_bytes()).index.into()
     }
 
-    /// The ids of all parts of the drive, in order.
-    pub fn parts(self) -> impl DoubleEndedIterator<Item = Self> + ExactSizeIterator + Clone {
-        let count = Stripe::of_id(self.to_bytes()).count;
-        (0..count).map(move |index| Self::from_bytes(Stripe { index, count }.mark(self.to_bytes())))
+    /// Whether the index is zero.
+    #[must_use]
+    pub fn is_first(self) -> bool {
+        self.part_index() == 0
     }
 }
 
@@ -186,10 +236,10 @@ mod tests {
         for bytes in ranges.filter(|it| !it.is_empty()) {
             for count in [1, 2, 3, STRIPES_MAX] {
                 let mut parts = Vec::new();
-                for stripe in (0..count).map(|index| Stripe { index, count }) {
+                for stripe in (0..count).map(|index| StripePlace { index, count }) {
                     for part in stripe.parts(bytes.clone()) {
                         assert_eq!(
-                            [part.start, part.end - 1].map(|at| Stripe::at(at, count)),
+                            [part.start, part.end - 1].map(|at| StripePlace::at(at, count)),
                             [stripe; 2]
                         );
                         parts.push(part);
@@ -206,10 +256,10 @@ mod tests {
     #[test]
     fn an_id_names_its_stripe_and_no_released_id_is_striped() {
         let old: VolumeId = "97881366-d83b-4079-9f09-455029570402".parse().unwrap();
-        assert_eq!(Vec::from_iter(old.stripes()), [old]);
-        let new = old.on(Stripe { index: 7, count: 16 });
+        assert_eq!(Vec::from_iter(old.stripes()), [old.first_stripe()]);
+        let new = old.first_stripe().on(StripePlace { index: 7, count: 16 });
         assert_eq!(new.to_string(), "97881366-d83b-8079-9f09-455029571007");
-        assert_eq!(new.whole().stripes().nth(7), Some(new));
+        assert_eq!(new.volume().stripes().nth(7), Some(new));
         assert_eq!(UNIT, 6_029_312);
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes and decodes frame bodies with a fixed layout. Numbers are little-endian, and the decoder
 //! checks every bound.
 
-use holdfast_types::{BlockNo, BlockRange, Epoch, HistoryId, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, Epoch, HistoryId, Lsn, SnapshotId, StripeId};
 
 /// The exclusive limit on block numbers, which keeps byte offsets within 63 bits.
 pub(crate) const BLOCKS_MAX: u64 = 1 << 51;
@@ -65,8 +65,8 @@ impl<'a> BodyReader<'a> {
         self.counter().map(Epoch::new)
     }
 
-    pub(crate) fn volume(&mut self) -> Result<VolumeId, BodyError> {
-        self.take().map(VolumeId::from_bytes)
+    pub(crate) fn volume(&mut self) -> Result<StripeId, BodyError> {
+        self.take().map(StripeId::from_bytes)
     }
 
     pub(crate) fn snapshot(&mut self) -> Result<SnapshotId, BodyError> {

@@ -39,7 +39,7 @@ pub use share::{ClientLoad, DiskShare, REQUEST_DEPTH};
 pub use stream::{FromReplica, ReadFailure, ReadSegments, StreamTag, ToReplica};
 
 use holdfast_io::Buf;
-use holdfast_types::{BlockRange, Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, VolumeId};
+use holdfast_types::{BlockRange, Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies one ordered stream of appends from an engine to a replica, so that an acknowledgement
@@ -103,7 +103,7 @@ impl Record {
 #[derive(Debug)]
 pub struct Append {
     /// The volume that the records belong to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The volume's history identifier.
     pub history: HistoryId,
     /// The engine's epoch.
@@ -127,7 +127,7 @@ pub struct Append {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
     /// The volume that the records belong to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The epoch of the appends.
     pub epoch: Epoch,
     /// The stream session of the appends.
@@ -189,7 +189,7 @@ pub enum Refusal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The volume whose older engines are to be rejected.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The volume's history identifier.
     pub history: HistoryId,
     /// The epoch that the metadata group granted.
@@ -205,7 +205,7 @@ pub struct Fence {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
     /// The volume that the promise applies to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The epoch promised.
     pub epoch: Epoch,
     /// Epoch of the last record held.
@@ -233,7 +233,7 @@ pub struct Promise {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Truncate {
     /// The volume whose log is truncated.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The engine's epoch.
     pub epoch: Epoch,
     /// The last record to keep.

@@ -1,7 +1,7 @@
 //! Messages between nodes: the greeting that opens every connection, and the leases that a pair of
 //! nodes renews for all of its volumes at once.
 
-use holdfast_types::{AttachmentNo, ClusterId, Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{AttachmentNo, ClusterId, Epoch, NodeId, ReplicaId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// The highest version of the protocol between nodes that this release speaks. The greeting
@@ -20,14 +20,14 @@ pub enum HelloPurpose {
     /// [`crate::FromReplica`].
     Stream {
         /// The volume that the replica belongs to.
-        volume: VolumeId,
+        volume: StripeId,
         /// The replica that receives the stream.
         replica: ReplicaId,
     },
     /// A catch-up in which the connecting node is the sink (see [`crate::catchup`]).
     CatchUp {
         /// The volume that the replica belongs to.
-        volume: VolumeId,
+        volume: StripeId,
         /// The source replica.
         replica: ReplicaId,
     },
@@ -35,12 +35,12 @@ pub enum HelloPurpose {
     /// extended headers.
     Volume {
         /// The volume whose engine receives the requests.
-        volume: VolumeId,
+        volume: StripeId,
     },
     /// Like `Volume`, for a volume that has persistent reservations or a numbered attachment.
     Reserved {
         /// The volume whose engine receives the requests.
-        volume: VolumeId,
+        volume: StripeId,
         /// The relay's reservation fence counter
         /// ([`Reservations::fence`](holdfast_types::reservations::Reservations::fence)). The relay
         /// forwards no request whose rights were revoked up to that value.
@@ -89,7 +89,7 @@ pub struct LeaseRenewal {
     /// An increasing sequence number, which the grant echoes.
     pub seq: u64,
     /// The fenced volumes and epochs from earlier grants whose engines the holder has stopped.
-    pub confirmed: Vec<(VolumeId, Epoch)>,
+    pub confirmed: Vec<(StripeId, Epoch)>,
 }
 
 /// Each side deducts an eighth of a lease as a margin for clock drift. The granter announces a
@@ -115,5 +115,5 @@ pub struct LeaseGrant {
     pub lease_ms: u64,
     /// The volumes that another engine has fenced, each with the epoch promised to that engine.
     /// They stay listed until the holder confirms them, and a grant never extends their leases.
-    pub fenced: Vec<(VolumeId, Epoch)>,
+    pub fenced: Vec<(StripeId, Epoch)>,
 }

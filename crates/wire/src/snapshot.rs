@@ -3,7 +3,7 @@
 //!
 //! A node must not send any of this until the cluster's feature level is 4.
 
-use holdfast_types::{BlockMask, BlockNo, Epoch, HistoryId, Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{BlockMask, BlockNo, Epoch, HistoryId, Lsn, SlotNo, SnapshotId, StripeId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -199,7 +199,7 @@ pub struct FrozenMap {
     /// The snapshot that the map was frozen for.
     pub id: SnapshotId,
     /// The snapshot's volume. The ancestors of a clone belong to other volumes.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The history that `lsn` belongs to.
     pub history: HistoryId,
     /// The LSN of the snapshot's record.

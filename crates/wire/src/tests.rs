@@ -9,7 +9,7 @@ use crate::{
     plain,
 };
 use holdfast_io::{Buf, BufPool};
-use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, StripeId};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -152,7 +152,7 @@ fn any_fragmentation_of_the_stream_yields_the_same_frames() {
 /// The body is longer than the receive buffer.
 #[test]
 fn a_long_body_is_received_and_its_memory_released() {
-    let confirmed = vec![(VolumeId::from_u128(u128::MAX), Epoch::new(1 << 40)); 30_000];
+    let confirmed = vec![(StripeId::from_u128(u128::MAX), Epoch::new(1 << 40)); 30_000];
     let frame = Frame::Renew(LeaseRenewal { seq: 9, confirmed });
     let mut bytes = bytes_of(&frame);
     assert!(bytes.len() > 8 * crate::RECEIVE_BYTES);

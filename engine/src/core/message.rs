@@ -7,7 +7,7 @@ use holdfast_block::{BlockError, Reply, Request, SessionId};
 use holdfast_io::BufPool;
 use holdfast_replica::{Extents, ReadError, ReadSegments, Tag};
 use holdfast_types::{
-    BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ProgressBounds, VolumeId,
+    BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, ProgressBounds, StripeId,
 };
 use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Ack, Append, Credits, Fence, Promise, Refusal, StreamSession, Truncate};
@@ -16,7 +16,7 @@ use std::time::Instant;
 /// The configuration of an engine.
 pub struct EngineConfig {
     /// The volume that the engine serves.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The volume's history identifier. Replicas of another history refuse the engine.
     pub history: HistoryId,
     /// The node that the engine runs on, to which members grant their leases.

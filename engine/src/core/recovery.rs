@@ -329,7 +329,7 @@ fn divergence(spans: &[EpochSpan], last: Lsn, promise: &Promise) -> Lsn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_types::VolumeId;
+    use holdfast_types::StripeId;
 
     fn spans(of: &[(u64, u64)]) -> Vec<EpochSpan> {
         of.iter()
@@ -339,7 +339,7 @@ mod tests {
 
     fn common(ours: &[(u64, u64)], last: u64, theirs: &[(u64, u64)], their_last: u64) -> u64 {
         let promise = Promise {
-            volume: VolumeId::from_u128(1),
+            volume: StripeId::from_u128(1),
             epoch: Epoch::new(9),
             last_epoch: Epoch::ZERO,
             last_lsn: Lsn::new(their_last),

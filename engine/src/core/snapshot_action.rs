@@ -1,6 +1,6 @@
 //! The snapshot operations that the control plane asks of an engine, and their results.
 
-use holdfast_types::{Epoch, HistoryId, Lsn, SnapshotId, Stripe};
+use holdfast_types::{Epoch, HistoryId, Lsn, SnapshotId, StripePlace};
 
 /// The longest that an engine holds back writes for a snapshot group.
 pub const PAUSE_MS_MAX: u64 = 10_000;
@@ -53,7 +53,7 @@ pub enum SnapshotAction {
 impl SnapshotAction {
     /// The same operation for the engine of `stripe`.
     #[must_use]
-    pub fn on(mut self, stripe: Stripe) -> Self {
+    pub fn on(mut self, stripe: StripePlace) -> Self {
         let (Self::Create { id, .. }
         | Self::Delete { id }
         | Self::Revert { id, .. }

@@ -284,7 +284,7 @@ impl SnapshotSequencer<'_> {
             (SnapshotAction::Pause { .. }, None, _) => {
                 self.snapshots.pause_of(id)?.confirmed = true;
                 // The commit tap must have a stripe's last writes before any stripe logs the snapshot.
-                self.point(if self.volume.id.is_striped() {
+                self.point(if self.volume.id.place().count > 1 {
                     self.log.last()
                 } else {
                     self.log.commit()

@@ -4,7 +4,7 @@ use super::{
     EngineCore, Latencies, LinkState, MemberId, MemberSet, StateName, VolumeCounters,
     write::NextRecord,
 };
-use holdfast_types::{Epoch, EpochSpan, Generation, Lsn, ProgressReport, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, Generation, Lsn, ProgressReport, ReplicaId, StripeId};
 use holdfast_wire::Refusal;
 
 /// The current status of one member.
@@ -74,7 +74,7 @@ impl EngineCore {
 
     /// Returns the volume's identifier.
     #[must_use]
-    pub fn volume(&self) -> VolumeId {
+    pub fn volume(&self) -> StripeId {
         self.volume.id
     }
 

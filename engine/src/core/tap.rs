@@ -5,11 +5,11 @@
 //!
 //! The engines of a striped volume share one buffer. Each adds a change before it acknowledges it, so
 //! every prefix is a state that a crash could have left. The LSNs here are then
-//! [positions](Stripe::position), summed over the stripes (ADR 0098).
+//! [positions](StripePlace::position), summed over the stripes (ADR 0098).
 
 use super::{EncryptionState, EngineCore};
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, BlockRange, Lsn, Stripe,
+    BLOCK_BYTES, BlockNo, BlockRange, Lsn, StripePlace,
     mutant::{Mutant, active},
 };
 use holdfast_wire::{Record, RecordOp, snapshot::SnapshotOp};
@@ -125,7 +125,7 @@ fn plus(lsn: Lsn, positions: u64) -> Lsn {
 impl Buffer {
     fn push(
         &mut self,
-        stripe: Stripe,
+        stripe: StripePlace,
         record: &Record,
         encryption: &mut EncryptionState,
         boot_ms: u64,
@@ -145,7 +145,7 @@ impl Buffer {
             RecordOp::Discard { range } => {
                 const BLOCK: u64 = BLOCK_BYTES as u64;
                 let owner = if active(Mutant::StripeShipsForeignDiscard) {
-                    Stripe::at(0, 1)
+                    StripePlace::at(0, 1)
                 } else {
                     stripe
                 };
@@ -180,7 +180,7 @@ impl EngineCore {
     /// may be read once the engine of every stripe has started. With `unchanged`, the caller knows
     /// that the engine has had no request yet, so the tap covers its whole epoch.
     pub fn start_tap(&mut self, tap: &CommitTap, unchanged: bool) {
-        let (stripe, mut buffer) = (self.volume.id.stripe(), tap.0.lock());
+        let (stripe, mut buffer) = (self.volume.id.place(), tap.0.lock());
         buffer.running += 1;
         let (commits, reached) = (&mut buffer.commits, stripe.position(self.log.commit()));
         commits.last = plus(commits.last, reached);
@@ -209,7 +209,7 @@ impl EngineCore {
         for record in self.log.window().between(from, self.log.commit()) {
             while turns.pop_front_if(|(last, _)| *last < record.lsn).is_some() {}
             let boot_ms = turns.front().map_or(self.time.boot_ms, |(_, at_ms)| *at_ms);
-            buffer.push(self.volume.id.stripe(), record, &mut self.encryption, boot_ms);
+            buffer.push(self.volume.id.place(), record, &mut self.encryption, boot_ms);
         }
     }
 

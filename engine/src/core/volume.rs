@@ -3,10 +3,10 @@
 use super::{EngineConfig, MemberId, REQUEST_BYTES_MAX};
 use holdfast_block::{BlockError, Op as BlockOp};
 use holdfast_io::BufPool;
-use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, ProgressBounds, VolumeId, block_crc};
+use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, NodeId, ProgressBounds, StripeId, block_crc};
 
 pub(super) struct VolumeSettings {
-    pub(super) id: VolumeId,
+    pub(super) id: StripeId,
     pub(super) history: HistoryId,
     pub(super) node: NodeId,
     pub(super) epoch: Epoch,

@@ -6,7 +6,7 @@ use crate::{
     shard::{AttachedVolumeNo, ReplicaList, RequestQueue, ShardCore},
 };
 use holdfast_link::Link;
-use holdfast_types::{Epoch, VolumeId};
+use holdfast_types::{Epoch, StripeId};
 use holdfast_wire::Frame;
 use std::{
     cell::{Cell, RefCell},
@@ -47,7 +47,7 @@ impl VolumeRuntime {
         }
     }
 
-    pub(super) fn id(&self) -> VolumeId {
+    pub(super) fn id(&self) -> StripeId {
         self.request_queue.volume()
     }
 

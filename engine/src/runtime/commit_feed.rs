@@ -3,7 +3,7 @@
 use super::{Shard, ShardHandle, attached::VolumeRuntime};
 use crate::core::{CommitTap, Commits};
 use futures_util::future::{BoxFuture, Fuse, FusedFuture, FutureExt};
-use holdfast_types::{Epoch, VolumeId};
+use holdfast_types::{Epoch, StripeId, VolumeId};
 use std::{future::poll_fn, rc::Rc, time::Duration};
 
 /// What a volume's engines have committed, with times on the boot clock.
@@ -56,12 +56,12 @@ impl ShardHandle {
 }
 
 impl Shard {
-    fn running(&self, volume: VolumeId, epoch: Epoch) -> Option<Rc<VolumeRuntime>> {
+    fn running(&self, volume: StripeId, epoch: Epoch) -> Option<Rc<VolumeRuntime>> {
         self.inner.attached(volume).filter(|it| it.epoch == epoch && !it.is_stopped())
     }
 
     /// Returns the time, if the engine of `epoch` has a lease.
-    fn leased_now_ms(&self, volume: VolumeId, epoch: Epoch) -> Option<u64> {
+    fn leased_now_ms(&self, volume: StripeId, epoch: Epoch) -> Option<u64> {
         let number = self.running(volume, epoch)?.attached_volume();
         let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
         core.update_leases(number);

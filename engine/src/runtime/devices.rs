@@ -4,7 +4,7 @@ use super::{DiskCounters, DiskParts, DiskStatus};
 use crate::shard::DiskIndex;
 use holdfast_io::{Completion, Disk, DiskError, OpResult};
 use holdfast_replica::{DiskStore, RecoveryReport};
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, StripeId};
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 
@@ -75,7 +75,7 @@ impl DiskBackend {
         &self,
         shard: usize,
         disk_store: &DiskStore,
-        only: Option<&[VolumeId]>,
+        only: Option<&[StripeId]>,
     ) -> DiskStatus {
         DiskStatus {
             disk: self.id,

@@ -24,7 +24,7 @@ use crate::{
 use holdfast_io::{BufPool, BusyPoll, Clock, Completion};
 use holdfast_link::PendingLinks;
 use holdfast_replica::{self as replica, SharedGranter, Tag};
-use holdfast_types::{IdMap, NodeId, VolumeId};
+use holdfast_types::{IdMap, NodeId, StripeId, VolumeId};
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
@@ -156,7 +156,7 @@ impl ShardState {
     }
 
     /// Returns an attached volume, including one whose engine has stopped by itself.
-    pub(super) fn attached(&self, volume: VolumeId) -> Option<Rc<VolumeRuntime>> {
+    pub(super) fn attached(&self, volume: StripeId) -> Option<Rc<VolumeRuntime>> {
         let attached_volume = self.core.borrow().attached_volume_of(volume)?;
         self.attached.borrow().get(&attached_volume).cloned()
     }

@@ -13,7 +13,7 @@ use holdfast_io::{BufPool, net::DetachedStream};
 use holdfast_replica::{NewVolume, ReadError, SlotDigest};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, ClusterId, DiskId, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo,
-    VolumeId,
+    StripeId, VolumeId,
 };
 use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::sync::Arc;
@@ -103,7 +103,13 @@ impl ShardHandle {
     /// [`Self::assign`] has chosen a shard.
     #[must_use]
     pub fn of_volume(&self, volume: VolumeId) -> &ShardThread {
-        &self.0.threads[self.0.routes.lock().volumes.get(volume).unwrap_or(0)]
+        self.of_stripe(volume.first_stripe())
+    }
+
+    /// The shard that a stripe is assigned to, or else the first one.
+    #[must_use]
+    pub fn of_stripe(&self, stripe: StripeId) -> &ShardThread {
+        &self.0.threads[self.0.routes.lock().volumes.get(stripe).unwrap_or(0)]
     }
 
     /// Runs `task` on all shards concurrently, and returns their results in the order of shards.
@@ -128,25 +134,25 @@ impl ShardHandle {
 
     /// Chooses the shard for a volume's engine and clients. `disk` holds its local replica, if it
     /// has one. The volume must have no clients, and only one task may assign and attach it.
-    pub async fn assign(&self, volume: VolumeId, disk: Option<DiskId>) {
+    pub async fn assign(&self, stripe: StripeId, disk: Option<DiskId>) {
         let chosen = {
             let mut routes = self.0.routes.lock();
-            let chosen = routes.choose(volume, disk);
-            if routes.volumes.get(volume).is_none_or(|shard| shard == chosen) {
-                return routes.volumes.insert(volume, chosen);
+            let chosen = routes.choose(stripe, disk);
+            if routes.volumes.get(stripe).is_none_or(|shard| shard == chosen) {
+                return routes.volumes.insert(stripe, chosen);
             }
             chosen
         };
-        self.unassign(volume).await;
-        self.0.routes.lock().volumes.insert(volume, chosen);
+        self.unassign(stripe).await;
+        self.0.routes.lock().volumes.insert(stripe, chosen);
     }
 
     /// Ends a volume's assignment. It detaches the volume first, because leases rely on a node
     /// having at most one engine of a volume.
-    pub async fn unassign(&self, volume: VolumeId) {
+    pub async fn unassign(&self, stripe: StripeId) {
         // Either error means that there is no engine.
-        let _ = self.detach(volume).await;
-        self.0.routes.lock().volumes.remove(volume);
+        let _ = self.detach(stripe.volume()).await;
+        self.0.routes.lock().volumes.remove(stripe);
     }
 
     /// Creates an empty replica on a disk. Durable on return.
@@ -160,7 +166,7 @@ impl ShardHandle {
     pub async fn delete_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
@@ -174,7 +180,7 @@ impl ShardHandle {
     pub async fn set_floor(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
@@ -186,19 +192,19 @@ impl ShardHandle {
     /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
     /// that it no longer blocks lease grants. [`Self::set_floor`] includes this. Call it directly
     /// for a replica whose disk is not open.
-    pub async fn floor_leases(&self, volume: VolumeId, epoch: Epoch) -> Result<(), ShardGone> {
+    pub async fn floor_leases(&self, volume: StripeId, epoch: Epoch) -> Result<(), ShardGone> {
         self.first().run(move |shard| async move { shard.floor_leases(volume, epoch) }).await
     }
 
     /// Suspends all lease grants until the promised epochs of these volumes are known. Their local
     /// replicas are on no open disk. Call it before `set_cluster`.
-    pub async fn suspend_leases(&self, volumes: Vec<VolumeId>) -> Result<(), ShardGone> {
+    pub async fn suspend_leases(&self, volumes: Vec<StripeId>) -> Result<(), ShardGone> {
         self.first().run(move |shard| async move { shard.suspend_leases(&volumes) }).await
     }
 
     /// Declares that the metadata group has deleted a volume, so that it no longer blocks lease
     /// grants.
-    pub async fn forget_leases(&self, volume: VolumeId) -> Result<(), ShardGone> {
+    pub async fn forget_leases(&self, volume: StripeId) -> Result<(), ShardGone> {
         self.first().run(move |shard| async move { shard.forget_leases(volume) }).await
     }
 
@@ -207,7 +213,7 @@ impl ShardHandle {
     pub async fn discard_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
@@ -220,7 +226,7 @@ impl ShardHandle {
     pub async fn reset_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
@@ -237,7 +243,7 @@ impl ShardHandle {
     pub async fn begin_history(
         &self,
         disk: DiskId,
-        copy: (VolumeId, ReplicaId),
+        copy: (StripeId, ReplicaId),
         epoch: Epoch,
         history: HistoryId,
     ) -> Result<(), ReplicaError> {
@@ -251,7 +257,7 @@ impl ShardHandle {
     pub async fn set_replica_label(
         &self,
         disk: DiskId,
-        copy: (VolumeId, ReplicaId),
+        copy: (StripeId, ReplicaId),
         replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         self.of_disk(disk)
@@ -267,7 +273,7 @@ impl ShardHandle {
         let mut voters = attach.replicas.members.iter().filter(|member| member.voter);
         let only = voters.next().filter(|_| voters.next().is_none());
         let unopened = only.copied().filter(|it| self.0.routes.lock().disks.get(it.disk).is_none());
-        self.of_volume(attach.volume)
+        self.of_stripe(attach.volume)
             .run(move |shard| async move {
                 match unopened.filter(|voter| voter.node == shard.inner.node) {
                     Some(voter) => Err(AttachError::NoDisk(voter.disk)),
@@ -313,18 +319,18 @@ impl ShardHandle {
     /// The call is idempotent, and an older list is ignored.
     pub async fn set_replicas(
         &self,
-        volume: VolumeId,
+        stripe: StripeId,
         replicas: ReplicaList,
     ) -> Result<(), ShardGone> {
-        self.of_volume(volume)
-            .run(move |shard| async move { shard.set_replicas(volume, replicas) })
+        self.of_stripe(stripe)
+            .run(move |shard| async move { shard.set_replicas(stripe, replicas) })
             .await
     }
 
     /// Queues corrupt blocks of an attached volume for repair from good replicas. Returns whether
     /// the volume has an engine on this shard.
-    pub async fn repair(&self, volume: VolumeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
-        self.of_volume(volume).run(move |shard| async move { shard.repair(volume, &blocks) }).await
+    pub async fn repair(&self, stripe: StripeId, blocks: Vec<BlockNo>) -> Result<bool, ShardGone> {
+        self.of_stripe(stripe).run(move |shard| async move { shard.repair(stripe, &blocks) }).await
     }
 
     /// Sets the node's cluster. The shard opens no connection to another node before this call.
@@ -360,7 +366,7 @@ impl ShardHandle {
     /// Finds the shard that holds a replica, or else returns the first shard, which refuses the
     /// connection. A greeting names no disk, so this asks all shards and returns as soon as one
     /// reports the replica.
-    async fn of_replica(&self, volume: VolumeId, replica: ReplicaId) -> &ShardThread {
+    async fn of_replica(&self, volume: StripeId, replica: ReplicaId) -> &ShardThread {
         if self.count() == 1 {
             return self.first();
         }
@@ -403,14 +409,14 @@ impl ShardHandle {
     pub async fn hold(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         for_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
         self.of_disk(disk).run(move |shard| async move { shard.hold(disk, volume, for_ms) }).await?
     }
 
     /// Ends a hold.
-    pub async fn release(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    pub async fn release(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
         self.of_disk(disk).run(move |shard| async move { shard.release(disk, volume) }).await?
     }
 
@@ -419,7 +425,7 @@ impl ShardHandle {
     pub async fn digest(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,
@@ -444,7 +450,7 @@ impl ShardHandle {
     /// Returns the status with only the engines, replicas and catch-ups of `volumes`, at a cost
     /// that does not depend on the other volumes. It lists no inbound streams and no space per
     /// replica.
-    pub async fn status_of(&self, volumes: Vec<VolumeId>) -> Result<ShardStatus, ShardGone> {
+    pub async fn status_of(&self, volumes: Vec<StripeId>) -> Result<ShardStatus, ShardGone> {
         Ok(self.each(|shard| async move { shard.status_of(&volumes) }).await?.into_iter().collect())
     }
 

@@ -7,7 +7,7 @@ use crate::shard::{ATTACHED_VOLUMES_MAX, ServerInput};
 use holdfast_io::net::{DetachedStream, Stream};
 use holdfast_link::{Link, greeting};
 use holdfast_replica::{ConnId, PullId};
-use holdfast_types::{IdMap, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{IdMap, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{
     Frame, KindSet,
     catchup::CatchUpSource,
@@ -35,7 +35,7 @@ pub(super) struct ServerSockets {
 struct InboundConnection {
     link: Rc<Link>,
     /// The volume and the replica, if the connection is a replication stream.
-    stream: Option<(VolumeId, ReplicaId)>,
+    stream: Option<(StripeId, ReplicaId)>,
     from: NodeId,
 }
 
@@ -99,7 +99,7 @@ impl ShardState {
         self: &Rc<Self>,
         stream: Stream,
         &Hello { from, version, .. }: &Hello,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         kinds: KindSet,
     ) -> Result<(), (Stream, String)> {
@@ -150,7 +150,7 @@ impl ShardState {
 pub(super) async fn fetch(
     inner: Rc<ShardState>,
     pull: PullId,
-    volume: VolumeId,
+    volume: StripeId,
     source: CatchUpSource,
 ) {
     let purpose = HelloPurpose::CatchUp { volume, replica: source.replica };

@@ -2,12 +2,12 @@
 
 use super::{Shard, ShardStatus, VolumeStatus, status::CatchUpStatus};
 use holdfast_replica::DiskSpace;
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, StripeId};
 
 impl Shard {
     /// Returns a volume's status, or `None` if it has no engine on this shard.
     #[must_use]
-    pub fn volume_status(&self, volume: VolumeId) -> Option<VolumeStatus> {
+    pub fn volume_status(&self, volume: StripeId) -> Option<VolumeStatus> {
         let attached = self.inner.attached(volume)?;
         attached.status(self.index(), &mut self.inner.core.borrow_mut(), self.inner.clock.now_ms())
     }
@@ -20,11 +20,11 @@ impl Shard {
 
     /// See [`super::ShardHandle::status_of`].
     #[must_use]
-    pub fn status_of(&self, volumes: &[VolumeId]) -> ShardStatus {
+    pub fn status_of(&self, volumes: &[StripeId]) -> ShardStatus {
         self.inspect(Some(volumes))
     }
 
-    fn inspect(&self, only: Option<&[VolumeId]>) -> ShardStatus {
+    fn inspect(&self, only: Option<&[StripeId]>) -> ShardStatus {
         let inner = &self.inner;
         let peers = inner.peers_status();
         let attached: Vec<_> = match only {
@@ -36,9 +36,9 @@ impl Shard {
             attached.iter().filter_map(|attached| attached.status(self.index(), &mut core, now_ms));
         let mut volumes: Vec<_> = volumes.collect();
         volumes.sort_unstable_by_key(|status| status.volume);
-        for stripes in volumes.chunk_by_mut(|a, b| a.volume.whole() == b.volume.whole()) {
+        for stripes in volumes.chunk_by_mut(|a, b| a.volume.volume() == b.volume.volume()) {
             stripes[0].counters.flushes +=
-                self.striped(stripes[0].volume.whole()).map_or(0, |it| it.device.flushes());
+                self.striped(stripes[0].volume.volume()).map_or(0, |it| it.device.flushes());
         }
         // The flushes that no engine has seen were answered at once.
         for status in &mut volumes {
@@ -64,7 +64,7 @@ impl Shard {
     /// Returns the id, label and space usage of each disk that has not failed. With `only`, the
     /// usage lists only the replicas of those volumes.
     #[must_use]
-    pub fn space(&self, only: Option<&[VolumeId]>) -> Vec<(DiskId, String, DiskSpace)> {
+    pub fn space(&self, only: Option<&[StripeId]>) -> Vec<(DiskId, String, DiskSpace)> {
         let (core, devices) = (self.inner.core.borrow(), self.inner.devices.borrow());
         let spaces = devices.iter().filter_map(|(at, device)| {
             let store = core.disk_store(at).filter(|store| store.failure().is_none())?;
@@ -76,13 +76,13 @@ impl Shard {
 
     /// Lists the volumes whose engine runs on this shard and has not stopped.
     #[must_use]
-    pub fn running_engines(&self) -> Vec<VolumeId> {
+    pub fn running_engines(&self) -> Vec<StripeId> {
         let attached = self.inner.attached.borrow();
         attached.values().filter(|it| !it.is_stopped()).map(|it| it.id()).collect()
     }
 
     /// Resolves when the volume's current engine has stopped, or at once if it has none.
-    pub async fn engine_stopped(&self, volume: VolumeId) {
+    pub async fn engine_stopped(&self, volume: StripeId) {
         if let Some(attached) = self.inner.attached(volume) {
             attached.stopped().await;
         }

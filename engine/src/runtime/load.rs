@@ -2,7 +2,7 @@
 //! keep, so they add no cost to a request.
 
 use super::{CatchUpStatus, Latencies, MemberState, Shard, StateName, VolumeCounters};
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 use std::time::Duration;
 
 /// The client requests that a volume has completed, and the time that they took.
@@ -52,7 +52,7 @@ impl IoTotals {
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeLoad {
     /// The volume that was measured.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The index of the shard that runs the volume's engine.
     pub shard: usize,
     /// The requests that the volume has completed since the previous [`Shard::take_volume_loads`].
@@ -65,7 +65,7 @@ pub struct VolumeLoad {
 #[derive(Clone, Debug, Default)]
 pub struct Census {
     /// The volumes whose engine is serving, sorted.
-    pub serving: Vec<VolumeId>,
+    pub serving: Vec<StripeId>,
     /// The replicas of the `serving` volumes that are not streaming, each with the name of its
     /// state.
     pub lagging: Vec<(ReplicaId, String)>,
@@ -163,7 +163,7 @@ impl Shard {
 
     /// Lists the disks whose lack of write-ahead log space currently blocks the volume's writes.
     #[must_use]
-    pub fn disks_blocking_writes(&self, volume: VolumeId) -> Vec<DiskId> {
+    pub fn disks_blocking_writes(&self, volume: StripeId) -> Vec<DiskId> {
         let core = self.inner.core.borrow();
         let Some(no) = core.attached_volume_of(volume) else { return Vec::new() };
         let members =
@@ -173,7 +173,7 @@ impl Shard {
 
     /// Lists the engines at which a client request has waited for `at_least`, with that wait.
     #[must_use]
-    pub fn long_waits(&self, at_least: Duration) -> Vec<(VolumeId, Duration)> {
+    pub fn long_waits(&self, at_least: Duration) -> Vec<(StripeId, Duration)> {
         let (core, now) = (self.inner.core.borrow(), self.inner.now().instant);
         let mut waits = Vec::new();
         for (volume, no) in core.volumes() {

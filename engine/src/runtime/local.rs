@@ -7,7 +7,7 @@ use super::{
 use crate::shard::{RunQueue, ShardCore};
 use holdfast_io::{BackingFile, BufPool, DiskWake};
 use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest, Tag};
-use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId};
 use std::{convert::Infallible, io, rc::Rc, sync::Arc};
 use tokio::{sync::oneshot, task::spawn_local, time::timeout};
 
@@ -29,7 +29,7 @@ impl Shard {
     pub async fn delete_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         let now_ms = self.inner.clock.now_ms();
@@ -53,7 +53,7 @@ impl Shard {
     pub async fn set_floor(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
@@ -61,12 +61,12 @@ impl Shard {
     }
 
     /// See [`super::ShardHandle::floor_leases`].
-    pub fn floor_leases(&self, volume: VolumeId, epoch: Epoch) {
+    pub fn floor_leases(&self, volume: StripeId, epoch: Epoch) {
         self.inner.core.borrow_mut().floor_leases(volume, epoch);
     }
 
     /// See [`super::ShardHandle::suspend_leases`].
-    pub fn suspend_leases(&self, volumes: &[VolumeId]) {
+    pub fn suspend_leases(&self, volumes: &[StripeId]) {
         let (mut core, now_ms) = (self.inner.core.borrow_mut(), self.inner.clock.now_ms());
         for volume in volumes {
             core.suspend_leases(*volume, now_ms);
@@ -74,7 +74,7 @@ impl Shard {
     }
 
     /// See [`super::ShardHandle::forget_leases`].
-    pub fn forget_leases(&self, volume: VolumeId) {
+    pub fn forget_leases(&self, volume: StripeId) {
         self.inner.core.borrow_mut().forget_leases(volume);
     }
 
@@ -86,7 +86,7 @@ impl Shard {
     pub async fn discard_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         self.change(|core| core.abandon_replica(disk, volume, replica)).await?;
@@ -101,7 +101,7 @@ impl Shard {
     pub async fn reset_replica(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<(), ReplicaError> {
@@ -116,7 +116,7 @@ impl Shard {
     pub async fn begin_history(
         &self,
         disk: DiskId,
-        copy: (VolumeId, ReplicaId),
+        copy: (StripeId, ReplicaId),
         epoch: Epoch,
         history: HistoryId,
     ) -> Result<(), ReplicaError> {
@@ -140,7 +140,7 @@ impl Shard {
     pub fn set_replica_label(
         &self,
         disk: DiskId,
-        copy: (VolumeId, ReplicaId),
+        copy: (StripeId, ReplicaId),
         replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         self.inner.core.borrow_mut().set_replica_label(disk, copy, replica_label)
@@ -173,7 +173,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub fn hold(&self, disk: DiskId, volume: VolumeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
+    pub fn hold(&self, disk: DiskId, volume: StripeId, for_ms: u64) -> Result<Lsn, ReplicaError> {
         let until_ms = self.inner.clock.now_ms().saturating_add(for_ms);
         self.inner.core.borrow_mut().hold(disk, volume, until_ms)
     }
@@ -183,7 +183,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub fn release(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    pub fn release(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
         self.inner.core.borrow_mut().release(disk, volume)
     }
 
@@ -195,7 +195,7 @@ impl Shard {
     pub async fn digest(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,

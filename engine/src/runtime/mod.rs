@@ -56,6 +56,7 @@ pub use status::{
     StreamStatus, VolumeStatus,
 };
 pub use thread::ShardThread;
+pub use whole_status::SummedStatus;
 
 use crate::core::{APPEND_BYTES_MAX, WINDOW_BYTES_MAX};
 use holdfast_io::{BufPool, Disk};

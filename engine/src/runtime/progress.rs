@@ -2,16 +2,16 @@
 
 use super::{Shard, attached::VolumeRuntime};
 use crate::core::StopReason;
-use holdfast_types::{Epoch, ProgressReport, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, ProgressReport, ReplicaId, StripeId};
 use std::collections::BTreeMap;
 
 /// The latest findings of each volume's engines.
 #[derive(Debug, Default)]
 pub struct EngineFindings {
     /// How far the logs have come.
-    pub progress: BTreeMap<VolumeId, ProgressReport>,
+    pub progress: BTreeMap<StripeId, ProgressReport>,
     /// The epoch of an engine that has stopped because a replica has another history, and that replica.
-    pub diverged: BTreeMap<VolumeId, (Epoch, ReplicaId)>,
+    pub diverged: BTreeMap<StripeId, (Epoch, ReplicaId)>,
 }
 
 impl Shard {

@@ -1,7 +1,7 @@
 //! The message with which an engine proposes a replica set change to the metadata group.
 
 use crate::shard::SetAnswer;
-use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, Generation, ReplicaId, StripeId};
 use tokio::sync::oneshot;
 
 /// A proposal to change the replica set. The engine uses a joint quorum of both sets, and retries
@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub struct SetProposal {
     /// The volume whose replica set is to change.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The engine's epoch. The proposal is invalid in any other epoch.
     pub epoch: Epoch,
     /// The generation of the current set, which the change replaces.

@@ -2,12 +2,12 @@
 
 use super::Shard;
 use crate::{core::QosConfig, shard::ReadZones};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use std::time::{Duration, Instant};
 
 impl Shard {
     /// Sets the limits, the weight and the read zones of a volume, if it has an engine on this shard.
-    pub fn set_qos(&self, volume: VolumeId, config: QosConfig, zones: ReadZones) {
+    pub fn set_qos(&self, volume: StripeId, config: QosConfig, zones: ReadZones) {
         let mut core = self.inner.core.borrow_mut();
         if let Some(no) = core.attached_volume_of(volume) {
             core.set_qos(no, config);
@@ -16,7 +16,7 @@ impl Shard {
     }
 
     /// Stops throttling a volume for `time`, so that its queued requests are answered at once.
-    pub fn lift_throttle(&self, volume: VolumeId, time: Duration) {
+    pub fn lift_throttle(&self, volume: StripeId, time: Duration) {
         let mut core = self.inner.core.borrow_mut();
         if let Some(no) = core.attached_volume_of(volume) {
             core.lift_throttle(no, Instant::now() + time);

@@ -1,6 +1,6 @@
 //! Records which shard owns each disk and each attached volume. Only the control plane reads this.
 
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, StripeId};
 use std::{
     collections::HashMap,
     hash::Hash,
@@ -15,7 +15,7 @@ pub(super) struct Routes(Arc<Mutex<RouteTables>>);
 pub(super) struct RouteTables {
     /// Each shard registers and removes its own disks.
     pub(super) disks: Owners<DiskId>,
-    pub(super) volumes: Owners<VolumeId>,
+    pub(super) volumes: Owners<StripeId>,
 }
 
 /// Maps keys to the index of their shard.
@@ -40,7 +40,7 @@ impl Routes {
 impl RouteTables {
     /// Chooses a volume's shard. In order of preference, this is the shard of its local replica's
     /// disk, its current shard, or the shard with the fewest volumes.
-    pub(super) fn choose(&self, volume: VolumeId, disk: Option<DiskId>) -> usize {
+    pub(super) fn choose(&self, volume: StripeId, disk: Option<DiskId>) -> usize {
         let of_disk = disk.and_then(|disk| self.disks.get(disk));
         of_disk.or(self.volumes.get(volume)).unwrap_or_else(|| self.volumes.emptiest())
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_io::{DiskError, IoQueue};
 use holdfast_replica::{ConnId, Event, PullId, ReadError, Tag};
-use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, Generation, ReplicaId, StripeId};
 use holdfast_wire::{
     Frame, FromReplica, Record, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
@@ -87,7 +87,7 @@ impl ShardIo for RuntimeIo<'_> {
         self.inner.inbound.with_link(conn, |link| link.recycle(records));
     }
 
-    fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
+    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource) {
         let fetching = inbound::fetch(self.inner.clone(), pull, volume, source);
         let task = spawn_local(fetching).abort_handle();
         self.inner.inbound.pulls.borrow_mut().insert(pull, SourceConnection { link: None, task });
@@ -133,7 +133,7 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn forged(&mut self, volume: VolumeId, member: Option<MemberSpec>, block: BlockNo) {
+    fn forged(&mut self, volume: StripeId, member: Option<MemberSpec>, block: BlockNo) {
         let block = block.get();
         match member {
             Some(MemberSpec { replica, node, .. }) => tracing::error!(
@@ -211,7 +211,7 @@ impl ShardIo for RuntimeIo<'_> {
         }
     }
 
-    fn read_failed(&mut self, disk_index: DiskIndex, volume: VolumeId, error: &ReadError) {
+    fn read_failed(&mut self, disk_index: DiskIndex, volume: StripeId, error: &ReadError) {
         if let Some(device) = self.devices.get_mut(disk_index) {
             tracing::error!(disk = %device.id, path = %device.label, %volume, %error, "read failed");
         }

@@ -20,7 +20,7 @@ use holdfast_io::{
     net::{DetachedStream, Stream},
 };
 use holdfast_link::greeting::GreetingError;
-use holdfast_types::{BlockNo, ClusterId, NodeId, VolumeId};
+use holdfast_types::{BlockNo, ClusterId, NodeId, StripeId};
 use holdfast_wire::peer::{Hello, HelloPurpose};
 use std::{
     io,
@@ -60,7 +60,7 @@ impl Shard {
 
     /// Returns a volume's request queue, if its engine is serving on this shard.
     #[must_use]
-    pub fn volume(&self, volume: VolumeId) -> Option<Rc<RequestQueue>> {
+    pub fn volume(&self, volume: StripeId) -> Option<Rc<RequestQueue>> {
         let core = self.inner.core.borrow();
         let attached_volume = core
             .attached_volume_of(volume)
@@ -139,7 +139,7 @@ impl Shard {
     }
 
     /// See [`super::ShardHandle::set_replicas`].
-    pub fn set_replicas(&self, volume: VolumeId, replicas: ReplicaList) {
+    pub fn set_replicas(&self, volume: StripeId, replicas: ReplicaList) {
         if let Some(attached) = self.inner.attached(volume) {
             *attached.replicas.borrow_mut() = Some(replicas);
             self.inner.follow_replicas(&attached);
@@ -151,7 +151,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub async fn detach(&self, id: VolumeId) -> Result<(), DetachError> {
+    pub async fn detach(&self, id: StripeId) -> Result<(), DetachError> {
         let attached = self.inner.attached(id).ok_or(DetachError::NotAttached(id))?;
         if !attached.is_stopped() {
             let deadline = Instant::now() + DETACH_DRAIN_MAX;
@@ -175,7 +175,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub async fn stop_engine(&self, id: VolumeId) -> Result<(), DetachError> {
+    pub async fn stop_engine(&self, id: StripeId) -> Result<(), DetachError> {
         let attached = self.inner.attached(id).ok_or(DetachError::NotAttached(id))?;
         {
             let mut core = self.inner.core.borrow_mut();
@@ -193,7 +193,7 @@ impl Shard {
     /// # Errors
     ///
     /// Fails in the same cases as that method.
-    pub async fn resize(&self, id: VolumeId, blocks: u64) -> Result<(), ResizeError> {
+    pub async fn resize(&self, id: StripeId, blocks: u64) -> Result<(), ResizeError> {
         let attached = self.inner.attached(id).ok_or(ResizeError::NotAttached(id))?;
         let held = || attached.request_queue.blocks();
         if self.is_serving(&attached) && blocks < held() {
@@ -213,7 +213,7 @@ impl Shard {
 
     /// See [`super::ShardHandle::repair`].
     #[must_use]
-    pub fn repair(&self, volume: VolumeId, blocks: &[BlockNo]) -> bool {
+    pub fn repair(&self, volume: StripeId, blocks: &[BlockNo]) -> bool {
         let Some(attached) = self.inner.attached(volume) else { return false };
         let mut core = self.inner.core.borrow_mut();
         blocks.iter().for_each(|block| core.repair(attached.attached_volume(), *block));

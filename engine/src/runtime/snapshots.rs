@@ -4,7 +4,7 @@ use super::{
     ReplicaError, Shard, ShardGone, ShardHandle, SnapshotAction, SnapshotError, SnapshotPoint,
 };
 use holdfast_replica::{Deletion, DiskStore, Event, NewVolume, ReadError, SlotDigest};
-use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use tokio::sync::oneshot;
 
@@ -18,13 +18,28 @@ impl ShardHandle {
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<SnapshotPoint, SnapshotError> {
-        let shards = (volume.is_striped() && volume.is_whole()).then(|| self.clone());
-        let done = self.of_volume(volume).run(move |shard| async move {
-            match shards {
-                Some(shards) => shard.striped_snapshot_action(shards, volume, epoch, action).await,
-                None => shard.snapshot_action(volume, epoch, action).await,
-            }
-        });
+        if !volume.is_striped() {
+            return self.stripe_snapshot_action(volume.first_stripe(), epoch, action).await;
+        }
+        let shards = self.clone();
+        let done = self
+            .of_volume(volume)
+            .run(move |shard| shard.striped_snapshot_action(shards, volume, epoch, action));
+        done.await.unwrap_or(Err(SnapshotError::Stopped))
+    }
+
+    /// Like [`Self::snapshot_action`], for one stripe alone.
+    ///
+    /// # Errors
+    /// As for that method.
+    pub async fn stripe_snapshot_action(
+        &self,
+        stripe: StripeId,
+        epoch: Epoch,
+        action: SnapshotAction,
+    ) -> Result<SnapshotPoint, SnapshotError> {
+        let done =
+            self.of_stripe(stripe).run(move |shard| shard.snapshot_action(stripe, epoch, action));
         done.await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
@@ -32,7 +47,7 @@ impl ShardHandle {
     pub async fn snapshots(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> Result<Vec<SnapshotReport>, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
@@ -46,7 +61,7 @@ impl ShardHandle {
     pub async fn has_space_for_snapshot(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> Result<bool, ReplicaError> {
         self.of_disk(disk)
             .run(move |shard| async move {
@@ -59,7 +74,7 @@ impl ShardHandle {
     pub async fn snapshot_request(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         request: SnapshotRequest,
     ) -> Result<Result<SnapshotReply, ReadError>, ReplicaError> {
         self.of_disk(disk)
@@ -77,7 +92,7 @@ impl ShardHandle {
     pub async fn digest_snapshot(
         &self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         snapshot_above: (SnapshotId, Lsn),
         from: SlotNo,
         count: u64,
@@ -169,7 +184,7 @@ impl ShardHandle {
 impl Shard {
     pub(super) async fn snapshot_action(
         self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<SnapshotPoint, SnapshotError> {

@@ -4,7 +4,7 @@ use crate::core::{Latencies, LinkState, MemberView, StateName, StopReason, Volum
 use holdfast_replica::{
     CatchUpProgress, DiskSpace, LogSpace, MapCacheUsage, PullReport, RecoveryReport, VolumeReport,
 };
-use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, StripeId};
 use holdfast_wire::Credits;
 use std::{fmt, time::Duration};
 
@@ -24,7 +24,7 @@ pub struct ShardStatus {
     pub catch_ups: Vec<CatchUpStatus>,
     /// Volumes whose local replica may have lost a promise. No lease is extended until
     /// [`super::ShardHandle::floor_leases`] has been called for them.
-    pub unfloored: Vec<VolumeId>,
+    pub unfloored: Vec<StripeId>,
 }
 
 impl FromIterator<Self> for ShardStatus {
@@ -63,7 +63,7 @@ pub struct PeerStatus {
 #[derive(Clone, Debug)]
 pub struct StreamStatus {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The local replica.
     pub replica: ReplicaId,
     /// The engine's node.
@@ -74,9 +74,9 @@ pub struct StreamStatus {
 
 /// A local replica that is catching up.
 #[derive(Clone, Debug)]
-pub struct CatchUpStatus {
+pub struct CatchUpStatus<Id = StripeId> {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: Id,
     /// The node that the replica fetches from.
     pub source: Option<NodeId>,
     /// The name of the current phase.
@@ -91,9 +91,9 @@ pub struct CatchUpStatus {
 
 /// The status of a disk.
 #[derive(Clone, Debug)]
-pub struct DiskStatus {
+pub struct DiskStatus<Id = DiskId> {
     /// The id that is stored on the disk.
-    pub disk: DiskId,
+    pub disk: Id,
     /// The index of the shard that owns the disk.
     pub shard: usize,
     /// The disk's path, as the caller of [`super::ShardHandle::spawn`] named it.
@@ -138,9 +138,9 @@ pub struct DiskCounters {
 
 /// The status of an attached volume.
 #[derive(Clone, Debug)]
-pub struct VolumeStatus {
+pub struct VolumeStatus<Id = StripeId> {
     /// The volume that this status describes.
-    pub volume: VolumeId,
+    pub volume: Id,
     /// The index of the shard that runs the volume's engine.
     pub shard: usize,
     /// The lifecycle state of the volume's engine.

@@ -7,7 +7,7 @@ use super::{
 use crate::{core::SharedLimits, cut};
 use futures_util::future::{join_all, select_all, try_join_all};
 use holdfast_block::{BlockDevice, ClientEnd, Geometry, ServerEnd, StripedDevice, channel};
-use holdfast_types::{BLOCK_BYTES, Epoch, IdMap, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, IdMap, SnapshotId, StripeId, VolumeId};
 use std::{cell::RefCell, rc::Rc};
 use tokio::{sync::OnceCell, task::spawn_local};
 
@@ -32,13 +32,13 @@ impl ShardHandle {
         task: F,
     ) -> Result<Vec<T>, ShardGone>
     where
-        F: FnOnce(Shard, VolumeId) -> Fut + Clone + Send + 'static,
+        F: FnOnce(Shard, StripeId) -> Fut + Clone + Send + 'static,
         Fut: Future<Output = T> + 'static,
         T: Send + 'static,
     {
         let mut calls = Vec::new();
         for (stripe, task) in volume.stripes().zip(std::iter::repeat(task)) {
-            calls.push(self.of_volume(stripe).run(move |shard| task(shard, stripe)));
+            calls.push(self.of_stripe(stripe).run(move |shard| task(shard, stripe)));
         }
         join_all(calls).await.into_iter().collect()
     }
@@ -71,6 +71,7 @@ impl ShardHandle {
     pub async fn attach_stripes(&self, stripes: Vec<AttachVolume>) -> Result<(), AttachError> {
         let AttachVolume { volume, epoch, size_blocks, logical_block_bytes, read_only, .. } =
             stripes[0];
+        let volume = volume.volume();
         let geometry = Geometry {
             size_bytes: size_blocks * BLOCK_BYTES as u64,
             logical_block_bytes,
@@ -102,7 +103,7 @@ impl ShardHandle {
             let (clients, servers): (Vec<_>, Vec<_>) = by_shard.iter().map(|_| channel()).unzip();
             by_shard.iter_mut().zip(clients).for_each(|(ends, end)| ends.push(end));
             let limits = limits.clone();
-            self.of_volume(stripe)
+            self.of_stripe(stripe)
                 .run(move |shard| async move { shard.serve_stripe(stripe, limits, servers) })
                 .await?;
         }
@@ -118,7 +119,7 @@ impl ShardHandle {
     /// Removes the devices of a volume whose engines have stopped, and closes their sessions.
     pub(super) async fn disconnect_stripes(&self, volume: VolumeId) -> Result<(), ShardGone> {
         let remove = move |shard: Shard| async move {
-            if let Some(striped) = shard.inner.striped.borrow_mut().remove(&volume.whole()) {
+            if let Some(striped) = shard.inner.striped.borrow_mut().remove(&volume) {
                 striped.device.close_sessions();
             }
         };
@@ -132,7 +133,7 @@ impl ShardHandle {
     pub async fn engine_stopped(&self, volume: VolumeId) -> Result<(), ShardGone> {
         let stopped = |stripe| {
             Box::pin(
-                self.of_volume(stripe)
+                self.of_stripe(stripe)
                     .run(move |shard| async move { shard.engine_stopped(stripe).await }),
             )
         };
@@ -146,7 +147,7 @@ impl Shard {
     pub fn device(&self, volume: VolumeId) -> Option<Rc<dyn BlockDevice>> {
         match volume.is_striped() {
             true => Some(self.striped(volume)?.device.clone()),
-            false => Some(self.volume(volume)?),
+            false => Some(self.volume(volume.first_stripe())?),
         }
     }
 
@@ -159,7 +160,10 @@ impl Shard {
     /// Like [`Self::device`], on the volume's own shard, if its engine has `epoch`.
     #[must_use]
     pub fn device_at(&self, volume: VolumeId, epoch: Epoch) -> Option<Rc<dyn BlockDevice>> {
-        self.inner.attached(volume).filter(|it| it.epoch == epoch).and(self.device(volume))
+        self.inner
+            .attached(volume.first_stripe())
+            .filter(|it| it.epoch == epoch)
+            .and(self.device(volume))
     }
 
     /// Returns the device at the other end of a channel.
@@ -180,7 +184,7 @@ impl Shard {
     }
 
     /// If the engine has already stopped, dropping `ends` closes the sessions that need it.
-    fn serve_stripe(&self, stripe: VolumeId, limits: SharedLimits, ends: Vec<ServerEnd>) {
+    fn serve_stripe(&self, stripe: StripeId, limits: SharedLimits, ends: Vec<ServerEnd>) {
         if let Some(queue) = self.volume(stripe) {
             self.inner.core.borrow_mut().share_limits(queue.attached_volume(), limits);
             ends.into_iter().for_each(|end| self.serve_device(end, queue.clone()));
@@ -216,8 +220,8 @@ impl Shard {
             return Err(SnapshotError::OtherEpoch(striped.epoch));
         }
         let on_all = async |action: SnapshotAction| {
-            let call = move |shard: Shard, id: VolumeId| {
-                shard.snapshot_action(id, epoch, action.on(id.stripe()))
+            let call = move |shard: Shard, id: StripeId| {
+                shard.snapshot_action(id, epoch, action.on(id.place()))
             };
             let results =
                 shards.each_stripe(volume, call).await.map_err(|_| SnapshotError::Stopped)?;

@@ -1,53 +1,76 @@
 //! Adds up the statuses of a volume's stripes and of a drive's parts, which users see as one.
 
-use super::{DiskStatus, ShardStatus, StateName, VolumeStatus};
-use holdfast_types::Lsn;
+use super::{CatchUpStatus, DiskStatus, PeerStatus, ShardStatus, StateName, VolumeStatus};
+use holdfast_types::{DriveId, Lsn, VolumeId};
+
+/// A node's data plane as users see it.
+#[derive(Clone, Debug)]
+pub struct SummedStatus {
+    /// One entry for each drive.
+    pub disks: Vec<DiskStatus<DriveId>>,
+    /// One entry for each volume with an engine here, by id.
+    pub volumes: Vec<VolumeStatus<VolumeId>>,
+    /// At most one entry for each volume, by id.
+    pub catch_ups: Vec<CatchUpStatus<VolumeId>>,
+    /// See [`ShardStatus::peers`].
+    pub peers: Vec<PeerStatus>,
+}
+
+/// Gives a piece's status the id of its whole. Struct update syntax cannot change a type parameter.
+macro_rules! of_whole {
+    ($piece:ident => $Status:ident { $id:ident: $whole:expr; $($field:ident)+ }) => {
+        $Status { $id: $whole, $($field: $piece.$field),+ }
+    };
+}
 
 impl ShardStatus {
-    /// Returns this status with one disk for each drive.
+    /// Adds up the stripes of each volume, and the parts of each drive.
     #[must_use]
-    pub fn with_whole_drives(mut self) -> Self {
-        for mut part in std::mem::take(&mut self.disks) {
-            part.disk = part.disk.drive();
-            match self.disks.iter_mut().find(|it| it.disk == part.disk) {
+    pub fn summed(mut self) -> SummedStatus {
+        let mut sum = SummedStatus {
+            disks: Vec::new(),
+            volumes: Vec::new(),
+            catch_ups: Vec::new(),
+            peers: self.peers,
+        };
+        for part in self.disks {
+            match sum.disks.iter_mut().find(|it| it.disk == part.disk.drive()) {
                 Some(drive) => drive.absorb(part),
-                None => self.disks.push(part),
+                None => sum.disks.push(of_whole!(part => DiskStatus {
+                    disk: part.disk.drive();
+                    shard label backend credits in_flight failure recovery replicas space log
+                    map_cache background_rate work
+                })),
             }
         }
-        self.volumes
-            .iter_mut()
-            .flat_map(|it| &mut it.members)
-            .for_each(|it| it.disk = it.disk.drive());
-        self
-    }
-
-    /// Returns this status with one engine and at most one catch-up for each volume.
-    #[must_use]
-    pub fn with_whole_volumes(mut self) -> Self {
-        self.volumes.iter_mut().for_each(|it| it.volume = it.volume.whole());
-        self.volumes.dedup_by(|stripe, whole| {
-            let is_same = stripe.volume == whole.volume;
-            if is_same {
-                whole.absorb(stripe);
+        for stripe in self.volumes {
+            match sum.volumes.last_mut().filter(|it| it.volume == stripe.volume.volume()) {
+                Some(volume) => volume.absorb(stripe),
+                None => sum.volumes.push(of_whole!(stripe => VolumeStatus {
+                    volume: stripe.volume.volume();
+                    shard state stopped epoch commit_lsn last_lsn in_flight sessions generation
+                    blocks has_lease has_quorum members counters latencies
+                })),
             }
-            is_same
-        });
-        self.catch_ups.iter_mut().for_each(|it| it.volume = it.volume.whole());
+        }
         self.catch_ups.sort_by_key(|it| it.volume);
-        self.catch_ups.dedup_by(|stripe, whole| {
-            let is_same = stripe.volume == whole.volume;
-            if is_same {
-                whole.progress.bytes += stripe.progress.bytes;
-                whole.progress.expected_bytes += stripe.progress.expected_bytes;
+        for stripe in self.catch_ups {
+            match sum.catch_ups.last_mut().filter(|it| it.volume == stripe.volume.volume()) {
+                Some(volume) => {
+                    volume.progress.bytes += stripe.progress.bytes;
+                    volume.progress.expected_bytes += stripe.progress.expected_bytes;
+                }
+                None => sum.catch_ups.push(of_whole!(stripe => CatchUpStatus {
+                    volume: stripe.volume.volume(); source state last progress for_ms
+                })),
             }
-            is_same
-        });
-        self
+        }
+        sum
     }
 }
 
-impl VolumeStatus {
-    fn absorb(&mut self, stripe: &mut Self) {
+impl VolumeStatus<VolumeId> {
+    fn absorb(&mut self, mut stripe: VolumeStatus) {
         if self.state == StateName::Serving {
             self.state = stripe.state;
         }
@@ -87,8 +110,8 @@ impl VolumeStatus {
     }
 }
 
-impl DiskStatus {
-    fn absorb(&mut self, part: Self) {
+impl DiskStatus<DriveId> {
+    fn absorb(&mut self, part: DiskStatus) {
         self.failure = self.failure.take().or(part.failure);
         self.replicas.extend(part.replicas);
         self.in_flight += part.in_flight;

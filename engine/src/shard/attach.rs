@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ProgressBounds, ProgressReport,
-    ReplicaId, VolumeId,
+    ReplicaId, StripeId,
 };
 use holdfast_wire::FromReplica;
 use std::{rc::Rc, time::Instant};
@@ -49,7 +49,7 @@ pub struct ReplicaList {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachVolume {
     /// The volume that the new engine will serve.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The volume's history.
     pub history: HistoryId,
     /// The epoch that was granted for this attach: higher than every one before.
@@ -183,7 +183,7 @@ impl ShardCore {
     }
 
     /// The volumes that have an engine here.
-    pub fn volumes(&self) -> impl Iterator<Item = (VolumeId, AttachedVolumeNo)> {
+    pub fn volumes(&self) -> impl Iterator<Item = (StripeId, AttachedVolumeNo)> {
         self.attached_volumes.iter().map(|attached_volume| {
             (
                 attached_volume.request_queue.volume(),
@@ -194,7 +194,7 @@ impl ShardCore {
 
     /// Returns the attached volume number of a volume that has an engine on this shard.
     #[must_use]
-    pub fn attached_volume_of(&self, volume: VolumeId) -> Option<AttachedVolumeNo> {
+    pub fn attached_volume_of(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
         self.attached_volumes.find(volume)
     }
 

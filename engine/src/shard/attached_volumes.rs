@@ -3,7 +3,7 @@
 use super::{
     AttachedVolumeNo, ShardObserver, attached_volume::AttachedVolume, disk_table::DiskTable,
 };
-use holdfast_types::{Epoch, IdMap, VolumeId};
+use holdfast_types::{Epoch, IdMap, StripeId};
 use std::collections::BTreeSet;
 
 /// The maximum number of volumes attached to one shard.
@@ -16,7 +16,7 @@ const NUMBER_MAX: u16 = (1 << 15) - 1;
 #[derive(Default)]
 pub(super) struct AttachedVolumes {
     by_no: IdMap<AttachedVolumeNo, Box<AttachedVolume>>,
-    by_id: IdMap<VolumeId, AttachedVolumeNo>,
+    by_id: IdMap<StripeId, AttachedVolumeNo>,
     last: u16,
     /// The volumes that are not idle. Frequent events visit only these.
     active: Vec<AttachedVolumeNo>,
@@ -56,7 +56,7 @@ impl AttachedVolumes {
         Some(attached_volume)
     }
 
-    pub(super) fn find(&self, volume: VolumeId) -> Option<AttachedVolumeNo> {
+    pub(super) fn find(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
         self.by_id.get(&volume).copied()
     }
 
@@ -68,7 +68,7 @@ impl AttachedVolumes {
         self.by_no.get_mut(&no).map(Box::as_mut)
     }
 
-    pub(super) fn of(&self, volume: VolumeId) -> Option<&AttachedVolume> {
+    pub(super) fn of(&self, volume: StripeId) -> Option<&AttachedVolume> {
         self.find(volume).and_then(|no| self.get(no))
     }
 
@@ -130,7 +130,7 @@ impl AttachedVolumes {
     /// See [`AttachedVolume::fence_off`].
     pub(super) fn fence_off(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         promised: Epoch,
         observer: &mut impl ShardObserver,
     ) {

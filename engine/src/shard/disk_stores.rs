@@ -6,7 +6,7 @@ use super::{
 };
 use crate::core::{EngineEvent, MemberId, OpTag};
 use holdfast_replica::{self as replica, ReadError, ReplicaServer, Tag};
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use holdfast_wire::Refusal;
 
 impl AttachedVolumes {
@@ -97,7 +97,7 @@ impl AttachedVolumes {
     pub(super) fn to_engine_of(
         &self,
         disk_index: DiskIndex,
-        volume: VolumeId,
+        volume: StripeId,
         event: impl FnOnce(MemberId) -> EngineEvent,
     ) {
         if let Some(attached_volume) = self.of(volume)

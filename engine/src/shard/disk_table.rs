@@ -1,7 +1,7 @@
 //! The table of a shard's disk stores. Each keeps its index until it is removed.
 
 use holdfast_replica::DiskStore;
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 
 /// The index of a disk within its shard. It may be reused after the disk is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -44,7 +44,7 @@ impl DiskTable {
     }
 
     /// Returns the index of the disk that holds this replica.
-    pub(super) fn holding(&self, volume: VolumeId, replica: ReplicaId) -> Option<DiskIndex> {
+    pub(super) fn holding(&self, volume: StripeId, replica: ReplicaId) -> Option<DiskIndex> {
         let holds = |disk_store: &DiskStore| {
             disk_store.volume_report(volume).is_some_and(|report| report.replica == replica)
         };

@@ -4,7 +4,7 @@
 use super::{ShardCore, ShardIo, TurnTime, turn::PendingWork};
 use crate::core::EngineEvent;
 use holdfast_replica::{ConnId, PullId, ServerOutput};
-use holdfast_types::{DiskId, IdMap, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, IdMap, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{
     Refusal, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse},
@@ -40,7 +40,7 @@ pub(super) struct ServerConnections {
 impl ShardCore {
     /// Returns whether a replica is on one of this shard's disks.
     #[must_use]
-    pub fn holds(&self, volume: VolumeId, replica: ReplicaId) -> bool {
+    pub fn holds(&self, volume: StripeId, replica: ReplicaId) -> bool {
         self.disks.holding(volume, replica).is_some()
     }
 
@@ -54,7 +54,7 @@ impl ShardCore {
     pub fn open_stream(
         &mut self,
         conn: ConnId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         from: NodeId,
     ) -> Result<(), Refusal> {
@@ -76,7 +76,7 @@ impl ShardCore {
     pub fn open_source(
         &mut self,
         conn: ConnId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         from: NodeId,
         protocol: u16,

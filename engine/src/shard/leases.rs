@@ -2,7 +2,7 @@
 
 use super::{ShardCore, ShardObserver};
 use crate::lease::LeaseUpdate;
-use holdfast_types::{Epoch, NodeId, VolumeId};
+use holdfast_types::{Epoch, NodeId, StripeId};
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl ShardCore {
     fn act_on_grant(
         &mut self,
         from: NodeId,
-        fenced: &[(VolumeId, Epoch)],
+        fenced: &[(StripeId, Epoch)],
         observer: &mut impl ShardObserver,
     ) {
         for (volume, promised) in fenced {

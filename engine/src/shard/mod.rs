@@ -55,7 +55,7 @@ use holdfast_io::{BufPool, IoQueue};
 use holdfast_replica::{
     self as replica, DiskStore, PullReport, ReplicaServer, ServerOutput, SharedGranter,
 };
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use inbound::ServerConnections;
 use std::{collections::BTreeSet, rc::Rc, time::Instant};
 
@@ -191,7 +191,7 @@ impl ShardCore {
     /// Returns the volumes whose local replica may have lost a promise. No lease is extended until
     /// [`Self::floor_leases`] has been called for them.
     #[must_use]
-    pub fn unfloored(&self) -> Vec<VolumeId> {
+    pub fn unfloored(&self) -> Vec<StripeId> {
         self.server.unfloored()
     }
 

@@ -4,7 +4,7 @@
 use super::{DiskIndex, ShardCore};
 use crate::error::ReplicaError;
 use holdfast_replica::{DiskStore, NewVolume, ReplicaServer, Tag};
-use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId};
 use std::sync::Arc;
 
 impl ShardCore {
@@ -83,7 +83,7 @@ impl ShardCore {
     pub fn delete_replica(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         now_ms: u64,
     ) -> Result<Tag, ReplicaError> {
         self.must_be_unused(disk, volume)?;
@@ -101,7 +101,7 @@ impl ShardCore {
     pub fn abandon_replica(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Result<Tag, ReplicaError> {
         self.must_be_unused(disk, volume)?;
@@ -109,7 +109,7 @@ impl ShardCore {
     }
 
     /// Fails if a local engine uses the volume's replica on this disk. It may use other replicas.
-    fn must_be_unused(&self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    fn must_be_unused(&self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
         let attached_volume = self.attached_volumes.of(volume);
         match attached_volume.is_some_and(|attached_volume| {
             attached_volume.local_specs().any(|spec| spec.disk == disk)
@@ -128,7 +128,7 @@ impl ShardCore {
     pub fn set_floor(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
@@ -146,7 +146,7 @@ impl ShardCore {
     pub fn reset_replica(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
     ) -> Result<Tag, ReplicaError> {
@@ -161,7 +161,7 @@ impl ShardCore {
     pub fn begin_history(
         &mut self,
         disk: DiskId,
-        (volume, replica): (VolumeId, ReplicaId),
+        (volume, replica): (StripeId, ReplicaId),
         epoch: Epoch,
         history: HistoryId,
         now_ms: u64,
@@ -180,7 +180,7 @@ impl ShardCore {
     pub fn set_replica_label(
         &mut self,
         disk: DiskId,
-        (volume, replica): (VolumeId, ReplicaId),
+        (volume, replica): (StripeId, ReplicaId),
         replica_label: Arc<[u8]>,
     ) -> Result<(), ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
@@ -197,7 +197,7 @@ impl ShardCore {
     pub fn digest(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         at: Lsn,
         from: SlotNo,
         count: u64,
@@ -214,7 +214,7 @@ impl ShardCore {
     pub fn hold(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         until_ms: u64,
     ) -> Result<Lsn, ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
@@ -227,7 +227,7 @@ impl ShardCore {
     ///
     /// # Errors
     /// The disk is not on this shard.
-    pub fn release(&mut self, disk: DiskId, volume: VolumeId) -> Result<(), ReplicaError> {
+    pub fn release(&mut self, disk: DiskId, volume: StripeId) -> Result<(), ReplicaError> {
         let disk_store = self.disks.by_id(disk).ok_or(ReplicaError::NoDisk(disk))?;
         disk_store.release(volume);
         self.touch();
@@ -236,18 +236,18 @@ impl ShardCore {
 
     /// Declares that the volume's local replica cannot have promised an epoch above `epoch`, so
     /// that it no longer blocks lease grants.
-    pub fn floor_leases(&mut self, volume: VolumeId, epoch: Epoch) {
+    pub fn floor_leases(&mut self, volume: StripeId, epoch: Epoch) {
         self.server.floor(volume, epoch);
     }
 
     /// Suspends all lease grants until the promised epoch of this volume is known. Its local
     /// replica is on no open disk.
-    pub fn suspend_leases(&mut self, volume: VolumeId, now_ms: u64) {
+    pub fn suspend_leases(&mut self, volume: StripeId, now_ms: u64) {
         self.server.suspend(volume, now_ms);
     }
 
     /// Declares that a volume was deleted, so that it no longer blocks lease grants.
-    pub fn forget_leases(&mut self, volume: VolumeId) {
+    pub fn forget_leases(&mut self, volume: StripeId) {
         self.server.forget(volume);
     }
 

@@ -11,7 +11,7 @@ use holdfast_block::{
     BlockDevice, BlockError, Completion, Geometry, Op, Reply, Request, Session, SessionGenerations,
     SessionId,
 };
-use holdfast_types::{BLOCK_BYTES, IdMap, VolumeId};
+use holdfast_types::{BLOCK_BYTES, IdMap, StripeId};
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -29,7 +29,7 @@ enum QueueAccess {
 
 /// The request queue of an attached volume. Pass it to a frontend as `Rc<dyn BlockDevice>`.
 pub struct RequestQueue {
-    volume: VolumeId,
+    volume: StripeId,
     attached_volume: AttachedVolumeNo,
     logical_block_bytes: u32,
     read_only: bool,
@@ -51,7 +51,7 @@ pub struct RequestQueue {
 
 impl RequestQueue {
     pub(super) fn new(
-        volume: VolumeId,
+        volume: StripeId,
         attached_volume: AttachedVolumeNo,
         (blocks, logical_block_bytes): (u64, u32),
         read_only: bool,
@@ -76,7 +76,7 @@ impl RequestQueue {
 
     /// Returns the volume's identifier.
     #[must_use]
-    pub fn volume(&self) -> VolumeId {
+    pub fn volume(&self) -> StripeId {
         self.volume
     }
 

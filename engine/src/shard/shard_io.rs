@@ -7,7 +7,7 @@ use crate::core::{
 };
 use holdfast_io::{DiskError, IoQueue};
 use holdfast_replica::{self as replica, ConnId, DiskStore, PullId, ReadError, Tag};
-use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, Generation, ReplicaId, StripeId};
 use holdfast_wire::{
     FromReplica, Record, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
@@ -81,7 +81,7 @@ pub trait ShardIo: ShardObserver {
 
     /// Connects to a catch-up source. [`super::ServerInput::SourceUp`] or
     /// [`super::ServerInput::SourceDown`] must follow.
-    fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource);
+    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource);
 
     /// Sends a request to a catch-up source.
     fn send_to_source(&mut self, pull: PullId, question: CatchUpRequest);
@@ -106,7 +106,7 @@ pub trait ShardIo: ShardObserver {
     fn repairing(&mut self, attached_volume: AttachedVolumeNo, block: BlockNo);
 
     /// See [`EngineCommand::Forged`].
-    fn forged(&mut self, volume: VolumeId, member: Option<MemberSpec>, block: BlockNo);
+    fn forged(&mut self, volume: StripeId, member: Option<MemberSpec>, block: BlockNo);
 
     /// Reports that the engine has started serving the volume.
     fn serving(&mut self, attached_volume: AttachedVolumeNo, engine: &EngineCore);
@@ -133,5 +133,5 @@ pub trait ShardIo: ShardObserver {
     fn disk_failed(&mut self, disk_index: DiskIndex, error: &DiskError);
 
     /// Reports that a local engine's read failed on a disk.
-    fn read_failed(&mut self, disk_index: DiskIndex, volume: VolumeId, error: &ReadError);
+    fn read_failed(&mut self, disk_index: DiskIndex, volume: StripeId, error: &ReadError);
 }

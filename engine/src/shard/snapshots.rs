@@ -7,7 +7,7 @@ use crate::{
     error::ReplicaError,
 };
 use holdfast_replica::{Deletion, DiskStore, NewVolume, Tag};
-use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, SlotNo, SnapshotId, StripeId};
 use holdfast_wire::snapshot::SnapshotRequest;
 
 impl ShardCore {
@@ -20,7 +20,7 @@ impl ShardCore {
     /// Fails if the volume has no engine on this shard.
     pub fn snapshot_action(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<Tag, SnapshotError> {
@@ -53,7 +53,7 @@ impl ShardCore {
     pub fn has_space_for_snapshot(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> Result<bool, ReplicaError> {
         self.working_disk(disk)?;
         let mut has_space = false;
@@ -69,7 +69,7 @@ impl ShardCore {
     pub fn snapshot_request(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         request: SnapshotRequest,
     ) -> Result<Tag, ReplicaError> {
         self.call(disk, |disk_store, _, tag| disk_store.snapshot_request(tag, volume, request))
@@ -97,7 +97,7 @@ impl ShardCore {
     pub fn digest_snapshot(
         &mut self,
         disk: DiskId,
-        volume: VolumeId,
+        volume: StripeId,
         (snapshot, above): (SnapshotId, Lsn),
         from: SlotNo,
         count: u64,

@@ -4,7 +4,7 @@ use super::MemberSpec;
 use crate::core::{EngineEvent, MemberId, OpTag};
 use holdfast_io::{DiskError, DiskErrorKind};
 use holdfast_replica::ReadError;
-use holdfast_types::{BLOCK_BYTES, BlockRange, IdMap, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockRange, IdMap, StripeId};
 use holdfast_wire::{Credits, FromReplica, ReadFailure, StreamTag};
 
 /// The timeout for a reply to a fence, after which the stream is reconnected even if the node is
@@ -72,7 +72,7 @@ impl MemberStream {
     /// stream.
     pub(super) fn take(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         (member, spec): (MemberId, &MemberSpec),
         message: FromReplica,
     ) -> Result<EngineEvent, InvalidReply> {

@@ -7,14 +7,14 @@ use crate::core::{EngineCore, MemberId, StateName, StopReason};
 use holdfast_block::{BlockDevice as _, Context, Op, Request, Session};
 use holdfast_io::{Disk, DiskError};
 use holdfast_replica::{ConnId, PullId, ReadError, Tag};
-use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{
     FromReplica, Record, StreamTag, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
     peer::LeaseGrant,
 };
 
-const VOLUME: VolumeId = VolumeId::from_u128(7);
+const VOLUME: StripeId = StripeId::from_u128(7);
 const ME: NodeId = NodeId::from_u128(1);
 const LEASE_MS: u64 = 1000;
 
@@ -41,7 +41,7 @@ impl ShardIo for RecordingIo {
         self.disks[disk_index.0].submit(queue);
     }
     fn dropped(&mut self, _: AttachedVolumeNo, _: MemberId) {}
-    fn forged(&mut self, _: VolumeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
+    fn forged(&mut self, _: StripeId, _: Option<MemberSpec>, _: holdfast_types::BlockNo) {}
     fn repairing(&mut self, _: AttachedVolumeNo, _: BlockNo) {}
     fn free_space(&mut self, _: DiskIndex) -> Option<u64> {
         None
@@ -62,7 +62,7 @@ impl ShardIo for RecordingIo {
     fn send_catch_up_answer(&mut self, _: ConnId, _: CatchUpResponse) {}
     fn close(&mut self, _: ConnId, _: String) {}
     fn recycle(&mut self, _: ConnId, _: Vec<Record>) {}
-    fn connect(&mut self, _: PullId, _: VolumeId, _: CatchUpSource) {}
+    fn connect(&mut self, _: PullId, _: StripeId, _: CatchUpSource) {}
     fn send_to_source(&mut self, _: PullId, _: CatchUpRequest) {}
     fn disconnect_source(&mut self, _: PullId) {}
     fn propose_set(&mut self, _: AttachedVolumeNo, _: Generation, members: Vec<ReplicaId>) {
@@ -84,7 +84,7 @@ impl ShardIo for RecordingIo {
     }
 
     fn disk_failed(&mut self, _: DiskIndex, _: &DiskError) {}
-    fn read_failed(&mut self, _: DiskIndex, _: VolumeId, _: &ReadError) {}
+    fn read_failed(&mut self, _: DiskIndex, _: StripeId, _: &ReadError) {}
 }
 
 fn shard(siblings: usize, granter: SharedGranter) -> ShardCore {

@@ -4,7 +4,7 @@ use holdfast_block::{BlockDevice as _, BlockError, Context, Op, Payload, Reply, 
 use holdfast_engine::runtime::{RequestQueue, Shard};
 use holdfast_io::BufPool;
 use holdfast_testkit::device::{filled, flat};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use std::{future::poll_fn, rc::Rc, time::Instant};
 
 /// A client with one request in flight at a time.
@@ -15,7 +15,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(shard: &Shard, volume: VolumeId) -> Self {
+    pub(crate) fn new(shard: &Shard, volume: StripeId) -> Self {
         let device = shard.volume(volume).unwrap();
         Self { session: device.open(), device, pool: shard.pool() }
     }

@@ -7,7 +7,7 @@ use holdfast_engine::{
     cipher::{Cipher, Salt},
     runtime::Shard,
 };
-use holdfast_types::{BlockNo, VolumeId, block_crc};
+use holdfast_types::{BlockNo, StripeId, block_crc};
 use holdfast_wire::BlockAuth;
 use std::{fs::File, io::Read as _};
 
@@ -30,7 +30,7 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
     let mut cluster = Cluster::new(MEMBER, Encryption::Key(key())).await;
     cluster.down(2).await;
     cluster.attach(0).await.unwrap();
-    cluster.shard(0).resize(VOLUME, 1 << 18).await.unwrap();
+    cluster.shard(0).resize(VOLUME.volume(), 1 << 18).await.unwrap();
     let write = |shard| async move {
         let client = Client::new(&shard, VOLUME);
         client.call(Op::Discard { offset: 0, len: 1 << 30 }).await.unwrap();
@@ -38,7 +38,7 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
         work(shard, 1, 60).await;
     };
     cluster.on(0, write).await;
-    cluster.shard(0).detach(VOLUME).await.unwrap();
+    cluster.shard(0).detach(VOLUME.volume()).await.unwrap();
 
     cluster.encryption = Encryption::Plain;
     let refused = cluster.attach(0).await.unwrap_err().to_string();
@@ -50,7 +50,7 @@ async fn only_an_engine_with_the_key_sees_what_was_written() {
     cluster.attach(1).await.unwrap();
     assert_eq!(cluster.on(1, has_secret).await, Err(BlockError::Io));
     cluster.assert_identical(1).await;
-    cluster.shard(1).detach(VOLUME).await.unwrap();
+    cluster.shard(1).detach(VOLUME.volume()).await.unwrap();
 
     // An engine without a local replica reads the data over the network.
     cluster.encryption = Encryption::Key(key());
@@ -84,7 +84,7 @@ fn the_stored_form_of_a_block_is_pinned() {
     );
     assert_eq!(block_crc(&data), 0x6049_61d2);
     assert!(!cipher.decrypt(BlockNo::new(6), &first, &mut data.clone()));
-    let mut other = Cipher::new(key(), VolumeId::from_u128(8), Salt([9; 12]));
+    let mut other = Cipher::new(key(), StripeId::from_u128(8), Salt([9; 12]));
     assert!(!other.decrypt(block, &first, &mut data.clone()));
     assert!(cipher.decrypt(block, &first, &mut data) && data == SECRET.repeat(256));
 

@@ -7,14 +7,14 @@
 
 use holdfast_engine::lease::{LeaseHolder, held_ms};
 use holdfast_replica::LeaseGranter;
-use holdfast_types::{Epoch, NodeId, VolumeId};
+use holdfast_types::{Epoch, NodeId, StripeId};
 use holdfast_wire::peer::{LeaseGrant, LeaseRenewal};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use std::collections::VecDeque;
 
 const LEASE_MS: u64 = 100;
-const VOLUME: VolumeId = VolumeId::from_u128(7);
+const VOLUME: StripeId = StripeId::from_u128(7);
 const GRANTER: usize = 2;
 /// The clock drift that is tolerated if both sides deduct their margin: 13 %.
 const APART_PPM: i64 = 130_000;

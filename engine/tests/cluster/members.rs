@@ -59,7 +59,7 @@ async fn an_engine_whose_own_replica_lags_serves_and_catches_up() {
     cluster.attach(1).await.unwrap();
     cluster.on(1, |shard| work(shard, 2, 100)).await;
     cluster.up(0).await;
-    cluster.shard(1).detach(VOLUME).await.unwrap();
+    cluster.shard(1).detach(VOLUME.volume()).await.unwrap();
     cluster.attach(0).await.unwrap();
     cluster.on(0, |shard| work(shard, 3, 100)).await;
     cluster.assert_identical(0).await;

@@ -15,7 +15,7 @@ use holdfast_meta::{
 };
 use holdfast_replica::{NewVolume, SlotDigest};
 use holdfast_testkit::Wait;
-use holdfast_types::{ClusterId, DiskId, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{ClusterId, DiskId, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, StripeId};
 use std::{
     future::Future,
     sync::{Arc, Mutex},
@@ -24,7 +24,7 @@ use std::{
 use tempfile::TempDir;
 use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
 
-pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(7);
+pub(crate) const VOLUME: StripeId = StripeId::from_u128(7);
 pub(crate) const BLOCKS: u64 = 16384;
 pub(crate) const NODES: usize = 3;
 const CLUSTER: ClusterId = ClusterId::from_u128(1);
@@ -183,7 +183,7 @@ impl Cluster {
             members.push(ReplicaMember { replica: replica_id(n), node, disk, ready: false });
         }
         self.apply(&Command::create(holdfast_meta::NewVolume {
-            id: VOLUME,
+            id: VOLUME.volume(),
             name: "demo".parse().unwrap(),
             size_bytes: BLOCKS * 4096,
             logical_block_bytes: 512,
@@ -204,7 +204,7 @@ impl Cluster {
                 encrypted: self.encryption != Encryption::Plain,
             };
             self.shard(n).create_replica(self.node(n).disk, new).await.unwrap();
-            self.apply(&Command::ReplicaReady { volume, replica }).unwrap();
+            self.apply(&Command::ReplicaReady { stripe: volume, replica }).unwrap();
         }
     }
 
@@ -221,9 +221,9 @@ impl Cluster {
     /// Grants a new epoch to node `n`, and returns the parameters for the attach.
     pub(crate) fn grant(&self, n: usize) -> AttachVolume {
         let node = node_id(n);
-        self.apply(&Command::attach(VOLUME, node)).unwrap();
+        self.apply(&Command::attach(VOLUME.volume(), node)).unwrap();
         let expected = self.volume().epoch;
-        self.apply(&Command::GrantEpoch { volume: VOLUME, node, expected }).unwrap();
+        self.apply(&Command::GrantEpoch { volume: VOLUME.volume(), node, expected }).unwrap();
         let volume = self.volume();
         let spec = |member: &ReplicaMember, voter| MemberSpec {
             replica: member.replica,
@@ -232,8 +232,8 @@ impl Cluster {
             voter,
             leaving: false,
         };
-        let voters = volume.set.members.iter().map(|member| spec(member, true));
-        let learners = volume.set.learners.iter().map(|member| spec(member, false));
+        let voters = volume.stripes[0].set.members.iter().map(|member| spec(member, true));
+        let learners = volume.stripes[0].set.learners.iter().map(|member| spec(member, false));
         AttachVolume {
             volume: VOLUME,
             history: HISTORY,
@@ -244,17 +244,17 @@ impl Cluster {
             read_only: false,
             bounds: holdfast_types::ProgressBounds::NONE,
             replicas: ReplicaList {
-                generation: volume.set.generation,
+                generation: volume.stripes[0].set.generation,
                 members: voters.chain(learners).collect(),
                 wanted: 7,
-                least: volume.min_replicas,
+                least: volume.stripes[0].min_replicas,
             },
         }
     }
 
     /// Returns the volume's catalogue entry.
     pub(crate) fn volume(&self) -> holdfast_meta::Volume {
-        self.catalogue.lock().unwrap().volume(VOLUME).unwrap().clone()
+        self.catalogue.lock().unwrap().volume(VOLUME.volume()).unwrap().clone()
     }
 
     /// Returns the status of the engine on node `n`.
@@ -341,14 +341,14 @@ async fn answer(mut asked: mpsc::Receiver<SetProposal>, catalogue: Arc<Mutex<Cat
     while let Some(proposal) = asked.recv().await {
         let SetProposal { volume, epoch, generation, members, answer } = proposal;
         let mut catalogue = catalogue.lock().unwrap();
-        let change = Command::ChangeSet { volume, epoch, generation, members };
+        let change = Command::ChangeSet { stripe: volume, epoch, generation, members };
         // A rejection leaves the set unchanged, which the answer reports.
         let _ = catalogue.apply(&change);
-        let Some(held) = catalogue.volume(volume) else { continue };
+        let Some(held) = catalogue.volume(volume.volume()) else { continue };
         let said = if held.epoch == epoch {
             SetAnswer::InForce {
-                generation: held.set.generation,
-                members: held.set.members.iter().map(|member| member.replica).collect(),
+                generation: held.stripes[0].set.generation,
+                members: held.stripes[0].set.members.iter().map(|member| member.replica).collect(),
             }
         } else {
             SetAnswer::Fenced { epoch: held.epoch }

@@ -9,7 +9,7 @@ use holdfast_engine::runtime::{
 use holdfast_io::{BackendChoice, BootClock, Clock as _};
 use holdfast_replica::NewVolume;
 use holdfast_testkit::nbd::pattern;
-use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tempfile::TempDir;
@@ -31,8 +31,8 @@ async fn serving(root: &TempDir, settings: Settings) -> (ShardHandle, DiskId) {
     (shard, disk)
 }
 
-fn volume(n: u128) -> VolumeId {
-    VolumeId::from_u128(n)
+fn volume(n: u128) -> StripeId {
+    StripeId::from_u128(n)
 }
 
 fn replica(n: u128) -> NewVolume {
@@ -188,15 +188,15 @@ async fn a_failed_attach_reports_its_cause() {
         shard.delete_replica(disk, volume(1), replica(1).replica).await.is_err(),
         "deleting an attached replica must fail"
     );
-    shard.detach(volume(1)).await.unwrap();
+    shard.detach(volume(1).volume()).await.unwrap();
     let fenced = shard.attach(attach(disk, 1, 4)).await;
     let Err(AttachError::Stopped { reason: StopReason::Fenced { promised }, .. }) = fenced else {
         panic!("an epoch below the promise: {fenced:?}")
     };
     assert_eq!(promised, Epoch::new(5));
     shard.attach(attach(disk, 1, 6)).await.unwrap();
-    shard.detach(volume(1)).await.unwrap();
-    assert!(shard.detach(volume(1)).await.is_err(), "detaching twice must fail");
+    shard.detach(volume(1).volume()).await.unwrap();
+    assert!(shard.detach(volume(1).volume()).await.is_err(), "detaching twice must fail");
     shard.delete_replica(disk, volume(1), replica(2).replica).await.unwrap_err();
     shard.delete_replica(disk, volume(1), replica(1).replica).await.unwrap();
     assert!(shard.status().await.unwrap().disks[0].replicas.is_empty());

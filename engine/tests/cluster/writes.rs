@@ -51,7 +51,7 @@ async fn writes_reach_all_three_replicas() {
     });
     let detach = async {
         let since = stalled.await.unwrap();
-        cluster.shard(0).detach(VOLUME).await.unwrap();
+        cluster.shard(0).detach(VOLUME.volume()).await.unwrap();
         assert!(since.elapsed() >= stall, "the detach returned before the release was read");
     };
     tokio::join!(busy, detach);
@@ -69,7 +69,7 @@ async fn writes_reach_all_three_replicas() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_without_a_replica_of_its_own_serves() {
     let mut cluster = Cluster::written(3, 60).await;
-    cluster.shard(0).detach(VOLUME).await.unwrap();
+    cluster.shard(0).detach(VOLUME.volume()).await.unwrap();
     // Node 0 loses its only disk, so its engine must use the remote replicas.
     cluster.down(0).await;
     cluster.replace_disk(0);

@@ -18,14 +18,14 @@ use holdfast_frontend::nbd::{
 use holdfast_io::net::Hangup;
 use holdfast_replica::NewVolume;
 use holdfast_testkit::{device::Peer, nbd};
-use holdfast_types::{BLOCK_BYTES, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, Generation, HistoryId, NodeId, ReplicaId, StripeId};
 use holdfast_wire::KindSet;
 use std::{
     io::Read as _,
     time::{Duration, Instant},
 };
 
-const VOLUME: VolumeId = VolumeId::from_u128(7);
+const VOLUME: StripeId = StripeId::from_u128(7);
 const HISTORY: HistoryId = HistoryId::from_u128(9);
 /// Requests are this many blocks apart, so that each has a slot of its own, as random writes do.
 const STRIDE_BLOCKS: usize = 17;

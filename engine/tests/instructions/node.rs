@@ -13,7 +13,7 @@ use holdfast_replica::{
     Tag,
 };
 use holdfast_testkit::disk::TestDisk;
-use holdfast_types::{BlockNo, DiskId, Generation, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, DiskId, Generation, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{
     Decoder, Frame, FromReplica, KindSet, Record, SendQueue, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
@@ -193,18 +193,18 @@ impl ShardIo for NodeIo {
 
     // The load causes no catch-up, change of the replica set or failure.
     fn send_catch_up_answer(&mut self, _: ConnId, _: CatchUpResponse) {}
-    fn connect(&mut self, _: PullId, _: VolumeId, _: CatchUpSource) {}
+    fn connect(&mut self, _: PullId, _: StripeId, _: CatchUpSource) {}
     fn send_to_source(&mut self, _: PullId, _: CatchUpRequest) {}
     fn disconnect_source(&mut self, _: PullId) {}
     fn propose_set(&mut self, _: AttachedVolumeNo, _: Generation, _: Vec<ReplicaId>) {}
     fn dropped(&mut self, _: AttachedVolumeNo, _: MemberId) {}
     fn repairing(&mut self, _: AttachedVolumeNo, _: BlockNo) {}
-    fn forged(&mut self, _: VolumeId, _: Option<MemberSpec>, _: BlockNo) {}
+    fn forged(&mut self, _: StripeId, _: Option<MemberSpec>, _: BlockNo) {}
     fn serving(&mut self, _: AttachedVolumeNo, _: &EngineCore) {}
     fn resized(&mut self, _: AttachedVolumeNo) {}
     fn stopped(&mut self, _: AttachedVolumeNo, _: &EngineCore, _: StopReason) {}
     fn call_completed(&mut self, _: Tag, _: Event) {}
     fn snapshot_done(&mut self, _: Tag, _: Result<SnapshotPoint, SnapshotError>) {}
     fn disk_failed(&mut self, _: DiskIndex, _: &DiskError) {}
-    fn read_failed(&mut self, _: DiskIndex, _: VolumeId, _: &ReadError) {}
+    fn read_failed(&mut self, _: DiskIndex, _: StripeId, _: &ReadError) {}
 }

@@ -48,7 +48,7 @@ pub struct Subsystem {
 
 impl Subsystem {
     pub(super) fn io_queues(&self) -> u16 {
-        IO_QUEUES.max(self.volume.stripe().count.into())
+        IO_QUEUES.max(self.volume.stripe_count().into())
     }
 
     /// Returns the NQN of one attachment of a volume, or of that attachment's readers (ADR 0079).

@@ -7,7 +7,7 @@ use holdfast_frontend::scsi::{
     Status, Tag, TaskOutcome, Unit, UnitIdentity,
 };
 use holdfast_io::BufPool;
-use holdfast_types::{Stripe, VolumeId};
+use holdfast_types::VolumeId;
 use std::{rc::Rc, time::Instant};
 
 /// Bytes of a logical block.
@@ -61,7 +61,7 @@ impl Host {
         let second = Rc::new(MemoryDevice::new(device.geometry(), pool.clone()));
         let stripes: Vec<Rc<dyn BlockDevice>> = vec![device.clone(), second];
         let identity = UnitIdentity {
-            volume: VolumeId::from_u128(1).on(Stripe { index: 0, count: 2 }),
+            volume: VolumeId::from_u128(1).with_stripes(2),
             target: "iqn.2026-01.io.test:v".to_owned(),
             port: 1,
             removable: true,

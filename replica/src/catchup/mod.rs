@@ -43,7 +43,7 @@ pub use progress::CatchUpProgress;
 pub(crate) use state::CatchUpState;
 
 use extra_sources::ExtraSource;
-use holdfast_types::{BlockRange, Epoch, Generation, HistoryId, Lsn, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Generation, HistoryId, Lsn, StripeId};
 use holdfast_wire::{
     Append, Record, Refusal,
     catchup::{
@@ -82,7 +82,7 @@ const EMPTY_ANSWERS_MAX: u32 = 4;
 /// The replica to catch up, and the engine's order to do so.
 #[derive(Clone, Debug)]
 pub(crate) struct CatchUpJob {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) history: HistoryId,
     pub(crate) generation: Generation,
     pub(crate) catch_up: CatchUp,

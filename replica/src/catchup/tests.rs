@@ -3,7 +3,7 @@
 use super::{slot_scan::SINGLE_SOURCE_REPLIES, *};
 use crate::disk_store::FillError;
 use CatchUpState::*;
-use holdfast_types::{BlockNo, EpochSpan, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo};
+use holdfast_types::{BlockNo, EpochSpan, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo, StripeId};
 use holdfast_wire::{BlockCrcs, Credits, Record, RecordOp, StreamSession, catchup::SlotCopy};
 
 fn source(number: u128) -> CatchUpSource {
@@ -18,7 +18,7 @@ fn puller(sources: u128) -> Puller {
         settle: Lsn::new(20),
         sources: (1..=sources).map(source).collect(),
     };
-    let volume = VolumeId::from_u128(1);
+    let volume = StripeId::from_u128(1);
     let (history, generation) = (HistoryId::from_u128(2), Generation::new(4));
     let mut puller =
         Puller::new(CatchUpJob { volume, history, generation, catch_up }, Default::default());

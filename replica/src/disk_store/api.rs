@@ -3,7 +3,7 @@
 use holdfast_io::{DiskError, signature::Fingerprint};
 use holdfast_types::{
     BlockMask, Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS, SlotNo, SnapshotId,
-    VolumeId,
+    StripeId,
 };
 use holdfast_wire::{
     Ack, Promise, Record, Refusal, StreamSession,
@@ -84,7 +84,7 @@ impl Default for SpareSpace {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewVolume {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The id of the new replica.
     pub replica: ReplicaId,
     /// The volume's history.
@@ -103,7 +103,7 @@ pub enum Event {
     /// An append was refused; nothing of it was logged.
     Refused {
         /// The volume that the append was for.
-        volume: VolumeId,
+        volume: StripeId,
         /// The session on which the append arrived.
         session: StreamSession,
         /// The reason for the rejection.
@@ -316,13 +316,13 @@ pub enum DiskStoreError {
     },
     /// The disk already has a replica of the volume.
     #[error("a replica of volume {0} is on this disk already")]
-    VolumeExists(VolumeId),
+    VolumeExists(StripeId),
     /// The disk has reached its limit on replicas.
     #[error("the disk holds as many replicas as it can; delete some or use another disk")]
     TooManyVolumes,
     /// The disk has no replica of the volume.
     #[error("no replica of volume {0} is on this disk")]
-    NoVolume(VolumeId),
+    NoVolume(StripeId),
     /// The disk does not have the snapshot to clone, or not yet.
     #[error("snapshot {0} is not on this disk")]
     NoSnapshot(SnapshotId),
@@ -335,7 +335,7 @@ pub enum DiskStoreError {
     )]
     NotYetFenced {
         /// The volume whose replica was to be reset.
-        volume: VolumeId,
+        volume: StripeId,
         /// The epoch whose engine has not fenced the replica.
         epoch: Epoch,
     },
@@ -345,7 +345,7 @@ pub enum DiskStoreError {
     )]
     Fenced {
         /// The volume whose replica rejected the request.
-        volume: VolumeId,
+        volume: StripeId,
         /// The epoch that the replica has promised.
         promised: Epoch,
     },
@@ -379,7 +379,7 @@ pub struct RecoveryReport {
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.

@@ -28,7 +28,7 @@ use crate::disk_store::{
 };
 use crate::store::{Torn, VolumeState};
 use holdfast_types::{
-    Epoch, Lsn, VolumeId,
+    Epoch, Lsn, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::{Fence, Promise, Refusal, Truncate};
@@ -121,7 +121,7 @@ impl ControlHandler<'_> {
         }
     }
 
-    fn may_truncate(&self, id: VolumeId, epoch: Epoch, last: Lsn) -> Result<ReplicaNo, Refusal> {
+    fn may_truncate(&self, id: StripeId, epoch: Epoch, last: Lsn) -> Result<ReplicaNo, Refusal> {
         let replica_no = self.replicas.serving(id)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed);
@@ -161,7 +161,7 @@ impl ControlHandler<'_> {
         Ok(())
     }
 
-    pub(crate) fn take_delete(&mut self, tag: Tag, id: VolumeId) {
+    pub(crate) fn take_delete(&mut self, tag: Tag, id: StripeId) {
         let result = match (self.health.failure(), self.replicas.serving(id)) {
             (Some(error), _) => Err(error.clone().into()),
             (None, Err(_)) => Err(DiskStoreError::NoVolume(id)),

@@ -36,7 +36,7 @@
 
 use holdfast_types::{
     BlockNo, BlockRange, DISCARD_SLOTS_MAX, Epoch, HistoryId, Lsn, RECORD_BLOCKS_MAX, ReplicaId,
-    SLOT_BLOCKS, SnapshotId, VolumeId,
+    SLOT_BLOCKS, SnapshotId, StripeId,
 };
 use holdfast_wire::{
     BLOCK_AUTH_BYTES, BlockAuth, BlockAuths,
@@ -114,7 +114,7 @@ pub enum EntryBody {
     /// Creates the replica.
     Create {
         /// The volume that the replica belongs to.
-        volume: VolumeId,
+        volume: StripeId,
         /// The volume's history.
         history: HistoryId,
         /// Size in blocks.
@@ -125,7 +125,7 @@ pub enum EntryBody {
     /// Deletes the replica.
     Delete {
         /// The volume that the replica belonged to.
-        volume: VolumeId,
+        volume: StripeId,
     },
     /// Records the commit LSN before an apply pass relies on it.
     Note {
@@ -304,12 +304,12 @@ impl EntryMeta {
                 last: Lsn::new(from.number()?),
             },
             KIND_CREATE => EntryBody::Create {
-                volume: VolumeId::from_bytes(from.take()?),
+                volume: StripeId::from_bytes(from.take()?),
                 history: HistoryId::from_bytes(from.take()?),
                 blocks: from.number()?,
                 encrypted,
             },
-            KIND_DELETE => EntryBody::Delete { volume: VolumeId::from_bytes(from.take()?) },
+            KIND_DELETE => EntryBody::Delete { volume: StripeId::from_bytes(from.take()?) },
             KIND_NOTE => EntryBody::Note { committed: Lsn::new(from.number()?) },
             KIND_HISTORY => EntryBody::History {
                 epoch: Epoch::new(from.number()?),

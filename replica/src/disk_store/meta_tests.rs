@@ -1,4 +1,5 @@
 use super::*;
+use holdfast_types::StripeId;
 
 fn samples() -> Vec<(EntryMeta, &'static str)> {
     let replica = ReplicaId::from_u128(0xa1);
@@ -57,7 +58,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
         ),
         (
             meta(EntryBody::Create {
-                volume: VolumeId::from_u128(0xb2),
+                volume: StripeId::from_u128(0xb2),
                 history: HistoryId::from_u128(0xc3),
                 blocks: 1024,
                 encrypted: false,
@@ -67,7 +68,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
              0004000000000000",
         ),
         (
-            meta(EntryBody::Delete { volume: VolumeId::from_u128(0xb2) }),
+            meta(EntryBody::Delete { volume: StripeId::from_u128(0xb2) }),
             "01130000000000000000000000000000000000a1\
              000000000000000000000000000000b2",
         ),
@@ -82,7 +83,7 @@ fn samples() -> Vec<(EntryMeta, &'static str)> {
         ),
         (
             meta(EntryBody::Create {
-                volume: VolumeId::from_u128(0xb2),
+                volume: StripeId::from_u128(0xb2),
                 history: HistoryId::from_u128(0xc3),
                 blocks: 1024,
                 encrypted: true,

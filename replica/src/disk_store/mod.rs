@@ -61,7 +61,7 @@ use self::{
 };
 use crate::store::{SlotStore, StoreOptions};
 use holdfast_io::{BackingFile, BufPool, Disk, DiskError, signature::WipeConsent};
-use holdfast_types::{BlockRange, DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BlockRange, DiskId, Epoch, HistoryId, Lsn, ReplicaId, StripeId};
 use holdfast_wal::RingConfig;
 use holdfast_wire::{Append, Credits, Fence, Record, Truncate};
 use std::sync::Arc;
@@ -211,7 +211,7 @@ impl DiskStore {
 
     /// State of the replica of `volume`, if it is here.
     #[must_use]
-    pub fn volume_report(&self, volume: VolumeId) -> Option<VolumeReport> {
+    pub fn volume_report(&self, volume: StripeId) -> Option<VolumeReport> {
         let replica = self.replicas.get(self.replicas.serving(volume).ok()?)?;
         replica.created.then(|| replica.report())
     }
@@ -222,7 +222,7 @@ impl DiskStore {
     }
 
     /// Deletes a replica and frees its space. Answered by [`Event::VolumeChanged`].
-    pub fn delete_volume(&mut self, tag: Tag, volume: VolumeId) {
+    pub fn delete_volume(&mut self, tag: Tag, volume: StripeId) {
         self.controller().take_delete(tag, volume);
     }
 
@@ -230,7 +230,7 @@ impl DiskStore {
     /// be the latest epoch granted by the metadata group, from a linearizable read. The replica
     /// rejects fences until it has this bound. [`Event::VolumeChanged`] reports that the bound is
     /// durable.
-    pub fn set_floor(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId, epoch: Epoch) {
+    pub fn set_floor(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId, epoch: Epoch) {
         self.controller().take_floor(tag, volume, replica, epoch);
     }
 
@@ -240,13 +240,13 @@ impl DiskStore {
     ///
     /// The metadata group must have confirmed under `epoch` that the replica is in no quorum, and
     /// that epoch's engine must have fenced it since the disk was opened. `rejoin` explains why.
-    pub fn reset(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId, epoch: Epoch) {
+    pub fn reset(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId, epoch: Epoch) {
         self.controller().take_reset(tag, volume, replica, epoch);
     }
 
     /// Like [`Self::reset`], for a replica of a deleted volume, so that the replica can be deleted
     /// too. No fence is required, because no engine will contact or rely on it.
-    pub fn abandon(&mut self, tag: Tag, volume: VolumeId, replica: ReplicaId) {
+    pub fn abandon(&mut self, tag: Tag, volume: StripeId, replica: ReplicaId) {
         self.controller().take_abandon(tag, volume, replica);
     }
 
@@ -256,7 +256,7 @@ impl DiskStore {
     pub fn begin_history(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         replica: ReplicaId,
         epoch: Epoch,
         history: HistoryId,
@@ -271,7 +271,7 @@ impl DiskStore {
     /// The replica is not here, the disk has failed, or the replica label is too long.
     pub fn set_replica_label(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         replica_label: Arc<[u8]>,
     ) -> Result<(), DiskStoreError> {
@@ -307,13 +307,13 @@ impl DiskStore {
     }
 
     /// Records that `volume` is committed up to `commit`.
-    pub fn advance_commit(&mut self, volume: VolumeId, commit: Lsn) {
+    pub fn advance_commit(&mut self, volume: StripeId, commit: Lsn) {
         self.appender().commit_to(volume, commit);
     }
 
     /// Reads the newest version of `range` at or below max(`at`, applied).
     /// Answered by [`Event::Read`].
-    pub fn read(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
+    pub fn read(&mut self, tag: Tag, volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.clock.clients.call();
         self.query(ClientQuery { tag, volume, epoch, at, range, kind: Some(ReadKind::Blocks) });
     }
@@ -322,7 +322,7 @@ impl DiskStore {
     pub fn read_auth(
         &mut self,
         tag: Tag,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
@@ -331,7 +331,7 @@ impl DiskStore {
     }
 
     /// Queries which parts of `range` are allocated at LSN `at`. Answered by [`Event::Status`].
-    pub fn status(&mut self, tag: Tag, volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange) {
+    pub fn status(&mut self, tag: Tag, volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange) {
         self.query(ClientQuery { tag, volume, epoch, at, range, kind: None });
     }
 
@@ -354,19 +354,19 @@ impl DiskStore {
     /// Reserves space to write `range` when [`Self::credits`] do not suffice. It takes existing
     /// mappings into account and waits for space that is about to be freed. Answered by
     /// [`Event::Reserved`].
-    pub fn reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+    pub fn reserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
         self.reserver().take_reserve(tag, volume, range);
     }
 
     /// Cancels the [`Self::reserve`] call `tag`, because the write, or its remainder `range`, was
     /// dropped before it got an LSN. A call that is still pending is answered as not granted.
-    pub fn unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+    pub fn unreserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
         self.reserver().take_unreserve(tag, volume, range);
     }
 
     /// Releases all unused space that [`Self::reserve`] granted for `volume`, because the engine is
     /// gone. Pending calls are unaffected.
-    pub fn unreserve_all(&mut self, volume: VolumeId) {
+    pub fn unreserve_all(&mut self, volume: StripeId) {
         if let Ok(replica_no) = self.replicas.serving(volume) {
             self.storage.space.drop_grants(&mut self.replicas, replica_no);
         }

@@ -15,7 +15,7 @@ use crate::disk_store::{
 use crate::store::{PhysSlot, SlotStore, Torn, VolumeState};
 use holdfast_io::{BufPool, Disk, DiskError, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, VolumeId, block_crc,
+    BLOCK_BYTES, Epoch, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, StripeId, block_crc,
 };
 use holdfast_wal::{EntryId, RecoveredEntry, Visitor};
 use holdfast_wire::{BlockAuths, BlockCrcs};
@@ -27,7 +27,7 @@ enum BadEntry {
     #[error(transparent)]
     Meta(#[from] EntryMetaError),
     #[error("volume {0} has two records {1}, of epochs {2} and {3}")]
-    Conflict(VolumeId, Lsn, Epoch, Epoch),
+    Conflict(StripeId, Lsn, Epoch, Epoch),
     #[error("the encryption of record {0} does not match its volume")]
     Encryption(Lsn),
     #[error("{0} checksums for {1} blocks")]

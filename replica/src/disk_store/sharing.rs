@@ -11,7 +11,7 @@ mod tests;
 use crate::disk_store::state::output::APPLY_IN_FLIGHT_MAX;
 use background::{BackgroundPacer, ClientState};
 use fair::FairShares;
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::{ClientLoad, DiskShare};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
@@ -64,7 +64,7 @@ impl DiskSharing {
         (self.drive, self.part) = (drive, part);
     }
 
-    pub(super) fn report(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+    pub(super) fn report(&mut self, volume: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.background.note_load(&load);
         let mut drive = self.drive.lock();
         let DriveLoads { volumes, stripes, .. } = &mut *drive;

@@ -2,7 +2,7 @@
 
 use super::{ConnId, ReplicaKey};
 use crate::disk_store::{Event, Tag};
-use holdfast_types::{BlockRange, IdMap, VolumeId};
+use holdfast_types::{BlockRange, IdMap, StripeId};
 use holdfast_wire::{StreamSession, StreamTag};
 
 /// The tag bit that marks the server's calls. It is clear in the driver's own tags.
@@ -31,7 +31,7 @@ pub(super) enum PendingCall {
     Reserve {
         conn: ConnId,
         tag: StreamTag,
-        volume: VolumeId,
+        volume: StripeId,
         range: BlockRange,
     },
     /// A request from a remote replica that is catching up from this one.

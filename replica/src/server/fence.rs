@@ -4,7 +4,7 @@
 
 use super::{ConnId, PendingCall, ReplicaServer, ServerOutput, stream::FencePhase};
 use crate::disk_store::{DiskStore, history_matches};
-use holdfast_types::{Epoch, NodeId, VolumeId};
+use holdfast_types::{Epoch, NodeId, StripeId};
 use holdfast_wire::{Fence, FromReplica, Promise, Refusal, StreamSession};
 
 impl ReplicaServer {
@@ -103,7 +103,7 @@ impl ReplicaServer {
     /// engine's fence, since no new engine can serve before it.
     pub fn leave_history(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         disk_store: &mut DiskStore,
         now_ms: u64,
@@ -126,24 +126,24 @@ impl ReplicaServer {
     /// Sets the upper bound on a suspect replica's lost promises, so that the volume no longer
     /// blocks lease grants. Call this before [`DiskStore::set_floor`]. Call it even if the disk store
     /// cannot persist the bound, since the replica then makes no promises.
-    pub fn floor(&mut self, volume: VolumeId, epoch: Epoch) {
+    pub fn floor(&mut self, volume: StripeId, epoch: Epoch) {
         self.leases.lock().floor(volume, epoch);
     }
 
     /// Suspends lease grants until [`Self::floor`], because this node has a replica with unknown
     /// promises on a disk that is not open. Call this before answering any renewal.
-    pub fn suspend(&mut self, volume: VolumeId, now_ms: u64) {
+    pub fn suspend(&mut self, volume: StripeId, now_ms: u64) {
         self.leases.lock().suspend(now_ms, volume);
     }
 
     /// Drops the lease state of a volume that the metadata group reports as deleted.
-    pub fn forget(&mut self, volume: VolumeId) {
+    pub fn forget(&mut self, volume: StripeId) {
         self.leases.lock().forget(volume);
     }
 
     /// Returns the volumes that currently block lease grants.
     #[must_use]
-    pub fn unfloored(&self) -> Vec<VolumeId> {
+    pub fn unfloored(&self) -> Vec<StripeId> {
         self.leases.lock().unfloored()
     }
 
@@ -152,7 +152,7 @@ impl ReplicaServer {
     /// meanwhile.
     fn promise(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         to: NodeId,
         disk_store: &mut DiskStore,
@@ -176,7 +176,7 @@ impl ReplicaServer {
         by: Option<ConnId>,
         epoch: Epoch,
         session: StreamSession,
-        volume: VolumeId,
+        volume: StripeId,
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) -> bool {

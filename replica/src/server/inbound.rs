@@ -5,7 +5,7 @@ use super::{
     stream::FencePhase,
 };
 use crate::disk_store::{DiskStore, Event};
-use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use holdfast_types::{NodeId, ReplicaId, StripeId};
 use holdfast_wire::{Ack, FromReplica, Refusal, StreamSession};
 
 /// Maximum number of inbound connections per shard: several for each of up to 4096 volumes.
@@ -20,7 +20,7 @@ impl ReplicaServer {
     pub fn open_stream(
         &mut self,
         conn: ConnId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         from: NodeId,
         disk_store: &DiskStore,
@@ -39,7 +39,7 @@ impl ReplicaServer {
     pub fn open_source(
         &mut self,
         conn: ConnId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         from: NodeId,
         protocol: u16,
@@ -55,7 +55,7 @@ impl ReplicaServer {
 
     fn may_open(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
@@ -129,7 +129,7 @@ impl ReplicaServer {
         disk_store: &mut DiskStore,
         now_ms: u64,
         why: &str,
-        fits: impl Fn(VolumeId) -> bool,
+        fits: impl Fn(StripeId) -> bool,
     ) {
         let disk = disk_store.disk_id();
         let is_on = |conn: &AcceptedConn| match conn {
@@ -166,7 +166,7 @@ impl ReplicaServer {
     /// Routes the rejection of an append. Returns whether it is for the local engine.
     pub(super) fn refused(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         session: StreamSession,
         refusal: Refusal,
         disk_store: &mut DiskStore,

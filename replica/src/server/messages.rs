@@ -5,7 +5,7 @@ use super::{
     stream::{FencePhase, RequestKey, WaitingRead},
 };
 use crate::disk_store::{DiskStore, Extents, ReadError, ReadSegments, Tag};
-use holdfast_types::{BLOCK_BYTES, BlockRange, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockRange, StripeId};
 use holdfast_wire::{
     Append, BLOCK_AUTHS_MAX, Credits, FromReplica, ReadFailure, RecordOp, Refusal, StreamSession,
     StreamTag, ToReplica,
@@ -297,7 +297,7 @@ impl ReplicaServer {
         tag: StreamTag,
         call: Tag,
         granted: bool,
-        (volume, range): (VolumeId, BlockRange),
+        (volume, range): (StripeId, BlockRange),
         disk_store: &mut DiskStore,
         now_ms: u64,
     ) {
@@ -329,7 +329,7 @@ fn is_valid_length(range: BlockRange, blocks_max: u64) -> bool {
     range.count > 0 && range.count <= blocks_max
 }
 
-fn size_of(disk_store: &DiskStore, volume: VolumeId) -> u64 {
+fn size_of(disk_store: &DiskStore, volume: StripeId) -> u64 {
     disk_store.volume_report(volume).map_or(0, |report| report.blocks)
 }
 

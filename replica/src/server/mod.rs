@@ -43,7 +43,7 @@ use self::{
 use crate::catchup::CatchUpProgress;
 use crate::disk_store::{DiskStore, Event};
 use crate::lease::SharedGranter;
-use holdfast_types::{DiskId, Epoch, IdMap, Lsn, NodeId, VolumeId};
+use holdfast_types::{DiskId, Epoch, IdMap, Lsn, NodeId, StripeId};
 use holdfast_wire::{
     FromReplica, Record, StreamSession,
     catchup::{CatchUpError, CatchUpRequest, CatchUpResponse, CatchUpSource},
@@ -66,7 +66,7 @@ pub enum ServerOutput {
     /// serves another read.
     EngineFenced {
         /// The volume whose local engine may have to stop.
-        volume: VolumeId,
+        volume: StripeId,
         /// The higher epoch.
         promised: Epoch,
     },
@@ -85,7 +85,7 @@ pub enum ServerOutput {
         /// The disk whose store must be passed with every call about this connection.
         disk: DiskId,
         /// The volume whose data is to be fetched.
-        volume: VolumeId,
+        volume: StripeId,
         /// The replica to connect to.
         source: CatchUpSource,
     },
@@ -98,7 +98,7 @@ pub enum ServerOutput {
         /// The disk of the replica that fetched.
         disk: DiskId,
         /// The volume whose catch-up has ended.
-        volume: VolumeId,
+        volume: StripeId,
         /// The local engine's stream.
         session: StreamSession,
         /// The last record that the local replica holds now.
@@ -107,7 +107,7 @@ pub enum ServerOutput {
 }
 
 /// Identifies a replica by its disk and volume.
-type ReplicaKey = (DiskId, VolumeId);
+type ReplicaKey = (DiskId, StripeId);
 
 /// Number of empty record lists kept for reuse, enough for one append per stream in a turn.
 const SPARE_MAX: usize = 64;
@@ -140,7 +140,7 @@ enum AcceptedConn {
 #[derive(Clone, Debug)]
 pub struct PullReport {
     /// The volume whose replica is catching up.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The current primary source, if there is one.
     pub source: Option<CatchUpSource>,
     /// The name of the current state.
@@ -195,7 +195,7 @@ impl ReplicaServer {
 
     /// Closes the connections, ends the catch-up and drops the leases of a replica that is being
     /// deleted. Call this together with [`DiskStore::delete_volume`].
-    pub fn delete(&mut self, volume: VolumeId, disk_store: &mut DiskStore, now_ms: u64) {
+    pub fn delete(&mut self, volume: StripeId, disk_store: &mut DiskStore, now_ms: u64) {
         self.close_all(disk_store, now_ms, "the replica is deleted", |at| at == volume);
         self.abort_pull((disk_store.disk_id(), volume), now_ms);
         self.leases.lock().remove_copy(now_ms, disk_store.disk_id(), volume);
@@ -265,12 +265,12 @@ impl ReplicaServer {
     /// Returns how long the engine of `epoch` on `node` must wait before it serves. The driver uses
     /// this for `Promise::lease_owed_ms` of a local engine. The server fills it in for remote ones.
     #[must_use]
-    pub fn owed_ms(&self, volume: VolumeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
+    pub fn owed_ms(&self, volume: StripeId, epoch: Epoch, node: NodeId, now_ms: u64) -> u64 {
         self.leases.lock().owed_ms(now_ms, volume, epoch, node)
     }
 
     /// Records that the local engine of `epoch` has stopped serving reads.
-    pub fn local_release(&mut self, volume: VolumeId, epoch: Epoch) {
+    pub fn local_release(&mut self, volume: StripeId, epoch: Epoch) {
         self.leases.lock().release(volume, epoch, self.node);
     }
 

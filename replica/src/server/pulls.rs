@@ -5,7 +5,7 @@ use crate::catchup::{
     CatchUpJob, CatchUpProgress, DiskStoreCall, Puller, PullerAction, SourceConnId,
 };
 use crate::disk_store::{DiskStore, Event};
-use holdfast_types::{BlockRange, DiskId, Generation, Lsn, VolumeId};
+use holdfast_types::{BlockRange, DiskId, Generation, Lsn, StripeId};
 use holdfast_wire::{
     Ack, Credits, FromReplica, Refusal, StreamSession,
     catchup::{CatchUp, CatchUpError, CatchUpResponse, CatchUpSource},
@@ -59,7 +59,7 @@ impl ReplicaServer {
     /// unless a newer fence or another call supersedes it.
     pub fn local_catch_up(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         catch_up: CatchUp,
         disk_store: &mut DiskStore,
         now_ms: u64,
@@ -83,7 +83,7 @@ impl ReplicaServer {
     pub(super) fn start_pull(
         &mut self,
         by: Option<ConnId>,
-        volume: VolumeId,
+        volume: StripeId,
         generation: Generation,
         mut catch_up: CatchUp,
         disk_store: &mut DiskStore,

@@ -3,7 +3,7 @@
 
 use super::{AcceptedConn, ConnId, PendingCall, ReplicaServer, ServerOutput};
 use crate::disk_store::{DiskStore, Event, FillPass};
-use holdfast_types::{DiskId, Epoch, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, NodeId, SLOT_BLOCKS, StripeId};
 use holdfast_wire::{
     Refusal,
     catchup::{CatchUpRequest, CatchUpResponse, PARTIAL_SLOTS_SINCE},
@@ -19,7 +19,7 @@ const LSN_MAX: Lsn = Lsn::new(u64::MAX / 2);
 /// An inbound connection of a replica that catches up.
 #[derive(Debug)]
 pub(super) struct SourceConn {
-    pub(super) volume: VolumeId,
+    pub(super) volume: StripeId,
     pub(super) disk: DiskId,
     from: NodeId,
     /// The protocol version that both nodes speak.
@@ -31,14 +31,14 @@ pub(super) struct SourceConn {
 }
 
 impl SourceConn {
-    pub(super) fn new(volume: VolumeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
+    pub(super) fn new(volume: StripeId, disk: DiskId, from: NodeId, protocol: u16) -> Self {
         Self { volume, disk, from, protocol, settle: LSN_MAX, asked: false }
     }
 }
 
 impl ReplicaServer {
     /// Closes a node's existing catch-up connection for the volume, since it may have only one.
-    pub(super) fn replace_source(&mut self, volume: VolumeId, from: NodeId) {
+    pub(super) fn replace_source(&mut self, volume: StripeId, from: NodeId) {
         let same = |conn: &AcceptedConn| matches!(conn, AcceptedConn::Source(source) if source.volume == volume && source.from == from);
         let older = self.conns.iter().find(|(_, conn)| same(conn)).map(|(id, _)| *id);
         if let Some(older) = older {

@@ -2,7 +2,7 @@
 
 use super::credits::StreamCredits;
 use crate::disk_store::Tag;
-use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{StreamSession, StreamTag};
 use std::collections::{HashMap, VecDeque};
 
@@ -53,7 +53,7 @@ pub(super) struct WaitingRead {
 /// An inbound replication stream.
 #[derive(Debug)]
 pub(super) struct InboundStream {
-    pub(super) volume: VolumeId,
+    pub(super) volume: StripeId,
     pub(super) replica: ReplicaId,
     pub(super) disk: DiskId,
     pub(super) from: NodeId,
@@ -76,7 +76,7 @@ pub(super) struct InboundStream {
 }
 
 impl InboundStream {
-    pub(super) fn new(volume: VolumeId, replica: ReplicaId, disk: DiskId, from: NodeId) -> Self {
+    pub(super) fn new(volume: StripeId, replica: ReplicaId, disk: DiskId, from: NodeId) -> Self {
         Self {
             volume,
             replica,

@@ -7,7 +7,7 @@
 //! persistent state, so a crash only loses its progress.
 
 use super::{PhysSlot, SlotStore, growth::EXTENT_SLOTS, page::SLOT_PAGES, slots::SlotState};
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::{SlotNo, StripeId};
 
 /// A compaction reads all maps, so the surplus must have grown by the part's size divided by this.
 const GAIN_DIVISOR: u64 = 64;
@@ -103,7 +103,7 @@ impl SlotStore {
     }
 
     /// Makes the next checkpoint move the pinned leaf of `slot`, if its page is to be vacated.
-    pub(crate) fn vacate_leaf(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn vacate_leaf(&mut self, volume: StripeId, slot: SlotNo) {
         let Some(boundary) = self.compaction.boundary else { return };
         let (index, leaf) = self.key(volume, slot);
         let stored = self.volumes.get(index).map(|head| head.map.leaf(leaf));

@@ -5,7 +5,7 @@
 //! when a head inherits slots from a deleted snapshot, and again when the disk is opened.
 
 use super::{LeafNo, SlotStore};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
 impl SlotStore {
     /// Starts the scan of a map, if it is a head with redirected blocks.
@@ -26,7 +26,7 @@ impl SlotStore {
     }
 
     /// Returns the next leaf that its head does not share, and that has redirects or is being compacted.
-    pub(crate) fn next_fold(&mut self) -> Option<(VolumeId, LeafNo)> {
+    pub(crate) fn next_fold(&mut self) -> Option<(StripeId, LeafNo)> {
         let wants_all = self.compaction.is_running();
         loop {
             let (index, from) = self.fold_scans.pop_first()?;

@@ -12,7 +12,7 @@ use super::{
     volume::{StoredReplica, VOLUMES_MAX},
 };
 use holdfast_io::DiskError;
-use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{IdMap, Lsn, SnapshotId, StripeId};
 use std::cell::Cell;
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -23,15 +23,15 @@ pub(super) const MAPS_MAX: usize = 1 << 18;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum MapId {
     /// The writable map of a replica.
-    Head(VolumeId),
+    Head(StripeId),
     /// A snapshot.
     Frozen(SnapshotId),
     /// The map that a catch-up fills in order to freeze it or to replace the head with it.
-    Staging(VolumeId),
+    Staging(StripeId),
 }
 
-impl From<VolumeId> for MapId {
-    fn from(volume: VolumeId) -> Self {
+impl From<StripeId> for MapId {
+    fn from(volume: StripeId) -> Self {
         Self::Head(volume)
     }
 }
@@ -40,7 +40,7 @@ impl From<VolumeId> for MapId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lineage {
     /// The volume id that the page headers and block checksums are bound to. A map inherits it.
-    pub(super) family: VolumeId,
+    pub(super) family: StripeId,
     /// The index of the parent.
     pub(super) parent: Option<u32>,
     /// The LSN of the last revert, or of the snapshot that the volume was cloned from.
@@ -49,7 +49,7 @@ pub(super) struct Lineage {
 
 impl Lineage {
     /// Returns the lineage of a map without a parent.
-    pub(super) fn root(volume: VolumeId) -> Self {
+    pub(super) fn root(volume: StripeId) -> Self {
         Self { family: volume, parent: None, since: Lsn::ZERO }
     }
 }
@@ -147,13 +147,13 @@ pub(super) struct Volumes {
     /// The indexes below `entries.len()` that are not in use.
     unused: BTreeSet<u32>,
     /// The indexes of the replicas that are not being removed.
-    by_id: IdMap<VolumeId, u32>,
+    by_id: IdMap<StripeId, u32>,
     /// The entry of `by_id` that was found last. One request looks it up several times.
-    recent: Cell<Option<(VolumeId, u32)>>,
+    recent: Cell<Option<(StripeId, u32)>>,
     /// The indexes of the staging heads, and of the frozen maps that may be read or forked.
     by_name: IdMap<MapId, u32>,
     /// All frozen maps, by volume and LSN.
-    frozen: BTreeSet<(VolumeId, Lsn, u32)>,
+    frozen: BTreeSet<(StripeId, Lsn, u32)>,
     /// The maps whose page the next checkpoint must write.
     pub(super) dirty: SortedSet<u32>,
     /// The on-disk tree of the maps' catalogue pages.
@@ -228,7 +228,7 @@ impl Volumes {
     /// Iterates over the indexes of a volume's frozen maps in a range of LSNs, oldest first.
     pub(super) fn frozen_of(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         lsns: RangeInclusive<Lsn>,
     ) -> impl DoubleEndedIterator<Item = u32> {
         let (first, last) = lsns.into_inner();
@@ -280,7 +280,7 @@ impl Volumes {
     }
 
     /// Whether a replica of `volume` may be added.
-    pub(super) fn accepts(&self, volume: VolumeId, snapshots: bool) -> bool {
+    pub(super) fn accepts(&self, volume: StripeId, snapshots: bool) -> bool {
         !self.by_id.contains_key(&volume)
             && self.by_id.len() < VOLUMES_MAX
             && self.has_index(snapshots)

@@ -28,7 +28,7 @@ use holdfast_io::{
     Buf, BufPool, Disk, DiskErrorKind, EXTENT_BYTES, FileId, Op, OpenMode,
     signature::{HeadAndTail, TAIL_BYTES, WipeConsent},
 };
-use holdfast_types::{DiskId, SLOT_BYTES};
+use holdfast_types::{DiskId, DriveId, SLOT_BYTES};
 use holdfast_wal::{Ring, RingConfig, StreamId, Wal};
 use std::io;
 
@@ -161,7 +161,8 @@ fn plan(
         }
     }
     let room = available.saturating_sub(SUPERBLOCK_BYTES + log_bytes) / slot;
-    let slots = if id.is_divided() { EXTENT_SLOTS } else { first_slots() }.min(asked).min(room);
+    let slots =
+        if id.drive().is_divided() { EXTENT_SLOTS } else { first_slots() }.min(asked).min(room);
     if slots < SLOTS_MIN {
         let needed = SUPERBLOCK_BYTES + log_bytes + SLOTS_MIN * slot;
         return Err(StoreError::TooSmall {
@@ -190,7 +191,7 @@ pub(crate) fn check_blank(device: &mut dyn Disk, consent: &WipeConsent) -> Resul
 /// Checks that a whole disk may be formatted as the divided drive `id`, and erases a device.
 pub(crate) fn prepare_for_parts(
     disk: &mut dyn Disk,
-    id: DiskId,
+    id: DriveId,
     options: &FormatOptions,
     consent: &WipeConsent,
 ) -> Result<(), StoreError> {

@@ -15,7 +15,7 @@ use super::{
 use holdfast_io::{BufMut, BufPool, Disk, Op, OpenMode};
 use holdfast_types::{
     BLOCK_BYTES, BlockMask, BlockNo, DiskId, Epoch, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS,
-    SLOT_BYTES, SlotNo, VolumeId, block_crc, bound_crc,
+    SLOT_BYTES, SlotNo, StripeId, block_crc, bound_crc,
 };
 use holdfast_wire::snapshot::SnapshotReport;
 use std::{
@@ -29,7 +29,7 @@ pub struct FsckOptions<'a> {
     pub deep: bool,
     /// Selects blocks that may fail their checksum. After a crash, these are the blocks covered by
     /// unapplied WAL records, which an apply pass may have started to overwrite.
-    pub skip: &'a dyn Fn(VolumeId, BlockNo) -> bool,
+    pub skip: &'a dyn Fn(StripeId, BlockNo) -> bool,
     /// Slots that live WAL records refer to. They must not hold metadata.
     pub external: &'a [PhysSlot],
 }
@@ -44,7 +44,7 @@ impl Default for FsckOptions<'_> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSummary {
     /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    pub volume: StripeId,
     /// The id of this replica.
     pub replica: ReplicaId,
     /// The volume's history.
@@ -292,7 +292,7 @@ impl StoreChecker<'_> {
     }
 
     /// Records that a map record refers to `space`, and returns whether that is marked as data.
-    fn name(&mut self, volume: VolumeId, space: Allocation, is_inherited: bool) -> bool {
+    fn name(&mut self, volume: StripeId, space: Allocation, is_inherited: bool) -> bool {
         let pool = &self.image.blocks;
         let (phys, mask, is_marked) = match space {
             Allocation::Slot(slot) => (slot, BlockMask::MAX, pool.mapped(slot) == 0),
@@ -314,7 +314,7 @@ impl StoreChecker<'_> {
     fn blocks(
         &mut self,
         disk: &mut dyn Disk,
-        (volume, family): (VolumeId, VolumeId),
+        (volume, family): (StripeId, StripeId),
         slot: SlotNo,
         record: &MapRecord,
         space: Allocation,

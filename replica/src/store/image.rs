@@ -19,7 +19,7 @@ use super::{
 use holdfast_io::{
     Buf, BufPool, Disk, DiskErrorKind, FileId, IoQueue, LOG_DISK_PREFIX, Op, OpResult, OpenMode,
 };
-use holdfast_types::{BlockNo, Lsn, SLOT_BYTES, SlotNo, VolumeId};
+use holdfast_types::{BlockNo, Lsn, SLOT_BYTES, SlotNo, StripeId};
 use holdfast_wal::Ring;
 use std::{collections::HashMap, io};
 
@@ -52,7 +52,7 @@ pub enum Inconsistency {
         /// The physical slot that both records name.
         phys: PhysSlot,
         /// The volume of the second map record.
-        volume: VolumeId,
+        volume: StripeId,
     },
     /// A map record names a slot that is not marked as data.
     #[error("a map record of volume {volume} names slot {}, which is not marked as data", phys.0)]
@@ -60,7 +60,7 @@ pub enum Inconsistency {
         /// The physical slot that the record names.
         phys: PhysSlot,
         /// The volume whose map contains the record.
-        volume: VolumeId,
+        volume: StripeId,
     },
     /// A slot is marked as data but no map record names it.
     #[error("slot {} is marked as data, but no map record names it", _0.0)]
@@ -69,7 +69,7 @@ pub enum Inconsistency {
     #[error("slot {slot} of volume {volume} is as of LSN {lsn}, above all applied or fetched")]
     SlotNewer {
         /// The volume whose map contains the record.
-        volume: VolumeId,
+        volume: StripeId,
         /// The slot of the volume.
         slot: SlotNo,
         /// The LSN in the map record.
@@ -82,7 +82,7 @@ pub enum Inconsistency {
     #[error("block {block} of volume {volume} does not match its checksum")]
     Block {
         /// The volume that contains the corrupt block.
-        volume: VolumeId,
+        volume: StripeId,
         /// The block's address in the volume.
         block: BlockNo,
     },

@@ -14,7 +14,7 @@ use super::{
 };
 use holdfast_io::{DiskError, IoQueue, Op, OpResult, Token};
 use holdfast_types::{
-    Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
+    Lsn, SLOT_BLOCKS, SlotNo, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::BlockAuth;
@@ -73,7 +73,7 @@ impl SlotStore {
     }
 
     /// Whether [`Self::lookup`] would find a record whose physical slot may be overwritten.
-    pub(crate) fn is_known_writable(&mut self, volume: VolumeId, slot: SlotNo) -> bool {
+    pub(crate) fn is_known_writable(&mut self, volume: StripeId, slot: SlotNo) -> bool {
         let key = self.key(volume, slot);
         let bit = self.leaf_format(key.0).bit_of(slot);
         let is_allocated = self.cache.allocated(key).is_some_and(|allocated| *allocated & bit != 0);
@@ -85,7 +85,7 @@ impl SlotStore {
     }
 
     /// Whether a head's record has a physical slot that no snapshot shares.
-    pub(crate) fn is_writable(&self, volume: VolumeId, record: &MapRecord) -> bool {
+    pub(crate) fn is_writable(&self, volume: StripeId, record: &MapRecord) -> bool {
         record.phys.is_some() && record.birth > self.copy_upto(volume)
     }
 
@@ -282,20 +282,20 @@ impl SlotStore {
 
     /// Marks the pinned leaf of `slot` dirty ahead of an [`Self::update`]. Leaves are marked fastest
     /// in address order.
-    pub(crate) fn prepare_update(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn prepare_update(&mut self, volume: StripeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.edit_leaf(key);
     }
 
     /// Pins the leaf of `slot` in memory. The leaf must be cached or nonexistent. Pins are counted.
-    pub(crate) fn pin(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn pin(&mut self, volume: StripeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.make_resident(key);
         self.cache.pin(key);
     }
 
     /// Releases one [`Self::pin`].
-    pub(crate) fn unpin(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn unpin(&mut self, volume: StripeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         self.cache.unpin(key);
     }
@@ -394,7 +394,7 @@ impl SlotStore {
     ///
     /// # Panics
     /// If the volume is not here.
-    pub(crate) fn blank_leaf(&mut self, volume: VolumeId, slot: SlotNo) {
+    pub(crate) fn blank_leaf(&mut self, volume: StripeId, slot: SlotNo) {
         let key = self.key(volume, slot);
         if !self.cache.contains(key) {
             self.cache.insert(key, None, false);

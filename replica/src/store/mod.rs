@@ -103,7 +103,7 @@ use holdfast_io::{
     BufPool, Completion, Disk, DiskError, IoQueue, OpResult, OpenMode, Token,
     signature::WipeConsent,
 };
-use holdfast_types::{DiskId, IdMap, SLOT_BYTES, VolumeId};
+use holdfast_types::{DiskId, IdMap, SLOT_BYTES, StripeId};
 use holdfast_wal::{RecoveryStart, Ring};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::collections::{BTreeMap, HashMap};
@@ -392,13 +392,13 @@ impl SlotStore {
     }
 
     /// A replica's state.
-    pub(crate) fn volume(&self, id: VolumeId) -> Option<&VolumeState> {
+    pub(crate) fn volume(&self, id: StripeId) -> Option<&VolumeState> {
         Some(&self.volumes.get(self.volumes.index(id)?)?.state)
     }
 
     /// Returns a replica's state for modification. The next checkpoint to *start* persists it. The
     /// ids must not change, and the size may only grow.
-    pub(crate) fn volume_mut(&mut self, id: VolumeId) -> Option<&mut VolumeState> {
+    pub(crate) fn volume_mut(&mut self, id: StripeId) -> Option<&mut VolumeState> {
         let index = self.volumes.index(id)?;
         self.volumes.dirty.insert(index);
         Some(&mut self.volumes.get_mut(index)?.state)
@@ -413,7 +413,7 @@ impl SlotStore {
 
     /// Removes a replica from [`Self::volumes`] immediately. Its map and slots are freed a few
     /// leaves per [`Self::flush`], resuming after a crash. Returns `false` if it does not exist.
-    pub(crate) fn remove_volume(&mut self, id: VolumeId) -> bool {
+    pub(crate) fn remove_volume(&mut self, id: StripeId) -> bool {
         let Some(damaged) = self.volume(id).map(|state| state.map_lost) else { return false };
         self.unlist_all(id, damaged);
         self.keep_fork_points(id);

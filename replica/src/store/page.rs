@@ -178,7 +178,7 @@ pub(super) enum BadPage {
     #[error("slot-state page {index} has slot {slot} in no valid state")]
     SlotState { index: u64, slot: u64 },
     #[error("the page of volume {0} holds values out of range")]
-    OutOfRange(holdfast_types::VolumeId),
+    OutOfRange(holdfast_types::StripeId),
 }
 
 /// Checks that `page` matches the reference `child` and has the given `identity`.

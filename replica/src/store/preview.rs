@@ -8,18 +8,18 @@ use super::{
     NotReady, SlotStore,
     forest::{MapId, Retention, Volumes},
 };
-use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{IdMap, Lsn, SnapshotId, StripeId};
 use std::collections::BTreeSet;
 
 /// A deletion whose effect on one disk is to be predicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deletion {
     /// The snapshots to delete, with their volumes.
-    pub snapshots: Vec<(VolumeId, SnapshotId)>,
+    pub snapshots: Vec<(StripeId, SnapshotId)>,
     /// The subset of `snapshots` that the disk would keep as long as it has a clone of them.
     pub origins: Vec<SnapshotId>,
     /// The volumes whose current data is discarded with them.
-    pub heads: Vec<VolumeId>,
+    pub heads: Vec<StripeId>,
     /// Snapshots that were deleted earlier, although the disk may not know that yet.
     pub earlier: Vec<SnapshotId>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Measurement {
 
 impl Measurement {
     /// The volumes whose unapplied writes can change the result.
-    pub(crate) fn heads(&self) -> impl Iterator<Item = VolumeId> {
+    pub(crate) fn heads(&self) -> impl Iterator<Item = StripeId> {
         self.merges.iter().flat_map(|it| &it.maps).filter_map(|(_, name)| match name {
             MapId::Head(volume) => Some(*volume),
             _ => None,

@@ -9,7 +9,7 @@ use super::{
     superblock::{SUPERBLOCK_BYTES, Superblock, choose},
 };
 use holdfast_io::{BufMut, BufPool, Disk, EXTENT_BYTES, FileId, Op, OpResult, OpenMode};
-use holdfast_types::{DiskId, SLOT_BYTES, STRIPES_MAX};
+use holdfast_types::{DiskId, DriveId, SLOT_BYTES, STRIPES_MAX};
 use std::{fs::File, io, os::unix::fs::FileExt as _, path::Path};
 
 /// Reads as many bytes as the two superblock copies have, unless the file ends before them.
@@ -31,7 +31,7 @@ fn decode(copies: &[u8]) -> Option<Superblock> {
 
 /// The part that these superblock copies belong to, if it has been in use.
 fn used_part(copies: &[u8]) -> Option<DiskId> {
-    decode(copies).filter(|it| it.generation > 1 && !it.disk.is_drive()).map(|it| it.disk)
+    decode(copies).filter(|it| it.generation > 1 && !it.disk.is_first()).map(|it| it.disk)
 }
 
 /// Where the superblocks of a device's further parts can be.
@@ -66,7 +66,7 @@ pub(super) fn used_parts(device: &mut dyn Disk, file: FileId) -> Result<Vec<u64>
 /// The id of the divided drive at `path`, according to any used part but the first. The drive may be in
 /// use. This call blocks.
 #[must_use]
-pub fn drive_of_further_parts(path: &Path) -> Option<DiskId> {
+pub fn drive_of_further_parts(path: &Path) -> Option<DriveId> {
     let part_at = |file: &Path, offset| {
         let mut copies = [0; SUPERBLOCK_BYTES as usize];
         File::open(file).ok()?.read_exact_at(&mut copies, offset).ok()?;
@@ -83,7 +83,7 @@ pub fn drive_of_further_parts(path: &Path) -> Option<DiskId> {
 
 /// The size of each part of a formatted device at its last checkpoint. A part without a readable
 /// superblock has at least its first extent.
-pub(crate) fn part_sizes(device: &mut dyn Disk, drive: DiskId) -> io::Result<Vec<u64>> {
+pub(crate) fn part_sizes(device: &mut dyn Disk, drive: DriveId) -> io::Result<Vec<u64>> {
     let file = device.open(super::image::SUPERBLOCK_FILE, OpenMode::ReadOnly)?;
     let mut size = |part| {
         let found = decode(&read(device, file, offset_of(part)).ok()??)?;

@@ -31,7 +31,7 @@ pub(crate) fn check_reopen(path: &Path, log_disk: Option<&Path>) -> Result<DiskI
         (true, Some(dir)) => {
             check_access(&dir.join(log.name(disk)))?;
             // The further superblocks of a device are found only through its extent tables.
-            for part in disk.parts().skip(1).filter(|_| !path.is_dir()) {
+            for part in disk.drive().parts().skip(1).filter(|_| !path.is_dir()) {
                 let file = |second| dir.join(LogLocation { second, apart: true }.name(part));
                 check_access(&file(false)).or_else(|_| check_access(&file(true)))?;
             }

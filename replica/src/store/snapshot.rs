@@ -8,7 +8,7 @@ use super::{
     forest::{Frozen, Lineage, MapId, Residency, Retention},
     volume::StoredReplica,
 };
-use holdfast_types::{HistoryId, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{HistoryId, Lsn, SnapshotId, StripeId};
 use holdfast_wire::snapshot::{FrozenMap, Revert, SnapshotReport, SourceMaps};
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -25,7 +25,7 @@ impl SlotStore {
     }
 
     /// Returns the id that the map's block checksums are bound to.
-    pub(crate) fn family(&self, map: impl Into<MapId>) -> VolumeId {
+    pub(crate) fn family(&self, map: impl Into<MapId>) -> StripeId {
         let map = map.into();
         let Some(entry) = self.volumes.named(map) else {
             unreachable!("{map:?} is not on this disk")
@@ -35,7 +35,7 @@ impl SlotStore {
 
     /// Returns the LSN of a head's last revert, or of the snapshot that it was cloned from. It is
     /// above the applied LSN while a catch-up takes the head across that revert.
-    pub(crate) fn since(&self, volume: VolumeId) -> Lsn {
+    pub(crate) fn since(&self, volume: StripeId) -> Lsn {
         self.volumes.named(volume).map_or(Lsn::ZERO, |head| head.lineage.since)
     }
 
@@ -52,7 +52,7 @@ impl SlotStore {
     }
 
     /// Returns the most pages that a leaf of a head can have after its next update.
-    pub(crate) fn leaf_pages_max(&self, volume: VolumeId) -> u64 {
+    pub(crate) fn leaf_pages_max(&self, volume: StripeId) -> u64 {
         let may_have_annex = |it: &StoredReplica| it.copy_upto > Lsn::ZERO || it.redirected > 0;
         1 + u64::from(self.volumes.named(volume).is_some_and(may_have_annex))
     }
@@ -234,7 +234,7 @@ impl SlotStore {
     ///
     /// # Panics
     /// Unless the replica is here and [`Self::can_add_map`] holds.
-    pub(crate) fn add_staging(&mut self, volume: VolumeId, origin: Option<SnapshotId>) {
+    pub(crate) fn add_staging(&mut self, volume: StripeId, origin: Option<SnapshotId>) {
         self.remove_head(MapId::Staging(volume));
         let Some(state) = self.volume(volume).cloned() else {
             unreachable!("the caller checked that the replica exists")
@@ -248,7 +248,7 @@ impl SlotStore {
     ///
     /// # Panics
     /// Unless both heads exist.
-    pub(crate) fn switch_to_staging(&mut self, volume: VolumeId, since: Lsn) {
+    pub(crate) fn switch_to_staging(&mut self, volume: StripeId, since: Lsn) {
         let (Some(state), Some(index)) =
             (self.volume(volume).cloned(), self.volumes.index(MapId::Staging(volume)))
         else {
@@ -271,7 +271,7 @@ impl SlotStore {
     /// Unless the replica is here and [`Self::can_add_map`] holds.
     pub(crate) fn replace_head(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         origin: Option<SnapshotId>,
         since: Lsn,
     ) {
@@ -284,7 +284,7 @@ impl SlotStore {
     ///
     /// # Panics
     /// During a checkpoint, or unless [`Self::can_add_head`] holds.
-    pub(crate) fn clear_head(&mut self, volume: VolumeId) {
+    pub(crate) fn clear_head(&mut self, volume: StripeId) {
         let Some(state) = self.volume(volume).cloned() else { return };
         assert!(self.checkpoint.is_none(), "a head cannot be replaced during a checkpoint");
         self.remove_head(MapId::Head(volume));
@@ -296,7 +296,7 @@ impl SlotStore {
     }
 
     /// Performs the revert at `at` to a prepared snapshot, and remembers it.
-    pub(crate) fn revert(&mut self, volume: VolumeId, id: SnapshotId, at: Lsn) {
+    pub(crate) fn revert(&mut self, volume: StripeId, id: SnapshotId, at: Lsn) {
         self.replace_head(volume, Some(id), at);
         let snapshot = self.volumes.named(MapId::Frozen(id));
         let revert =
@@ -308,7 +308,7 @@ impl SlotStore {
 
     /// Records that a catch-up takes a head, which has every change up to `base`, across the revert
     /// at `since`.
-    pub(crate) fn cross_revert(&mut self, volume: VolumeId, base: Lsn, since: Lsn) {
+    pub(crate) fn cross_revert(&mut self, volume: StripeId, base: Lsn, since: Lsn) {
         let Some(index) = self.volumes.index(volume) else { return };
         self.enable_snapshots();
         self.volumes.dirty.insert(index);
@@ -326,18 +326,18 @@ impl SlotStore {
         }
     }
 
-    fn listed_index(&self, volume: VolumeId, id: SnapshotId) -> Option<u32> {
+    fn listed_index(&self, volume: StripeId, id: SnapshotId) -> Option<u32> {
         let index = self.volumes.index(MapId::Frozen(id))?;
         self.volumes.is_listed(index, volume).then_some(index)
     }
 
     /// Whether `id` is a snapshot of the replica of `volume`.
-    pub(crate) fn is_listed(&self, volume: VolumeId, id: SnapshotId) -> bool {
+    pub(crate) fn is_listed(&self, volume: StripeId, id: SnapshotId) -> bool {
         self.listed_index(volume, id).is_some()
     }
 
     /// Deletes a snapshot of `volume`, if it has it. The collector frees its space.
-    pub(crate) fn delete_snapshot(&mut self, volume: VolumeId, id: SnapshotId) {
+    pub(crate) fn delete_snapshot(&mut self, volume: StripeId, id: SnapshotId) {
         if let Some(index) = self.listed_index(volume, id) {
             self.retain(index, Retention::Hidden);
         }
@@ -370,7 +370,7 @@ impl SlotStore {
     }
 
     /// Turns a deleted snapshot that a catch-up has fetched into an origin, for clones that follow.
-    pub(crate) fn keep_as_origin(&mut self, volume: VolumeId, id: SnapshotId) {
+    pub(crate) fn keep_as_origin(&mut self, volume: StripeId, id: SnapshotId) {
         if let Some(index) = self.listed_index(volume, id) {
             self.retain(index, Retention::Origin);
         }
@@ -378,7 +378,7 @@ impl SlotStore {
 
     /// Turns the hidden fork points above a replica that is being removed into origins. If the
     /// replica has moved, the last clone to follow it needs them to find the shared data there.
-    pub(super) fn keep_fork_points(&mut self, volume: VolumeId) {
+    pub(super) fn keep_fork_points(&mut self, volume: StripeId) {
         let maps = &self.volumes;
         let is_hidden_fork = |index: &u32| {
             maps.is_named(*index)
@@ -412,7 +412,7 @@ impl SlotStore {
 
     /// Unlists the snapshots of a replica that is being removed. Their pages need not be written,
     /// because opening the disk does the same. The maps of a damaged replica are never reused.
-    pub(super) fn unlist_all(&mut self, volume: VolumeId, damaged: bool) {
+    pub(super) fn unlist_all(&mut self, volume: StripeId, damaged: bool) {
         let mut maps: Vec<u32> = self.volumes.frozen_of(volume, ALL_LSNS).collect();
         for index in &maps {
             if self.volumes.unlist(*index) {
@@ -434,12 +434,12 @@ impl SlotStore {
     }
 
     /// Lists a replica's snapshots up to an LSN, oldest first.
-    pub(crate) fn snapshots(&self, volume: VolumeId, upto: Lsn) -> Vec<SnapshotReport> {
+    pub(crate) fn snapshots(&self, volume: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
         self.volumes.snapshots(volume, upto)
     }
 
     /// Returns the oldest snapshot above `lsn` that the head descends from, with its LSN.
-    pub(crate) fn snapshot_after(&self, volume: VolumeId, lsn: Lsn) -> Option<(SnapshotId, Lsn)> {
+    pub(crate) fn snapshot_after(&self, volume: StripeId, lsn: Lsn) -> Option<(SnapshotId, Lsn)> {
         let lsn_of = |index: u32| self.volumes.frozen_at(Some(index)).0;
         let newer = self
             .volumes
@@ -452,7 +452,7 @@ impl SlotStore {
     /// Returns the newest usable frozen map of a volume and history in a range of LSNs.
     pub(crate) fn newest_frozen(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         history: HistoryId,
         lsns: RangeInclusive<Lsn>,
     ) -> Option<SnapshotId> {
@@ -464,7 +464,7 @@ impl SlotStore {
     }
 
     /// Describes a replica's snapshots and fork points as of `applied` for a catch-up.
-    pub(crate) fn source_maps(&self, volume: VolumeId, applied: Lsn) -> SourceMaps {
+    pub(crate) fn source_maps(&self, volume: StripeId, applied: Lsn) -> SourceMaps {
         let volumes = &self.volumes;
         let Some(head) = volumes.index(volume) else { return SourceMaps::default() };
         let key = |index: u32| (volumes.frozen_at(Some(index)).0, index);
@@ -514,7 +514,7 @@ impl SlotStore {
 }
 
 impl super::forest::Volumes {
-    fn is_listed(&self, index: u32, volume: VolumeId) -> bool {
+    fn is_listed(&self, index: u32, volume: StripeId) -> bool {
         self.frozen(index).is_some_and(|frozen| frozen.retention == Retention::Listed)
             && self.get(index).is_some_and(|entry| entry.state.volume == volume)
     }
@@ -536,7 +536,7 @@ impl super::forest::Volumes {
     }
 
     /// Lists a replica's snapshots up to an LSN, oldest first.
-    pub(super) fn snapshots(&self, volume: VolumeId, upto: Lsn) -> Vec<SnapshotReport> {
+    pub(super) fn snapshots(&self, volume: StripeId, upto: Lsn) -> Vec<SnapshotReport> {
         let is_listed = |index: &u32| self.is_listed(*index, volume);
         let report = |index: u32| {
             let state = &self.get(index)?.state;

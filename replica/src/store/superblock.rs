@@ -136,7 +136,7 @@ pub(super) enum SuperblockCopy {
 impl Superblock {
     /// Whether this is a part of a raw device, which takes and returns its space in whole extents.
     pub(super) fn is_thin(&self) -> bool {
-        self.device && self.disk.is_divided()
+        self.device && self.disk.drive().is_divided()
     }
 
     /// Whether the data area has all its space from the start.
@@ -174,7 +174,7 @@ impl Superblock {
         ];
         let flags = flags.into_iter().filter(|(set, _)| *set).fold(0, |all, (_, flag)| all | flag);
         let version = match flags {
-            _ if self.disk.is_divided() => FORMAT_VERSION,
+            _ if self.disk.drive().is_divided() => FORMAT_VERSION,
             ..=FLAG_DEVICE => FORMAT_VERSION_PLAIN,
             FLAG_SNAPSHOTS..FLAG_REDIRECTS => FORMAT_VERSION_SNAPSHOTS,
             FLAG_REDIRECTS.. => FORMAT_VERSION_REDIRECTS,

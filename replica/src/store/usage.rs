@@ -7,7 +7,7 @@ use super::{
     forest::{MapId, Retention, Volumes},
     snapshot::ALL_LSNS,
 };
-use holdfast_types::{IdMap, ReplicaId, SnapshotId, VolumeId};
+use holdfast_types::{IdMap, ReplicaId, SnapshotId, StripeId};
 use std::cell::LazyCell;
 
 /// The maximum number of layers reported for a replica. Newer layers count as the replica's own
@@ -19,17 +19,17 @@ impl Volumes {
         self.get(index)?.counts.known()
     }
 
-    fn volume_of(&self, index: u32) -> Option<VolumeId> {
+    fn volume_of(&self, index: u32) -> Option<StripeId> {
         Some(self.get(index)?.state.volume)
     }
 
     /// Sums the blocks that a volume's frozen maps own.
-    fn frozen_blocks(&self, volume: VolumeId) -> Option<i64> {
+    fn frozen_blocks(&self, volume: StripeId) -> Option<i64> {
         self.frozen_of(volume, ALL_LSNS).map(|it| Some(self.counts(it)?.owned)).sum()
     }
 
     /// Iterates over a clone's ancestors up to the first one whose volume is on this disk.
-    fn absent_origins(&self, volume: VolumeId) -> impl Iterator<Item = u32> {
+    fn absent_origins(&self, volume: StripeId) -> impl Iterator<Item = u32> {
         let ancestors = self.index(volume).into_iter().flat_map(move |head| self.ancestors(head));
         ancestors
             .filter(move |it| self.volume_of(*it) != Some(volume))
@@ -71,7 +71,7 @@ impl SlotStore {
 
     /// Lists the blocks of each volume's replica and snapshots. Clones take equal shares of an origin
     /// whose volume is not on this disk, so that the replicas add up to the disk's data.
-    pub(crate) fn used_blocks(&self, volumes: &[VolumeId]) -> Vec<(ReplicaId, u64)> {
+    pub(crate) fn used_blocks(&self, volumes: &[StripeId]) -> Vec<(ReplicaId, u64)> {
         let maps = &self.volumes;
         let sharers = LazyCell::new(|| {
             let mut sharers: IdMap<u32, i64> = IdMap::default();
@@ -79,7 +79,7 @@ impl SlotStore {
             origins.for_each(|index| *sharers.entry(index).or_default() += 1);
             sharers
         });
-        let used = |volume: &VolumeId| {
+        let used = |volume: &StripeId| {
             let mut blocks =
                 maps.counts(maps.index(*volume)?)?.owned + maps.frozen_blocks(*volume)?;
             for index in maps.absent_origins(*volume) {
@@ -96,7 +96,7 @@ impl SlotStore {
     }
 
     /// Returns the blocks that only a replica's snapshots name. With clones, this is an estimate.
-    pub(crate) fn snapshot_blocks(&self, volume: VolumeId) -> Option<u64> {
+    pub(crate) fn snapshot_blocks(&self, volume: StripeId) -> Option<u64> {
         let maps = &self.volumes;
         let (mut child, mut live) = (maps.index(volume)?, 0);
         let is_own = |index: &u32| maps.volume_of(*index) == Some(volume);
@@ -115,7 +115,7 @@ impl SlotStore {
 
     /// Splits the blocks that a new copy of a replica needs into its own, and a *layer* for each fork
     /// point. Returns `None` if the replica has no layers.
-    pub(crate) fn layers(&self, volume: VolumeId) -> Option<(u64, Vec<(SnapshotId, u64)>)> {
+    pub(crate) fn layers(&self, volume: StripeId) -> Option<(u64, Vec<(SnapshotId, u64)>)> {
         let maps = &self.volumes;
         let head = maps.index(volume)?;
         let is_foreign = |index: &u32| maps.volume_of(*index) != Some(volume);

@@ -41,7 +41,7 @@ use super::{
     superblock::COUNTER_MAX,
     tree::{HEIGHT_MAX, PageTree},
 };
-use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, SnapshotId, StripeId};
 use holdfast_wire::snapshot::{REVERTS_MAX, Revert};
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ pub(crate) enum Torn {
 /// A replica, as of its applied LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VolumeState {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     /// The id of this replica.
     pub(crate) replica: ReplicaId,
     /// The volume's history.
@@ -293,7 +293,7 @@ impl StoredReplica {
 
     /// Decodes a volume page whose header has been validated. The map's nodes are not loaded yet.
     pub(super) fn decode(page: &[u8]) -> Result<Self, BadPage> {
-        let volume = VolumeId::from_bytes(bytes_at(page, 16));
+        let volume = StripeId::from_bytes(bytes_at(page, 16));
         let flags = u32_at(page, 112);
         let height = u32_at(page, 116) as usize;
         let spans = u32_at(page, 140) as usize;
@@ -337,7 +337,7 @@ impl StoredReplica {
         let lineage = match flags & FLAG_LINEAGE {
             0 => Lineage::root(volume),
             _ => Lineage {
-                family: VolumeId::from_bytes(bytes_at(page, LINEAGE_AT)),
+                family: StripeId::from_bytes(bytes_at(page, LINEAGE_AT)),
                 since: Lsn::new(u64_at(page, LINEAGE_AT + 16)),
                 parent: u32_at(page, LINEAGE_AT + 24).checked_sub(1),
             },

@@ -6,14 +6,14 @@ use holdfast_replica::{
 };
 use holdfast_testkit::pick;
 use holdfast_testkit::records::{HISTORY, append, fence, filled_write, range};
-use holdfast_types::{BLOCK_BYTES, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Lsn, ReplicaId, StripeId};
 use holdfast_wire::{Append, RecordOp};
 use std::collections::BTreeMap;
 use tempfile::TempDir;
 
 pub(crate) const MIB: u64 = 1 << 20;
 pub(crate) const BLOCK: u64 = BLOCK_BYTES as u64;
-pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
+pub(crate) const VOLUME: StripeId = StripeId::from_u128(1);
 
 /// A replica with a minimal engine in epoch 1.
 pub(crate) struct RealDiskStore {

@@ -2,7 +2,7 @@
 
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, VolumeId,
+    BLOCK_BYTES, BlockNo, BlockRange, Epoch, Generation, HistoryId, Lsn, NodeId, StripeId,
     block_crc,
 };
 use holdfast_wire::{Append, Fence, Record, RecordOp, StreamSession};
@@ -31,13 +31,13 @@ pub fn fills(segments: &[Buf]) -> Vec<u8> {
 }
 
 /// Returns a fence from node 1.
-pub fn fence(volume: VolumeId, epoch: u64) -> Fence {
+pub fn fence(volume: StripeId, epoch: u64) -> Fence {
     let (epoch, node) = (Epoch::new(epoch), NodeId::from_u128(1));
     Fence { volume, history: HISTORY, epoch, node, encrypted: false }
 }
 
 /// Returns an append that follows the record with the LSN and epoch `prev`, and commits that record.
-pub fn append(volume: VolumeId, epoch: u64, prev: (u64, u64), ops: Vec<RecordOp>) -> Append {
+pub fn append(volume: StripeId, epoch: u64, prev: (u64, u64), ops: Vec<RecordOp>) -> Append {
     let epoch = Epoch::new(epoch);
     let record = |(lsn, op)| Record { lsn: Lsn::new(lsn), epoch, op };
     Append {

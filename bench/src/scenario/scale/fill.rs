@@ -65,7 +65,7 @@ impl Filler {
         let mut disk = SparseDisk::open(root).map_err(Error::io("open a stopped disk"))?;
         let opened = DiskStore::open(&mut disk, BufPool::new(POOL_BYTES), options());
         let (disk_store, _) = opened.map_err(|error| Error::Server(error.to_string()))?;
-        let report = disk_store.volume_report(volume);
+        let report = disk_store.volume_report(volume.first_stripe());
         let report = report.ok_or_else(|| Error::Server(format!("no replica of {volume}")))?;
         let (epoch, last) = (report.promised, report.last_lsn);
         if report.epochs.last().is_none_or(|span| span.epoch != epoch) {
@@ -86,7 +86,13 @@ impl Filler {
             durable: last,
             crcs,
         };
-        let fence = Fence { volume, history, epoch, node: NodeId::from_u128(1), encrypted: false };
+        let fence = Fence {
+            volume: volume.first_stripe(),
+            history,
+            epoch,
+            node: NodeId::from_u128(1),
+            encrypted: false,
+        };
         filler.disk_store.fence(Tag(0), &fence);
         while !filler.turn()?.iter().any(|event| matches!(event, Event::Promised { .. })) {}
         Ok(filler)
@@ -119,7 +125,7 @@ impl Filler {
             Record { lsn: self.last, epoch: self.epoch, op }
         });
         self.disk_store.append(Append {
-            volume: self.volume,
+            volume: self.volume.first_stripe(),
             history: self.history,
             epoch: self.epoch,
             generation: Generation::new(1),
@@ -163,7 +169,7 @@ impl Filler {
                 _ => {}
             }
         }
-        self.disk_store.advance_commit(self.volume, self.durable);
+        self.disk_store.advance_commit(self.volume.first_stripe(), self.durable);
         Ok(&self.events)
     }
 }
@@ -195,14 +201,26 @@ mod tests {
         let replica = ReplicaId::random();
         disk_store.create_volume(
             Tag(0),
-            &NewVolume { volume: VOLUME, replica, history: HISTORY, blocks, encrypted: false },
+            &NewVolume {
+                volume: VOLUME.first_stripe(),
+                replica,
+                history: HISTORY,
+                blocks,
+                encrypted: false,
+            },
         );
         disk_store.fence(
             Tag(0),
-            &Fence { volume: VOLUME, history: HISTORY, epoch, node, encrypted: false },
+            &Fence {
+                volume: VOLUME.first_stripe(),
+                history: HISTORY,
+                epoch,
+                node,
+                encrypted: false,
+            },
         );
         disk_store.append(Append {
-            volume: VOLUME,
+            volume: VOLUME.first_stripe(),
             history: HISTORY,
             epoch,
             generation: Generation::new(1),

@@ -34,7 +34,7 @@ struct Client {
 
 impl Client {
     fn new(shard: &Shard, volume: VolumeId) -> Result<Self> {
-        let device = shard.volume(volume).ok_or("the volume is not served")?;
+        let device = shard.volume(volume.first_stripe()).ok_or("the volume is not served")?;
         Ok(Self { session: device.open(), device, pool: shard.pool() })
     }
 

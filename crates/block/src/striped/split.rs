@@ -2,7 +2,7 @@
 
 use crate::{BlockError, Extent, Op, Reply};
 use holdfast_types::{
-    STRIPE_UNIT_BYTES as UNIT, Stripe,
+    STRIPE_UNIT_BYTES as UNIT, StripePlace,
     mutant::{Mutant, active},
 };
 use std::ops::Range;
@@ -46,12 +46,16 @@ impl Split {
         self.rest.start = bytes.end;
         let units = (bytes.start / UNIT..bytes.end.div_ceil(UNIT)).map(|unit| {
             let offset = bytes.start.max(unit * UNIT);
-            (Stripe::at(offset, count).index, offset, bytes.end.min((unit + 1) * UNIT) - offset)
+            (
+                StripePlace::at(offset, count).index,
+                offset,
+                bytes.end.min((unit + 1) * UNIT) - offset,
+            )
         });
         // A span reaches from a stripe's first byte to its last. The other stripes' units in between
         // are holes on this one, so deallocating them changes nothing.
         let spans = (0..count).filter_map(|index| {
-            let mut owned = Stripe { index, count }.parts(bytes.clone());
+            let mut owned = StripePlace { index, count }.parts(bytes.clone());
             let first = owned.next()?;
             Some((
                 index,

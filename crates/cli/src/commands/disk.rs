@@ -18,7 +18,7 @@ use holdfast_api::types::{
     AddDisk, Cause, ChangeTags, Condition, DiskFullness, DiskStatus, Reason, SetDiskLimits,
 };
 use holdfast_io::signature::Fingerprint;
-use holdfast_types::{DiskId, size, text::printable};
+use holdfast_types::{DriveId, size, text::printable};
 use std::{
     path::{PathBuf, absolute},
     process::ExitCode,
@@ -204,7 +204,7 @@ pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
 async fn select(api: &ApiArgs, name: &str) -> Result<(Client, String), Failure> {
     let client = api.client().await?;
     let mut named =
-        if name.parse::<DiskId>().is_ok() { Vec::new() } else { client.disks().await? };
+        if name.parse::<DriveId>().is_ok() { Vec::new() } else { client.disks().await? };
     named.retain(|DiskStatus { node, path, .. }| {
         [path.clone(), format!("{node}:{path}"), format!("{path} on {node}")]
             .iter()
@@ -223,7 +223,7 @@ async fn select(api: &ApiArgs, name: &str) -> Result<(Client, String), Failure> 
 
 /// The reasons that mean that `disk` is gone. A path or a shortened id stays an error: that disk may well exist.
 fn gone(disk: &str) -> &'static [Reason] {
-    if disk.parse::<DiskId>().is_ok() { &[Reason::NoDisk] } else { &[] }
+    if disk.parse::<DriveId>().is_ok() { &[Reason::NoDisk] } else { &[] }
 }
 
 /// A row for each disk.

@@ -13,7 +13,7 @@ pub(super) fn best() -> (DeviceKind, Option<String>) {
 }
 
 pub(super) fn stripes(order: &DeviceSpec) -> u8 {
-    order.volume_id.parse().map_or(1, |id: VolumeId| id.stripe().count)
+    order.volume_id.parse().map_or(1, |id: VolumeId| id.stripe_count())
 }
 
 /// Whether to try NVMe first. NBD and FUSE devices have only one queue (ADR 0100).

@@ -233,16 +233,17 @@ fn check_transition(
         let Some(old) = before.volume(new.id) else { continue };
         let granted = matches!(command, Command::GrantEpoch { volume, .. } if *volume == new.id);
         let granted = granted && result.is_ok();
-        let recovered = old.history != new.history;
-        let asked = matches!(command, Command::RecoverVolume { volume, .. } if *volume == new.id);
+        let recovered = old.stripes[0].history != new.stripes[0].history;
+        let asked =
+            matches!(command, Command::RecoverVolume { stripe, .. } if stripe.volume() == new.id);
         assert!(asked || !recovered, "the history changed without a RecoverVolume command");
         // Moving a member to another node advances the epoch, which fences the engine that expects
         // it on the old node.
         let moved = |copy: &ReplicaMember| {
-            new.set.all().any(|now| now.replica == copy.replica && now.node != copy.node)
+            new.stripes[0].set.all().any(|now| now.replica == copy.replica && now.node != copy.node)
         };
-        let moved =
-            old.phase == holdfast_meta::LifecyclePhase::Active && old.set.members.iter().any(moved);
+        let moved = old.phase == holdfast_meta::LifecyclePhase::Active
+            && old.stripes[0].set.members.iter().any(moved);
         let brought = matches!(command, Command::MoveDisk { .. });
         assert!(brought || !moved, "a replica moved without a MoveDisk command");
         let later = u64::from(granted || recovered || moved);
@@ -256,7 +257,10 @@ fn check_transition(
         let number = |catalogue: &Catalogue| catalogue.attachment_no(new.id);
         assert!(number(after) >= number(before), "the attachment number decreased");
         match recovered {
-            true => assert_eq!((new.set.members.len(), new.set.learners.len()), (1, 0)),
+            true => assert_eq!(
+                (new.stripes[0].set.members.len(), new.stripes[0].set.learners.len()),
+                (1, 0)
+            ),
             false => check_single_change(old, new),
         }
     }
@@ -264,10 +268,11 @@ fn check_transition(
 
 /// Whether each replica is on a node of its own.
 fn on_distinct_nodes(volume: &Volume) -> bool {
-    let mut nodes: Vec<NodeId> = volume.set.all().map(|copy| copy.node).collect();
+    let mut nodes: Vec<NodeId> = volume.stripes[0].set.all().map(|copy| copy.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
-    volume.phase != holdfast_meta::LifecyclePhase::Active || nodes.len() == volume.set.all().count()
+    volume.phase != holdfast_meta::LifecyclePhase::Active
+        || nodes.len() == volume.stripes[0].set.all().count()
 }
 
 /// Asserts that at most one member changed, so that every old majority intersects every new one.
@@ -275,12 +280,14 @@ fn check_single_change(old: &Volume, new: &Volume) {
     if old.phase != holdfast_meta::LifecyclePhase::Active || new.phase != old.phase {
         return;
     }
-    let ids = |volume: &Volume| volume.set.members.iter().map(|m| m.replica).collect::<Vec<_>>();
+    let ids = |volume: &Volume| {
+        volume.stripes[0].set.members.iter().map(|m| m.replica).collect::<Vec<_>>()
+    };
     let (old_ids, new_ids) = (ids(old), ids(new));
     let gone = old_ids.iter().filter(|id| !new_ids.contains(id)).count();
     let came = new_ids.iter().filter(|id| !old_ids.contains(id)).count();
     assert!(gone + came <= 1, "one change removed {gone} members and added {came}");
-    let step = new.set.generation.get() - old.set.generation.get();
+    let step = new.stripes[0].set.generation.get() - old.stripes[0].set.generation.get();
     assert!(
         step <= 1 && (step == 1 || gone + came == 0),
         "a set change must add one to the generation"

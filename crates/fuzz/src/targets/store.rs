@@ -14,7 +14,7 @@ use crate::{
 use base::{BaseImage, EPOCH, VOLUMES};
 use holdfast_replica::{DiskStoreError, ReadError, StoreError, inspect};
 use holdfast_testkit::disk::{Image, TestDisk};
-use holdfast_types::{BlockNo, BlockRange, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, StripeId};
 
 pub(super) const TARGET: Target = Target {
     name: "store",
@@ -178,7 +178,7 @@ fn open(base: &BaseImage, image: Image, forged: bool, labels: &mut Labels) {
 fn read(
     base: &BaseImage,
     rig: &mut FuzzedStore,
-    volume: VolumeId,
+    volume: StripeId,
     size: u64,
     forged: bool,
     labels: &mut Labels,

@@ -11,8 +11,8 @@ use crate::peers::must;
 use crate::{Input, Labels, Target};
 use holdfast_meta::fuzzing::{FuzzStateMachine, ProposalResult};
 use holdfast_meta::{
-    Catalogue, Command, DiskSpec, LifecyclePhase, NewVolume, NodeSpec, PlacementRules,
-    ReplicaMember, SecurityChange,
+    Catalogue, Command, Creation, DiskSpec, LifecyclePhase, NewVolume, NodeSpec, PlacementRules,
+    ReplicaMember, SecurityChange, VolumeSource,
 };
 use holdfast_trust::{Authority, Fingerprint, Grant, Right, RotationStep, TrustStoreChange};
 use holdfast_types::{ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -123,12 +123,15 @@ fn command(kind: Kind, input: &mut Input<'_>, catalogue: &Catalogue) -> Command 
         Kind::Create => {
             let member =
                 ReplicaMember { replica: ReplicaId::from_u128(id), node, disk, ready: false };
-            return Command::CreateVolume {
+            return Command::CreateVolume(Box::new(Creation {
                 volume: new_volume(volume, second, member),
                 rules: PlacementRules::default(),
                 wrapped_key: Some(wrapped(first)),
                 degraded: false,
-            };
+                further: Vec::new(),
+                source: VolumeSource::Empty,
+                settings: Vec::new(),
+            }));
         }
         Kind::Rewrap => {
             SecurityChange::Rewrap { volume, old: wrapped(first), new: wrapped(second) }

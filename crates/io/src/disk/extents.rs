@@ -11,7 +11,7 @@ pub use part::DevicePart;
 
 use self::table::{ExtentTable, GROUP_EXTENTS, table_extent};
 use crate::{Disk, OpenMode, signature::HeadAndTail};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{collections::BTreeSet, io};
 
@@ -20,7 +20,7 @@ pub const EXTENT_BYTES: u64 = 16 << 20;
 
 /// The free extents of a device. Only allocations and discards take its lock.
 pub struct ExtentPool {
-    drive: DiskId,
+    drive: DriveId,
     state: Mutex<PoolState>,
 }
 
@@ -42,7 +42,7 @@ impl ExtentPool {
     ///
     /// # Errors
     /// The tables contradict each other, or the device has shrunk.
-    pub fn load(device: &mut dyn Disk, drive: DiskId, reached_bytes: &[u64]) -> io::Result<Self> {
+    pub fn load(device: &mut dyn Disk, drive: DriveId, reached_bytes: &[u64]) -> io::Result<Self> {
         let file = device.open("extents", OpenMode::ReadOnly)?;
         let pool = Self { drive, state: Mutex::default() };
         pool.enlarge(device.len(file)?);

@@ -5,7 +5,7 @@ use holdfast_io::{
     FileId, IoQueue, Op, OpResult, OpenMode,
 };
 use holdfast_testkit::disk::TestDisk;
-use holdfast_types::{DiskId, Rng};
+use holdfast_types::{DriveId, Rng};
 use std::{cell::RefCell, collections::BTreeMap, io, os::fd::BorrowedFd, rc::Rc, sync::Arc};
 
 const FILE: FileId = FileId(0);
@@ -55,7 +55,7 @@ impl Handle {
     }
 
     fn parts(&mut self) -> io::Result<(Arc<ExtentPool>, Vec<DevicePart>)> {
-        let drive = DiskId::from_u128(7 << 64).divided_into(3);
+        let drive = DriveId::from_u128(7 << 64).divided_into(3);
         let pool = Arc::new(ExtentPool::load(self, drive, &[])?);
         Ok((
             pool.clone(),
@@ -177,7 +177,7 @@ fn a_zeroed_page_fails_its_part_and_frees_no_extent() {
             let bufs = vec![holdfast_io::Buf::zeroes(BLOCK)];
             device.run(Op::Write { file: FILE, offset, bufs, durable: true }).unwrap();
         }
-        let drive = DiskId::from_u128(7 << 64).divided_into(3);
+        let drive = DriveId::from_u128(7 << 64).divided_into(3);
         let reached = [(position + 1) * EXTENT_BYTES; 3];
         let pool = Arc::new(ExtentPool::load(&mut device, drive, &reached).unwrap());
         let open = |part| DevicePart::new(Box::new(device.clone()), pool.clone(), part).ok();

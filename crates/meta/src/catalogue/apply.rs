@@ -1,8 +1,8 @@
 //! Dispatches commands to their handlers, and provides helpers that read and update records.
 
-use super::{Catalogue, Cluster, Disk, LifecyclePhase, Node, Volume};
+use super::{Catalogue, Cluster, LifecyclePhase, Node, Volume};
 use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{NodeId, VolumeId};
 use std::sync::Arc;
 
 impl Catalogue {
@@ -16,7 +16,7 @@ impl Catalogue {
         let mut next = self.clone();
         let outcome = next.dispatch(command)?;
         next.release_copied(self);
-        next.align_stripes(self);
+
         self.check_growth(command, &next)?;
         // Raise the stored level to the command's, which selects the tagged snapshot format. The
         // older formats would lose the state that a newer command has stored.
@@ -37,15 +37,11 @@ impl Catalogue {
             Command::RemoveNode { node, force } => self.remove_node(*node, *force),
             Command::PutDisk(disk) => self.put_disk(disk),
             Command::RemoveDisk { disk } => self.remove_disk(*disk),
-            Command::CreateVolume { volume, rules, wrapped_key, degraded } => {
-                let create = if *degraded { Self::create_degraded } else { Self::create_volume };
-                create(self, &volume.clone().into(), rules, wrapped_key.clone())
-            }
-            Command::CreateStriped(new) => self.create_striped(new),
+            Command::CreateVolume(new) => self.create(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
             Command::Trash(change) => self.change_trash(change),
-            Command::ReplicaReady { volume, replica } => self.replica_ready(*volume, *replica),
-            Command::ReplicaGone { volume, replica } => self.replica_gone(*volume, *replica),
+            Command::ReplicaReady { stripe, replica } => self.replica_ready(*stripe, *replica),
+            Command::ReplicaGone { stripe, replica } => self.replica_gone(*stripe, *replica),
             Command::Attach { volume, node, access } => self.attach(*volume, *node, *access),
             Command::Release { volume, node } => self.release(*volume, *node),
             Command::If { volume, expected, command } => self.apply_if(*volume, expected, command),
@@ -53,19 +49,20 @@ impl Catalogue {
             Command::GrantEpoch { volume, node, expected } => {
                 self.grant_epoch(*volume, *node, *expected)
             }
-            Command::ChangeSet { volume, epoch, generation, members } => {
-                self.change_set(*volume, *epoch, *generation, members)
+            Command::ChangeSet { stripe, epoch, generation, members } => {
+                self.change_set(*stripe, *epoch, *generation, members)
             }
             Command::Progress(change) => self.change_progress(change),
             Command::Resize { volume, size_bytes } => self.resize(*volume, *size_bytes),
-            Command::AddReplica { volume, generation, member } => {
-                self.add_replica(*volume, *generation, *member, None)
+            Command::AddReplica { stripe, generation, member } => {
+                self.add_replica(*stripe, *generation, *member, None)
             }
-            Command::DropReplica { volume, generation, replica } => {
-                self.drop_replica(*volume, *generation, *replica)
+            Command::DropReplica { stripe, generation, replica } => {
+                self.drop_replica(*stripe, *generation, *replica)
             }
             Command::MaintenanceAttach { volume, epoch, node } => {
-                self.attach_for_maintenance(volume.whole(), *epoch, *node)
+                // Release 0.7 names the stripe that needs the engine.
+                self.attach_for_maintenance(volume.first_stripe().volume(), *epoch, *node)
             }
             Command::SetSchedulingState { node, state } => self.set_scheduling_state(*node, *state),
             Command::SetReplicas { volume, replicas, min_replicas } => {
@@ -82,8 +79,8 @@ impl Catalogue {
                 self.change_reservations(*volume, by, change, Some(expected))
             }
             Command::Enforce { volume, epoch, fence } => self.enforce(*volume, *epoch, *fence),
-            Command::RecoverVolume { volume, epoch, generation, replica, history } => {
-                self.recover_volume(*volume, *epoch, *generation, *replica, *history)
+            Command::RecoverVolume { stripe, epoch, generation, replica, history } => {
+                self.recover_volume(*stripe, *epoch, *generation, *replica, *history)
             }
             Command::ReportReplicas { disk, replicas } => self.report_replicas(disk, replicas),
             Command::Adopt { report, member, floor } => self.adopt(report, *member, *floor),
@@ -92,8 +89,8 @@ impl Catalogue {
             Command::SetPlacementRules { volume, rules } => {
                 self.set_placement_rules(*volume, rules)
             }
-            Command::MoveReplica { volume, generation, replica, to } => {
-                self.move_replica(*volume, *generation, *replica, *to)
+            Command::MoveReplica { stripe, generation, replica, to } => {
+                self.move_replica(*stripe, *generation, *replica, *to)
             }
             Command::SetFillLimits { disk, limits } => self.set_fill_limits(*disk, *limits),
             Command::NoteFullness { disk, fullness } => self.note_fullness(*disk, *fullness),
@@ -103,8 +100,8 @@ impl Catalogue {
             }
             Command::Security(change) => self.change_security(change),
             Command::DrainDisk { disk, draining } => self.drain_disk(*disk, *draining),
-            Command::MoveWithinNode { volume, generation, member } => {
-                self.move_within_node(*volume, *generation, *member)
+            Command::MoveWithinNode { stripe, generation, member } => {
+                self.move_within_node(*stripe, *generation, *member)
             }
             // `apply` raises the level to the command's minimum.
             Command::RaiseFeatureLevel { .. } => Ok(CommandOutcome::Done),
@@ -132,9 +129,15 @@ impl Catalogue {
         }
     }
 
+    /// The volume that a command names. Release 0.7 knows a volume only by its first stripe.
+    pub(super) fn addressable(&self, id: VolumeId) -> Option<&Volume> {
+        self.volume(id)
+            .filter(|it| it.has_first_stripe() || self.feature_level() >= FeatureLevel::V8)
+    }
+
     /// A copy of an active volume, to be changed and passed to [`Self::store`].
     pub(super) fn active(&self, id: VolumeId) -> Result<Volume, Rejected> {
-        match self.volume(id) {
+        match self.addressable(id) {
             None => Err(Rejected::NoVolume(id)),
             Some(volume) if volume.phase == LifecyclePhase::Deleting => Err(Rejected::Deleting(id)),
             Some(volume) => Ok(volume.clone()),
@@ -176,21 +179,6 @@ impl Catalogue {
         let mut node = self.known_node(id)?.clone();
         let result = change(&mut node);
         self.nodes.put(id, node);
-        Ok(result)
-    }
-
-    pub(super) fn known_disk(&self, id: DiskId) -> Result<&Disk, Rejected> {
-        self.disk(id).ok_or(Rejected::NoDisk(id))
-    }
-
-    pub(super) fn update_disk<T>(
-        &mut self,
-        id: DiskId,
-        change: impl FnOnce(&mut Disk) -> T,
-    ) -> Result<T, Rejected> {
-        let mut disk = self.known_disk(id)?.clone();
-        let result = change(&mut disk);
-        self.disks.put(id, disk);
         Ok(result)
     }
 

@@ -2,7 +2,7 @@
 
 use super::{Catalogue, LifecyclePhase, ReplicaState, RetainReason};
 use crate::{FeatureLevel, Incarnation, ReplicaLabel};
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, StripeId};
 use std::sync::Arc;
 
 /// The catalogue remembers this many deleted replicas.
@@ -15,8 +15,8 @@ pub struct FoundReplica {
     pub node: NodeId,
     /// The id in the disk's superblock.
     pub disk: DiskId,
-    /// The replica's volume, which the catalogue may not know.
-    pub volume: VolumeId,
+    /// The replica's stripe, which the catalogue may not know.
+    pub stripe: StripeId,
     /// The replica's id and progress.
     pub state: ReplicaState,
     /// The stored label, unless it is missing or unreadable.
@@ -48,16 +48,16 @@ impl Catalogue {
         voters: &[ReplicaState],
     ) -> Result<(), RetainReason> {
         let (replica, label) = (found.state.replica, found.label.as_ref());
-        if self.disk(found.disk).is_none_or(|disk| disk.node != found.node) {
+        if self.part(found.disk).is_none_or(|disk| disk.drive.node != found.node) {
             return Err(RetainReason::NotOwned);
         }
         let is_deleted =
-            self.volume(found.volume).is_some_and(|it| it.phase == LifecyclePhase::Deleting);
+            self.stripe(found.stripe).is_some_and(|it| it.volume.phase == LifecyclePhase::Deleting);
         if !is_deleted && label.is_some_and(|it| !self.has_written(incarnation, it)) {
             return Err(RetainReason::Foreign);
         }
         let is_dropped = self.dropped.get(replica).is_some() || self.has_returned(replica);
-        let Some(volume) = self.volume(found.volume) else {
+        let Some(stripe) = self.stripe(found.stripe) else {
             // A damaged log can lose a deletion. An intact replica may show that the catalogue is old.
             let may_have_reappeared =
                 !found.state.intact && self.last_gap(incarnation) == Incarnation::FIRST;
@@ -68,17 +68,17 @@ impl Catalogue {
         // A catalogue that was rolled back can drop a replica that has since become current, or purge
         // a volume that has since left the trash.
         let is_newer =
-            |it: &ReplicaLabel| volume.predates(incarnation, it) || volume.has_missed_recovery(it);
+            |it: &ReplicaLabel| stripe.predates(incarnation, it) || stripe.has_missed_recovery(it);
         let has_later_epoch = !is_deleted
-            && found.state.history == volume.history
-            && found.state.last_epoch > volume.epoch;
+            && found.state.history == stripe.history
+            && found.state.last_epoch > stripe.volume.epoch;
         if has_later_epoch || label.is_some_and(is_newer) {
             return Err(RetainReason::NewerLabel);
         }
         match what {
-            Destruction::Delete => self.may_delete(volume.id, &found.state, voters),
-            Destruction::Reset if volume.set.learners.iter().any(|it| it.replica == replica) => {
-                self.check_successors(volume, &found.state, voters)
+            Destruction::Delete => self.may_delete(stripe.id, &found.state, voters),
+            Destruction::Reset if stripe.set.learners.iter().any(|it| it.replica == replica) => {
+                self.check_successors(stripe, &found.state, voters)
             }
             Destruction::Reset => Err(RetainReason::Listed),
         }
@@ -111,7 +111,7 @@ impl Catalogue {
         let view = found.label.as_ref().filter(|label| label.name.is_snapshot_view());
         view.and_then(|label| label.lineage.origin.as_ref()).is_some_and(|origin| {
             found.has_local_origin
-                || self.volume(origin.volume).is_some_and(|it| it.unconfirmed.is_none())
+                || self.stripe(origin.volume).is_some_and(|it| it.unconfirmed.is_none())
         })
     }
 }

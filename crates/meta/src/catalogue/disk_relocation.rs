@@ -6,7 +6,7 @@
 //! copy at the old location.
 
 use super::{Catalogue, LifecyclePhase, ReplicaMember, Volume, limits::check_disk};
-use crate::{CommandOutcome, DiskSpec, Rejected};
+use crate::{CommandOutcome, DiskSpec, Rejected, Stripe};
 use holdfast_types::{DiskId, NodeId};
 
 impl Catalogue {
@@ -15,24 +15,18 @@ impl Catalogue {
         disk: &DiskSpec,
         from: NodeId,
     ) -> Result<CommandOutcome, Rejected> {
-        for id in self.registered_parts(disk.id).into_iter().filter(|part| *part != disk.id) {
-            self.move_part(&DiskSpec { id, ..disk.clone() }, from)?;
-        }
-        self.move_part(disk, from)
-    }
-
-    fn move_part(&mut self, disk: &DiskSpec, from: NodeId) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
         self.known_node(disk.node)?;
-        let held = self.known_disk(disk.id)?.clone();
+        let part = self.known_part(disk.id)?;
+        let held = part.drive.clone();
         if held.node == disk.node {
             // The command is a retry.
-            return Ok(CommandOutcome::Disk(held.spec()));
+            return Ok(CommandOutcome::Disk(part.spec()));
         }
         if held.node != from {
-            return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
+            return Err(Rejected::DiskElsewhere { disk: held.id, node: held.node });
         }
-        let volumes: Vec<Volume> = self.volumes_on_disk(disk.id).cloned().collect();
+        let volumes: Vec<Volume> = self.volumes_on_drive(held.id).cloned().collect();
         if let Some(volume) = volumes.iter().find(|volume| has_colocated_members(volume, disk)) {
             return Err(Rejected::Members(format!(
                 "volume {} has a voting replica on this disk and another replica on that node; \
@@ -41,48 +35,54 @@ impl Catalogue {
             )));
         }
         for mut volume in volumes {
-            if let Some(dropped) = relocate_replica(&mut volume, disk.id, disk.node) {
-                volume.replica_moves.remove(&dropped.replica);
-                self.mark_dropped(volume.id, [dropped]);
+            let (is_active, next_epoch) =
+                (volume.phase == LifecyclePhase::Active, volume.epoch.next());
+            for stripe in &mut volume.stripes {
+                for part in held.id.parts() {
+                    let Some(here) = stripe.set.all_mut().find(|it| it.disk == part) else {
+                        continue;
+                    };
+                    here.node = disk.node;
+                    // An unconfirmed set keeps its generation for comparison with the labels, and has no engine.
+                    if is_active && stripe.unconfirmed.is_none() {
+                        stripe.set.generation = stripe.set.generation.next();
+                        if stripe.set.members.iter().any(|it| it.disk == part) {
+                            volume.epoch = next_epoch;
+                        }
+                        self.mark_dropped(stripe.id, drop_colocated(stripe, part, disk.node));
+                    }
+                }
             }
             self.volumes.put(volume);
         }
         // The new node has to confirm the deletion of the disk's dropped replicas.
         let dropped: Vec<_> =
-            self.dropped().filter(|it| it.copy.disk == disk.id).copied().collect();
+            self.dropped().filter(|it| it.copy.disk.drive() == held.id).copied().collect();
         for it in dropped {
-            self.mark_dropped(it.volume, [ReplicaMember { node: disk.node, ..it.copy }]);
+            self.mark_dropped(it.stripe, [ReplicaMember { node: disk.node, ..it.copy }]);
         }
-        self.disks.put(disk.id, held.with_spec(disk.clone()));
+        self.drives.put(held.id, held.with_spec(disk.clone()));
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 }
 
-/// Whether the move would put two voters of the volume on one node.
+/// Whether the move would put two voters of a stripe on one node.
 fn has_colocated_members(volume: &Volume, disk: &DiskSpec) -> bool {
-    let has_voter = |on: &dyn Fn(&ReplicaMember) -> bool| volume.set.members.iter().any(on);
+    let moves = |copy: &ReplicaMember| copy.disk.drive() == disk.id.drive();
     volume.phase == LifecyclePhase::Active
-        && has_voter(&|copy| copy.disk == disk.id)
-        && has_voter(&|copy| copy.disk != disk.id && copy.node == disk.node)
+        && volume.stripes.iter().map(|it| &it.set.members).any(|voters| {
+            voters.iter().any(moves) && voters.iter().any(|it| !moves(it) && it.node == disk.node)
+        })
 }
 
-/// Reassigns the volume's replica on `disk` to node `to`. If that node then has two replicas,
-/// returns the one to drop. A voter is kept, or else the replica that was already there.
-fn relocate_replica(volume: &mut Volume, disk: DiskId, to: NodeId) -> Option<ReplicaMember> {
-    let set = &mut volume.set;
+/// Removes and returns a learner if node `to` has two replicas, now that it has `disk`. A voter is
+/// kept, or else the replica that was already there.
+fn drop_colocated(stripe: &mut Stripe, disk: DiskId, to: NodeId) -> Option<ReplicaMember> {
+    let set = &mut stripe.set;
     let has_voter = set.members.iter().any(|copy| copy.disk == disk);
-    let here = set.all_mut().find(|copy| copy.disk == disk)?;
-    here.node = to;
-    // An unconfirmed set keeps its generation for comparison with the labels, and has no engine.
-    if volume.phase == LifecyclePhase::Deleting || volume.unconfirmed.is_some() {
-        return None;
-    }
-    set.generation = set.generation.next();
-    if has_voter {
-        volume.epoch = volume.epoch.next();
-    }
     let is_colocated = set.all().any(|copy| copy.disk != disk && copy.node == to);
     let is_redundant = |copy: &ReplicaMember| copy.node == to && (copy.disk == disk) != has_voter;
     let at = set.learners.iter().position(is_redundant).filter(|_| is_colocated)?;
+    stripe.replica_moves.remove(&set.learners[at].replica);
     Some(set.learners.remove(at))
 }

@@ -2,13 +2,13 @@
 
 use super::{Catalogue, ReplicaMember};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
-use holdfast_types::{DiskId, Generation, VolumeId};
+use holdfast_types::{DiskId, DriveId, Generation, StripeId};
 
 impl Catalogue {
     /// Whether an operator asked to empty this disk.
     #[must_use]
     pub fn is_draining(&self, disk: DiskId) -> bool {
-        self.disk(disk).is_some_and(|disk| disk.draining)
+        self.part(disk).is_some_and(|disk| disk.drive.draining)
     }
 
     /// Whether every node supports disk drains and moves within a node.
@@ -19,30 +19,32 @@ impl Catalogue {
 
     pub(super) fn drain_disk(
         &mut self,
-        disk: DiskId,
+        disk: DriveId,
         draining: bool,
     ) -> Result<CommandOutcome, Rejected> {
         let was_draining =
             self.update_drive(disk, |it| std::mem::replace(&mut it.draining, draining))?;
-        for disk in self.parts_of(disk).filter(|_| was_draining && !draining) {
+        if was_draining && !draining {
             // Unfinished moves are cancelled; the repair controller then drops their learners.
-            for mut volume in self.volumes_on_disk(disk).cloned().collect::<Vec<_>>() {
-                for copy in volume.set.members.iter().filter(|copy| copy.disk == disk) {
-                    volume.replica_moves.remove(&copy.replica);
+            for mut volume in self.volumes_on_drive(disk).cloned().collect::<Vec<_>>() {
+                for stripe in &mut volume.stripes {
+                    for copy in stripe.set.members.iter().filter(|copy| copy.disk.drive() == disk) {
+                        stripe.replica_moves.remove(&copy.replica);
+                    }
                 }
                 self.volumes.put(volume);
             }
         }
-        Ok(CommandOutcome::Disk(self.known_disk(disk)?.spec()))
+        Ok(CommandOutcome::Disk(self.known_part(disk.first_part())?.spec()))
     }
 
     pub(super) fn move_within_node(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         generation: Generation,
         member: ReplicaMember,
     ) -> Result<CommandOutcome, Rejected> {
-        let held = self.active(volume)?;
+        let (_, held) = self.active_stripe(stripe)?;
         let others = held.set.all().filter(|copy| copy.replica != member.replica);
         let on_node: Vec<ReplicaMember> =
             others.filter(|copy| copy.node == member.node).copied().collect();
@@ -53,6 +55,6 @@ impl Catalogue {
                 return Err(Rejected::Members(cause.to_owned()));
             }
         };
-        self.add_replica(volume, generation, member, Some(old))
+        self.add_replica(stripe, generation, member, Some(old))
     }
 }

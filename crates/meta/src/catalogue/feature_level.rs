@@ -1,7 +1,7 @@
 //! The catalogue's feature level (ADR 0046).
 
-use super::{Catalogue, Cluster, Disk, IndexKey, Node};
-use crate::FeatureLevel;
+use super::{Catalogue, Cluster, IndexKey, Node};
+use crate::{Drive, FeatureLevel};
 use holdfast_types::AttachmentNo;
 
 impl Catalogue {
@@ -29,6 +29,9 @@ impl Catalogue {
             || self.volumes.find(IndexKey::Level2).next().is_some()
             || *self.cluster != Cluster { id: *id, removed: removed.clone(), ..Cluster::default() }
             || self.nodes().any(|node| *node != Node::from(node.spec()))
-            || self.disks().any(|disk| *disk != Disk::from(disk.spec()))
+            || self.drives().any(|drive| {
+                *drive
+                    != drive.parts().fold(Drive::default(), |plain, it| plain.with_spec(it.spec()))
+            })
     }
 }

@@ -9,7 +9,7 @@ pub(super) const NODES_MAX: usize = 1024;
 /// The number of removed nodes that are remembered.
 pub(super) const REMOVED_MAX: usize = NODES_MAX;
 pub(super) const DISKS_MAX: usize = 16 * 1024;
-/// The maximum number of volumes, including those being deleted.
+/// The maximum number of stripes of all volumes, including those being deleted.
 pub(super) const VOLUMES_MAX: usize = 64 * 1024;
 /// The maximum volume size (64 TiB), which bounds the height of map trees.
 const VOLUME_BYTES_MAX: u64 = 64 << 40;
@@ -36,13 +36,13 @@ const PATH_BYTES_MAX: usize = 4096;
 impl Catalogue {
     fn stored_bytes(&self) -> usize {
         let volumes = self.volumes.by_id().stored_bytes() + self.snapshots.by_id().stored_bytes();
-        self.nodes.stored_bytes() + self.disks.stored_bytes() + volumes
+        self.nodes.stored_bytes() + self.drives.stored_bytes() + volumes
     }
 
     /// Whether the catalogue has used fifteen sixteenths of its room for volumes.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        self.volume_count() > VOLUMES_MAX / 16 * 15
+        self.stripe_count() > VOLUMES_MAX / 16 * 15
             || self.stored_bytes() > STORED_BYTES_MAX / 16 * 15
     }
 
@@ -54,8 +54,7 @@ impl Catalogue {
         let can_be_refused = matches!(
             command,
             Command::PutDisk(_)
-                | Command::CreateVolume { .. }
-                | Command::CreateStriped(_)
+                | Command::CreateVolume(_)
                 | Command::DeclareTags { .. }
                 | Command::ChangeTags { .. }
                 | Command::SetPlacementRules { .. }

@@ -4,7 +4,7 @@
 //! and rises only when the replica set can meet it, so that no write waits for a first rebuild.
 
 use super::{Catalogue, Volume, repair_state::check_numbers};
-use crate::{CommandOutcome, FeatureLevel, Rejected};
+use crate::{CommandOutcome, FeatureLevel, Rejected, Stripe, StripeRef};
 use holdfast_types::{NodeId, VolumeId};
 
 /// The tag of a node that has seen its cluster run a release up to 0.6, for which a write needed only
@@ -27,19 +27,19 @@ impl Catalogue {
         self.cluster.defaults_to_two_copies
     }
 
-    /// The number of copies that a write to `volume` needs now. That is its minimum, unless the
+    /// The number of copies that a write to `stripe` needs now. That is its minimum, unless the
     /// cluster is known to come from a release that needed fewer, and can return to it (ADR 0104).
     #[must_use]
-    pub fn minimum_in_force(&self, volume: &Volume) -> u8 {
+    pub fn minimum_in_force(&self, stripe: StripeRef<'_>) -> u8 {
         let is_by_majority = self.feature_level() < FeatureLevel::V7
             && self.majority_minimum_witnesses().next().is_some();
-        if is_by_majority { volume.min_replicas / 2 + 1 } else { volume.min_replicas }
+        if is_by_majority { stripe.min_replicas / 2 + 1 } else { stripe.min_replicas }
     }
 
     /// Whether the releases that can run this cluster disagree about the minimum of `volume`.
     #[must_use]
     pub fn has_ambiguous_minimum(&self, volume: &Volume) -> bool {
-        self.feature_level() < FeatureLevel::V7 && volume.min_replicas >= 3
+        self.feature_level() < FeatureLevel::V7 && volume.min_replicas() >= 3
     }
 
     /// The nodes that have [`MAJORITY_MINIMUM_TAG`].
@@ -57,17 +57,28 @@ impl Catalogue {
         check_numbers(replicas, 1)?;
         self.update(volume, |held| {
             (held.replicas, held.has_default_minimum) = (replicas, true);
-            held.follow_default_minimum();
+            held.stripes.iter_mut().for_each(|it| it.raise_default_minimum(replicas));
         })
     }
 }
 
-impl Volume {
+impl Stripe {
     /// Adjusts a default minimum to the replica count and the set. A set that shrinks never lowers it.
-    pub(super) fn follow_default_minimum(&mut self) {
-        if self.has_default_minimum {
-            let voters = self.set.members.len().max(self.min_replicas.into());
-            self.min_replicas = default_minimum(self.replicas, voters);
+    pub(super) fn raise_default_minimum(&mut self, replicas: u8) {
+        let voters = self.set.members.len().max(self.min_replicas.into());
+        self.min_replicas = default_minimum(replicas, voters);
+    }
+}
+
+impl Volume {
+    /// Resolves the minimums that the labels of different stripes have supplied. The lowest stripe decides.
+    pub(super) fn settle_recovered_minimum(&mut self) {
+        let chosen = self.lowest_stripe().min_replicas;
+        for stripe in &mut self.stripes[1..] {
+            match self.has_default_minimum {
+                true => stripe.raise_default_minimum(self.replicas),
+                false => stripe.min_replicas = chosen,
+            }
         }
     }
 }

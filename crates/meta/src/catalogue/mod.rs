@@ -7,6 +7,7 @@ mod apply;
 mod attachment_generations;
 mod backups;
 mod compute;
+mod creation;
 mod destruction;
 mod disk_relocation;
 mod drains;
@@ -48,6 +49,7 @@ pub use attachment_generations::AttachmentGeneration;
 pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection, COPY_LABEL};
 pub use compute::ComputeChange;
 pub(crate) use compute::STAYS_STORAGE;
+pub use creation::{Creation, InitialSetting, VolumeSource};
 pub use destruction::{Destruction, FoundReplica};
 pub(crate) use limits::COPIES_MAX;
 pub use limits::MEMBERS_MAX;
@@ -55,9 +57,10 @@ pub use minimum::{MAJORITY_MINIMUM_TAG, default_minimum};
 pub(crate) use model::Cluster;
 use model::RoleChange;
 pub use model::{
-    Attachment, BackupJob, BackupKind, BackupSchedule, BackupTarget, CloneOrigin, Disk, Inflow,
-    InflowStage, LifecyclePhase, Lineage, Node, Protection, ReplicaMember, ReplicaSet, Schedule,
-    Snapshot, SnapshotLabel, SnapshotStage, TargetKey, TargetName, Volume,
+    Attachment, BackupJob, BackupKind, BackupSchedule, BackupTarget, CloneOrigin, Drive, Inflow,
+    InflowStage, LifecyclePhase, Lineage, Node, Part, PartRef, Protection, ReplicaMember,
+    ReplicaSet, RestorePoint, Schedule, Snapshot, SnapshotLabel, SnapshotStage, Stripe, StripeRef,
+    TargetKey, TargetName, Volume,
 };
 pub use model::{
     BackupListing, BackupState, CopiedState, InflowGuard, TargetRecord, ViewJobs, VolumeRole,
@@ -83,14 +86,15 @@ pub use snapshots::{
     CLONE_EPOCH, FoundSnapshot, GROUP_VOLUMES_MAX, NewClone, SNAPSHOTS_PER_VOLUME_MAX,
     SnapshotChange, SnapshotPart, SnapshotRejection,
 };
-pub use stripes::NewStripedVolume;
 pub use succession::{DiskClaim, REINSTALLED_TAG};
 pub use trash::TrashChange;
 pub use unconfirmed::UnconfirmedVolume;
 pub use volume_table::VolumeTotals;
 
 use crate::VolumeName;
-use holdfast_types::{AttachmentNo, ClusterId, DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{
+    AttachmentNo, ClusterId, DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId,
+};
 use snapshots::SnapshotTable;
 use std::{collections::BTreeSet, sync::Arc};
 use table::Table;
@@ -105,12 +109,12 @@ pub struct Catalogue {
     /// This is not part of `cluster`, because an attachment is a change of its volume only.
     pub(crate) last_attachment_no: AttachmentNo,
     pub(crate) nodes: Table<NodeId, Node>,
-    pub(crate) disks: Table<DiskId, Disk>,
+    pub(crate) drives: Table<DriveId, Drive>,
     pub(crate) volumes: VolumeTable,
     /// Dropped replicas have a table of their own, because they can outlive their volumes.
     pub(crate) dropped: Table<ReplicaId, DroppedReplica>,
     pub(crate) snapshots: SnapshotTable,
-    pub(crate) volume_progress: Table<VolumeId, VolumeProgress>,
+    pub(crate) volume_progress: Table<StripeId, VolumeProgress>,
     pub(crate) node_progress: Table<NodeId, NodeProgress>,
     /// See [`Self::has_returned`]. The latest is last.
     pub(crate) deleted_replicas: Arc<std::collections::VecDeque<ReplicaId>>,
@@ -153,18 +157,7 @@ impl Catalogue {
         self.cluster.removed.len()
     }
 
-    /// Every disk, by id.
-    pub fn disks(&self) -> impl Iterator<Item = &Disk> {
-        self.disks.values()
-    }
-
-    /// The disk with this id.
-    #[must_use]
-    pub fn disk(&self, id: DiskId) -> Option<&Disk> {
-        self.disks.get(id)
-    }
-
-    /// Every volume in id order, including those being deleted. Each stripe is a record of its own.
+    /// Every volume in id order, including those being deleted.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.by_id().values()
     }
@@ -178,7 +171,7 @@ impl Catalogue {
     /// The active volume with this name.
     #[must_use]
     pub fn by_name(&self, name: &VolumeName) -> Option<&Volume> {
-        self.volumes.find(IndexKey::Name(Arc::new(name.clone()))).next()
+        self.volumes.find(IndexKey::Name(Arc::new(name.clone()))).find(|it| it.has_first_stripe())
     }
 
     /// The number of volumes, including those that are being deleted.
@@ -194,18 +187,13 @@ impl Catalogue {
         self.volumes.find(IndexKey::Node(node))
     }
 
-    /// The volumes that have a member or learner on `disk`, by id.
-    pub fn volumes_on_disk(&self, disk: DiskId) -> impl Iterator<Item = &Volume> {
-        self.volumes.find(IndexKey::Disk(disk))
-    }
-
     /// The number of attached volumes whose engine is on `node` or is moving to it.
     #[must_use]
     pub fn engine_count(&self, node: NodeId) -> usize {
         self.volumes.totals(&IndexKey::Engine(node)).volumes
     }
 
-    /// The number and size of [`Self::volumes_on_disk`], without visiting them.
+    /// The number and size of [`Self::stripes_on_disk`], without visiting them.
     #[must_use]
     pub fn disk_totals(&self, disk: DiskId) -> VolumeTotals {
         self.volumes.totals(&IndexKey::Disk(disk))
@@ -220,7 +208,7 @@ impl Catalogue {
     pub fn changed_volumes(&self, earlier: &Self) -> impl Iterator<Item = VolumeId> + use<> {
         let volumes = self.volumes.by_id().differences(earlier.volumes.by_id());
         let dropped = self.dropped.differences(&earlier.dropped);
-        let ids = volumes.iter().map(|it| it.id).chain(dropped.iter().map(|it| it.volume));
+        let ids = volumes.iter().map(|it| it.id).chain(dropped.iter().map(|it| it.stripe.volume()));
         let snapshots = self.snapshots.by_id().differences(earlier.snapshots.by_id());
         let origins = volumes.iter().filter_map(|it| it.pinned_origin()).map(|it| it.volume);
         let ids = ids.chain(snapshots.iter().map(|it| it.volume)).chain(origins);
@@ -233,6 +221,6 @@ impl Catalogue {
     pub fn changed_beyond_volumes(&self, earlier: &Self) -> bool {
         self.cluster != earlier.cluster
             || !self.nodes.differences(&earlier.nodes).is_empty()
-            || !self.disks.differences(&earlier.disks).is_empty()
+            || !self.drives.differences(&earlier.drives).is_empty()
     }
 }

@@ -2,8 +2,8 @@
 
 use super::limits::{DISKS_MAX, NODES_MAX, REMOVED_MAX, check_capacity, check_disk, check_node};
 use super::{Catalogue, LifecyclePhase, Node, ReplicaMember, Volume};
-use crate::{CommandOutcome, DiskSpec, NodeSpec, Rejected};
-use holdfast_types::{ClusterId, DiskId, NodeId};
+use crate::{CommandOutcome, DiskSpec, Drive, NodeSpec, Rejected, Stripe};
+use holdfast_types::{ClusterId, DriveId, NodeId};
 
 /// The maximum number of volumes that a rejection lists.
 const NAMED_MAX: usize = 5;
@@ -83,9 +83,9 @@ impl Catalogue {
         let on_node = |member: &ReplicaMember| member.node == node;
         self.check_unused(on_node, force)?;
         self.abandon_replicas(on_node);
-        let disks: Vec<DiskId> =
-            self.disks().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
-        disks.into_iter().for_each(|disk| self.forget_disk(disk));
+        let disks: Vec<DriveId> =
+            self.drives().filter(|disk| disk.node == node).map(|disk| disk.id).collect();
+        disks.into_iter().for_each(|disk| self.forget_drive(disk));
         self.nodes.remove(node);
         self.node_progress.remove(node);
         for mut volume in self.volumes_on(node).cloned().collect::<Vec<_>>() {
@@ -121,38 +121,36 @@ impl Catalogue {
         if self.known_node(disk.node)?.is_compute {
             return Err(Rejected::Text("a compute node cannot have disks".to_owned()));
         }
-        let known = self.parts_of(disk.id).find_map(|part| self.disk(part)).cloned();
-        if let Some(held) = known.as_ref().filter(|held| held.node != disk.node) {
-            return Err(Rejected::DiskElsewhere { disk: disk.id, node: held.node });
+        let known = self.drive(disk.id.drive());
+        if let Some(held) = known.filter(|held| held.node != disk.node) {
+            return Err(Rejected::DiskElsewhere { disk: held.id, node: held.node });
         }
-        for id in self.parts_of(disk.id) {
-            let spec = DiskSpec { id, ..disk.clone() };
-            match self.disk(id).cloned() {
-                Some(held) => self.disks.put(id, held.with_spec(spec)),
-                None => {
-                    check_capacity(self.disks.len(), DISKS_MAX, "disks")?;
-                    self.disks.put(id, known.clone().unwrap_or_default().with_spec(spec));
-                    self.resolve_replica_locations();
-                }
-            }
+        let specs = self.parts_of(disk.id).map(|id| DiskSpec { id, ..disk.clone() });
+        let drive = specs.fold(known.cloned().unwrap_or_default(), Drive::with_spec);
+        let parts_before = self.drives.record_count();
+        self.drives.put(drive.id, drive);
+        if self.drives.record_count() > parts_before {
+            check_capacity(self.drives.record_count() - 1, DISKS_MAX, "disks")?;
+            self.resolve_replica_locations();
         }
         Ok(CommandOutcome::Disk(disk.clone()))
     }
 
-    pub(super) fn remove_disk(&mut self, disk: DiskId) -> Result<CommandOutcome, Rejected> {
-        let parts: Vec<DiskId> = self.parts_of(disk).collect();
-        let on_disk = |member: &ReplicaMember| parts.contains(&member.disk);
+    pub(super) fn remove_disk(&mut self, disk: DriveId) -> Result<CommandOutcome, Rejected> {
+        let on_disk = |member: &ReplicaMember| member.disk.drive() == disk;
         self.check_unused(on_disk, true)?;
         self.abandon_replicas(on_disk);
-        parts.into_iter().for_each(|part| self.forget_disk(part));
+        self.forget_drive(disk);
         Ok(CommandOutcome::Gone)
     }
 
-    fn forget_disk(&mut self, disk: DiskId) {
-        self.disks.remove(disk);
-        for mut volume in self.select(|volume| volume.replica_moves.values().any(|to| *to == disk))
-        {
-            volume.replica_moves.retain(|_, to| *to != disk);
+    fn forget_drive(&mut self, disk: DriveId) {
+        self.drives.remove(disk);
+        let moves_there = |it: &Stripe| it.replica_moves.values().any(|to| to.drive() == disk);
+        for mut volume in self.select(|volume| volume.stripes.iter().any(moves_there)) {
+            for stripe in &mut volume.stripes {
+                stripe.replica_moves.retain(|_, to| to.drive() != disk);
+            }
             self.volumes.put(volume);
         }
     }
@@ -165,9 +163,8 @@ impl Catalogue {
         voters_only: bool,
     ) -> Result<(), Rejected> {
         let held = self.volumes().filter(|volume| {
-            let has_voter =
-                volume.phase == LifecyclePhase::Active && volume.set.members.iter().any(&on);
-            has_voter || (!voters_only && volume.set.all().any(&on))
+            let has_voter = volume.phase == LifecyclePhase::Active && volume.voters().any(&on);
+            has_voter || (!voters_only && volume.copies().any(&on))
         });
         let names: Vec<_> = held.map(crate::Volume::described_name).take(NAMED_MAX + 1).collect();
         match names.as_slice() {
@@ -184,13 +181,15 @@ impl Catalogue {
     fn abandon_replicas(&mut self, on: impl Fn(&ReplicaMember) -> bool) {
         let abandoned: Vec<_> = self.dropped().map(|dropped| dropped.copy).filter(&on).collect();
         abandoned.iter().for_each(|copy| self.dropped.remove(copy.replica));
-        for mut volume in self.select(|volume| volume.set.all().any(&on)) {
-            for copy in volume.set.all().filter(|copy| on(copy)) {
-                volume.replica_moves.remove(&copy.replica);
-            }
-            volume.set.learners.retain(|member| !on(member));
-            if volume.phase == LifecyclePhase::Deleting {
-                volume.set.members.retain(|member| !on(member));
+        for mut volume in self.select(|volume| volume.copies().any(&on)) {
+            for stripe in &mut volume.stripes {
+                for copy in stripe.set.all().filter(|copy| on(copy)) {
+                    stripe.replica_moves.remove(&copy.replica);
+                }
+                stripe.set.learners.retain(|member| !on(member));
+                if volume.phase == LifecyclePhase::Deleting {
+                    stripe.set.members.retain(|member| !on(member));
+                }
             }
             self.store_or_remove(volume);
         }

@@ -2,15 +2,15 @@
 //! restored from images (ADR 0102). It gets the precautions of `cluster recover` while it runs.
 
 use super::{Catalogue, Doubt, LifecyclePhase, Volume};
-use crate::{Incarnation, LabelReport, ReplicaLabel};
-use holdfast_types::{Epoch, Generation, ReplicaId, VolumeId};
+use crate::{Incarnation, LabelReport, ReplicaLabel, Stripe, StripeRef};
+use holdfast_types::{Epoch, Generation, ReplicaId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// A replica that has seen changes which the catalogue lacks. Log entries encode the fields by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewerReplica {
-    /// The volume or stripe.
-    pub volume: VolumeId,
+    /// The replica's stripe.
+    pub stripe: StripeId,
     /// The replica whose label or promise is the evidence.
     pub replica: ReplicaId,
     /// The metadata of the replica's own node was restored, so the labels decide the replica set.
@@ -23,14 +23,14 @@ pub struct NewerReplica {
     has_other_history: bool,
 }
 
-impl Volume {
+impl StripeRef<'_> {
     /// Whether the group `incarnation` wrote `label` from a later state than this record.
     pub(super) fn predates(&self, incarnation: Incarnation, label: &ReplicaLabel) -> bool {
         label.incarnation == incarnation
-            && !self.name.is_snapshot_view()
+            && !self.volume.name.is_snapshot_view()
             && (label.set.generation > self.set.generation
-                || label.size_bytes > self.size_bytes
-                || label.lineage.trash_version > self.trash_version)
+                || label.size_bytes > self.volume.size_bytes
+                || label.lineage.trash_version > self.volume.trash_version)
     }
 
     /// Whether `label` comes from a `volume recover` that a recovered catalogue has not learned of.
@@ -50,8 +50,8 @@ impl Catalogue {
 
     /// Whether this catalogue knows neither a replica's volume nor that the replica is to be deleted.
     #[must_use]
-    pub fn is_orphan(&self, volume: VolumeId, replica: ReplicaId) -> bool {
-        self.volume(volume).is_none()
+    pub fn is_orphan(&self, stripe: StripeId, replica: ReplicaId) -> bool {
+        self.stripe(stripe).is_none()
             && self.dropped.get(replica).is_none()
             && !self.has_returned(replica)
     }
@@ -64,19 +64,19 @@ impl Catalogue {
         incarnation: Incarnation,
         held: &LabelReport,
     ) -> Option<NewerReplica> {
-        let volume = self.volume(held.volume).filter(|it| {
-            it.phase == LifecyclePhase::Active
-                && !it.name.is_snapshot_view()
+        let stripe = self.stripe(held.volume).filter(|it| {
+            it.volume.phase == LifecyclePhase::Active
+                && !it.volume.name.is_snapshot_view()
                 && it.unconfirmed.is_none()
                 && it.doubts.get(&held.replica) != Some(&Doubt::Diverged)
         })?;
         let label = held.replica_label.as_ref().filter(|it| Some(it.cluster) == self.cluster())?;
-        let has_later_epoch = held.promised > volume.epoch && held.history == volume.history;
+        let has_later_epoch = held.promised > stripe.volume.epoch && held.history == stripe.history;
         let is_newer = has_later_epoch
-            || volume.predates(incarnation, label)
-            || volume.has_missed_recovery(label);
+            || stripe.predates(incarnation, label)
+            || stripe.has_missed_recovery(label);
         is_newer.then_some(NewerReplica {
-            volume: held.volume,
+            stripe: held.volume,
             replica: held.replica,
             is_node_restored: false,
             promised: held.promised,
@@ -84,7 +84,7 @@ impl Catalogue {
             size_bytes: label.size_bytes,
             trash_version: label.lineage.trash_version,
             // No engine compares the log of a replica that was replaced.
-            has_other_history: label.history != volume.history
+            has_other_history: label.history != stripe.history
                 || has_later_epoch && !self.is_listed(held.replica),
         })
     }
@@ -112,42 +112,42 @@ impl Catalogue {
             }
         }
         for newer in replicas {
-            // The first stripe holds the intent, which the replicas may have carried out long ago.
-            if let Some(mut first) =
-                self.active(newer.volume.whole()).ok().filter(|it| it.revert.is_some())
-            {
-                self.mark_snapshots_unchecked(&mut first);
-                self.volumes.put(first);
+            let Ok((mut volume, mut stripe)) = self.active_stripe(newer.stripe) else { continue };
+            // The replicas may have carried out the revert long ago.
+            if volume.revert.is_some() {
+                self.mark_snapshots_unchecked(&mut volume);
             }
-            let Ok(mut volume) = self.active(newer.volume) else { continue };
             // A running engine learns of the promise from the replica.
             if self.engine_node(&volume).is_none() {
                 volume.epoch = volume.epoch.max(newer.promised);
             }
-            match (&volume.unconfirmed, newer.is_node_restored) {
-                (Some(_), _) => self.volumes.put(volume),
-                (None, true) => self.mark_unconfirmed(volume, incarnation),
-                (None, false) => self.supersede_label(volume, newer),
+            match (&stripe.unconfirmed, newer.is_node_restored) {
+                (Some(_), _) => {}
+                (None, true) => {
+                    stripe.mark_unconfirmed(incarnation, volume.epoch);
+                    self.mark_unchecked(&mut volume);
+                }
+                (None, false) => self.supersede_label(&mut volume, &mut stripe, newer),
             }
+            self.store_stripe(volume, stripe);
         }
     }
 
     /// Makes the record newer than the replica's label, and keeps what the replica alone may hold.
-    fn supersede_label(&mut self, mut volume: Volume, newer: &NewerReplica) {
-        volume.set.generation = volume.set.generation.max(newer.generation).next();
+    fn supersede_label(&self, volume: &mut Volume, stripe: &mut Stripe, newer: &NewerReplica) {
+        stripe.set.generation = stripe.set.generation.max(newer.generation).next();
         volume.size_bytes = volume.size_bytes.max(newer.size_bytes);
         // An odd version stands for a volume in the trash.
         let behind = newer.trash_version.saturating_sub(volume.trash_version);
         volume.trash_version =
             volume.trash_version.saturating_add(behind).saturating_add(behind % 2);
         if newer.has_other_history {
-            volume.doubts.insert(newer.replica, Doubt::Diverged);
-        } else if self.engine_node(&volume).is_none() && volume.has_voter(newer.replica) {
+            stripe.doubts.insert(newer.replica, Doubt::Diverged);
+        } else if self.engine_node(volume).is_none() && stripe.has_voter(newer.replica) {
             // The next engine then waits for this replica, and adopts its writes.
-            for other in volume.set.members.iter().filter(|it| it.replica != newer.replica) {
-                volume.doubts.entry(other.replica).or_insert(Doubt::RolledBack);
+            for other in stripe.set.members.iter().filter(|it| it.replica != newer.replica) {
+                stripe.doubts.entry(other.replica).or_insert(Doubt::RolledBack);
             }
         }
-        self.volumes.put(volume);
     }
 }

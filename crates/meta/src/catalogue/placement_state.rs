@@ -7,7 +7,7 @@ use super::limits::{check_limits, check_tags};
 use super::repair_state::check_generation;
 use super::{Catalogue, IndexKey, ReplicaMember, SchedulingState};
 use crate::{CommandOutcome, Rejected, Tags};
-use holdfast_types::{DiskId, Generation, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, DriveId, Generation, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub enum TagOwner {
     /// A node, and so all its disks.
     Node(NodeId),
     /// One disk.
-    Disk(DiskId),
+    Disk(DriveId),
 }
 
 /// How strictly a volume's replicas are spread across zones.
@@ -71,8 +71,8 @@ pub enum Fullness {
 /// A pending move of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaMove {
-    /// The volume that the replica belongs to.
-    pub volume: VolumeId,
+    /// The stripe that the replica belongs to.
+    pub stripe: StripeId,
     /// The disk that receives the replacement replica.
     pub to: DiskId,
 }
@@ -96,7 +96,7 @@ impl Catalogue {
     pub fn tags(&self, owner: TagOwner) -> (Tags, Tags) {
         let tags = match owner {
             TagOwner::Node(id) => self.node(id).map(|it| (&it.configured_tags, &it.added_tags)),
-            TagOwner::Disk(id) => self.disk(id).map(|it| (&it.configured_tags, &it.added_tags)),
+            TagOwner::Disk(id) => self.drive(id).map(|it| (&it.configured_tags, &it.added_tags)),
         };
         tags.map(|(configured, added)| (configured.clone(), added.clone())).unwrap_or_default()
     }
@@ -104,8 +104,8 @@ impl Catalogue {
     /// A disk's effective tags, which are its own and its node's.
     #[must_use]
     pub fn disk_tags(&self, disk: DiskId) -> Tags {
-        let node = self.disk(disk).map(|disk| TagOwner::Node(disk.node));
-        let owners = node.into_iter().chain([TagOwner::Disk(disk)]);
+        let node = self.drive(disk.drive()).map(|disk| TagOwner::Node(disk.node));
+        let owners = node.into_iter().chain([TagOwner::Disk(disk.drive())]);
         let both = owners.map(|owner| self.tags(owner));
         both.flat_map(|(declared, given)| declared.into_iter().chain(given)).collect()
     }
@@ -118,30 +118,30 @@ impl Catalogue {
 
     /// A disk's fill limits, if it overrides the configured ones.
     #[must_use]
-    pub fn fill_limits(&self, disk: DiskId) -> Option<FillLimits> {
-        self.disk(disk)?.fill_limits
+    pub fn fill_limits(&self, drive: DriveId) -> Option<FillLimits> {
+        self.drive(drive)?.fill_limits
     }
 
     /// The fill limit that a disk had reached when it was last measured.
     #[must_use]
     pub fn fullness(&self, disk: DiskId) -> Fullness {
-        self.disk(disk).map(|disk| disk.fullness).unwrap_or_default()
+        self.part(disk).map(|disk| disk.fullness).unwrap_or_default()
     }
 
     /// The pending move of a replica, if any.
     #[must_use]
     pub fn replica_move(&self, replica: ReplicaId) -> Option<ReplicaMove> {
-        let volume = self.volumes.find(IndexKey::Moving(replica)).next()?;
-        Some(ReplicaMove { volume: volume.id, to: *volume.replica_moves.get(&replica)? })
+        let stripe = self.volumes.find_stripes(IndexKey::Moving(replica)).next()?;
+        Some(ReplicaMove { stripe: stripe.id, to: *stripe.replica_moves.get(&replica)? })
     }
 
     /// All pending replica moves.
     pub fn replica_moves(&self) -> impl Iterator<Item = (ReplicaId, ReplicaMove)> {
         let [first, last] = [0, u128::MAX].map(|id| IndexKey::Moving(ReplicaId::from_u128(id)));
-        self.volumes.find_between(first, last).filter_map(|(key, volume)| {
+        self.volumes.find_between(first, last).filter_map(|(key, stripe)| {
             let IndexKey::Moving(replica) = key else { return None };
-            let to = *volume.replica_moves.get(replica)?;
-            Some((*replica, ReplicaMove { volume: volume.id, to }))
+            let to = *stripe.replica_moves.get(replica)?;
+            Some((*replica, ReplicaMove { stripe: stripe.id, to }))
         })
     }
 
@@ -216,15 +216,15 @@ impl Catalogue {
 
     pub(super) fn move_replica(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         generation: Generation,
         replica: ReplicaId,
         to: DiskId,
     ) -> Result<CommandOutcome, Rejected> {
-        let node = self.known_disk(to)?.node;
-        let mut held = self.active(volume)?;
+        let node = self.known_part(to)?.drive.node;
+        let (volume, mut held) = self.active_stripe(stripe)?;
         let Some(copy) = held.set.all().find(|copy| copy.replica == replica).copied() else {
-            return Err(Rejected::NoReplica { volume, replica });
+            return Err(Rejected::NoReplica { volume: volume.id, replica });
         };
         check_generation(&held.set, generation)?;
         if copy.disk != to && held.set.all().any(|other| other.node == node) {
@@ -236,12 +236,12 @@ impl Catalogue {
             true => held.replica_moves.remove(&replica),
             false => held.replica_moves.insert(replica, to),
         };
-        Ok(self.store(held))
+        Ok(self.store_stripe(volume, held))
     }
 
     pub(super) fn set_fill_limits(
         &mut self,
-        disk: DiskId,
+        disk: DriveId,
         limits: Option<FillLimits>,
     ) -> Result<CommandOutcome, Rejected> {
         self.update_drive(disk, |held| held.fill_limits = limits)?;
@@ -254,7 +254,9 @@ impl Catalogue {
         disk: DiskId,
         fullness: Fullness,
     ) -> Result<CommandOutcome, Rejected> {
-        self.update_disk(disk, |held| held.fullness = fullness)?;
+        let mut drive = self.known_part(disk)?.drive.clone();
+        drive.parts.iter_mut().filter(|it| it.id == disk).for_each(|it| it.fullness = fullness);
+        self.drives.put(drive.id, drive);
         Ok(CommandOutcome::Done)
     }
 

@@ -48,7 +48,8 @@ impl Catalogue {
         expected: &Precondition,
         command: &Command,
     ) -> Result<CommandOutcome, Rejected> {
-        let is_gone = self.volume(volume).is_none_or(|it| it.phase == LifecyclePhase::Deleting);
+        let is_gone =
+            self.addressable(volume).is_none_or(|it| it.phase == LifecyclePhase::Deleting);
         if is_gone && *command == (Command::DeleteVolume { volume }) {
             return Ok(CommandOutcome::Gone);
         }

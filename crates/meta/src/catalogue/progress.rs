@@ -4,11 +4,11 @@
 //! The bounds change every second, so they have tables of their own, and do not count as changes of
 //! their volumes or nodes.
 
-use super::{Catalogue, LifecyclePhase, NewerReplica, Volume};
-use crate::{CommandOutcome, Incarnation, Rejected, record::fields};
+use super::{Catalogue, LifecyclePhase, NewerReplica};
+use crate::{CommandOutcome, Incarnation, Rejected, Stripe, StripeRef, record::fields};
 use holdfast_types::{
     Epoch, EpochSpan, Generation, HistoryId, Lsn, NodeId, ProgressBounds, ProgressReport,
-    ReplicaId, VolumeId,
+    ReplicaId, StripeId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,11 +38,11 @@ pub enum ProgressChange {
         reports: Vec<ProgressReport>,
     },
     /// Marks these replicas as rolled back, as far as they vote.
-    RolledBack(Vec<(VolumeId, ReplicaId)>),
+    RolledBack(Vec<(StripeId, ReplicaId)>),
     /// Keeps a volume from being served until an operator has chosen between two histories.
     Diverged {
-        /// The volume or stripe.
-        volume: VolumeId,
+        /// The stripe whose replicas differ.
+        stripe: StripeId,
         /// The epoch of the engine that has compared the logs.
         epoch: Epoch,
         /// The replica whose history differs from that engine's.
@@ -70,7 +70,7 @@ pub enum ProgressChange {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VolumeProgress {
-    pub(crate) volume: VolumeId,
+    pub(crate) stripe: StripeId,
     history: HistoryId,
     /// The latest epochs that have committed their first record, in ascending order.
     spans: Vec<EpochSpan>,
@@ -81,7 +81,7 @@ pub(crate) struct VolumeProgress {
 
 fields!(VolumeProgress {
     required: {
-        1 => volume,
+        1 => stripe,
         2 => history,
         3 => spans,
         4 => commit,
@@ -110,7 +110,7 @@ fields!(NodeProgress {
     optional: {}
 });
 
-impl Volume {
+impl Stripe {
     /// The replicas that have this doubt.
     pub fn doubted(&self, doubt: Doubt) -> impl Iterator<Item = ReplicaId> {
         self.doubts.iter().filter(move |(_, it)| **it == doubt).map(|(replica, _)| *replica)
@@ -128,12 +128,12 @@ impl Volume {
 }
 
 impl Catalogue {
-    /// The bounds that an engine of `volume` must respect.
+    /// The bounds that an engine of `stripe` must respect.
     #[must_use]
-    pub fn bounds(&self, volume: &Volume) -> ProgressBounds<ReplicaId> {
-        let progress = self.progress_of(volume);
-        // `volume` may come from a command's outcome, which has no doubts.
-        let stored = self.volume(volume.id).filter(|it| it.history == volume.history);
+    pub fn bounds(&self, stripe: StripeRef<'_>) -> ProgressBounds<ReplicaId> {
+        let progress = self.progress_of(stripe);
+        // `stripe` may come from a command's outcome, which has no doubts.
+        let stored = self.stripe(stripe.id).filter(|it| it.history == stripe.history);
         ProgressBounds {
             commit: (progress.epoch(), progress.commit),
             held: progress.held.into_iter().collect(),
@@ -144,8 +144,8 @@ impl Catalogue {
     /// Whether a log that ends in `last_epoch` has committed records, up to `commit`, at LSNs that a
     /// later epoch has used again.
     #[must_use]
-    pub fn was_overwritten(&self, volume: &Volume, last_epoch: Epoch, commit: Lsn) -> bool {
-        let spans = self.progress_of(volume).spans;
+    pub fn was_overwritten(&self, stripe: StripeRef<'_>, last_epoch: Epoch, commit: Lsn) -> bool {
+        let spans = self.progress_of(stripe).spans;
         spans.iter().any(|span| span.epoch > last_epoch && span.first <= commit)
     }
 
@@ -154,11 +154,11 @@ impl Catalogue {
     #[must_use]
     pub fn idle_since(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         epoch: Epoch,
         end: (Epoch, Lsn),
     ) -> Option<EpochSpan> {
-        let VolumeProgress { mut spans, commit, .. } = self.progress_of(volume);
+        let VolumeProgress { mut spans, commit, .. } = self.progress_of(stripe);
         // Without an earlier span, the first later one may have been dropped.
         let later = spans.split_off(spans.iter().rposition(|it| it.epoch <= epoch)? + 1);
         let is_idle = later.windows(2).all(|pair| pair[0].first.next() == pair[1].first)
@@ -172,14 +172,14 @@ impl Catalogue {
         self.node_progress.get(node).map_or(0, |progress| progress.log_index)
     }
 
-    /// The commit that only the catalogue `lost` has recorded, unless `volume` has continued without it.
+    /// The commit that only the catalogue `lost` has recorded, unless `stripe` has continued without it.
     #[must_use]
-    pub fn lost_commit(&self, lost: &Self, volume: &Volume) -> Option<ProgressReport> {
-        let (now, then) = (self.progress_of(volume), lost.progress_of(volume));
+    pub fn lost_commit(&self, lost: &Self, stripe: StripeRef<'_>) -> Option<ProgressReport> {
+        let (now, then) = (self.progress_of(stripe), lost.progress_of(stripe));
         let is_prefix = now.spans.last().is_none_or(|span| then.spans.contains(span));
         (is_prefix && then.commit > now.commit).then_some(ProgressReport {
-            volume: volume.id,
-            history: volume.history,
+            volume: stripe.id,
+            history: stripe.history,
             // No engine of the current set has made this report, so it ends no doubt.
             generation: Generation::ZERO,
             span: *then.spans.last()?,
@@ -191,25 +191,25 @@ impl Catalogue {
     /// Whether recording `report` would change anything.
     #[must_use]
     pub fn is_news(&self, report: &ProgressReport) -> bool {
-        self.subject_of(report).is_some_and(|volume| {
-            ends_doubts(volume, report) || self.raised(volume, report) != self.progress_of(volume)
+        self.subject_of(report).is_some_and(|stripe| {
+            ends_doubts(stripe, report) || self.raised(stripe, report) != self.progress_of(stripe)
         })
     }
 
-    fn progress_of(&self, volume: &Volume) -> VolumeProgress {
-        let (volume, history) = (volume.id, volume.history);
-        let stored = self.volume_progress.get(volume).filter(|it| it.history == history);
-        stored.cloned().unwrap_or(VolumeProgress { volume, history, ..VolumeProgress::default() })
+    fn progress_of(&self, stripe: StripeRef<'_>) -> VolumeProgress {
+        let (stripe, history) = (stripe.id, stripe.history);
+        let stored = self.volume_progress.get(stripe).filter(|it| it.history == history);
+        stored.cloned().unwrap_or(VolumeProgress { stripe, history, ..VolumeProgress::default() })
     }
 
-    fn subject_of(&self, report: &ProgressReport) -> Option<&Volume> {
-        self.volume(report.volume).filter(|volume| {
-            (volume.phase, volume.history) == (LifecyclePhase::Active, report.history)
+    fn subject_of(&self, report: &ProgressReport) -> Option<StripeRef<'_>> {
+        self.stripe(report.volume).filter(|stripe| {
+            (stripe.volume.phase, stripe.history) == (LifecyclePhase::Active, report.history)
         })
     }
 
-    fn raised(&self, volume: &Volume, report: &ProgressReport) -> VolumeProgress {
-        let mut progress = self.progress_of(volume);
+    fn raised(&self, stripe: StripeRef<'_>, report: &ProgressReport) -> VolumeProgress {
+        let mut progress = self.progress_of(stripe);
         if report.span.epoch < progress.epoch() {
             return progress;
         }
@@ -220,21 +220,21 @@ impl Catalogue {
         }
         progress.commit = progress.commit.max(report.commit);
         // Since an earlier generation, a voter may have left, reset its damaged log, and returned.
-        if report.generation == volume.set.generation {
+        if report.generation == stripe.set.generation {
             for (replica, lsn) in &report.held {
                 let held = progress.held.entry(*replica).or_default();
                 *held = (*held).max(*lsn);
             }
         }
-        progress.held.retain(|replica, _| volume.has_voter(*replica));
+        progress.held.retain(|replica, _| stripe.has_voter(*replica));
         progress
     }
 
     /// Drops the bounds of replicas that no longer vote, because a learner may discard its log.
-    pub(super) fn release_bounds(&mut self, volume: &Volume) {
-        if let Some(mut progress) = self.volume_progress.get(volume.id).cloned() {
-            progress.held.retain(|replica, _| volume.has_voter(*replica));
-            self.volume_progress.put(volume.id, progress);
+    pub(super) fn release_bounds(&mut self, stripe: &Stripe) {
+        if let Some(mut progress) = self.volume_progress.get(stripe.id).cloned() {
+            progress.held.retain(|replica, _| stripe.has_voter(*replica));
+            self.volume_progress.put(stripe.id, progress);
         }
     }
 
@@ -261,42 +261,42 @@ impl Catalogue {
             ProgressChange::Outdated { incarnation, now_us, replicas } => {
                 self.mark_outdated(*incarnation, *now_us, replicas);
             }
-            ProgressChange::Diverged { volume, epoch, replica } => {
-                let mut volume = self.active(*volume)?;
+            ProgressChange::Diverged { stripe, epoch, replica } => {
+                let (volume, mut stripe) = self.active_stripe(*stripe)?;
                 // A superseded engine may have seen its successor's records.
                 volume.check_epoch(*epoch)?;
-                volume.doubts.insert(*replica, Doubt::Diverged);
-                self.volumes.put(volume);
+                stripe.doubts.insert(*replica, Doubt::Diverged);
+                self.store_stripe(volume, stripe);
             }
         }
         Ok(CommandOutcome::Done)
     }
 
     fn record(&mut self, report: &ProgressReport) {
-        let Some(volume) = self.subject_of(report) else { return };
-        let progress = self.raised(volume, report);
-        if ends_doubts(volume, report) {
-            let mut volume = volume.clone();
-            volume.doubts.retain(|_, doubt| *doubt != Doubt::RolledBack);
-            self.volumes.put(volume);
+        let Some(stripe) = self.subject_of(report) else { return };
+        let progress = self.raised(stripe, report);
+        if ends_doubts(stripe, report) {
+            let (volume, mut stripe) = (stripe.volume.clone(), stripe.get().clone());
+            stripe.doubts.retain(|_, doubt| *doubt != Doubt::RolledBack);
+            self.store_stripe(volume, stripe);
         }
         self.volume_progress.put(report.volume, progress);
     }
 
-    fn mark_rolled_back(&mut self, volume: VolumeId, replica: ReplicaId) {
-        let Ok(mut volume) = self.active(volume) else { return };
+    fn mark_rolled_back(&mut self, stripe: StripeId, replica: ReplicaId) {
+        let Ok((volume, mut stripe)) = self.active_stripe(stripe) else { return };
         // An unconfirmed set must keep its generation, which is compared with the replicas' labels.
-        if volume.has_voter(replica) && volume.unconfirmed.is_none() {
-            volume.doubts.entry(replica).or_insert(Doubt::RolledBack);
-            volume.set.generation = volume.set.generation.next();
-            self.volumes.put(volume);
+        if stripe.has_voter(replica) && stripe.unconfirmed.is_none() {
+            stripe.doubts.entry(replica).or_insert(Doubt::RolledBack);
+            stripe.set.generation = stripe.set.generation.next();
+            self.store_stripe(volume, stripe);
         }
     }
 }
 
 /// Whether `report` was made after the rollbacks, each of which has started a generation. Its commit
 /// LSN then covers every acknowledged write that they have lost, and takes over from the doubts.
-fn ends_doubts(volume: &Volume, report: &ProgressReport) -> bool {
-    (report.span.epoch, report.generation) == (volume.epoch, volume.set.generation)
-        && volume.has_doubt(Doubt::RolledBack)
+fn ends_doubts(stripe: StripeRef<'_>, report: &ProgressReport) -> bool {
+    (report.span.epoch, report.generation) == (stripe.volume.epoch, stripe.set.generation)
+        && stripe.has_doubt(Doubt::RolledBack)
 }

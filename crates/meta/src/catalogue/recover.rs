@@ -8,14 +8,14 @@
 use super::{
     Catalogue, ReplicaMember, ReplicaSet, Volume, limits::DROPPED_MAX, limits::check_capacity,
 };
-use crate::{Command, CommandOutcome, LabelReport, Rejected, ReplicaLabel};
+use crate::{Command, CommandOutcome, LabelReport, Rejected, ReplicaLabel, Stripe};
 use holdfast_types::{
-    Epoch, Generation, HistoryId, ReplicaId, VolumeId,
+    Epoch, Generation, HistoryId, ReplicaId, StripeId,
     mutant::{self, Mutant},
 };
 
 impl Catalogue {
-    /// The commands that recover `volume` from the replica `from`, to be proposed in order. A
+    /// The commands that recover `stripe` from the replica `from`, to be proposed in order. A
     /// replica that the volume does not list is listed as a learner first. Only released commands
     /// are used, because the lost nodes can never confirm that they understand a new one.
     ///
@@ -23,84 +23,98 @@ impl Catalogue {
     /// This catalogue would reject one of the commands.
     pub fn recovery_steps(
         &self,
-        volume: VolumeId,
+        stripe: StripeId,
         from: ReplicaMember,
         history: HistoryId,
     ) -> Result<Vec<Command>, Rejected> {
         let (mut after, replica) = (self.clone(), from.replica);
         let mut steps = Vec::new();
         if self.dropped.get(replica).is_some() {
-            steps.push(Command::ReplicaGone { volume, replica });
+            steps.push(Command::ReplicaGone { stripe, replica });
         }
-        let held = after.active(volume)?;
+        let (volume, held) = after.active_stripe(stripe)?;
         if held.set.all().all(|copy| copy.replica != replica) {
-            steps.extend(self.relist(&held, from)?);
+            steps.extend(self.relist(volume, &held, from)?);
         }
         for step in &steps {
             after.apply(step)?;
         }
-        let held = after.active(volume)?;
-        let (epoch, generation) = (held.epoch, held.set.generation);
-        let recover = Command::RecoverVolume { volume, epoch, generation, replica, history };
+        let (volume, held) = after.active_stripe(stripe)?;
+        let (epoch, generation) = (volume.epoch, held.set.generation);
+        let recover = Command::RecoverVolume { stripe, epoch, generation, replica, history };
         after.apply(&recover)?;
         steps.push(recover);
         Ok(steps)
     }
 
     /// The commands that make an existing, unlisted replica a ready learner.
-    fn relist(&self, held: &Volume, member: ReplicaMember) -> Result<Vec<Command>, Rejected> {
-        let (volume, replica, mut generation) = (held.id, member.replica, held.set.generation);
-        if let Some(unconfirmed) = self.unconfirmed_volume(volume) {
+    fn relist(
+        &self,
+        mut volume: Volume,
+        held: &Stripe,
+        member: ReplicaMember,
+    ) -> Result<Vec<Command>, Rejected> {
+        let (stripe, replica, mut generation) = (held.id, member.replica, held.set.generation);
+        if let Some(unconfirmed) = self.unconfirmed_stripe(stripe) {
             // The set of an unconfirmed volume changes only when a replica reports a newer label,
             // so synthesise a report that lists this learner.
-            let disk = self.known_disk(member.disk)?.spec();
+            let disk = self.known_part(member.disk)?.spec();
             let mut later = held.clone();
             later.set.generation = generation.next();
             later.set.learners.push(member);
             let (history, promised) = (held.history, Epoch::ZERO);
-            let replica_label = ReplicaLabel::of(self, &later, unconfirmed.incarnation);
-            let report =
-                LabelReport { volume, replica, history, promised, blocks: 0, replica_label };
+            volume.put_stripe(later);
+            let replica_label = volume
+                .stripe(stripe)
+                .and_then(|it| ReplicaLabel::of(self, it, unconfirmed.incarnation));
+            let report = LabelReport {
+                volume: stripe,
+                replica,
+                history,
+                promised,
+                blocks: 0,
+                replica_label,
+            };
             return Ok(vec![Command::ReportReplicas { disk, replicas: vec![report] }]);
         }
         // Drop the node's other learners: only one replica per node may be listed, and the recovery
         // discards all other replicas anyway.
         let mut steps = Vec::new();
         for beside in held.set.learners.iter().filter(|copy| copy.node == member.node) {
-            steps.push(Command::DropReplica { volume, generation, replica: beside.replica });
+            steps.push(Command::DropReplica { stripe, generation, replica: beside.replica });
             generation = generation.next();
         }
         // A move within a node leaves the old replica on the same node as the voter that replaced
         // it.
         let has_voter = held.set.members.iter().any(|copy| copy.node == member.node);
         steps.push(match has_voter && self.uses_disk_moves() {
-            true => Command::MoveWithinNode { volume, generation, member },
-            false => Command::AddReplica { volume, generation, member },
+            true => Command::MoveWithinNode { stripe, generation, member },
+            false => Command::AddReplica { stripe, generation, member },
         });
-        steps.push(Command::ReplicaReady { volume, replica });
+        steps.push(Command::ReplicaReady { stripe, replica });
         Ok(steps)
     }
 
     pub(super) fn recover_volume(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         epoch: Epoch,
         generation: Generation,
         replica: ReplicaId,
         history: HistoryId,
     ) -> Result<CommandOutcome, Rejected> {
-        let mut held = self.active(volume)?;
+        let (mut volume, mut held) = self.active_stripe(stripe)?;
         if held.history == history {
             // This is a retry, because history ids are random and never reused.
-            return Ok(CommandOutcome::Volume(held.summary()));
+            return Ok(self.stripe_outcome(stripe));
         }
-        held.check_epoch(epoch)?;
+        volume.check_epoch(epoch)?;
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
         let Some(kept) = held.set.all().find(|copy| copy.replica == replica).copied() else {
-            return Err(Rejected::NoReplica { volume, replica });
+            return Err(Rejected::NoReplica { volume: volume.id, replica });
         };
         if !kept.ready {
             let cause = "cannot recover from a replica that has not been created yet";
@@ -110,8 +124,7 @@ impl Catalogue {
         let room_for = (self.dropped.len() + lost.len()).saturating_sub(1);
         check_capacity(room_for, DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
         held.history = history;
-        // No engine is granted this epoch. The replica promises it when it begins the new history.
-        held.epoch = epoch.next();
+
         let generation = generation.next();
         let (learners, lost) = match mutant::active(Mutant::OldHistoryLetIn) {
             true => (lost, Vec::new()),
@@ -119,40 +132,46 @@ impl Catalogue {
         };
         held.set = ReplicaSet { generation, members: vec![kept], learners };
         // The operator asks to continue from one copy. A default minimum rises again with the set.
-        if held.has_default_minimum {
+        if volume.has_default_minimum {
             held.min_replicas = 1;
         }
         // The operator has decided which replica is current.
         (held.unconfirmed, held.confirmed_rank) = (None, None);
         held.doubts.clear();
         held.replica_moves.clear();
-        self.mark_dropped(volume, lost);
-        let outcome = self.store(held);
-        self.note_data_loss(volume.whole()).map(|()| outcome)
+        self.mark_dropped(stripe, lost);
+        self.addressable(volume.id).ok_or(Rejected::NoVolume(volume.id))?;
+        // No engine is granted the next epoch. The replica promises it when it begins the new history.
+        // As in release 0.7, the new attachment dates from that epoch only for the first stripe.
+        if stripe.is_first() {
+            volume.epoch = epoch.next();
+        }
+        self.note_data_loss(&mut volume);
+        volume.epoch = epoch.next();
+        Ok(self.store_stripe(volume, held))
     }
 
     /// Ends what depends on the contents of a volume, after any of its stripes was recovered.
-    fn note_data_loss(&mut self, volume: VolumeId) -> Result<(), Rejected> {
-        let mut held = self.active(volume)?;
+    fn note_data_loss(&mut self, held: &mut Volume) {
         held.maintenance_node = None;
         // Connected clients may have seen data that is lost now, so their attachment numbers
         // expire.
         if let Some(last) = held.attachment_generation.filter(|_| held.attached.is_some()) {
-            self.begin_attachment(&mut held, last.node);
+            self.begin_attachment(held, last.node);
             held.shared_attachments
                 .values_mut()
                 .for_each(|number| *number = self.next_attachment_no());
         }
         // Some stripes may have reverted already, so the others still have to.
-        let revert = held.revert.filter(|_| volume.is_striped());
-        self.mark_snapshots_unchecked(&mut held);
+        let revert = held.revert.filter(|_| held.id.is_striped());
+        self.mark_snapshots_unchecked(held);
         held.revert = revert;
         held.break_protection();
         held.rewind_inflow();
         // Request a snapshot check, because the replica may predate the end of an inflow and still
         // hold its marker.
-        held.snapshots_unchecked |= held.backups.copied.is_some();
-        self.volumes.put(held);
-        Ok(())
+        held.snapshots_unchecked |= held.backups.copied.is_some()
+            || held.backups.copy_origin.is_some()
+                && self.feature_level() >= crate::FeatureLevel::V8;
     }
 }

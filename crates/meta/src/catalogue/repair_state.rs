@@ -9,7 +9,7 @@ use super::limits::{COPIES_MAX, DROPPED_MAX, MEMBERS_MAX, check_capacity};
 use super::{Catalogue, ReplicaMember, ReplicaSet, Volume};
 use crate::{CommandOutcome, Rejected, SnapshotRejection, record::fields};
 use holdfast_types::{
-    DiskId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
+    DiskId, Epoch, Generation, NodeId, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
 };
 use serde::{Deserialize, Serialize};
@@ -29,15 +29,15 @@ pub enum SchedulingState {
 /// A replica that was dropped from its volume, and whose deletion is not yet confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DroppedReplica {
-    /// The replica's former volume, which may have been deleted since.
-    pub volume: VolumeId,
+    /// The replica's former stripe, which may have been deleted since.
+    pub stripe: StripeId,
     /// The replica's id and location.
     pub copy: ReplicaMember,
 }
 
 fields!(DroppedReplica {
     required: {
-        1 => volume,
+        1 => stripe,
         2 => copy,
     }
     optional: {}
@@ -61,14 +61,14 @@ impl Catalogue {
         self.dropped.values()
     }
 
-    /// Remembers replicas that left `volume` until their deletion is confirmed.
+    /// Remembers replicas that left `stripe` until their deletion is confirmed.
     pub(super) fn mark_dropped(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         replicas: impl IntoIterator<Item = ReplicaMember>,
     ) {
         for copy in replicas {
-            self.dropped.put(copy.replica, DroppedReplica { volume, copy });
+            self.dropped.put(copy.replica, DroppedReplica { stripe, copy });
         }
     }
 
@@ -82,32 +82,32 @@ impl Catalogue {
     pub fn reappeared_replica(
         &self,
         disk: DiskId,
-        (volume, replica): (VolumeId, ReplicaId),
+        (stripe, replica): (StripeId, ReplicaId),
         suspect: bool,
     ) -> Option<DroppedReplica> {
-        let node = self.disk(disk)?.node;
-        let set = &self.volume(volume).filter(|_| self.unconfirmed_volume(volume).is_none())?.set;
+        let node = self.part(disk)?.drive.node;
+        let set = &self.stripe(stripe).filter(|it| it.unconfirmed.is_none())?.get().set;
         let known =
             set.all().any(|copy| copy.replica == replica) || self.dropped.get(replica).is_some();
         let in_the_way = set.learners.iter().any(|copy| copy.disk == disk && !copy.ready);
         let copy = ReplicaMember { replica, node, disk, ready: true };
-        (!known && (suspect || in_the_way)).then_some(DroppedReplica { volume, copy })
+        (!known && (suspect || in_the_way)).then_some(DroppedReplica { stripe, copy })
     }
 
     /// Adds a learner. Only the replica that it `replaces` may be on the same node.
     pub(super) fn add_replica(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         generation: Generation,
         member: ReplicaMember,
         replaces: Option<ReplicaId>,
     ) -> Result<CommandOutcome, Rejected> {
         let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
         self.check_location(&member)?;
-        self.require_confirmed(volume)?;
-        let mut held = self.active(volume)?;
+        self.require_confirmed(stripe.volume())?;
+        let (volume, mut held) = self.active_stripe(stripe)?;
         if held.set.all().any(|copy| (copy.replica, copy.disk) == (member.replica, member.disk)) {
-            return Ok(CommandOutcome::Volume(held.summary()));
+            return Ok(self.stripe_outcome(stripe));
         }
         check_generation(&held.set, generation)?;
         if self.is_listed(member.replica) || self.dropped.get(member.replica).is_some() {
@@ -126,35 +126,35 @@ impl Catalogue {
         held.set.learners.push(ReplicaMember { ready: false, ..member });
         held.set.generation = held.set.generation.next();
         held.replica_moves.extend(replaces.map(|old| (old, member.disk)));
-        Ok(self.store(held))
+        Ok(self.store_stripe(volume, held))
     }
 
     pub(super) fn drop_replica(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         generation: Generation,
         replica: ReplicaId,
     ) -> Result<CommandOutcome, Rejected> {
-        self.require_confirmed(volume)?;
-        let mut held = self.active(volume)?;
+        self.require_confirmed(stripe.volume())?;
+        let (volume, mut held) = self.active_stripe(stripe)?;
         let voter_index = held.set.members.iter().position(|copy| copy.replica == replica);
         if let Some(at) = voter_index.filter(|_| mutant::active(Mutant::DropsWhatCounts)) {
-            self.mark_dropped(volume, [held.set.members.remove(at)]);
-            return Ok(self.store(held));
+            self.mark_dropped(stripe, [held.set.members.remove(at)]);
+            return Ok(self.store_stripe(volume, held));
         }
         let Some(at) = held.set.learners.iter().position(|copy| copy.replica == replica) else {
             return match voter_index.is_some() {
                 true => Err(Rejected::Members("a voting replica cannot be dropped".to_owned())),
                 // The replica is already dropped, perhaps by an earlier attempt of this command.
-                false => Ok(CommandOutcome::Volume(held.summary())),
+                false => Ok(self.stripe_outcome(stripe)),
             };
         };
         check_generation(&held.set, generation)?;
         check_capacity(self.dropped.len(), DROPPED_MAX, "replicas whose deletion is unconfirmed")?;
-        self.mark_dropped(volume, [held.set.learners.remove(at)]);
+        self.mark_dropped(stripe, [held.set.learners.remove(at)]);
         held.set.generation = held.set.generation.next();
         held.replica_moves.remove(&replica);
-        Ok(self.store(held))
+        Ok(self.store_stripe(volume, held))
     }
 
     pub(super) fn attach_for_maintenance(
@@ -169,7 +169,10 @@ impl Catalogue {
             return Err(Rejected::Attached(attached.node));
         }
         held.check_epoch(epoch)?;
-        if node.is_none() && self.has_snapshot_work(&held) {
+        if node.is_none()
+            && held.lowest_stripe().unconfirmed.is_none()
+            && self.has_engine_work(&held)
+        {
             return Err(SnapshotRejection::Busy(held.name).into());
         }
         held.maintenance_node = node;
@@ -193,7 +196,8 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         check_numbers(replicas, min_replicas)?;
         self.update(volume, |held| {
-            (held.replicas, held.min_replicas) = (replicas, min_replicas);
+            held.replicas = replicas;
+            held.stripes.iter_mut().for_each(|it| it.min_replicas = min_replicas);
             held.has_default_minimum = false;
         })
     }

@@ -4,9 +4,10 @@
 //! that superseded it may have been lost since. So the node first asks the volume's members what
 //! they hold.
 
-use super::{Catalogue, DroppedReplica, LifecyclePhase, Volume};
+use super::{Catalogue, DroppedReplica, LifecyclePhase};
+use crate::StripeRef;
 use holdfast_types::{
-    DiskId, Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
+    DiskId, Epoch, HistoryId, Lsn, ReplicaId, StripeId,
     mutant::{self, Mutant},
 };
 
@@ -69,14 +70,14 @@ impl Catalogue {
     pub fn retired(
         &self,
         disk: DiskId,
-        (volume, replica): (VolumeId, ReplicaId),
+        (stripe, replica): (StripeId, ReplicaId),
         suspect: bool,
     ) -> Option<DroppedReplica> {
         let dropped = self.dropped.get(replica).filter(|it| it.copy.disk == disk);
-        dropped.copied().or_else(|| self.reappeared_replica(disk, (volume, replica), suspect))
+        dropped.copied().or_else(|| self.reappeared_replica(disk, (stripe, replica), suspect))
     }
 
-    /// Whether the `retired` replica of `volume` may be deleted, given the state that `others` of
+    /// Whether the `retired` replica of `stripe` may be deleted, given the state that `others` of
     /// its replicas have just reported. The caller passes a read barrier after it has collected
     /// them.
     ///
@@ -87,50 +88,51 @@ impl Catalogue {
     /// The reason to keep the replica.
     pub fn may_delete(
         &self,
-        volume: VolumeId,
+        stripe: StripeId,
         retired: &ReplicaState,
         others: &[ReplicaState],
     ) -> Result<(), RetainReason> {
-        let Some(volume) = self.volume(volume).filter(|it| it.phase == LifecyclePhase::Active)
+        let Some(stripe) =
+            self.stripe(stripe).filter(|it| it.volume.phase == LifecyclePhase::Active)
         else {
             // The user has deleted the volume.
             return Ok(());
         };
-        if volume.set.all().any(|copy| copy.replica == retired.replica) {
+        if stripe.set.all().any(|copy| copy.replica == retired.replica) {
             return Err(RetainReason::Listed);
         }
-        self.check_successors(volume, retired, others)
+        self.check_successors(stripe, retired, others)
     }
 
-    /// Checks that the voters of `volume` hold all that `retired` knows to be committed.
+    /// Checks that the voters of `stripe` hold all that `retired` knows to be committed.
     pub(super) fn check_successors(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         retired: &ReplicaState,
         others: &[ReplicaState],
     ) -> Result<(), RetainReason> {
         if mutant::active(Mutant::DeletesWithoutEvidence) {
             return Ok(());
         }
-        if self.unconfirmed_volume(volume.id).is_some() {
+        if self.unconfirmed_stripe(stripe.id).is_some() {
             return Err(RetainReason::Unconfirmed);
         }
-        let members = &volume.set.members;
+        let members = &stripe.set.members;
         let intact: Vec<_> = members
             .iter()
             .filter_map(|member| others.iter().find(|state| state.replica == member.replica))
-            .filter(|state| state.intact && state.history == volume.history)
-            .filter(|state| !volume.doubts.contains_key(&state.replica))
+            .filter(|state| state.intact && state.history == stripe.history)
+            .filter(|state| !stripe.doubts.contains_key(&state.replica))
             .collect();
         if 2 * intact.len() <= members.len() {
             return Err(RetainReason::NoQuorum { intact: intact.len(), members: members.len() });
         }
         // Compare LSNs only within the current history. By recovering the volume, the user accepted
         // the loss of an earlier history's writes.
-        let is_ahead = retired.history == volume.history
+        let is_ahead = retired.history == stripe.history
             && (intact.iter().all(|state| state.last < retired.commit)
-                || self.was_overwritten(volume, retired.last_epoch, retired.commit));
-        let has_diverged = volume.doubts.get(&retired.replica) == Some(&super::Doubt::Diverged);
+                || self.was_overwritten(stripe, retired.last_epoch, retired.commit));
+        let has_diverged = stripe.doubts.get(&retired.replica) == Some(&super::Doubt::Diverged);
         if is_ahead || has_diverged { Err(RetainReason::Ahead) } else { Ok(()) }
     }
 }

@@ -5,7 +5,7 @@
 //! node learns the target, finishes the requests in flight, proposes the handover, and becomes a
 //! relay. A new attachment removes all relays.
 
-use super::{Attachment, Catalogue, IndexKey, Volume};
+use super::{Attachment, Catalogue, Volume};
 use crate::{CommandOutcome, Rejected};
 use holdfast_types::{Epoch, NodeId, VolumeId};
 
@@ -44,7 +44,7 @@ impl Catalogue {
 
     /// Chooses a new node for an engine among those that are `able` to run it. Relays come first,
     /// because they have clients, and a multipath host then keeps an optimized path. Next come
-    /// nodes with a replica, and then the node with the fewest engines.
+    /// the nodes with the most replicas, and then the node with the fewest engines.
     #[must_use]
     pub fn next_engine_node(
         &self,
@@ -52,11 +52,15 @@ impl Catalogue {
         able: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let home = volume.attached.map(|attached| attached.node);
-        let engines = |node: NodeId| self.volumes.totals(&IndexKey::Engine(node)).volumes;
-        let copies = || volume.set.members.iter().map(|copy| copy.node);
+        let engines = |node: NodeId| self.stripe_engine_count(node);
+        let copies = || volume.voters().map(|copy| copy.node);
         let rank = |node: &NodeId| {
             let relays = self.relays(volume.id).any(|relay| relay == *node);
-            (!relays, !copies().any(|copy| copy == *node), engines(*node))
+            (
+                !relays,
+                std::cmp::Reverse(copies().filter(|copy| copy == node).count()),
+                engines(*node),
+            )
         };
         let others = copies().chain(self.relays(volume.id)).filter(|node| Some(*node) != home);
         others.filter(|node| able(*node)).min_by_key(rank)

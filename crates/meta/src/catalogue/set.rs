@@ -8,7 +8,7 @@
 use super::{Catalogue, ReplicaMember, ReplicaSet};
 use crate::{CommandOutcome, FeatureLevel, Rejected};
 use holdfast_types::{
-    Epoch, Generation, ReplicaId, VolumeId,
+    Epoch, Generation, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
 };
 use std::collections::BTreeSet;
@@ -16,15 +16,15 @@ use std::collections::BTreeSet;
 impl Catalogue {
     pub(super) fn change_set(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         epoch: Epoch,
         generation: Generation,
         members: &[ReplicaId],
     ) -> Result<CommandOutcome, Rejected> {
-        self.require_confirmed(volume)?;
-        let mut held = self.active(volume)?;
-        if held.epoch != epoch && !mutant::active(Mutant::StaleProposalAccepted) {
-            return Err(Rejected::EpochMoved { held: held.epoch, expected: epoch });
+        self.require_confirmed(stripe.volume())?;
+        let (volume, mut held) = self.active_stripe(stripe)?;
+        if volume.epoch != epoch && !mutant::active(Mutant::StaleProposalAccepted) {
+            return Err(Rejected::EpochMoved { held: volume.epoch, expected: epoch });
         }
         let wanted: BTreeSet<_> = members.iter().copied().collect();
         let present: BTreeSet<_> = held.set.members.iter().map(|m| m.replica).collect();
@@ -33,16 +33,18 @@ impl Catalogue {
             // time. The node of a damaged replica also proposes, but always the unchanged set. It
             // reads the current generation first, so any command that advanced the generation came
             // after that read.
-            return Ok(CommandOutcome::Volume(held.summary()));
+            return Ok(self.stripe_outcome(stripe));
         }
         if held.set.generation != generation {
             let (held, expected) = (held.set.generation, generation);
             return Err(Rejected::GenerationMoved { held, expected });
         }
-        held.set = changed(&held.set, volume, &wanted, &present, self.feature_level())?;
-        held.follow_default_minimum();
+        held.set = changed(&held.set, volume.id, &wanted, &present, self.feature_level())?;
+        if volume.has_default_minimum {
+            held.raise_default_minimum(volume.replicas);
+        }
         self.release_bounds(&held);
-        Ok(self.store(held))
+        Ok(self.store_stripe(volume, held))
     }
 }
 

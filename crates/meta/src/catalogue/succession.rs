@@ -4,7 +4,7 @@
 
 use super::{Catalogue, Node, TagOwner, nodes::lost_name};
 use crate::{Command, Incarnation, NodeSpec, ReplicaLabel};
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DiskId, DriveId, NodeId};
 
 /// The tag of a node whose machine has lost its data directory. While that node is down, a new node
 /// may take its name, and those of its disks that the new node finds.
@@ -63,10 +63,10 @@ impl Catalogue {
     pub fn disk_claim(
         &self,
         incarnation: Incarnation,
-        disk: DiskId,
+        disk: DriveId,
         labels: &[Option<ReplicaLabel>],
     ) -> DiskClaim {
-        if let Some(known) = self.disk(disk) {
+        if let Some(known) = self.drive(disk) {
             let is_replaced = |it: &&Node| it.is_reinstalled() && it.name == lost_name(it.id);
             let owner = self.node(known.node).filter(is_replaced);
             return owner.map_or(DiskClaim::Register, |it| DiskClaim::Inherit(it.id));
@@ -97,6 +97,6 @@ impl Catalogue {
 }
 
 /// The node that owned a drive when the label was written.
-fn owner(label: &ReplicaLabel, drive: DiskId) -> Option<NodeId> {
+fn owner(label: &ReplicaLabel, drive: DriveId) -> Option<NodeId> {
     label.set.all().find(|it| it.disk.drive() == drive).map(|it| it.node)
 }

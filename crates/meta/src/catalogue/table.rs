@@ -1,6 +1,6 @@
 //! A persistent ordered map: a clone takes constant time and shares its memory with the original.
 
-use crate::record::Fields;
+use crate::record::Stored;
 use immutable_chunkmap::map::{Map, NodeRef};
 use std::{cmp::Ordering, sync::Arc};
 
@@ -12,21 +12,27 @@ pub(super) const CHUNK_ENTRIES: usize = 16;
 pub(crate) struct Table<K: Ord + Copy, V> {
     records: Map<K, Arc<V>, CHUNK_ENTRIES>,
     stored_bytes: usize,
+    record_count: usize,
 }
 
 impl<K: Ord + Copy, V> Default for Table<K, V> {
     fn default() -> Self {
-        Self { records: Map::new(), stored_bytes: 0 }
+        Self { records: Map::new(), stored_bytes: 0, record_count: 0 }
     }
 }
 
-impl<K: Ord + Copy, V: Eq + Fields> Table<K, V> {
+impl<K: Ord + Copy, V: Eq + Stored> Table<K, V> {
     pub(crate) fn get(&self, key: K) -> Option<&V> {
         self.records.get(&key).map(Arc::as_ref)
     }
 
     pub(crate) fn len(&self) -> usize {
         self.records.len()
+    }
+
+    /// The number of stored records, to which the catalogue's limits apply.
+    pub(crate) fn record_count(&self) -> usize {
+        self.record_count
     }
 
     /// The size of all records in a snapshot of the tagged format.
@@ -43,16 +49,23 @@ impl<K: Ord + Copy, V: Eq + Fields> Table<K, V> {
     pub(crate) fn put(&mut self, key: K, value: V) {
         if self.get(key) != Some(&value) {
             self.stored_bytes += value.stored_bytes();
-            let old = self.records.insert_cow(key, Arc::new(value));
-            self.stored_bytes -= old.map_or(0, |old| old.stored_bytes());
+            self.record_count += value.record_count();
+            if let Some(old) = self.records.insert_cow(key, Arc::new(value)) {
+                self.discount(&old);
+            }
         }
     }
 
     pub(crate) fn remove(&mut self, key: K) {
-        if let Some(old) = self.get(key) {
-            self.stored_bytes -= old.stored_bytes();
+        if let Some(old) = self.records.get(&key).cloned() {
+            self.discount(&old);
             self.records.remove_cow(&key);
         }
+    }
+
+    fn discount(&mut self, old: &V) {
+        self.stored_bytes -= old.stored_bytes();
+        self.record_count -= old.record_count();
     }
 
     /// The records that differ between the two tables, in the order of their keys: the earlier

@@ -21,11 +21,12 @@ mod usage;
 
 use super::*;
 use crate::Access;
-use crate::{Command, CommandOutcome, DiskSpec, NodeSpec, Rejected, placement};
-use holdfast_types::{Epoch, Generation, HistoryId};
+use crate::{Command, CommandOutcome, DiskSpec, NodeSpec, PartRef, Rejected, placement};
+use holdfast_types::{Epoch, Generation, HistoryId, StripeId};
 use std::collections::BTreeSet;
 
 const VOLUME: VolumeId = VolumeId::from_u128(1);
+const STRIPE: StripeId = VOLUME.first_stripe();
 
 fn node_id(n: u128) -> NodeId {
     NodeId::from_u128(0x100 + n)
@@ -117,7 +118,7 @@ fn grant(n: u128, expected: u64) -> Command {
 
 fn change(epoch: u64, generation: u64, members: &[u128]) -> Command {
     Command::ChangeSet {
-        volume: VOLUME,
+        stripe: STRIPE,
         epoch: Epoch::new(epoch),
         generation: Generation::new(generation),
         members: members.iter().copied().map(replica).collect(),
@@ -179,11 +180,11 @@ fn an_epoch_is_not_reused_after_a_detach() {
 #[test]
 fn a_set_changes_by_one_member_and_only_under_the_current_epoch() {
     let mut catalogue = in_first_epoch();
-    let two = volume(catalogue.apply(&change(1, 1, &[1, 2]))).set;
+    let two = volume(catalogue.apply(&change(1, 1, &[1, 2]))).stripes[0].set.clone();
     assert_eq!(two.generation, Generation::new(2));
     assert_eq!((two.members, two.learners), (vec![member(1), member(2)], vec![member(3)]));
     // The proposer asks again because it never got the answer.
-    let again = volume(catalogue.apply(&change(1, 1, &[2, 1]))).set;
+    let again = volume(catalogue.apply(&change(1, 1, &[2, 1]))).stripes[0].set.clone();
     assert_eq!(again.generation, Generation::new(2));
 
     let moved =
@@ -197,7 +198,7 @@ fn a_set_changes_by_one_member_and_only_under_the_current_epoch() {
         let rejected = reject(&mut catalogue, &change(1, 2, &bad));
         assert!(matches!(rejected, Rejected::Members(_)), "{bad:?}: {rejected}");
     }
-    let back = volume(catalogue.apply(&change(1, 2, &[1, 2, 3]))).set;
+    let back = volume(catalogue.apply(&change(1, 2, &[1, 2, 3]))).stripes[0].set.clone();
     assert_eq!((back.members.len(), back.learners.len()), (3, 0));
 }
 
@@ -208,21 +209,21 @@ fn committing_the_unchanged_set_invalidates_duplicates_of_a_rejected_change() {
     let mut catalogue = sample();
     let unready = ReplicaMember { ready: false, ..member(3) };
     let mut demo = catalogue.active(VOLUME).unwrap();
-    (demo.set.members, demo.set.learners) = (vec![member(1)], vec![unready]);
+    (demo.stripes[0].set.members, demo.stripes[0].set.learners) = (vec![member(1)], vec![unready]);
     demo.epoch = Epoch::new(1);
     catalogue.store(demo);
     let grow = change(1, 1, &[1, 3]);
     assert!(matches!(reject(&mut catalogue, &grow), Rejected::Members(_)));
-    let same = volume(catalogue.apply(&change(1, 1, &[1]))).set;
+    let same = volume(catalogue.apply(&change(1, 1, &[1]))).stripes[0].set.clone();
     assert_eq!((same.generation, &same.members[..]), (Generation::new(2), &[member(1)][..]));
     assert_eq!(same.learners, [unready]);
-    let again = volume(catalogue.apply(&change(1, 1, &[1]))).set;
+    let again = volume(catalogue.apply(&change(1, 1, &[1]))).stripes[0].set.clone();
     assert_eq!(again, same);
-    catalogue.apply(&Command::ReplicaReady { volume: VOLUME, replica: replica(3) }).unwrap();
+    catalogue.apply(&Command::ReplicaReady { stripe: STRIPE, replica: replica(3) }).unwrap();
     let moved =
         Rejected::GenerationMoved { held: Generation::new(2), expected: Generation::new(1) };
     assert_eq!(reject(&mut catalogue, &grow), moved);
-    assert_eq!(volume(catalogue.apply(&change(1, 2, &[1, 3]))).set.members.len(), 2);
+    assert_eq!(volume(catalogue.apply(&change(1, 2, &[1, 3]))).stripes[0].set.members.len(), 2);
     // Every node applies every command, so no value may cause a panic.
     let never = change(1, u64::MAX, &[1, 3]);
     assert!(matches!(reject(&mut catalogue, &never), Rejected::GenerationMoved { .. }));
@@ -234,16 +235,14 @@ fn a_set_can_shrink_to_one_member_and_admits_only_ready_replicas() {
     let unready = ReplicaMember { ready: false, replica: replica(14), ..member(4) };
     let mut command =
         create("two", 2, vec![ReplicaMember { replica: replica(11), ..member(1) }, unready]);
-    if let Command::CreateVolume { volume: crate::NewVolume { min_replicas, .. }, .. } =
-        &mut command
-    {
-        *min_replicas = 2;
+    if let Command::CreateVolume(new) = &mut command {
+        new.volume.min_replicas = 2;
     }
     catalogue.apply(&command).unwrap();
     let id = VolumeId::from_u128(2);
     catalogue.update(id, |volume| volume.epoch = Epoch::new(1)).unwrap();
     let of = |generation: u64, members: &[u128]| Command::ChangeSet {
-        volume: id,
+        stripe: id.first_stripe(),
         epoch: Epoch::new(1),
         generation: Generation::new(generation),
         members: members.iter().copied().map(replica).collect(),
@@ -252,8 +251,10 @@ fn a_set_can_shrink_to_one_member_and_admits_only_ready_replicas() {
     catalogue.apply(&of(1, &[11])).unwrap();
     assert!(matches!(reject(&mut catalogue, &of(2, &[])), Rejected::Members(_)));
     assert!(matches!(reject(&mut catalogue, &of(2, &[11, 14])), Rejected::Members(_)));
-    catalogue.apply(&Command::ReplicaReady { volume: id, replica: replica(14) }).unwrap();
-    assert_eq!(volume(catalogue.apply(&of(2, &[11, 14]))).set.members.len(), 2);
+    catalogue
+        .apply(&Command::ReplicaReady { stripe: id.first_stripe(), replica: replica(14) })
+        .unwrap();
+    assert_eq!(volume(catalogue.apply(&of(2, &[11, 14]))).stripes[0].set.members.len(), 2);
 }
 
 #[test]
@@ -262,7 +263,7 @@ fn several_members_leave_at_once_only_from_level_6() {
     catalogue.update(VOLUME, |volume| volume.epoch = Epoch::new(1)).unwrap();
     assert!(matches!(reject(&mut catalogue, &change(1, 1, &[1])), Rejected::Members(_)));
     catalogue.cluster_mut().stored_level = crate::FeatureLevel::V6;
-    assert_eq!(volume(catalogue.apply(&change(1, 1, &[1]))).set.learners.len(), 2);
+    assert_eq!(volume(catalogue.apply(&change(1, 1, &[1]))).stripes[0].set.learners.len(), 2);
     assert!(matches!(reject(&mut catalogue, &change(1, 2, &[1, 2, 3])), Rejected::Members(_)));
 }
 
@@ -287,7 +288,7 @@ fn a_deleted_volume_stays_until_every_replica_is_gone() {
     catalogue.apply(&attach(2)).unwrap();
     let delete = Command::DeleteVolume { volume: VOLUME };
     assert_eq!(reject(&mut catalogue, &delete), Rejected::Attached(node_id(2)));
-    let gone = |n: u128| Command::ReplicaGone { volume: VOLUME, replica: replica(n) };
+    let gone = |n: u128| Command::ReplicaGone { stripe: STRIPE, replica: replica(n) };
     assert_eq!(reject(&mut catalogue, &gone(1)), Rejected::InUse(VOLUME));
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     assert_eq!(volume(catalogue.apply(&delete)).phase, LifecyclePhase::Deleting);
@@ -299,7 +300,7 @@ fn a_deleted_volume_stays_until_every_replica_is_gone() {
     for command in [
         attach(1),
         Command::Detach { volume: VOLUME },
-        Command::ReplicaReady { volume: VOLUME, replica: replica(1) },
+        Command::ReplicaReady { stripe: STRIPE, replica: replica(1) },
         Command::Resize { volume: VOLUME, size_bytes: 2 << 30 },
         grant(1, 0),
         change(0, 1, &[1, 2]),
@@ -350,8 +351,8 @@ fn only_an_unused_node_can_be_removed() {
         "removing a node with a learner needs force"
     );
     catalogue.apply(&remove(3, true)).unwrap();
-    assert!(catalogue.volume(VOLUME).unwrap().set.learners.is_empty());
-    assert!(catalogue.node(node_id(3)).is_none() && catalogue.disk(disk_id(3)).is_none());
+    assert!(catalogue.volume(VOLUME).unwrap().stripes[0].set.learners.is_empty());
+    assert!(catalogue.node(node_id(3)).is_none() && catalogue.part(disk_id(3)).is_none());
     assert_eq!(
         catalogue.apply(&remove(3, true)),
         Ok(CommandOutcome::Gone),
@@ -378,7 +379,7 @@ fn removing_a_node_or_disk_abandons_its_replicas_of_deleted_volumes() {
     catalogue.apply(&remove(true)).unwrap();
     for n in [2, 3] {
         assert!(catalogue.volume(VOLUME).is_some());
-        catalogue.apply(&Command::RemoveDisk { disk: disk_id(n) }).unwrap();
+        catalogue.apply(&Command::RemoveDisk { disk: disk_id(n).drive() }).unwrap();
     }
     assert!(catalogue.volume(VOLUME).is_none());
 }
@@ -386,16 +387,16 @@ fn removing_a_node_or_disk_abandons_its_replicas_of_deleted_volumes() {
 #[test]
 fn a_disk_with_members_cannot_be_removed_or_registered_by_another_node() {
     let mut catalogue = sample();
-    let remove = Command::RemoveDisk { disk: disk_id(1) };
+    let remove = Command::RemoveDisk { disk: disk_id(1).drive() };
     assert!(matches!(reject(&mut catalogue, &remove), Rejected::HoldsReplicas(_)));
     let moved = Command::PutDisk(DiskSpec { node: node_id(2), ..disk(1) });
-    let elsewhere = Rejected::DiskElsewhere { disk: disk_id(1), node: node_id(1) };
+    let elsewhere = Rejected::DiskElsewhere { disk: disk_id(1).drive(), node: node_id(1) };
     assert_eq!(reject(&mut catalogue, &moved), elsewhere);
     let stray = Command::PutDisk(DiskSpec { node: node_id(9), ..disk(9) });
     assert_eq!(reject(&mut catalogue, &stray), Rejected::NoNode(node_id(9)));
     let grown = DiskSpec { capacity_bytes: 5, ..disk(1) };
     catalogue.apply(&Command::PutDisk(grown.clone())).unwrap();
-    assert_eq!(catalogue.disk(disk_id(1)).map(Disk::spec), Some(grown));
+    assert_eq!(catalogue.part(disk_id(1)).map(PartRef::spec), Some(grown));
 }
 
 #[test]
@@ -453,19 +454,17 @@ fn invalid_volumes_are_rejected() {
     let same_node = reject(&mut catalogue, &create("x", 5, vec![same, member(4)]));
     assert!(matches!(same_node, Rejected::Members(_)));
     let unknown = reject(&mut catalogue, &create("x", 5, vec![member(8)]));
-    assert_eq!(unknown, Rejected::NoDisk(disk_id(8)));
+    assert_eq!(unknown, Rejected::NoDisk(disk_id(8).drive()));
     let foreign = ReplicaMember { node: node_id(3), ..member(4) };
     let foreign = reject(&mut catalogue, &create("x", 5, vec![foreign]));
     assert!(matches!(foreign, Rejected::DiskElsewhere { .. }));
     for case in 0..5 {
         let mut command = create("odd", 4, three());
-        let Command::CreateVolume {
-            volume: crate::NewVolume { size_bytes, logical_block_bytes, min_replicas, replicas, .. },
-            ..
-        } = &mut command
-        else {
+        let Command::CreateVolume(new) = &mut command else {
             unreachable!("the command is a CreateVolume")
         };
+        let crate::NewVolume { size_bytes, logical_block_bytes, min_replicas, replicas, .. } =
+            &mut new.volume;
         match case {
             0 => *size_bytes = 4097,
             1 => *logical_block_bytes = 1024,
@@ -522,7 +521,7 @@ fn placement_picks_distinct_nodes_with_most_free_space() {
     assert_eq!(nodes.len(), 4);
     let few = placement::select_disks(&catalogue, request(5), &|_| true);
     assert_eq!(few, Err(Rejected::TooFewNodes { have: 4, wanted: 5 }));
-    let dead = |disk: &Disk| disk.node != node_id(2);
+    let dead = |disk: PartRef<'_>| disk.drive.node != node_id(2);
     let selected = placement::select_disks(&catalogue, request(1), &dead).unwrap();
     assert_eq!(selected, [(node_id(4), disk_id(4))]);
     let members =

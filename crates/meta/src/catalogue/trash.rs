@@ -3,10 +3,10 @@
 use super::unconfirmed::name_with_id;
 use super::{Catalogue, IndexKey, RoleChange, TrashEntry, TrashTerm};
 use crate::{
-    CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, Volume,
-    VolumeName,
+    CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, StripeRef,
+    Volume, VolumeName,
 };
-use holdfast_types::{SnapshotId, VolumeId};
+use holdfast_types::{SnapshotId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A change of the trash. Log entries encode it by position, so variants are only appended.
@@ -43,8 +43,8 @@ pub enum TrashChange {
     SetDefault(u64),
     /// Corrects an unconfirmed volume from a replica's label that has a later trash version.
     Recover {
-        /// The unconfirmed volume.
-        volume: VolumeId,
+        /// The replica's stripe.
+        stripe: StripeId,
         /// The name in the label.
         name: VolumeName,
         /// The lineage in the label.
@@ -92,12 +92,14 @@ impl Volume {
 impl Catalogue {
     /// The volumes in the trash, oldest first.
     pub fn trash(&self) -> impl Iterator<Item = &Volume> {
-        self.volumes.find_between(IndexKey::Trash(0), IndexKey::Trash(u64::MAX)).map(|(_, it)| it)
+        self.volumes
+            .find_between(IndexKey::Trash(0), IndexKey::Trash(u64::MAX))
+            .map(|(_, it)| it.volume)
     }
 
     /// The stripes of the volumes in the trash that give way when space is needed, oldest first.
-    pub fn expendable_stripes(&self) -> impl Iterator<Item = &Volume> {
-        self.trash().filter(|it| it.trash_term().is_some()).flat_map(|it| self.stripes(it.id))
+    pub fn expendable_stripes(&self) -> impl Iterator<Item = StripeRef<'_>> {
+        self.trash().filter(|it| it.trash_term().is_some()).flat_map(Volume::stripes)
     }
 
     /// The term of deletions that name none, once it has been chosen. Zero bypasses the trash.
@@ -127,9 +129,9 @@ impl Catalogue {
                 check_term(keep_s)?;
                 self.cluster_mut().default_trash_s = Some(keep_s);
             }
-            TrashChange::Recover { volume, name, lineage, version } => {
-                self.restore_lineage(*volume, name, lineage)?;
-                self.recover_trash(*volume, name, *version)?;
+            TrashChange::Recover { stripe, name, lineage, version } => {
+                self.restore_lineage(*stripe, name, lineage)?;
+                self.recover_trash(stripe.volume(), name, *version)?;
             }
         }
         Ok(CommandOutcome::Done)
@@ -253,8 +255,7 @@ impl Catalogue {
 
     /// The volume, if it is in the trash with this trash version.
     fn stay(&self, id: VolumeId, version: u32) -> Option<&Volume> {
-        self.volume(id)
-            .filter(|it| id.is_whole() && it.is_in_trash() && it.trash_version == version)
+        self.volume(id).filter(|it| it.is_in_trash() && it.trash_version == version)
     }
 
     fn recover_trash(
@@ -264,7 +265,7 @@ impl Catalogue {
         version: u32,
     ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
-        if volume.unconfirmed.is_none() || version <= volume.trash_version {
+        if !volume.is_unconfirmed() || version <= volume.trash_version {
             return Ok(());
         }
         // The volume has been deleted since the catalogue was saved, whatever happened afterwards.
@@ -297,7 +298,7 @@ impl Catalogue {
                 && it.attached.is_none()
                 && it.name == name_with_id(name.as_str(), it.id)
         };
-        let (waiting, mut next) = (self.whole_volumes().find(waits).map(|it| it.id), self.clone());
+        let (waiting, mut next) = (self.volumes().find(waits).map(|it| it.id), self.clone());
         if self.by_name(name).is_none() && waiting.is_some_and(|id| next.rename(id, name).is_ok()) {
             *self = next;
         }

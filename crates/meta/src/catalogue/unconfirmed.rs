@@ -9,10 +9,10 @@
 use super::limits::{COPIES_MAX, MEMBERS_MAX, check_block, check_disk, check_size};
 use super::{Catalogue, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
 use crate::{
-    CommandOutcome, DiskSpec, Incarnation, LabelReport, Rejected, ReplicaLabel, VolumeName,
+    CommandOutcome, DiskSpec, Incarnation, LabelReport, Rejected, ReplicaLabel, Stripe, VolumeName,
     VolumeSummary,
 };
-use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -30,11 +30,18 @@ pub struct UnconfirmedVolume {
     pub is_open: bool,
 }
 
+impl Stripe {
+    pub(super) fn mark_unconfirmed(&mut self, incarnation: Incarnation, epoch: Epoch) {
+        let new = UnconfirmedVolume { incarnation, epoch, ..Default::default() };
+        self.unconfirmed.get_or_insert(new).reported.clear();
+    }
+}
+
 impl Catalogue {
-    /// The confirmation state of a volume, if it is unconfirmed.
+    /// The confirmation state of a stripe, if it is unconfirmed.
     #[must_use]
-    pub fn unconfirmed_volume(&self, volume: VolumeId) -> Option<&UnconfirmedVolume> {
-        self.volume(volume)?.unconfirmed.as_ref()
+    pub fn unconfirmed_stripe(&self, stripe: StripeId) -> Option<&UnconfirmedVolume> {
+        self.stripe(stripe)?.get().unconfirmed.as_ref()
     }
 
     /// Returns this catalogue, which belonged to incarnation `before`, as the initial state of the
@@ -50,24 +57,24 @@ impl Catalogue {
         // This records the known epochs, so it must precede raising them.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));
-        catalogue.align_stripes(self);
+
         catalogue.cluster_mut().trust_store.skip_lost_versions(incarnation.0);
         catalogue
     }
 
     pub(crate) fn mark_all_unconfirmed(&mut self, incarnation: Incarnation) {
-        for volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
-            self.mark_unconfirmed(volume, incarnation);
+        for mut volume in self.select(|volume| volume.phase == LifecyclePhase::Active) {
+            volume.stripes.iter_mut().for_each(|it| it.mark_unconfirmed(incarnation, volume.epoch));
+            self.mark_unchecked(&mut volume);
+            self.volumes.put(volume);
         }
     }
 
-    pub(super) fn mark_unconfirmed(&mut self, mut volume: Volume, incarnation: Incarnation) {
-        let new = UnconfirmedVolume { incarnation, epoch: volume.epoch, ..Default::default() };
-        volume.unconfirmed.get_or_insert(new).reported.clear();
-        self.mark_snapshots_unchecked(&mut volume);
-        self.mark_inflow_unchecked(&mut volume);
+    /// Suspends the intents of a volume whose record may be older than its replicas.
+    pub(super) fn mark_unchecked(&mut self, volume: &mut Volume) {
+        self.mark_snapshots_unchecked(volume);
+        self.mark_inflow_unchecked(volume);
         volume.hold_in_trash();
-        self.volumes.put(volume);
     }
 
     /// Checks that a volume is not unconfirmed.
@@ -75,26 +82,19 @@ impl Catalogue {
     /// # Errors
     /// Too few of its replicas have reported their labels.
     pub fn require_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
-        if self.volume(volume).is_some()
-            && let Some(lost) = volume.stripes().find(|id| self.volume(*id).is_none())
-        {
+        let Some(volume) = self.volume(volume) else { return Ok(()) };
+        if let Some(lost) = volume.id.stripes().find(|id| volume.stripe(*id).is_none()) {
             return Err(Rejected::Members(format!(
                 "no replica of stripe {} has been found; start its nodes, and run `holdfast volume adopt` again",
-                lost.stripe().index
+                lost.place().index
             )));
         }
-        volume.stripes().try_for_each(|stripe| self.require_stripe_confirmed(stripe))
-    }
-
-    fn require_stripe_confirmed(&self, volume: VolumeId) -> Result<(), Rejected> {
-        let (Some(unconfirmed), Some(held)) =
-            (self.unconfirmed_volume(volume), self.volume(volume))
-        else {
-            return Ok(());
-        };
-        Err(Rejected::VolumeUnconfirmed {
-            heard: reported(unconfirmed, &held.set),
-            of: held.set.members.len(),
+        volume.stripes().try_for_each(|stripe| match &stripe.unconfirmed {
+            Some(it) => Err(Rejected::VolumeUnconfirmed {
+                heard: reported(it, &stripe.set),
+                of: stripe.set.members.len(),
+            }),
+            None => Ok(()),
         })
     }
 
@@ -105,11 +105,11 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         check_disk(disk)?;
         self.known_node(disk.node)?;
-        match self.disk(disk.id) {
+        match self.part(disk.id).map(|it| it.drive) {
             Some(held) if held.node != disk.node => {
                 let from = held.node;
                 if !self.was_name_reassigned(from) {
-                    return Err(Rejected::DiskElsewhere { disk: disk.id, node: from });
+                    return Err(Rejected::DiskElsewhere { disk: held.id, node: from });
                 }
                 self.move_disk(disk, from)?;
             }
@@ -119,8 +119,10 @@ impl Catalogue {
             }
         }
         for report in replicas {
-            if let Some(mut volume) = self.volume(report.volume).cloned() {
-                self.learn(&mut volume, disk, report);
+            if let Ok((mut volume, mut stripe)) = self.active_stripe(report.volume) {
+                self.learn(&mut volume, &mut stripe, disk, report);
+                volume.put_stripe(stripe);
+                volume.settle_recovered_minimum();
                 self.volumes.put(volume);
             }
         }
@@ -134,8 +136,16 @@ impl Catalogue {
         self.node(node).is_some_and(|known| known.name == super::nodes::lost_name(node))
     }
 
-    fn learn(&mut self, held: &mut Volume, disk: &DiskSpec, report: &LabelReport) {
+    fn learn(
+        &mut self,
+        volume: &mut Volume,
+        held: &mut Stripe,
+        disk: &DiskSpec,
+        report: &LabelReport,
+    ) {
         let Some(unconfirmed) = &mut held.unconfirmed else { return };
+        // The labels of different stripes cannot be ordered, so one stripe supplies the replica count.
+        let is_lowest = held.id == volume.lowest_stripe().id;
         let known = (unconfirmed.incarnation, held.set.generation);
         if let Some(replica_label) = report
             .replica_label
@@ -145,13 +155,15 @@ impl Catalogue {
             let before = std::mem::replace(&mut held.set, replica_label.set.clone());
             self.mark_dropped(held.id, keep_former_members(&mut held.set, &before));
             held.history = replica_label.history;
-            held.size_bytes = held.size_bytes.max(replica_label.size_bytes);
-            (held.replicas, held.min_replicas) =
-                (replica_label.replicas, replica_label.min_replicas);
+            volume.size_bytes = volume.size_bytes.max(replica_label.size_bytes);
+            held.min_replicas = replica_label.min_replicas;
+            if is_lowest {
+                volume.replicas = replica_label.replicas;
+            }
             (unconfirmed.incarnation, unconfirmed.is_open) = (replica_label.incarnation, false);
         }
         // The replica's log has reached this size, and volumes never shrink.
-        held.size_bytes = held.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
+        volume.size_bytes = volume.size_bytes.max(report.blocks * BLOCK_BYTES as u64);
         // Ignore a replica of another history, unless it is the survivor of a volume recovery and
         // has yet to begin the new history. That history cannot have any writes without it.
         let is_survivor =
@@ -164,7 +176,9 @@ impl Catalogue {
                 held.set.all().all(|copy| copy.replica != report.replica && copy.node != disk.node);
             if is_new && held.set.members.len() < MEMBERS_MAX {
                 held.set.members.push(member(disk, report.replica));
-                held.replicas = held.set.members.len() as u8;
+                if is_lowest {
+                    volume.replicas = held.set.members.len() as u8;
+                }
             }
             return;
         }
@@ -183,10 +197,15 @@ impl Catalogue {
     /// Sets each replica's node to the current owner of its disk. Labels may name nodes whose ids
     /// have changed since.
     pub(super) fn resolve_replica_locations(&mut self) {
-        let disks = self.disks.clone();
-        let node_of = |copy: &ReplicaMember| disks.get(copy.disk).map_or(copy.node, |it| it.node);
-        for mut volume in self.select(|it| it.set.all().any(|copy| copy.node != node_of(copy))) {
-            volume.set.all_mut().for_each(|copy| copy.node = node_of(copy));
+        let before = self.clone();
+        let node_of =
+            |copy: &ReplicaMember| before.part(copy.disk).map_or(copy.node, |it| it.drive.node);
+        for mut volume in self.select(|it| it.copies().any(|copy| copy.node != node_of(copy))) {
+            volume
+                .stripes
+                .iter_mut()
+                .flat_map(|it| it.set.all_mut())
+                .for_each(|copy| copy.node = node_of(copy));
             self.volumes.put(volume);
         }
     }
@@ -197,11 +216,12 @@ impl Catalogue {
         member: ReplicaMember,
         floor: Epoch,
     ) -> Result<CommandOutcome, Rejected> {
-        if let Some(held) = self.volume(report.volume) {
-            return match held.phase {
-                LifecyclePhase::Active => Ok(CommandOutcome::Volume(held.summary())),
-                LifecyclePhase::Deleting => Err(Rejected::Deleting(held.id)),
-            };
+        let id = report.volume.volume();
+        if self.volume(id).is_some_and(|it| it.phase == LifecyclePhase::Deleting) {
+            return Err(Rejected::Deleting(id));
+        }
+        if let Some(held) = self.stripe(report.volume) {
+            return Ok(CommandOutcome::Volume(held.summary()));
         }
         self.check_volume_limit()?;
         let mut volume = self.volume_from_report(report, member);
@@ -217,9 +237,14 @@ impl Catalogue {
             reported: BTreeSet::new(),
             is_open: report.replica_label.is_none(),
         };
-        self.volumes.put(Volume { unconfirmed: Some(unconfirmed), ..volume.clone().into() });
-        if self.feature_level() >= crate::FeatureLevel::V6 && volume.id.is_whole() {
-            self.update(volume.id, |it| it.mark_recovered(Incarnation(floor.get())))?;
+        let mut record = Volume::from(volume.clone());
+        record.stripes[0].unconfirmed = Some(unconfirmed);
+        if self.feature_level() >= crate::FeatureLevel::V6 && volume.id.is_first() {
+            record.mark_recovered(Incarnation(floor.get()));
+        }
+        self.volumes.merge(record);
+        if self.addressable(id).is_some() {
+            self.update(id, Volume::settle_recovered_minimum)?;
         }
         self.resolve_replica_locations();
         Ok(CommandOutcome::Volume(volume))
@@ -231,7 +256,7 @@ impl Catalogue {
         let replica_label = report.replica_label.as_ref();
         VolumeSummary {
             id: report.volume,
-            name: self.free_name(replica_label, report.volume),
+            name: self.free_name(replica_label, report.volume.volume()),
             size_bytes: replica_label
                 .map_or(0, |replica_label| replica_label.size_bytes)
                 .max(logged_bytes),

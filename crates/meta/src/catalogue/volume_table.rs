@@ -6,29 +6,31 @@
 use super::range::keys_between;
 use super::table::{CHUNK_ENTRIES, Table};
 use super::{LifecyclePhase, Volume};
-use crate::VolumeName;
-use holdfast_types::{DiskId, NodeId, ReplicaId, SnapshotId, VolumeId};
+use crate::{StripeRef, VolumeName};
+use holdfast_types::{DiskId, NodeId, ReplicaId, SnapshotId, StripeId, VolumeId};
 use immutable_chunkmap::map::Map;
 use std::{collections::BTreeSet, sync::Arc};
 
-const FIRST_VOLUME: VolumeId = VolumeId::from_u128(0);
-const LAST_VOLUME: VolumeId = VolumeId::from_u128(u128::MAX);
+const FIRST_STRIPE: StripeId = StripeId::from_u128(0);
+const LAST_STRIPE: StripeId = StripeId::from_u128(u128::MAX);
 
-/// A property by which volumes can be found.
+/// A property by which volumes or stripes can be found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum IndexKey {
     /// The volume is active, is not retained, and has this name.
     Name(Arc<VolumeName>),
-    /// The volume's set lists this replica.
+    /// The stripe's set lists this replica.
     Replica(ReplicaId),
-    /// This replica of the volume is marked to move.
+    /// This replica of the stripe is marked to move.
     Moving(ReplicaId),
     /// The volume has a replica on this node, or the node serves it or is about to.
     Node(NodeId),
-    /// The volume has a replica on this disk.
+    /// The stripe has a replica on this disk.
     Disk(DiskId),
     /// The volume is attached, and its engine is on this node or is moving to it.
     Engine(NodeId),
+    /// The stripe's volume has the key [`Self::Engine`].
+    StripeEngine(NodeId),
     /// The volume has a key.
     Encrypted,
     /// The volume has state that release 0.1 cannot store.
@@ -57,41 +59,45 @@ pub(super) enum IndexKey {
     Trash(u64),
 }
 
-impl Volume {
-    /// The nodes that hold a replica, or that serve the volume or are about to. A node may repeat.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        let engines = [self.attached.map(|at| at.node), self.engine_move, self.maintenance_node];
-        let clients = self.relays.iter().chain(self.shared_attachments.keys()).copied();
-        self.set.all().map(|copy| copy.node).chain(engines.into_iter().flatten()).chain(clients)
+/// The entries of a volume's stripes, and its own, which are filed under its lowest stripe.
+fn index_keys(volume: &Volume) -> BTreeSet<(IndexKey, StripeId)> {
+    let lowest = volume.lowest_stripe().id;
+    let mut keys: BTreeSet<_> = volume_keys(volume).into_iter().map(|key| (key, lowest)).collect();
+    for stripe in &volume.stripes {
+        let copies = stripe
+            .set
+            .all()
+            .flat_map(|it| [IndexKey::Replica(it.replica), IndexKey::Disk(it.disk)]);
+        let moves = stripe.replica_moves.keys().copied().map(IndexKey::Moving);
+        let engine = volume.engine_move.or(volume.attached.map(|it| it.node));
+        keys.extend(
+            copies
+                .chain(moves)
+                .chain(engine.map(IndexKey::StripeEngine))
+                .map(|key| (key, stripe.id)),
+        );
     }
+    keys
 }
 
-fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
+fn volume_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     let mut keys = BTreeSet::new();
     if volume.phase == LifecyclePhase::Active && !volume.is_retained() {
-        keys.extend(volume.id.is_whole().then(|| IndexKey::Name(Arc::new(volume.name.clone()))));
-        let is_idle_view = volume.id.is_whole() && volume.is_internal() && !volume.has_transfer();
+        keys.insert(IndexKey::Name(Arc::new(volume.name.clone())));
+        let is_idle_view = volume.is_internal() && !volume.has_transfer();
         keys.extend(is_idle_view.then_some(IndexKey::IdleSnapshotView));
-        let is_unconfirmed_view = volume.view_origin().is_some() && volume.unconfirmed.is_some();
+        let is_unconfirmed_view = volume.view_origin().is_some() && volume.is_unconfirmed();
         keys.extend(is_unconfirmed_view.then_some(IndexKey::UnconfirmedSnapshotView));
     }
-    if volume.id.is_whole() && volume.keeps_only_snapshots() && !volume.snapshots_unchecked {
+    if volume.keeps_only_snapshots() && !volume.snapshots_unchecked {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
-    keys.extend(
-        volume.trash_entry().filter(|_| volume.id.is_whole()).map(|it| IndexKey::Trash(it.number)),
-    );
-    for copy in volume.set.all() {
-        keys.insert(IndexKey::Replica(copy.replica));
-        keys.insert(IndexKey::Disk(copy.disk));
-    }
-    keys.extend(volume.replica_moves.keys().copied().map(IndexKey::Moving));
+    keys.extend(volume.trash_entry().map(|it| IndexKey::Trash(it.number)));
+
     let engine = volume.attached.map(|attached| attached.node);
     keys.extend(volume.nodes().map(IndexKey::Node));
     keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
-    keys.extend(
-        volume.wrapped_key.as_ref().filter(|_| volume.id.is_whole()).map(|_| IndexKey::Encrypted),
-    );
+    keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));
     keys.extend(volume.pinned_origin().map(|origin| IndexKey::Pins(origin.snapshot)));
     keys.extend(volume.unfinished_inflow().and_then(crate::Inflow::snapshot).map(IndexKey::Copies));
@@ -107,7 +113,7 @@ fn index_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(
         volume.drills().find_map(|(_, it)| it.requested_ms).map(|_| IndexKey::DrillRequested),
     );
-    if *volume != Volume::from(volume.summary()) {
+    if *volume != volume.reduced() {
         keys.insert(IndexKey::Level2);
     }
     keys
@@ -125,7 +131,7 @@ pub struct VolumeTotals {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VolumeTable {
     by_id: Table<VolumeId, Volume>,
-    index: Map<(IndexKey, VolumeId), (), CHUNK_ENTRIES>,
+    index: Map<(IndexKey, StripeId), (), CHUNK_ENTRIES>,
     /// The totals of the keys that [`Self::totals`] supports. No entry is zero.
     totals: Map<IndexKey, VolumeTotals, CHUNK_ENTRIES>,
 }
@@ -141,6 +147,23 @@ impl VolumeTable {
         self.by_id.put(volume.id, volume);
     }
 
+    /// Adds the stripe of a stored record or of an adoption to its volume. The lowest stripe supplies the
+    /// volume's fields, except that any replica may know a later epoch or size.
+    pub(crate) fn merge(&mut self, record: Volume) {
+        let Some(held) = self.by_id.get(record.id).cloned() else { return self.put(record) };
+        let rank = |it: &Volume| (it.phase == LifecyclePhase::Deleting, it.lowest_stripe().id);
+        let (mut volume, other) =
+            if rank(&record) < rank(&held) { (record, held) } else { (held, record) };
+        if volume.phase == other.phase {
+            volume.epoch = volume.epoch.max(other.epoch);
+            volume.size_bytes = volume.size_bytes.max(other.size_bytes);
+            volume.snapshots_unchecked |= other.snapshots_unchecked;
+            volume.origin = volume.origin.or(other.origin);
+            other.stripes.into_iter().for_each(|it| volume.put_stripe(it));
+        }
+        self.put(volume);
+    }
+
     pub(super) fn remove(&mut self, id: VolumeId) {
         self.reindex(id, None);
         self.by_id.remove(id);
@@ -148,20 +171,25 @@ impl VolumeTable {
 
     /// The volumes that have a key, in the order of their ids.
     pub(super) fn find(&self, key: IndexKey) -> impl Iterator<Item = &Volume> {
-        self.find_between(key.clone(), key).map(|(_, volume)| volume)
+        self.find_stripes(key).map(|stripe| stripe.volume)
     }
 
-    /// The volumes that have a key from `first` to `last`, in the order of those keys.
+    /// The stripes that have a key, in the order of their ids.
+    pub(super) fn find_stripes(&self, key: IndexKey) -> impl Iterator<Item = StripeRef<'_>> {
+        self.find_between(key.clone(), key).map(|(_, stripe)| stripe)
+    }
+
+    /// The entries that have a key from `first` to `last`, in the order of those keys.
     pub(super) fn find_between(
         &self,
         first: IndexKey,
         last: IndexKey,
-    ) -> impl Iterator<Item = (&IndexKey, &Volume)> {
-        let entries = keys_between(&self.index, (first, FIRST_VOLUME), (last, LAST_VOLUME));
-        entries.filter_map(|(key, id)| Some((key, self.by_id.get(*id)?)))
+    ) -> impl Iterator<Item = (&IndexKey, StripeRef<'_>)> {
+        let entries = keys_between(&self.index, (first, FIRST_STRIPE), (last, LAST_STRIPE));
+        entries.filter_map(|(key, id)| Some((key, self.by_id.get(id.volume())?.stripe(*id)?)))
     }
 
-    /// The totals of the volumes that have a `Disk`, `Engine` or `Encrypted` key.
+    /// The totals of the entries that have a `Disk`, `Engine`, `StripeEngine` or `Encrypted` key.
     pub(super) fn totals(&self, key: &IndexKey) -> VolumeTotals {
         self.totals.get(key).copied().unwrap_or_default()
     }
@@ -173,15 +201,21 @@ impl VolumeTable {
         };
         let ((old_keys, old_bytes), (new_keys, new_bytes)) =
             (describe(self.by_id.get(id)), describe(new));
-        for key in old_keys.union(&new_keys) {
-            let (had, has) = (old_keys.contains(key), new_keys.contains(key));
+        for entry @ (key, _) in old_keys.union(&new_keys) {
+            let (had, has) = (old_keys.contains(entry), new_keys.contains(entry));
             match (had, has) {
-                (false, _) => _ = self.index.insert_cow((key.clone(), id), ()),
-                (_, false) => _ = self.index.remove_cow(&(key.clone(), id)),
+                (false, _) => _ = self.index.insert_cow(entry.clone(), ()),
+                (_, false) => _ = self.index.remove_cow(entry),
                 _ if old_bytes == new_bytes => continue,
                 _ => {}
             }
-            if matches!(key, IndexKey::Disk(_) | IndexKey::Engine(_) | IndexKey::Encrypted) {
+            if matches!(
+                key,
+                IndexKey::Disk(_)
+                    | IndexKey::Engine(_)
+                    | IndexKey::StripeEngine(_)
+                    | IndexKey::Encrypted
+            ) {
                 let VolumeTotals { volumes, size_bytes } = self.totals(key);
                 let volumes = volumes + usize::from(has) - usize::from(had);
                 let size_bytes =

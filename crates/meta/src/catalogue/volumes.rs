@@ -1,71 +1,29 @@
-//! A volume's life: creation, attachment, epochs, growth, deletion.
+//! A volume's life: attachment, epochs, growth, deletion.
 
-use super::limits::{VOLUMES_MAX, check_block, check_capacity, check_size, check_tags};
-use super::repair_state::check_numbers;
-use super::{Attachment, Catalogue, IndexKey, LifecyclePhase, ReplicaMember, ReplicaSet, Volume};
-use crate::{Access, CommandOutcome, PlacementRules, Rejected, VolumeSummary};
+use super::limits::{VOLUMES_MAX, check_capacity, check_size};
+use super::{Attachment, Catalogue, IndexKey, LifecyclePhase, ReplicaMember, Volume};
+use crate::{Access, CommandOutcome, Rejected, Stripe};
 use holdfast_types::{
-    AttachmentNo, Epoch, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, Epoch, NodeId, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
 };
-use std::collections::BTreeSet;
 
 impl Catalogue {
-    /// Creates a volume. The epoch, attachment, phase and learners of `wanted` are ignored.
-    pub(super) fn create_volume(
-        &mut self,
-        wanted: &VolumeSummary,
-        rules: &PlacementRules,
-        wrapped_key: Option<String>,
-    ) -> Result<CommandOutcome, Rejected> {
-        wrapped_key.as_deref().map(super::security::check_wrapped).transpose()?;
-        let volume = Volume {
-            epoch: Epoch::ZERO,
-            attached: None,
-            phase: LifecyclePhase::Active,
-            set: ReplicaSet::first(wanted.set.members.clone()),
-            rules: rules.clone(),
-            wrapped_key,
-            ..wanted.clone().into()
-        };
-        check_tags(&rules.tags)?;
-        if self.volume(volume.id).is_some() {
-            return Err(Rejected::Exists(volume.id));
-        }
-        if volume.id.is_whole() && self.by_name(&volume.name).is_some() {
-            return Err(Rejected::NameTaken(volume.name));
-        }
-        check_size(volume.size_bytes)?;
-        check_block(volume.logical_block_bytes)?;
-        self.check_first_set(&volume)?;
-        self.check_volume_limit()?;
-        Ok(self.store(volume))
-    }
-
-    /// Creates a volume from the members that `wanted` has, and gives it its full replica counts.
-    pub(super) fn create_degraded(
-        &mut self,
-        wanted: &VolumeSummary,
-        rules: &PlacementRules,
-        wrapped_key: Option<String>,
-    ) -> Result<CommandOutcome, Rejected> {
-        let replicas = wanted.set.members.len().min(usize::from(wanted.replicas)) as u8;
-        let first = VolumeSummary { replicas, min_replicas: 1, ..wanted.clone() };
-        self.create_volume(&first, rules, wrapped_key)?;
-        self.set_replicas(wanted.id, wanted.replicas, wanted.min_replicas)
-    }
-
     /// Checks that the catalogue has room for another volume.
     ///
     /// # Errors
     /// The catalogue holds as many volumes as it can, including those that are being deleted.
     pub fn check_volume_limit(&self) -> Result<(), Rejected> {
-        check_capacity(self.volume_count(), VOLUMES_MAX, "volumes")
+        self.check_room_for_stripes(1)
+    }
+
+    pub(super) fn check_room_for_stripes(&self, more: usize) -> Result<(), Rejected> {
+        check_capacity(self.stripe_count() + more - 1, VOLUMES_MAX, "volumes")
     }
 
     /// Checks that the disk of a new replica exists and belongs to the replica's node.
     pub(super) fn check_location(&self, member: &ReplicaMember) -> Result<(), Rejected> {
-        match self.known_disk(member.disk)? {
+        match self.known_part(member.disk)?.drive {
             disk if disk.node == member.node => Ok(()),
             disk => Err(Rejected::DiskElsewhere { disk: disk.id, node: disk.node }),
         }
@@ -76,27 +34,8 @@ impl Catalogue {
         self.volumes.find(IndexKey::Replica(replica)).next().is_some()
     }
 
-    fn check_first_set(&self, volume: &Volume) -> Result<(), Rejected> {
-        let no = |cause: &str| Err(Rejected::Members(cause.to_owned()));
-        let members = &volume.set.members;
-        check_numbers(volume.replicas, volume.min_replicas)?;
-        if usize::from(volume.replicas) != members.len() {
-            return no("a new volume must have one member for each replica");
-        }
-        let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();
-        if nodes.len() != members.len() {
-            return no("each member must be on a different node");
-        }
-        members.iter().try_for_each(|member| self.check_location(member))?;
-        let new: BTreeSet<_> = members.iter().map(|member| member.replica).collect();
-        if new.len() != members.len() || new.iter().any(|replica| self.is_listed(*replica)) {
-            return no("each member must have a unique replica id");
-        }
-        Ok(())
-    }
-
     pub(super) fn delete_volume(&mut self, id: VolumeId) -> Result<CommandOutcome, Rejected> {
-        let volume = self.volume(id).ok_or(Rejected::NoVolume(id))?;
+        let volume = self.addressable(id).ok_or(Rejected::NoVolume(id))?;
         // This is a retry, or has lost a race with another deletion. Only a purge ends the stay.
         if volume.is_in_trash() {
             return Ok(CommandOutcome::Volume(volume.summary()));
@@ -119,13 +58,7 @@ impl Catalogue {
     /// Starts the deletion of a volume's replicas, with all snapshots that they hold.
     pub(super) fn purge_volume(&mut self, volume: Volume) -> CommandOutcome {
         let id = volume.id;
-        let further = self.stripes(id).filter(|it| id.is_whole() && it.id != id);
-        for stripe in further.cloned().collect::<Vec<_>>() {
-            self.purge_volume(Volume { attached: None, ..stripe });
-        }
-        for snapshot in self.snapshots_of(id).map(|it| it.id).collect::<Vec<_>>() {
-            self.snapshots.remove(snapshot);
-        }
+        self.snapshots.remove_all(id);
         if let Some(view) = self.drill_view(id).cloned() {
             self.drop_drill_job(view);
         }
@@ -134,7 +67,7 @@ impl Catalogue {
             reservations: volume.reservations.clone(),
             // The gate compares it with the replicas' labels.
             trash_version: volume.trash_version,
-            ..volume.summary().into()
+            ..volume.reduced()
         };
         if self.rebalance().volumes.contains(&id) {
             self.cluster_mut().rebalance.volumes.remove(&id);
@@ -144,45 +77,50 @@ impl Catalogue {
 
     pub(super) fn replica_ready(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<CommandOutcome, Rejected> {
-        let mut held = self.active(volume)?;
+        let (volume, mut held) = self.active_stripe(stripe)?;
         let member = held.set.all_mut().find(|member| member.replica == replica);
-        member.ok_or(Rejected::NoReplica { volume, replica })?.ready = true;
-        Ok(self.store(held))
+        member.ok_or(Rejected::NoReplica { volume: volume.id, replica })?.ready = true;
+        Ok(self.store_stripe(volume, held))
     }
 
     pub(super) fn replica_gone(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<CommandOutcome, Rejected> {
-        if self.dropped.get(replica).is_some_and(|dropped| dropped.volume == volume) {
+        if self.dropped.get(replica).is_some_and(|dropped| dropped.stripe == stripe) {
             self.dropped.remove(replica);
             self.record_deletion(replica);
-        } else if let Some(mut held) = self.volume(volume).cloned() {
+        } else if let Some(mut held) = self.stripe(stripe).map(|it| it.volume.clone()) {
             if held.phase == LifecyclePhase::Active {
-                return Err(Rejected::InUse(volume));
+                return Err(Rejected::InUse(held.id));
             }
             // Every backup deletes a view, and those would displace the replicas that hold data.
-            if !held.name.is_snapshot_view() && held.set.all().any(|it| it.replica == replica) {
+            if !held.name.is_snapshot_view() && held.copies().any(|it| it.replica == replica) {
                 self.record_deletion(replica);
             }
-            held.set.members.retain(|member| member.replica != replica);
-            held.set.learners.retain(|member| member.replica != replica);
+            for Stripe { set, .. } in held.stripes.iter_mut().filter(|it| it.id == stripe) {
+                set.members.retain(|member| member.replica != replica);
+                set.learners.retain(|member| member.replica != replica);
+            }
             self.store_or_remove(held);
         }
         Ok(CommandOutcome::Gone)
     }
 
     /// Stores a volume that has lost replicas. A deleted volume disappears with its last replica.
-    pub(super) fn store_or_remove(&mut self, volume: Volume) {
-        match volume.phase == LifecyclePhase::Deleting && volume.set.all().next().is_none() {
-            true => {
-                self.volumes.remove(volume.id);
-                self.volume_progress.remove(volume.id);
+    pub(super) fn store_or_remove(&mut self, mut volume: Volume) {
+        if volume.phase == LifecyclePhase::Deleting {
+            for gone in volume.stripes.extract_if(.., |it| it.set.all().next().is_none()) {
+                self.volume_progress.remove(gone.id);
+                volume.reservations.take_if(|_| gone.id.is_first());
             }
+        }
+        match volume.stripes.is_empty() {
+            true => self.volumes.remove(volume.id),
             false => self.volumes.put(volume),
         }
     }
@@ -269,6 +207,12 @@ impl Catalogue {
 }
 
 impl Volume {
+    /// This volume with only the fields that the summaries of its stripes have.
+    #[must_use]
+    pub fn reduced(&self) -> Self {
+        let reduce = |it: &Stripe| Stripe::new(it.id, it.history, it.set.clone(), it.min_replicas);
+        Self { stripes: self.stripes.iter().map(reduce).collect(), ..self.summary().into() }
+    }
     /// Checks that nothing forbids the volume's deletion.
     pub(super) fn check_unused(&self) -> Result<(), Rejected> {
         if self.deletion_protection {

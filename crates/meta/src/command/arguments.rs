@@ -29,7 +29,7 @@ pub struct NewVolume {
 impl From<NewVolume> for VolumeSummary {
     fn from(new: NewVolume) -> Self {
         Self {
-            id: new.id,
+            id: new.id.first_stripe(),
             name: new.name,
             size_bytes: new.size_bytes,
             logical_block_bytes: new.logical_block_bytes,
@@ -47,7 +47,7 @@ impl From<NewVolume> for VolumeSummary {
 impl From<VolumeSummary> for NewVolume {
     fn from(summary: VolumeSummary) -> Self {
         Self {
-            id: summary.id,
+            id: summary.id.volume(),
             name: summary.name,
             size_bytes: summary.size_bytes,
             logical_block_bytes: summary.logical_block_bytes,

@@ -1,10 +1,14 @@
-//! The forms in which releases up to 0.6 create, attach and conditionally change volumes.
+//! The forms in which releases up to 0.7 create, attach and conditionally change volumes.
 //!
 //! Logs and older nodes still use these forms. They are translated to and from [`Command`] when a
 //! command is decoded or encoded, so that no other module knows them.
 
 use super::{Access, Command, NewVolume};
-use crate::{FeatureLevel, NodeSpec, PlacementRules, Precondition, SecurityChange, VolumeSummary};
+use crate::{
+    BackupChange, Creation, FeatureLevel, Inflow, NewClone, NodeSpec, PlacementRules, Precondition,
+    ReplicaMember, ScheduleAction, ScheduleOptions, ScheduleSpec, SecurityChange, SnapshotChange,
+    VolumeSource, VolumeSummary,
+};
 use holdfast_trust::{Fingerprint, Grant, TrustStoreChange};
 use holdfast_types::{AttachmentNo, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -12,12 +16,42 @@ use serde::{Deserialize, Serialize};
 /// A released form of a command.
 pub(crate) enum Released {
     Create(NewVolume),
-    CreateWithPlacement { volume: VolumeSummary, rules: PlacementRules },
-    CreateDegraded { volume: VolumeSummary, rules: PlacementRules, wrapped_key: Option<String> },
-    Attach { volume: VolumeId, node: NodeId, read_only: bool },
-    AttachNumbered { volume: VolumeId, node: NodeId, read_only: bool },
-    AttachReader { volume: VolumeId, node: NodeId, attachment: AttachmentNo },
-    Change { volume: VolumeId, expected: Precondition, change: Change },
+    CreateWithPlacement {
+        volume: VolumeSummary,
+        rules: PlacementRules,
+    },
+    CreateDegraded {
+        volume: VolumeSummary,
+        rules: PlacementRules,
+        wrapped_key: Option<String>,
+    },
+    CreateStriped {
+        volume: NewVolume,
+        further: Vec<Vec<ReplicaMember>>,
+        rules: PlacementRules,
+        wrapped_key: Option<String>,
+        inflow: Option<(Inflow, String)>,
+    },
+    Attach {
+        volume: VolumeId,
+        node: NodeId,
+        read_only: bool,
+    },
+    AttachNumbered {
+        volume: VolumeId,
+        node: NodeId,
+        read_only: bool,
+    },
+    AttachReader {
+        volume: VolumeId,
+        node: NodeId,
+        attachment: AttachmentNo,
+    },
+    Change {
+        volume: VolumeId,
+        expected: Precondition,
+        change: Change,
+    },
     Security(Security),
 }
 
@@ -48,21 +82,8 @@ impl Released {
     /// The oldest released form that means exactly `command`, if there is one.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         match command {
-            Command::CreateVolume { volume, rules, wrapped_key, degraded } => {
-                let (new, rules, wrapped_key) =
-                    (volume.clone(), rules.clone(), wrapped_key.clone());
-                Some(match wrapped_key {
-                    _ if *degraded => {
-                        Self::CreateDegraded { volume: new.into(), rules, wrapped_key }
-                    }
-                    Some(wrapped_key) => Self::Security(Security::CreateEncrypted {
-                        volume: new.into(),
-                        rules,
-                        wrapped_key,
-                    }),
-                    None if rules == PlacementRules::default() => Self::Create(new),
-                    None => Self::CreateWithPlacement { volume: new.into(), rules },
-                })
+            Command::CreateVolume(new) if new.settings.is_empty() => {
+                Self::creation(Creation::clone(new))
             }
             &Command::Attach { volume, node, access: Access::Unnumbered { read_only } } => {
                 Some(Self::Attach { volume, node, read_only })
@@ -84,6 +105,32 @@ impl Released {
             })),
             _ => None,
         }
+    }
+
+    fn creation(new: Creation) -> Option<Self> {
+        let Creation { volume, further, rules, wrapped_key, degraded, source, .. } = new;
+        let inflow = source.inflow();
+        Some(match wrapped_key {
+            _ if matches!(source, VolumeSource::Clone(_)) => return None,
+            _ if !further.is_empty() => {
+                return degraded.then_some(Self::CreateStriped {
+                    volume,
+                    further,
+                    rules,
+                    wrapped_key,
+                    inflow,
+                });
+            }
+            _ if inflow.is_some() => return None,
+            _ if degraded => Self::CreateDegraded { volume: volume.into(), rules, wrapped_key },
+            Some(wrapped_key) => Self::Security(Security::CreateEncrypted {
+                volume: volume.into(),
+                rules,
+                wrapped_key,
+            }),
+            None if rules == PlacementRules::default() => Self::Create(volume),
+            None => Self::CreateWithPlacement { volume: volume.into(), rules },
+        })
     }
 
     fn conditional(checked: VolumeId, expected: Precondition, command: &Command) -> Option<Self> {
@@ -119,19 +166,34 @@ impl Released {
             | Self::Change { .. }
             | Self::Security(_) => FeatureLevel::V2,
             Self::CreateDegraded { .. } | Self::AttachReader { .. } => FeatureLevel::V3,
+            Self::CreateStriped { .. } => FeatureLevel::V7,
         }
     }
 }
 
 impl From<Released> for Command {
     fn from(released: Released) -> Self {
-        let create = |volume: VolumeSummary, rules, wrapped_key, degraded| Self::CreateVolume {
-            volume: volume.into(),
-            rules,
-            wrapped_key,
-            degraded,
+        let create = |volume: VolumeSummary, rules, wrapped_key, degraded| {
+            Self::CreateVolume(Box::new(Creation {
+                rules,
+                wrapped_key,
+                degraded,
+                ..NewVolume::from(volume).into()
+            }))
         };
         match released {
+            Released::CreateStriped { volume, further, rules, wrapped_key, inflow } => {
+                let source =
+                    inflow.map_or(VolumeSource::Empty, |(it, from)| VolumeSource::of(it, from));
+                Self::CreateVolume(Box::new(Creation {
+                    further,
+                    rules,
+                    wrapped_key,
+                    degraded: true,
+                    source,
+                    ..volume.into()
+                }))
+            }
             Released::Create(volume) => Self::create(volume),
             Released::CreateWithPlacement { volume, rules } => create(volume, rules, None, false),
             Released::CreateDegraded { volume, rules, wrapped_key } => {
@@ -177,6 +239,82 @@ impl Change {
             Self::Delete => Command::DeleteVolume { volume },
             Self::Resize { size_bytes } => Command::Resize { volume, size_bytes },
             Self::Release { node } => Command::Release { volume, node },
+        }
+    }
+}
+
+impl Creation {
+    /// The entry that creates the volume in a cluster at `level`. Below level 8, the settings must follow
+    /// it in the further entries.
+    #[must_use]
+    pub fn into_commands(mut self, level: FeatureLevel) -> (Command, Vec<Command>) {
+        if level >= FeatureLevel::V8 {
+            return (Command::CreateVolume(Box::new(self)), Vec::new());
+        }
+        let (id, replicas) = (self.volume.id, self.volume.replicas);
+        let settings =
+            self.settings.drain(..).map(|it| it.command(id, replicas).for_level(level)).collect();
+        let (volume, rules) = (self.volume.clone().into(), self.rules.clone());
+        let create = match (&self.source, self.source.inflow()) {
+            (&VolumeSource::Clone(snapshot), _) => {
+                Command::Snapshot(SnapshotChange::Clone(Box::new(NewClone {
+                    snapshot,
+                    volume,
+                    rules,
+                })))
+            }
+            (_, Some((inflow, source))) if self.further.is_empty() => {
+                let (volume, wrapped, inflow) =
+                    (Box::new(volume), self.wrapped_key, Box::new(inflow));
+                Command::Backup(BackupChange::CreateFrom { volume, rules, wrapped, inflow, source })
+            }
+            _ => Command::CreateVolume(Box::new(self)),
+        };
+        (create, settings)
+    }
+
+    /// The meaning of [`SnapshotChange::Clone`] and of [`BackupChange::CreateFrom`].
+    pub(crate) fn of_summary(
+        volume: &VolumeSummary,
+        rules: &PlacementRules,
+        source: VolumeSource,
+    ) -> Self {
+        Self {
+            rules: rules.clone(),
+            degraded: true,
+            source,
+            ..NewVolume::from(volume.clone()).into()
+        }
+    }
+}
+
+impl Command {
+    /// Gives a change of a plain schedule the form that a cluster below level 6 needs.
+    #[must_use]
+    pub fn for_level(self, level: FeatureLevel) -> Self {
+        let Self::Backup(BackupChange::PutSchedule {
+            volume: Some(volume),
+            key: (action, name),
+            spec,
+        }) = self.clone()
+        else {
+            return self;
+        };
+        let is_plain = |it: &ScheduleSpec| {
+            it.options == ScheduleOptions::default()
+                && it.target.is_some() == (action == ScheduleAction::Backup)
+        };
+        match action {
+            _ if level >= FeatureLevel::V6 || !spec.as_deref().is_none_or(is_plain) => self,
+            ScheduleAction::Snapshot => {
+                let schedule = spec.map(|it| it.schedule);
+                Self::Snapshot(SnapshotChange::SetSchedule { volume, name, schedule })
+            }
+            ScheduleAction::Backup => {
+                let schedule = spec.and_then(|it| it.targeted());
+                Self::Backup(BackupChange::SetSchedule { volume, name, schedule })
+            }
+            ScheduleAction::Drill => self,
         }
     }
 }

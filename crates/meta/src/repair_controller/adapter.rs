@@ -1,17 +1,17 @@
 //! Describes the catalogue and the observed state to the [planner](crate::planner), and translates
 //! its positions back to ids.
 
-use super::{ObservedState, VolumePlanner, space::clear_of};
+use super::{ObservedState, StripePlanner, space::clear_of};
 use crate::{
-    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, PlacementRules, ReplicaMember,
-    SchedulingState, Tags, Volume, ZonePolicy,
+    Catalogue, FillLimits, Fullness, LifecyclePhase, PartRef, PlacementRules, ReplicaMember,
+    SchedulingState, StripeRef, Tags, ZonePolicy,
     planner::{
         self, Admission, Balancing, Cluster, Mobility, NodeIndex, PartAt, ReplicaState, Stage,
         StripeAt,
     },
 };
 use holdfast_types::{
-    DiskId, NodeId, SnapshotId, VolumeId,
+    DiskId, NodeId, SnapshotId, StripeId,
     mutant::{self, Mutant},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +20,10 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct Adapter<'a> {
     nodes: BTreeMap<NodeId, NodeIndex>,
-    drives: Vec<Vec<&'a Disk>>,
+    drives: Vec<Vec<PartRef<'a>>>,
     parts: BTreeMap<DiskId, PartAt>,
-    volumes: Vec<Vec<&'a Volume>>,
-    stripes: BTreeMap<VolumeId, StripeAt>,
+    volumes: Vec<Vec<StripeRef<'a>>>,
+    stripes: BTreeMap<StripeId, StripeAt>,
     layers: BTreeMap<SnapshotId, usize>,
 }
 
@@ -43,7 +43,7 @@ impl<'a> Adapter<'a> {
         catalogue: &'a Catalogue,
         observed: &ObservedState,
         default_limits: FillLimits,
-        is_open: &dyn Fn(&Disk) -> bool,
+        is_open: &dyn Fn(PartRef<'_>) -> bool,
     ) -> (Self, Cluster) {
         let (mut this, mut zones) = (Self::default(), BTreeMap::new());
         let mut cluster = Cluster { moves_within_nodes: observed.disk_moves, ..Cluster::default() };
@@ -58,22 +58,25 @@ impl<'a> Adapter<'a> {
             cluster.nodes.push(planner::Node { zone, admission, rebuilds: 0 });
         }
         // The order breaks ties, which should not depend on random disk ids.
-        let mut drives = BTreeMap::<_, Vec<&Disk>>::new();
-        for disk in catalogue.disks() {
-            if let Some(&node) = this.nodes.get(&disk.node) {
-                drives.entry((node, disk.path.as_str(), disk.id.drive())).or_default().push(disk);
+        let mut drives = BTreeMap::<_, Vec<PartRef<'_>>>::new();
+        for disk in catalogue.parts() {
+            if let Some(&node) = this.nodes.get(&disk.drive.node) {
+                drives
+                    .entry((node, disk.drive.path.as_str(), disk.id.drive()))
+                    .or_default()
+                    .push(disk);
             }
         }
         let is_always_full = mutant::active(Mutant::MovesForNothing);
         for (drive, ((node, _, id), disks)) in drives.into_iter().enumerate() {
-            let limits = disks[0].fill_limits.unwrap_or(default_limits);
+            let limits = disks[0].drive.fill_limits.unwrap_or(default_limits);
             let (mut parts, mut provisioned_bytes) = (Vec::new(), 0);
             for (part, disk) in disks.iter().enumerate() {
                 let totals = catalogue.disk_totals(disk.id);
                 this.parts.insert(disk.id, PartAt { drive, part });
                 provisioned_bytes += totals.size_bytes.cast_signed();
                 parts.push(planner::Part {
-                    is_open: is_open(disk),
+                    is_open: is_open(*disk),
                     is_full: disk.fullness == Fullness::Full || is_always_full,
                     space: observed.spaces.get(&disk.id).copied(),
                     replicas: totals.volumes as i64,
@@ -83,7 +86,7 @@ impl<'a> Adapter<'a> {
             cluster.drives.push(planner::Drive {
                 node,
                 tags: words(&catalogue.disk_tags(disks[0].id)),
-                capacity_bytes: disks[0].capacity_bytes,
+                capacity_bytes: disks[0].drive.capacity_bytes,
                 provisioned_bytes,
                 unattributed_bytes: observed.unattributed_on_drive(id),
                 fill_percent: clear_of(limits.nearly_full),
@@ -122,11 +125,12 @@ impl<'a> Adapter<'a> {
 
     /// Describes the volume that a stripe belongs to, unless that has been done, and lets the
     /// stripe move if it `may_move` and is healthy.
-    pub(super) fn add(&mut self, cluster: &mut Cluster, case: &VolumePlanner<'a>, may_move: bool) {
-        let VolumePlanner { catalogue, observed, rules, volume } = *case;
-        if !self.stripes.contains_key(&volume.id) {
+    pub(super) fn add(&mut self, cluster: &mut Cluster, case: &StripePlanner<'a>, may_move: bool) {
+        let StripePlanner { catalogue, observed, rules, stripe } = *case;
+        let volume = stripe.volume;
+        if !self.stripes.contains_key(&stripe.id) {
             let asked = catalogue.rebalance();
-            let balancing = match asked.all || asked.volumes.contains(&volume.id.whole()) {
+            let balancing = match asked.all || asked.volumes.contains(&volume.id) {
                 true => Balancing::Requested,
                 false if rules.balance => Balancing::Automatic,
                 false => Balancing::Off,
@@ -139,33 +143,33 @@ impl<'a> Adapter<'a> {
                 stage: if is_transient { Stage::Transient } else { Stage::Live },
                 ..self.settings(volume.replicas, volume.replica_bytes(), &volume.rules, local)
             };
-            let records: Vec<&Volume> = catalogue.stripes(volume.id).collect();
+            let records: Vec<_> = volume.stripes().collect();
             for (stripe, record) in records.iter().copied().enumerate() {
                 self.stripes.insert(record.id, StripeAt { volume: self.volumes.len(), stripe });
-                whole.stripes.push(self.describe(&VolumePlanner { volume: record, ..*case }));
+                whole.stripes.push(self.describe(&StripePlanner { stripe: record, ..*case }));
             }
             self.volumes.push(records);
             cluster.volumes.push(whole);
         }
         if may_move
             && case.is_complete()
-            && let Some(at) = self.stripe(volume.id)
+            && let Some(at) = self.stripe(stripe.id)
         {
-            let lags = observed.served.get(&volume.id).is_some_and(|in_sync| {
-                volume.set.members.iter().any(|copy| !in_sync.contains(&copy.replica))
+            let lags = observed.served.get(&stripe.id).is_some_and(|in_sync| {
+                stripe.set.members.iter().any(|copy| !in_sync.contains(&copy.replica))
             });
             cluster.volumes[at.volume].stripes[at.stripe].mobility =
                 if lags { Mobility::OffFullParts } else { Mobility::Free };
         }
     }
 
-    fn describe(&mut self, case: &VolumePlanner<'_>) -> planner::Stripe {
-        let VolumePlanner { observed, volume, .. } = *case;
-        let footprint = observed.footprint(volume);
+    fn describe(&mut self, case: &StripePlanner<'_>) -> planner::Stripe {
+        let StripePlanner { observed, stripe, .. } = *case;
+        let footprint = observed.footprint(stripe);
         let layers =
             footprint.layers.iter().map(|it| (number(&mut self.layers, it.0), it.1)).collect();
         let replica = |copy: &ReplicaMember| {
-            let is_learner = volume.set.learners.contains(copy);
+            let is_learner = stripe.set.learners.contains(copy);
             let state = if is_learner && observed.lost.contains(&copy.replica) {
                 // It is dropped before its node gets another, which earlier releases also support.
                 ReplicaState::Obstructing
@@ -179,9 +183,9 @@ impl<'a> Adapter<'a> {
             };
             Some(planner::Replica { part: self.part(copy.disk)?, state })
         };
-        let marks = volume.set.all().filter_map(|copy| volume.replica_moves.get(&copy.replica));
+        let marks = stripe.set.all().filter_map(|copy| stripe.replica_moves.get(&copy.replica));
         planner::Stripe {
-            replicas: volume.set.all().filter_map(replica).collect(),
+            replicas: stripe.set.all().filter_map(replica).collect(),
             targets: marks.filter_map(|to| self.part(*to)).collect(),
             own_bytes: footprint.own_bytes,
             layers,
@@ -195,36 +199,37 @@ impl<'a> Adapter<'a> {
         cluster: &mut Cluster,
         catalogue: &Catalogue,
         observed: &ObservedState,
-        volumes: &[&Volume],
+        stripes: &[StripeRef<'_>],
     ) {
         // Unreachable disks hold nothing up, because they may never return.
         let reachable =
             |disk: DiskId| self.part(disk).filter(|_| observed.disks.contains_key(&disk));
         let mut busy = Vec::new();
-        for volume in volumes {
+        for stripe in stripes {
             // Drains wait for busy nodes, so an unavailable volume must not keep one busy.
-            let can_copy = volume.phase == LifecyclePhase::Active
-                && (volume.attached.is_none() || observed.served.contains_key(&volume.id));
+            let can_copy = stripe.volume.phase == LifecyclePhase::Active
+                && (stripe.volume.attached.is_none() || observed.served.contains_key(&stripe.id));
             // A stalled learner must not keep other replicas from leaving its full disk.
-            for copy in volume.set.learners.iter().filter(|copy| !observed.is_missing(copy)) {
+            for copy in stripe.set.learners.iter().filter(|copy| !observed.is_missing(copy)) {
                 busy.push(copy.disk);
                 if let Some(&node) = self.nodes.get(&copy.node) {
                     cluster.nodes[node].rebuilds += usize::from(can_copy);
                 }
             }
-            if volume.phase == LifecyclePhase::Deleting {
-                busy.extend(volume.set.members.iter().map(|copy| copy.disk));
+            if stripe.volume.phase == LifecyclePhase::Deleting {
+                busy.extend(stripe.set.members.iter().map(|copy| copy.disk));
             }
         }
         for (replica, wanted) in catalogue.replica_moves() {
-            let copies = catalogue.volume(wanted.volume).into_iter().flat_map(|it| it.set.all());
+            let copies =
+                catalogue.stripe(wanted.stripe).into_iter().flat_map(|it| it.get().set.all());
             busy.extend(
                 copies.filter(|it| it.replica == replica).map(|it| it.disk).chain([wanted.to]),
             );
         }
         for dropped in catalogue.dropped() {
             busy.push(dropped.copy.disk);
-            if let Some(at) = self.stripe(dropped.volume) {
+            if let Some(at) = self.stripe(dropped.stripe) {
                 let stripe = &mut cluster.volumes[at.volume].stripes[at.stripe];
                 let old = |part| planner::Replica { part, state: ReplicaState::Obstructing };
                 stripe.replicas.extend(reachable(dropped.copy.disk).map(old));
@@ -240,15 +245,15 @@ impl<'a> Adapter<'a> {
         self.parts.get(&disk).copied()
     }
 
-    pub(super) fn stripe(&self, id: VolumeId) -> Option<StripeAt> {
+    pub(super) fn stripe(&self, id: StripeId) -> Option<StripeAt> {
         self.stripes.get(&id).copied()
     }
 
-    pub(crate) fn disk(&self, at: PartAt) -> &'a Disk {
+    pub(crate) fn disk(&self, at: PartAt) -> PartRef<'a> {
         self.drives[at.drive][at.part]
     }
 
-    pub(super) fn record(&self, at: StripeAt) -> &'a Volume {
+    pub(super) fn record(&self, at: StripeAt) -> StripeRef<'a> {
         self.volumes[at.volume][at.stripe]
     }
 }

@@ -5,30 +5,31 @@
 //! volume fails over to a new engine. That engine fences the old one as usual, in case it is still
 //! running.
 
-use super::VolumePlanner;
-use crate::{Command, ReplicaMember, SchedulingState, Volume};
+use super::StripePlanner;
+use crate::{Command, ReplicaMember, SchedulingState, StripeRef};
 use holdfast_types::NodeId;
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// The next command for an engine that has to move.
     pub(super) fn plan_engine_move(&self) -> Option<Command> {
-        let Some(at) = self.volume.attached.map(|attached| attached.node) else {
+        let Some(at) = self.stripe.volume.attached.map(|attached| attached.node) else {
             return self.move_transfer();
         };
         let silent_ms = self.observed.silent_ms.get(&at).copied();
         let is_lost = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms)
-            && self.catalogue.relays(self.volume.id).next().is_some();
+            && self.catalogue.relays(self.stripe.volume.id).next().is_some();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
-            && self.observed.served.contains_key(&self.volume.id);
-        let target = self.catalogue.moves_to(self.volume.id).filter(|to| self.works(*to));
-        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+            && self.observed.served.contains_key(&self.stripe.id);
+        let target = self.catalogue.moves_to(self.stripe.volume.id).filter(|to| self.works(*to));
+        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
         match target {
             Some(to) if is_lost => Some(Command::HandOver { volume, epoch, to }),
             // A move is already in progress.
             Some(_) => None,
             None if is_lost || is_drained => {
-                let to =
-                    self.catalogue.next_engine_node(self.volume, |node| self.can_take(node))?;
+                let to = self
+                    .catalogue
+                    .next_engine_node(self.stripe.volume, |node| self.can_take(node))?;
                 Some(Command::MoveEngine { volume, to })
             }
             None => None,
@@ -37,17 +38,18 @@ impl VolumePlanner<'_> {
 
     /// Moves a maintenance engine off a draining node if it has a transfer, which may never end.
     fn move_transfer(&self) -> Option<Command> {
-        let at = self.volume.maintenance_node.filter(|_| self.volume.has_transfer())?;
+        let at =
+            self.stripe.volume.maintenance_node.filter(|_| self.stripe.volume.has_transfer())?;
         if self.catalogue.scheduling_state(at) != SchedulingState::Draining {
             return None;
         }
         let node = self.present().map(|copy| copy.node).find(|node| self.works(*node))?;
-        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(node) })
     }
 
     /// Whether another stripe of the volume no longer needs its maintenance engine.
-    pub(super) fn is_repaired(&self, stripe: &Volume) -> bool {
+    pub(super) fn is_repaired(&self, stripe: StripeRef<'_>) -> bool {
         let (set, in_sync) = (&stripe.set, self.observed.served.get(&stripe.id));
         let stays = |copy: &ReplicaMember| {
             !self.is_leaving(copy) && in_sync.is_some_and(|it| it.contains(&copy.replica))
@@ -59,9 +61,9 @@ impl VolumePlanner<'_> {
 
     /// Whether an engine on `node` could serve the volume.
     fn works(&self, node: NodeId) -> bool {
-        let mut disks = self.catalogue.disks().filter(|disk| disk.node == node);
+        let mut disks = self.catalogue.parts().filter(|disk| disk.drive.node == node);
         self.catalogue.scheduling_state(node) != SchedulingState::Draining
-            && !self.observed.keyless.contains(&(self.volume.id, node))
+            && !self.observed.keyless.contains(&(self.stripe.volume.id, node))
             && match self.catalogue.is_compute(node) {
                 true => !self.observed.silent_ms.contains_key(&node),
                 false => disks.any(|disk| self.observed.disks.contains_key(&disk.id)),
@@ -71,7 +73,7 @@ impl VolumePlanner<'_> {
     /// Whether the engine can move to `node`, which must relay the volume or have a reachable
     /// voter.
     fn can_take(&self, node: NodeId) -> bool {
-        let relays = self.catalogue.relays(self.volume.id).any(|relay| relay == node);
+        let relays = self.catalogue.relays(self.stripe.volume.id).any(|relay| relay == node);
         self.works(node) && (relays || self.present().any(|copy| copy.node == node))
     }
 }

@@ -4,17 +4,17 @@
 //! epoch holds no writes, so any replica that exists is complete. The catalogue rejects both
 //! commands once an epoch has been granted.
 
-use super::VolumePlanner;
+use super::StripePlanner;
 use crate::{CLONE_EPOCH, Command, ReplicaMember, SnapshotChange};
 use holdfast_types::ReplicaId;
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// Demotes a member that is overdue, which is then built like any learner. If no member can be
     /// created, the clone starts again on another disk that has the origin.
     pub(super) fn start_clone(&self, new_id: &mut dyn FnMut() -> ReplicaId) -> Option<Command> {
-        let (volume, set) = (self.volume.id, &self.volume.set);
+        let (stripe, set) = (self.stripe.id, &self.stripe.set);
         let generation = set.generation;
-        if *self.observed.unstarted_ms.get(&volume)? < self.rules.take_over_after_ms {
+        if *self.observed.unstarted_ms.get(&stripe)? < self.rules.take_over_after_ms {
             return None;
         }
         if self.present().any(|copy| copy.ready) {
@@ -25,9 +25,9 @@ impl VolumePlanner<'_> {
                 .filter(|copy| *copy != overdue)
                 .map(|copy| copy.replica)
                 .collect();
-            return Some(Command::ChangeSet { volume, epoch: CLONE_EPOCH, generation, members });
+            return Some(Command::ChangeSet { stripe, epoch: CLONE_EPOCH, generation, members });
         }
-        let source = self.catalogue.volume(self.volume.origin.as_ref()?.volume)?;
+        let source = self.catalogue.stripe(self.stripe.origin()?.volume)?;
         let is_usable = |copy: &&ReplicaMember| {
             self.observed.disks.contains_key(&copy.disk) && !self.observed.is_missing(copy)
         };
@@ -39,6 +39,6 @@ impl VolumePlanner<'_> {
         // exists.
         let holder = holders.find(|holder| set.all().all(|copy| copy.disk != holder.disk))?;
         let member = ReplicaMember { replica: new_id(), ready: false, ..*holder };
-        Some(Command::Snapshot(SnapshotChange::RestartClone { volume, generation, member }))
+        Some(Command::Snapshot(SnapshotChange::RestartClone { stripe, generation, member }))
     }
 }

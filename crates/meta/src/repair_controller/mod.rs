@@ -34,11 +34,11 @@ pub use sharing::{Footprint, Sharing};
 pub use space::shortfall_bytes;
 
 use crate::{
-    Catalogue, Command, Disk, FillLimits, Fullness, RebalanceRequest, ReplicaMember, Volume,
+    Catalogue, Command, FillLimits, Fullness, PartRef, RebalanceRequest, ReplicaMember, StripeRef,
     placement,
 };
 use holdfast_types::{
-    DiskId, NodeId, ReplicaId, VolumeId,
+    DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId,
     mutant::{self, Mutant},
 };
 use pass::Pass;
@@ -58,7 +58,7 @@ pub struct ObservedState {
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
     /// How long each clone has [awaited its first members](Volume::awaits_first_members).
-    pub unstarted_ms: BTreeMap<VolumeId, u64>,
+    pub unstarted_ms: BTreeMap<StripeId, u64>,
     /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,
     /// How long each replica of a volume without an engine has been damaged or behind.
@@ -66,7 +66,7 @@ pub struct ObservedState {
     /// How long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
     /// The in-sync replicas of each volume that is being served.
-    pub served: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
+    pub served: BTreeMap<StripeId, BTreeSet<ReplicaId>>,
     /// The utilisation of each disk, where known. A part has the used bytes of its whole drive.
     pub spaces: BTreeMap<DiskId, DiskUtilization>,
     /// The approximate space that each replica occupies, where known.
@@ -106,7 +106,7 @@ pub fn plan(
     rules: RepairPolicy,
     new_id: impl FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    plan_for(catalogue, observed, rules, &catalogue.volumes().collect::<Vec<_>>(), new_id)
+    plan_for(catalogue, observed, rules, &catalogue.stripes().collect::<Vec<_>>(), new_id)
 }
 
 /// The commands that start or end maintenance engines of `volumes`, which depend on no other
@@ -121,9 +121,9 @@ pub fn plan_maintenance(
     catalogue: &Catalogue,
     observed: &ObservedState,
     rules: RepairPolicy,
-    volumes: &[&Volume],
+    stripes: &[StripeRef<'_>],
 ) -> Option<Vec<Command>> {
-    let commands = plan_for(catalogue, observed, rules, volumes, || ReplicaId::from_u128(0));
+    let commands = plan_for(catalogue, observed, rules, stripes, || ReplicaId::from_u128(0));
     commands.iter().all(|it| matches!(it, Command::MaintenanceAttach { .. })).then_some(commands)
 }
 
@@ -133,34 +133,36 @@ pub fn is_settled(
     catalogue: &Catalogue,
     observed: &ObservedState,
     rules: RepairPolicy,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
 ) -> bool {
-    VolumePlanner { catalogue, observed, rules, volume }.is_complete()
-        && !catalogue.dropped().any(|dropped| dropped.volume == volume.id)
+    StripePlanner { catalogue, observed, rules, stripe }.is_complete()
+        && !catalogue.dropped().any(|dropped| dropped.stripe == stripe.id)
 }
 
 fn plan_for(
     catalogue: &Catalogue,
     observed: &ObservedState,
     rules: RepairPolicy,
-    volumes: &[&Volume],
+    stripes: &[StripeRef<'_>],
     mut new_id: impl FnMut() -> ReplicaId,
 ) -> Vec<Command> {
-    let (mut pass, cases) = Pass::new(catalogue, observed, rules, volumes, |_| true);
+    let (mut pass, cases) = Pass::new(catalogue, observed, rules, stripes, |_| true);
     let mut transit = LayersInTransit::new();
     for case in &cases {
-        case.volume.set.learners.iter().for_each(|copy| case.note_transit(copy, &mut transit));
+        case.stripe.set.learners.iter().for_each(|copy| case.note_transit(copy, &mut transit));
     }
-    let mut commands = Vec::new();
+    let (mut commands, mut maintained) = (Vec::new(), BTreeSet::new());
     for case in cases {
         let next = case.next(&mut pass, &transit, &mut new_id);
         if let Some(Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. }) =
             &next
         {
-            pass.begin(case.volume.id, member.disk);
+            pass.begin(case.stripe.id, member.disk);
             case.note_transit(member, &mut transit);
         }
-        commands.extend(next);
+        // Several stripes may ask for the one engine of their volume.
+        let is_new = |it: &Command| !matches!(it, Command::MaintenanceAttach { volume, .. } if !maintained.insert(*volume));
+        commands.extend(next.filter(is_new));
     }
     commands.extend(space::fullness_updates(catalogue, observed, rules));
     commands.extend(pass.improve(&mut new_id));
@@ -175,28 +177,32 @@ fn plan_for(
 
 impl ObservedState {
     /// Whether a disk can get a new replica, or one that moves `within_node`.
-    fn is_open(&self, catalogue: &Catalogue, disk: &Disk, within_node: bool) -> bool {
+    fn is_open(&self, catalogue: &Catalogue, disk: PartRef<'_>, within_node: bool) -> bool {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
             && self.has_room(disk)
     }
 
     /// Like [`Self::is_open`], whatever the state of the disk's node.
-    fn has_room(&self, disk: &Disk) -> bool {
-        !disk.draining
+    fn has_room(&self, disk: PartRef<'_>) -> bool {
+        !disk.drive.draining
             && disk.fullness == Fullness::Normal
             && self.disks.get(&disk.id).is_some_and(|free| *free >= SPARE_BYTES)
     }
 
     /// Changes the utilisation of all parts of a drive.
-    fn change_space(&mut self, disk: DiskId, change: impl Fn(DiskUtilization) -> DiskUtilization) {
-        for part in disk.parts() {
+    fn change_space(
+        &mut self,
+        drive: DriveId,
+        change: impl Fn(DiskUtilization) -> DiskUtilization,
+    ) {
+        for part in drive.parts() {
             self.spaces.entry(part).and_modify(|space| *space = change(*space));
         }
     }
 
-    fn unattributed_on_drive(&self, disk: DiskId) -> u64 {
-        disk.parts().filter_map(|part| self.unattributed_bytes.get(&part)).sum()
+    fn unattributed_on_drive(&self, drive: DriveId) -> u64 {
+        drive.parts().filter_map(|part| self.unattributed_bytes.get(&part)).sum()
     }
 
     fn is_missing(&self, copy: &ReplicaMember) -> bool {
@@ -205,17 +211,17 @@ impl ObservedState {
 }
 
 /// Plans the commands for one volume.
-struct VolumePlanner<'a> {
+struct StripePlanner<'a> {
     catalogue: &'a Catalogue,
     observed: &'a ObservedState,
     rules: RepairPolicy,
-    volume: &'a Volume,
+    stripe: StripeRef<'a>,
 }
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// Members that can be reached.
     fn present(&self) -> impl Iterator<Item = &ReplicaMember> {
-        self.volume.set.members.iter().filter(|copy| !self.observed.is_missing(copy))
+        self.stripe.set.members.iter().filter(|copy| !self.observed.is_missing(copy))
     }
 
     fn is_leaving(&self, copy: &ReplicaMember) -> bool {
@@ -228,8 +234,8 @@ impl VolumePlanner<'_> {
 
     /// Whether the volume has all its replicas in sync, and at most a deletion is in progress.
     fn is_complete(&self) -> bool {
-        let (volume, set) = (self.volume, &self.volume.set);
-        let in_sync = self.observed.served.get(&volume.id);
+        let (stripe, set) = (self.stripe, &self.stripe.set);
+        let in_sync = self.observed.served.get(&stripe.id);
         let is_good = |copy: &ReplicaMember| {
             // A replica on a full disk may lag until it has moved.
             let is_in_sync = in_sync.is_none_or(|in_sync| in_sync.contains(&copy.replica))
@@ -238,29 +244,29 @@ impl VolumePlanner<'_> {
             is_intact && !self.is_leaving(copy) && copy.ready && is_in_sync
         };
         set.learners.is_empty()
-            && volume.doubts.is_empty()
+            && stripe.doubts.is_empty()
             && set.members.len() == self.wanted()
             && set.members.iter().all(is_good)
-            && (volume.attached.is_none() || in_sync.is_some())
-            && self.catalogue.unconfirmed_volume(volume.id).is_none()
-            && self.catalogue.maintenance_attachment(volume.id).is_none()
-            && self.catalogue.moves_to(volume.id).is_none()
-            && (volume.attached.is_some() || !self.has_snapshot_work())
+            && (stripe.volume.attached.is_none() || in_sync.is_some())
+            && stripe.unconfirmed.is_none()
+            && self.catalogue.maintenance_attachment(stripe.volume.id).is_none()
+            && self.catalogue.moves_to(stripe.volume.id).is_none()
+            && (stripe.volume.attached.is_some() || !self.has_snapshot_work())
     }
 
     /// Cancels a replica move whose target has become unusable.
     fn cancel_move(&self, pass: &Pass<'_>) -> Option<Command> {
-        let (volume, set) = (self.volume, &self.volume.set);
+        let (stripe, set) = (self.stripe, &self.stripe.set);
         let is_stuck = |copy: &&ReplicaMember| {
             let Some(wanted) = self.catalogue.replica_move(copy.replica) else { return false };
             match set.all().find(|other| other.disk == wanted.to) {
                 Some(new) => self.needs_replacement(new),
-                None => !pass.keeps_target(volume.id, wanted.to),
+                None => !pass.keeps_target(stripe.id, wanted.to),
             }
         };
         let copy = set.all().find(is_stuck)?;
-        let (volume, generation) = (volume.id, set.generation);
-        Some(Command::MoveReplica { volume, generation, replica: copy.replica, to: copy.disk })
+        let (stripe, generation) = (stripe.id, set.generation);
+        Some(Command::MoveReplica { stripe, generation, replica: copy.replica, to: copy.disk })
     }
 
     /// Whether a replica is leaving, lost, or has been missing for too long.
@@ -274,14 +280,16 @@ impl VolumePlanner<'_> {
     /// Whether an engine has snapshot records to log, or may have to demote a clone's member whose
     /// disk has lost the origin. As a learner, that replica is created blank and catches up.
     fn has_snapshot_work(&self) -> bool {
-        let members = &self.volume.set.members;
+        let members = &self.stripe.set.members;
         let has_quorum = 2 * members.iter().filter(|copy| copy.ready).count() > members.len();
-        self.catalogue.has_snapshot_work(self.volume)
-            || has_quorum && self.volume.pinned_origin().is_some()
+        self.catalogue.has_snapshot_work(self.stripe.volume)
+            || has_quorum
+                && self.stripe.volume.origin.is_some()
+                && members.iter().any(|copy| !copy.ready)
     }
 
     fn wanted(&self) -> usize {
-        usize::from(self.volume.replicas)
+        usize::from(self.stripe.volume.replicas)
     }
 
     fn next(
@@ -290,10 +298,10 @@ impl VolumePlanner<'_> {
         transit: &LayersInTransit,
         new_id: &mut dyn FnMut() -> ReplicaId,
     ) -> Option<Command> {
-        if self.volume.awaits_first_members() {
+        if self.stripe.awaits_first_members() {
             return self.start_clone(new_id);
         }
-        if self.volume.id.is_whole()
+        if self.stripe.id.is_first()
             && let Some(departure) = self.plan_engine_move()
         {
             return Some(departure);
@@ -301,10 +309,10 @@ impl VolumePlanner<'_> {
         if let Some(stays) = self.cancel_move(pass) {
             return Some(stays);
         }
-        let Some(in_sync) = self.observed.served.get(&self.volume.id) else {
+        let Some(in_sync) = self.observed.served.get(&self.stripe.id) else {
             return self.attach_for_maintenance();
         };
-        let set = &self.volume.set;
+        let set = &self.stripe.set;
         let stays =
             |copy: &&ReplicaMember| !self.is_leaving(copy) && in_sync.contains(&copy.replica);
         if set.members.iter().filter(stays).count() >= self.wanted() {
@@ -321,11 +329,12 @@ impl VolumePlanner<'_> {
         if let Some(newest) = self.evict_at_limit() {
             return Some(newest);
         }
-        if pass.is_stuck(self.volume.id) {
+        if pass.is_stuck(self.stripe.id) {
             return self.evict_lost_replica(in_sync);
         }
         let is_repair = self.present().count() < self.wanted();
-        let &Disk { id: disk, node, .. } = pass.destination(self.volume.id, is_repair)?;
+        let part = pass.destination(self.stripe.id, is_repair)?;
+        let (disk, node) = (part.id, part.drive.node);
         if let Some(release) = self.release_voter(node, disk) {
             return Some(release);
         }
@@ -334,26 +343,26 @@ impl VolumePlanner<'_> {
     }
 
     fn needed_bytes(&self, disk: DiskId) -> u64 {
-        self.observed.needed_bytes(self.catalogue, self.volume, disk)
+        self.observed.needed_bytes(self.catalogue, self.stripe, disk)
     }
 
     fn add(&self, member: ReplicaMember) -> Command {
-        let (volume, generation) = (self.volume.id, self.volume.set.generation);
+        let (stripe, generation) = (self.stripe.id, self.stripe.set.generation);
         match self.on_node(member.node).next() {
-            Some(_) => Command::MoveWithinNode { volume, generation, member },
-            None => Command::AddReplica { volume, generation, member },
+            Some(_) => Command::MoveWithinNode { stripe, generation, member },
+            None => Command::AddReplica { stripe, generation, member },
         }
     }
 
     fn on_node(&self, node: NodeId) -> impl Iterator<Item = &ReplicaMember> {
-        self.volume.set.all().filter(move |copy| copy.node == node)
+        self.stripe.set.all().filter(move |copy| copy.node == node)
     }
 
     /// Whether a learner is left over from a finished or cancelled move within its node, which has
     /// an in-sync voter. The learner is dropped even while other nodes lag, because their moves
     /// wait for this move to end.
     fn is_superseded(&self, learner: &ReplicaMember, in_sync: &BTreeSet<ReplicaId>) -> bool {
-        self.volume.set.members.iter().any(|voter| {
+        self.stripe.set.members.iter().any(|voter| {
             voter.node == learner.node
                 && in_sync.contains(&voter.replica)
                 && (!self.is_leaving(voter) || self.needs_replacement(learner))
@@ -362,31 +371,31 @@ impl VolumePlanner<'_> {
 
     /// Whether the volume has an engine, or has the quorum for a maintenance engine.
     fn can_serve(&self) -> bool {
-        self.observed.served.contains_key(&self.volume.id)
-            || self.volume.attached.is_none()
-                && 2 * self.present().count() > self.volume.set.members.len()
+        self.observed.served.contains_key(&self.stripe.id)
+            || self.stripe.volume.attached.is_none()
+                && 2 * self.present().count() > self.stripe.set.members.len()
     }
 
     /// Whether the volume lacks a replica, and could bring one in sync.
     fn can_use_replica(&self) -> bool {
-        let kept = self.volume.set.all().filter(|copy| !self.needs_replacement(copy));
+        let kept = self.stripe.set.all().filter(|copy| !self.needs_replacement(copy));
         kept.count() < self.wanted() && self.can_serve()
     }
 
     fn drop(&self, copy: &ReplicaMember) -> Command {
-        let (volume, generation) = (self.volume.id, self.volume.set.generation);
-        Command::DropReplica { volume, generation, replica: copy.replica }
+        let (stripe, generation) = (self.stripe.id, self.stripe.set.generation);
+        Command::DropReplica { stripe, generation, replica: copy.replica }
     }
 
     /// Starts a maintenance engine for a volume that needs one, or replaces one that cannot make
     /// progress.
     fn attach_for_maintenance(&self) -> Option<Command> {
-        let set = &self.volume.set;
+        let set = &self.stripe.set;
         let healthy = set.members.len() == self.wanted()
             && set.learners.is_empty()
             && !set.members.iter().any(|copy| self.needs_replacement(copy))
             && !self.has_snapshot_work()
-            && !self.volume.has_doubt(crate::Doubt::RolledBack)
+            && !self.stripe.has_doubt(crate::Doubt::RolledBack)
             && !self.has_repairable_voter();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
         // Exactly half of the members intersect every majority, so they hold every committed write,
@@ -395,32 +404,39 @@ impl VolumePlanner<'_> {
         let left = self.present().count();
         let can_shrink = 2 * left == set.members.len()
             && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
-        if self.volume.attached.is_some() || healthy || 2 * left <= set.members.len() && !can_shrink
+        if self.stripe.volume.attached.is_some()
+            || healthy
+            || 2 * left <= set.members.len() && !can_shrink
         {
             return None;
         }
-        let maintenance_node = self.catalogue.maintenance_attachment(self.volume.id);
+        let maintenance_node = self.catalogue.maintenance_attachment(self.stripe.volume.id);
         // The stripes share one node for their engines, so a replica of any stripe shows that it works.
-        let mut members = self.catalogue.stripes(self.volume.id).flat_map(|it| &it.set.members);
-        if maintenance_node
-            .is_some_and(|node| members.any(|copy| copy.node == node && present(copy)))
-        {
+        let voters = || self.stripe.volume.voters().filter(|copy| present(copy));
+        let held_by = |node| voters().filter(|copy| copy.node == node).count();
+        if maintenance_node.is_some_and(|node| held_by(node) > 0) {
             return None;
         }
-        let rank = |it: &&ReplicaMember| (self.is_outdated(it), self.is_leaving(it), it.replica);
-        let best = self.present().min_by_key(rank)?;
-        let (volume, epoch) = (self.volume.id, self.volume.epoch);
+        let best = voters().min_by_key(|it| {
+            (
+                self.is_outdated(it),
+                self.is_leaving(it),
+                std::cmp::Reverse(held_by(it.node)),
+                it.replica,
+            )
+        })?;
+        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
         Some(Command::MaintenanceAttach { volume, epoch, node: Some(best.node) })
     }
 
     /// Ends the maintenance attachment once the volume is healthy.
     fn end_maintenance(&self) -> Option<Command> {
-        let (volume, epoch) = (self.volume.id, self.volume.epoch);
-        let mut further = self.catalogue.stripes(volume).skip(1);
-        let settled = volume.is_whole()
+        let (volume, epoch) = (self.stripe.volume.id, self.stripe.volume.epoch);
+        let mut further = self.stripe.volume.stripes().skip(1);
+        let settled = self.stripe.id.is_first()
             && further.all(|stripe| self.is_repaired(stripe))
-            && self.volume.set.members.len() == self.wanted()
-            && !self.catalogue.has_snapshot_work(self.volume);
+            && self.stripe.set.members.len() == self.wanted()
+            && !self.catalogue.has_snapshot_work(self.stripe.volume);
         let can_end = self.catalogue.maintenance_attachment(volume).is_some() && settled;
         can_end.then_some(Command::MaintenanceAttach { volume, epoch, node: None })
     }

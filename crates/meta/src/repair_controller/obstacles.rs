@@ -4,25 +4,25 @@
 //! majority of the voters intact ([`crate::Catalogue::may_delete`]).
 
 use super::{
-    VolumePlanner,
+    StripePlanner,
     space::{fullness, limits},
 };
-use crate::{Command, Disk, Fullness, ReplicaMember, SchedulingState, catalogue::COPIES_MAX};
+use crate::{Command, Fullness, PartRef, ReplicaMember, SchedulingState, catalogue::COPIES_MAX};
 use holdfast_types::{DiskId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// Drops a lost learner, so that its node can take a new replica. This is for when no other
     /// node can.
     pub(super) fn evict_lost_replica(&self, in_sync: &BTreeSet<ReplicaId>) -> Option<Command> {
-        let set = &self.volume.set;
+        let set = &self.stripe.set;
         let voters_in_sync = set.members.iter().filter(|it| in_sync.contains(&it.replica)).count();
         if 2 * voters_in_sync <= set.members.len() {
             return None;
         }
         let mut lost = set.learners.iter().filter(|it| self.observed.lost.contains(&it.replica));
         let in_the_way = lost.find(|copy| {
-            let mut disks = self.catalogue.disks().filter(|disk| disk.node == copy.node);
+            let mut disks = self.catalogue.parts().filter(|disk| disk.drive.node == copy.node);
             disks.any(|disk| {
                 self.observed.is_open(self.catalogue, disk, false) || self.opens_without(disk, copy)
             })
@@ -31,21 +31,21 @@ impl VolumePlanner<'_> {
     }
 
     /// Whether only the data of `copy` keeps a disk from getting a new replica.
-    fn opens_without(&self, disk: &Disk, copy: &ReplicaMember) -> bool {
+    fn opens_without(&self, disk: PartRef<'_>, copy: &ReplicaMember) -> bool {
         let held = self.observed.held_bytes.get(&copy.replica).filter(|_| copy.disk == disk.id);
         let Some((space, held)) = self.observed.spaces.get(&disk.id).zip(held) else {
             return false;
         };
         let limits = limits(self.catalogue, self.rules, disk.id);
         self.observed.disks.contains_key(&disk.id)
-            && self.catalogue.scheduling_state(disk.node) == SchedulingState::Full
-            && !disk.draining
+            && self.catalogue.scheduling_state(disk.drive.node) == SchedulingState::Full
+            && !disk.drive.draining
             && fullness(space.without(*held), limits, disk.fullness) == Fullness::Normal
     }
 
     /// Drops the newest failed learner of a volume that may have no more replicas.
     pub(super) fn evict_at_limit(&self) -> Option<Command> {
-        let set = &self.volume.set;
+        let set = &self.stripe.set;
         let failed = set.learners.iter().rfind(|copy| self.needs_replacement(copy))?;
         (set.all().count() >= COPIES_MAX).then(|| self.drop(failed))
     }
@@ -53,9 +53,9 @@ impl VolumePlanner<'_> {
     /// Schedules a failed voter to move to `to`, if the volume's minimum keeps it in a complete
     /// set. The engine then adds the new replica as an extra voter, and can remove the failed one.
     pub(super) fn release_voter(&self, node: NodeId, to: DiskId) -> Option<Command> {
-        let set = &self.volume.set;
+        let set = &self.stripe.set;
         let is_pinned = set.members.len() == self.wanted()
-            && set.members.len() <= usize::from(self.volume.min_replicas)
+            && set.members.len() <= usize::from(self.stripe.min_replicas)
             && !set.members.iter().any(|copy| self.is_leaving(copy));
         // A move within a node marks the old replica by itself.
         if !is_pinned || self.on_node(node).next().is_some() {
@@ -63,7 +63,7 @@ impl VolumePlanner<'_> {
         }
         let replica = set.members.iter().find(|copy| self.needs_replacement(copy))?.replica;
         Some(Command::MoveReplica {
-            volume: self.volume.id,
+            stripe: self.stripe.id,
             generation: set.generation,
             replica,
             to,
@@ -72,7 +72,7 @@ impl VolumePlanner<'_> {
 
     /// Whether a voter stays damaged or behind for lack of an engine, and the others can repair it.
     pub(super) fn has_repairable_voter(&self) -> bool {
-        let members = &self.volume.set.members;
+        let members = &self.stripe.set.members;
         // The delay covers the reports that were collected while an engine was stopping.
         let is_overdue = |copy: &ReplicaMember| {
             let outdated_ms = self.observed.outdated_ms.get(&copy.replica);
@@ -81,6 +81,6 @@ impl VolumePlanner<'_> {
         let intact = self.present().filter(|copy| !self.is_outdated(copy)).count();
         members.iter().any(is_overdue)
             && 2 * intact >= members.len()
-            && self.catalogue.unconfirmed_volume(self.volume.id).is_none()
+            && self.stripe.unconfirmed.is_none()
     }
 }

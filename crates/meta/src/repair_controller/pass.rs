@@ -1,18 +1,18 @@
 //! One run of the planner, in the catalogue's terms. The controller and its previews share it.
 
-use super::{Adapter, ObservedState, RepairPolicy, VolumePlanner, clone_depth};
+use super::{Adapter, ObservedState, RepairPolicy, StripePlanner, clone_depth};
 use crate::{
-    Catalogue, Command, Disk, LifecyclePhase, ReplicaMember, Volume,
+    Catalogue, Command, LifecyclePhase, PartRef, ReplicaMember, StripeRef,
     planner::{Booking, LOOKAHEAD_MAX, Move, MoveReason, Planner},
 };
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 use std::collections::BTreeMap;
 
 /// A planned move of a replica to another disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProposedMove {
     /// The replica's volume.
-    pub volume: VolumeId,
+    pub stripe: StripeId,
     /// The replica to move.
     pub replica: ReplicaId,
     /// The source disk.
@@ -40,23 +40,23 @@ impl<'a> Pass<'a> {
         catalogue: &'a Catalogue,
         observed: &'a ObservedState,
         rules: RepairPolicy,
-        volumes: &[&'a Volume],
-        may_move: impl Fn(&Volume) -> bool,
-    ) -> (Self, Vec<VolumePlanner<'a>>) {
-        let is_open = |disk: &Disk| observed.has_room(disk);
+        stripes: &[StripeRef<'a>],
+        may_move: impl Fn(StripeRef<'_>) -> bool,
+    ) -> (Self, Vec<StripePlanner<'a>>) {
+        let is_open = |disk: PartRef<'_>| observed.has_room(disk);
         let (mut adapter, mut cluster) =
             Adapter::new(catalogue, observed, rules.fill_limits, &is_open);
         cluster.rebuilds_max = rules.rebuilds_max;
-        let active = volumes.iter().copied().filter(|it| it.phase == LifecyclePhase::Active);
+        let active = stripes.iter().copied().filter(|it| it.volume.phase == LifecyclePhase::Active);
         let mut cases: Vec<_> =
-            active.map(|volume| VolumePlanner { catalogue, observed, rules, volume }).collect();
+            active.map(|stripe| StripePlanner { catalogue, observed, rules, stripe }).collect();
         for case in &cases {
-            adapter.add(&mut cluster, case, may_move(case.volume));
+            adapter.add(&mut cluster, case, may_move(case.stripe));
         }
-        adapter.add_activity(&mut cluster, catalogue, observed, volumes);
+        adapter.add_activity(&mut cluster, catalogue, observed, stripes);
         cases.sort_by_cached_key(|case| {
-            let (volume, present) = (case.volume, case.present().count());
-            (volume.is_in_trash(), present, clone_depth(catalogue, volume), volume.id.whole())
+            let (stripe, present) = (case.stripe, case.present().count());
+            (stripe.volume.is_in_trash(), present, clone_depth(catalogue, stripe), stripe.volume.id)
         });
         let mut pass = Self { adapter, planner: Planner::new(cluster) };
         pass.book(&cases, LOOKAHEAD_MAX);
@@ -64,41 +64,41 @@ impl<'a> Pass<'a> {
     }
 
     /// Books up to `most` further places.
-    pub(super) fn book(&mut self, cases: &[VolumePlanner<'_>], most: usize) {
+    pub(super) fn book(&mut self, cases: &[StripePlanner<'_>], most: usize) {
         let lacking = cases.iter().filter(|case| case.can_use_replica());
         let needs: Vec<_> =
-            lacking.filter_map(|case| self.adapter.stripe(case.volume.id)).collect();
+            lacking.filter_map(|case| self.adapter.stripe(case.stripe.id)).collect();
         self.planner.book(&needs, most);
     }
 
     /// The disk that keeps space for a volume's next replica.
-    pub(super) fn booked(&self, volume: VolumeId) -> Option<DiskId> {
-        match self.planner.booking(self.adapter.stripe(volume)?) {
+    pub(super) fn booked(&self, stripe: StripeId) -> Option<DiskId> {
+        match self.planner.booking(self.adapter.stripe(stripe)?) {
             Booking::At(part) => Some(self.adapter.disk(part).id),
             Booking::Nowhere | Booking::Deferred => None,
         }
     }
 
     /// Whether a volume lacks a replica that no disk can take.
-    pub(super) fn is_stuck(&self, volume: VolumeId) -> bool {
-        self.adapter.stripe(volume).is_some_and(|at| self.planner.booking(at) == Booking::Nowhere)
+    pub(super) fn is_stuck(&self, stripe: StripeId) -> bool {
+        self.adapter.stripe(stripe).is_some_and(|at| self.planner.booking(at) == Booking::Nowhere)
     }
 
     /// See [`Planner::keeps_target`].
-    pub(super) fn keeps_target(&self, volume: VolumeId, to: DiskId) -> bool {
-        let found = self.adapter.stripe(volume).zip(self.adapter.part(to));
+    pub(super) fn keeps_target(&self, stripe: StripeId, to: DiskId) -> bool {
+        let found = self.adapter.stripe(stripe).zip(self.adapter.part(to));
         found.is_some_and(|(at, part)| self.planner.keeps_target(at, part))
     }
 
     /// See [`Planner::destination`].
-    pub(super) fn destination(&mut self, volume: VolumeId, is_repair: bool) -> Option<&'a Disk> {
-        let part = self.planner.destination(self.adapter.stripe(volume)?, is_repair)?;
+    pub(super) fn destination(&mut self, stripe: StripeId, is_repair: bool) -> Option<PartRef<'a>> {
+        let part = self.planner.destination(self.adapter.stripe(stripe)?, is_repair)?;
         Some(self.adapter.disk(part))
     }
 
     /// See [`Planner::begin`].
-    pub(super) fn begin(&mut self, volume: VolumeId, disk: DiskId) {
-        if let Some((at, part)) = self.adapter.stripe(volume).zip(self.adapter.part(disk)) {
+    pub(super) fn begin(&mut self, stripe: StripeId, disk: DiskId) {
+        if let Some((at, part)) = self.adapter.stripe(stripe).zip(self.adapter.part(disk)) {
             self.planner.begin(at, part);
         }
     }
@@ -113,17 +113,17 @@ impl<'a> Pass<'a> {
         let moves = self.planner.improve();
         let command = |step: &Move| {
             let (record, to) = (self.adapter.record(step.stripe), self.adapter.disk(step.to));
-            let (volume, generation, old) = (record.id, record.set.generation, self.source(step));
-            if old.node != to.node {
+            let (stripe, generation, old) = (record.id, record.set.generation, self.source(step));
+            if old.node != to.drive.node {
                 return Command::MoveReplica {
-                    volume,
+                    stripe,
                     generation,
                     replica: old.replica,
                     to: to.id,
                 };
             }
             let member = ReplicaMember { replica: new_id(), disk: to.id, ready: false, ..old };
-            Command::MoveWithinNode { volume, generation, member }
+            Command::MoveWithinNode { stripe, generation, member }
         };
         moves.iter().map(command).collect()
     }
@@ -132,13 +132,12 @@ impl<'a> Pass<'a> {
     pub(super) fn settle(&mut self, most: usize) -> Vec<ProposedMove> {
         let (mut proposed, mut moved) = (Vec::new(), BTreeMap::new());
         for step in self.planner.settle(most).into_iter().take(most) {
-            let Move { stripe, from, to, bytes, freed_bytes, why } = step;
-            let replica =
-                moved.remove(&(stripe, from)).unwrap_or_else(|| self.source(&step).replica);
-            moved.insert((stripe, to), replica);
+            let Move { stripe: at, from, to, bytes, freed_bytes, why } = step;
+            let replica = moved.remove(&(at, from)).unwrap_or_else(|| self.source(&step).replica);
+            moved.insert((at, to), replica);
             let [from, to] = [from, to].map(|part| self.adapter.disk(part).id);
-            let volume = self.adapter.record(stripe).id;
-            proposed.push(ProposedMove { volume, replica, from, to, bytes, freed_bytes, why });
+            let stripe = self.adapter.record(at).id;
+            proposed.push(ProposedMove { stripe, replica, from, to, bytes, freed_bytes, why });
         }
         proposed
     }

@@ -1,8 +1,9 @@
 //! Dry runs of rebalances and drains.
 
-use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, VolumePlanner};
+use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, StripePlanner};
 use crate::{
-    Catalogue, Command, ReplicaMember, SchedulingState, TagOwner, Volume, VolumeName, placement,
+    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume, VolumeName,
+    placement,
 };
 use holdfast_types::{DiskId, VolumeId};
 
@@ -22,9 +23,9 @@ pub fn rebalance(
     let _ = asked.apply(&Command::Rebalance { volume: None, wanted: false });
     let _ = asked.apply(&Command::Rebalance { volume, wanted: true });
     let rules = RepairPolicy { balance: false, ..rules };
-    let is_meant = |stripe: &Volume| volume.is_none_or(|volume| volume == stripe.id.whole());
-    let volumes: Vec<_> = asked.volumes().collect();
-    let (mut pass, _) = Pass::new(&asked, observed, rules, &volumes, is_meant);
+    let is_meant = |stripe: StripeRef<'_>| volume.is_none_or(|volume| volume == stripe.volume.id);
+    let stripes: Vec<_> = asked.stripes().collect();
+    let (mut pass, _) = Pass::new(&asked, observed, rules, &stripes, is_meant);
     pass.settle(MOVES_MAX)
 }
 
@@ -81,20 +82,20 @@ fn drain_as_observed(
     let is_here = |copy: &&ReplicaMember| {
         [TagOwner::Node(copy.node), TagOwner::Disk(copy.disk.drive())].contains(&target)
     };
-    let mut volumes: Vec<_> = drained.volumes().collect();
-    volumes.retain(|volume| found.stuck.iter().all(|(id, _)| *id != volume.id));
-    let (mut pass, mut cases) = Pass::new(&drained, observed, rules, &volumes, |_| false);
+    let mut stripes: Vec<_> = drained.stripes().collect();
+    stripes.retain(|stripe| found.stuck.iter().all(|(id, _)| *id != stripe.volume.id));
+    let (mut pass, mut cases) = Pass::new(&drained, observed, rules, &stripes, |_| false);
     cases.retain(|case| {
-        case.volume.set.all().any(|copy| is_here(&copy))
-            || case.volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target)
+        case.stripe.set.all().any(|copy| is_here(&copy))
+            || case.stripe.volume.attached.is_some_and(|at| TagOwner::Node(at.node) == target)
     });
     pass.book(&cases, usize::MAX);
     for case in cases {
-        let volume = case.volume;
-        let Some(copy) = volume.set.all().find(is_here) else {
-            if drained.moves_to(volume.id).is_none() && case.plan_engine_move().is_none() {
+        let stripe = case.stripe;
+        let Some(copy) = stripe.set.all().find(is_here) else {
+            if drained.moves_to(stripe.volume.id).is_none() && case.plan_engine_move().is_none() {
                 let cause = "no other node can take its engine; attach it elsewhere, or detach it";
-                found.stuck.push((volume.id, cause.to_owned()));
+                found.stuck.push((stripe.volume.id, cause.to_owned()));
             }
             continue;
         };
@@ -102,15 +103,15 @@ fn drain_as_observed(
             Ok(Some(to)) => to,
             Ok(None) => continue,
             Err(cause) => {
-                found.stuck.push((volume.id, cause.describe(volume)));
+                found.stuck.push((stripe.volume.id, cause.describe(stripe.volume)));
                 continue;
             }
         };
         let (bytes, freed_bytes) =
-            (after.needed_bytes(&drained, volume, to), after.freed_bytes(volume, copy));
+            (after.needed_bytes(&drained, stripe, to), after.freed_bytes(stripe, copy));
         let (replica, from) = (copy.replica, copy.disk);
         found.moves.push(ProposedMove {
-            volume: volume.id,
+            stripe: stripe.id,
             replica,
             from,
             to,
@@ -120,6 +121,8 @@ fn drain_as_observed(
         });
         after.sharing.relocate(replica, from, to);
     }
+    let mut seen = std::collections::BTreeSet::new();
+    found.stuck.retain(|it| seen.insert(it.clone()));
     found
 }
 
@@ -150,21 +153,21 @@ impl DrainObstacle {
         };
         format!(
             "it is in the trash, and {cause}, or delete it for good (holdfast volume purge {})",
-            volume.id.whole()
+            volume.id
         )
     }
 }
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// The disk that replaces a leaving replica; `None` if it needs no replacement.
     pub(super) fn destination(
         &self,
         pass: &Pass<'_>,
         leaving: &ReplicaMember,
     ) -> Result<Option<DiskId>, DrainObstacle> {
-        let (volume, set) = (self.volume, &self.volume.set);
+        let (stripe, set) = (self.stripe, &self.stripe.set);
         if !self.can_serve() {
-            return Err(DrainObstacle::Unavailable(volume.name.clone()));
+            return Err(DrainObstacle::Unavailable(stripe.volume.name.clone()));
         }
         let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
         let is_up = |copy: &&ReplicaMember| !self.observed.is_missing(copy);
@@ -179,9 +182,9 @@ impl VolumePlanner<'_> {
         if set.all().filter(stays).count() >= self.wanted() {
             return Err(DrainObstacle::ReplicaMissing);
         }
-        match pass.booked(volume.id) {
+        match pass.booked(stripe.id) {
             Some(disk) => Ok(Some(disk)),
-            None => Err(placement::obstacle(self.catalogue, volume)
+            None => Err(placement::obstacle(self.catalogue, stripe)
                 .map_or(DrainObstacle::NoSpace, DrainObstacle::Placement)),
         }
     }

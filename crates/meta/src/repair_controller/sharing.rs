@@ -1,9 +1,9 @@
 //! Computes the space that a move needs and frees when clones share data, and orders moves so that
 //! the sharing is preserved (ADR 0073).
 
-use super::{ObservedState, Pass, VolumePlanner};
-use crate::{Catalogue, ReplicaMember, Volume};
-use holdfast_types::{DiskId, ReplicaId, SnapshotId, VolumeId};
+use super::{ObservedState, Pass, StripePlanner};
+use crate::{Catalogue, ReplicaMember, StripeRef};
+use holdfast_types::{DiskId, ReplicaId, SnapshotId, StripeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica's space usage, split into exclusive and shareable data.
@@ -48,79 +48,80 @@ impl Sharing {
     pub(super) fn user_counts(&self, catalogue: &Catalogue) -> Vec<((DiskId, SnapshotId), usize)> {
         let mut users = self.users.clone();
         for layer in BTreeSet::from_iter(self.users.keys().map(|it| it.1)) {
-            for copy in owner(catalogue, layer).into_iter().flat_map(|it| &it.set.members) {
+            for copy in owner(catalogue, layer).into_iter().flat_map(|it| &it.get().set.members) {
                 users.entry((copy.disk, layer)).or_default().insert(copy.replica);
             }
         }
         users.into_iter().map(|(key, replicas)| (key, replicas.len())).collect()
     }
 
-    fn of_volume(&self, volume: &Volume) -> Option<&Footprint> {
-        volume.set.members.iter().find_map(|copy| self.footprints.get(&copy.replica))
+    fn of_stripe(&self, stripe: StripeRef<'_>) -> Option<&Footprint> {
+        stripe.set.members.iter().find_map(|copy| self.footprints.get(&copy.replica))
     }
 }
 
 impl ObservedState {
-    /// The space that a new replica of `volume` needs on a disk.
+    /// The space that a new replica of `stripe` needs on a disk.
     #[must_use]
-    pub fn needed_bytes(&self, catalogue: &Catalogue, volume: &Volume, to: DiskId) -> u64 {
-        let Some(footprint) = self.sharing.of_volume(volume) else { return self.largest(volume) };
-        footprint.own_bytes + self.missing_layers(catalogue, volume, to).map(|it| it.1).sum::<u64>()
+    pub fn needed_bytes(&self, catalogue: &Catalogue, stripe: StripeRef<'_>, to: DiskId) -> u64 {
+        let Some(footprint) = self.sharing.of_stripe(stripe) else { return self.largest(stripe) };
+        footprint.own_bytes + self.missing_layers(catalogue, stripe, to).map(|it| it.1).sum::<u64>()
     }
 
-    /// The space that removing one of the replicas of `volume` frees.
+    /// The space that removing one of the replicas of `stripe` frees.
     #[must_use]
-    pub fn freed_bytes(&self, volume: &Volume, copy: &ReplicaMember) -> u64 {
-        let Some(footprint) = self.sharing.of_volume(volume) else { return self.largest(volume) };
+    pub fn freed_bytes(&self, stripe: StripeRef<'_>, copy: &ReplicaMember) -> u64 {
+        let Some(footprint) = self.sharing.of_stripe(stripe) else { return self.largest(stripe) };
         let alone = footprint.layers.iter().filter(|it| self.sharing.users(copy.disk, it.0) <= 1);
         footprint.own_bytes + alone.map(|it| it.1).sum::<u64>()
     }
 
-    pub(super) fn footprint(&self, volume: &Volume) -> Footprint {
-        let unshared = || Footprint { own_bytes: self.largest(volume), layers: Vec::new() };
-        self.sharing.of_volume(volume).cloned().unwrap_or_else(unshared)
+    pub(super) fn footprint(&self, stripe: StripeRef<'_>) -> Footprint {
+        let unshared = || Footprint { own_bytes: self.largest(stripe), layers: Vec::new() };
+        self.sharing.of_stripe(stripe).cloned().unwrap_or_else(unshared)
     }
 
-    fn largest(&self, volume: &Volume) -> u64 {
-        let sizes = volume.set.all().filter_map(|copy| self.held_bytes.get(&copy.replica));
+    fn largest(&self, stripe: StripeRef<'_>) -> u64 {
+        let sizes = stripe.set.all().filter_map(|copy| self.held_bytes.get(&copy.replica));
         sizes.max().copied().unwrap_or(0)
     }
 
-    /// The layers of `volume` that the disk does not store yet, either for a clone or as another
+    /// The layers of `stripe` that the disk does not store yet, either for a clone or as another
     /// volume's snapshot.
     fn missing_layers(
         &self,
         catalogue: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         disk: DiskId,
     ) -> impl Iterator<Item = (SnapshotId, u64)> {
-        let layers = self.sharing.of_volume(volume).into_iter().flat_map(|it| &it.layers);
+        let layers = self.sharing.of_stripe(stripe).into_iter().flat_map(|it| &it.layers);
         layers.copied().filter(move |(layer, _)| {
-            let mut holders = owner(catalogue, *layer).into_iter().flat_map(|it| &it.set.members);
+            let mut holders =
+                owner(catalogue, *layer).into_iter().flat_map(|it| &it.get().set.members);
             self.sharing.users(disk, *layer) == 0 && !holders.any(|copy| copy.disk == disk)
         })
     }
 }
 
 /// The volume that has a layer as a snapshot, unless that snapshot is deleted.
-fn owner(catalogue: &Catalogue, layer: SnapshotId) -> Option<&Volume> {
-    catalogue.volume(catalogue.snapshot(layer)?.volume)
+fn owner(catalogue: &Catalogue, layer: SnapshotId) -> Option<StripeRef<'_>> {
+    catalogue.stripe(catalogue.snapshot(layer.whole())?.volume.first_stripe().on(layer.place()))
 }
 
 /// The layers that rebuilds are copying, each with the volume that is being rebuilt.
-pub(super) type LayersInTransit = BTreeMap<SnapshotId, VolumeId>;
+pub(super) type LayersInTransit = BTreeMap<SnapshotId, StripeId>;
 
-impl VolumePlanner<'_> {
+impl StripePlanner<'_> {
     /// Records the layers that a new replica is copying, unless its rebuild cannot proceed.
     pub(super) fn note_transit(&self, learner: &ReplicaMember, transit: &mut LayersInTransit) {
-        let Self { catalogue, observed, volume, .. } = *self;
-        if observed.served.contains_key(&volume.id)
+        let Self { catalogue, observed, stripe, .. } = *self;
+        if observed.served.contains_key(&stripe.id)
             && !observed.is_missing(learner)
             && !self.is_leaving(learner)
-            && catalogue.disk(learner.disk).is_some_and(|it| observed.is_open(catalogue, it, true))
+            && catalogue.part(learner.disk).is_some_and(|it| observed.is_open(catalogue, it, true))
         {
-            let layers = observed.missing_layers(catalogue, volume, learner.disk);
-            transit.extend(layers.map(|(layer, _)| (layer, volume.id)));
+            let layers = observed.missing_layers(catalogue, stripe, learner.disk);
+            transit.extend(layers.map(|(layer, _)| (layer, stripe.id)));
         }
     }
 
@@ -134,25 +135,25 @@ impl VolumePlanner<'_> {
     ) -> bool {
         // Move the origin first, because its older snapshots can share data only with clones that
         // arrive after them.
-        let goes_first = |origin: &Volume| {
-            let planner = VolumePlanner { volume: origin, ..*self };
+        let goes_first = |origin: StripeRef<'_>| {
+            let planner = StripePlanner { stripe: origin, ..*self };
             let mut leaving = origin.set.members.iter().filter(|copy| self.is_leaving(copy));
-            origin.id != self.volume.id
+            origin.id != self.stripe.id
                 && origin.set.learners.is_empty()
                 && leaving.any(|copy| matches!(planner.destination(pass, copy), Ok(Some(_))))
         };
         self.present().count() >= self.wanted()
-            && self.observed.missing_layers(self.catalogue, self.volume, to).any(|(layer, _)| {
-                transit.get(&layer).is_some_and(|by| *by != self.volume.id)
+            && self.observed.missing_layers(self.catalogue, self.stripe, to).any(|(layer, _)| {
+                transit.get(&layer).is_some_and(|by| *by != self.stripe.id)
                     || owner(self.catalogue, layer).is_some_and(goes_first)
             })
     }
 }
 
 /// The number of existing volumes that a clone descends from. Sorting by it puts origins first.
-pub(super) fn clone_depth(catalogue: &Catalogue, volume: &Volume) -> usize {
+pub(super) fn clone_depth(catalogue: &Catalogue, stripe: StripeRef<'_>) -> usize {
     /// Bounds the cost for a long chain of clones.
     const DEPTH_MAX: usize = 16;
-    let origin = |it: &&Volume| catalogue.volume(it.origin.as_ref()?.volume);
-    std::iter::successors(origin(&volume), origin).take(DEPTH_MAX).count()
+    let origin = |it: &StripeRef<'_>| catalogue.stripe(it.origin()?.volume);
+    std::iter::successors(origin(&stripe), origin).take(DEPTH_MAX).count()
 }

@@ -10,7 +10,7 @@ const SLACK_PERCENT: u8 = 3;
 
 /// A disk's own fill limits, or else the configured ones.
 pub(super) fn limits(catalogue: &Catalogue, rules: RepairPolicy, disk: DiskId) -> FillLimits {
-    catalogue.fill_limits(disk).unwrap_or(rules.fill_limits)
+    catalogue.fill_limits(disk.drive()).unwrap_or(rules.fill_limits)
 }
 
 /// The utilisation in percent below which a disk is clear of `limit`. 100 stands for no limit.
@@ -47,7 +47,7 @@ pub(super) fn fullness_updates<'a>(
     rules: RepairPolicy,
 ) -> impl Iterator<Item = Command> + 'a {
     observed.spaces.iter().filter_map(move |(disk, space)| {
-        catalogue.disk(*disk)?;
+        catalogue.part(*disk)?;
         let before = catalogue.fullness(*disk);
         let now = fullness(*space, limits(catalogue, rules, *disk), before);
         (now != before).then_some(Command::NoteFullness { disk: *disk, fullness: now })

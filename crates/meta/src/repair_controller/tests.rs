@@ -26,6 +26,7 @@ mod scaling;
 mod sharing;
 
 use super::*;
+use crate::Volume;
 use crate::{
     CommandOutcome, DiskSpec, NodeSpec, PlacementRules, Rejected, SchedulingState, placement,
     placement::PlacementRequest,
@@ -156,32 +157,35 @@ impl RepairFixture {
     }
 
     fn replicas(&self) -> impl Iterator<Item = (VolumeId, &ReplicaMember)> {
-        self.catalogue.volumes().flat_map(|it| it.set.all().map(|copy| (it.id, copy)))
+        self.catalogue.volumes().flat_map(|it| it.stripes[0].set.all().map(|copy| (it.id, copy)))
     }
 
     /// Whether a quorum of the volume is reachable and in sync.
     fn commits(&self, volume: &Volume) -> bool {
-        let level = volume.set.members.iter().filter(|copy| self.is_level(copy)).count();
-        2 * level > volume.set.members.len()
+        let level = volume.stripes[0].set.members.iter().filter(|copy| self.is_level(copy)).count();
+        2 * level > volume.stripes[0].set.members.len()
     }
 
     /// Lets the nodes bring their replicas to the state in the catalogue.
     fn reconcile(&mut self) {
         for volume in self.volumes() {
-            let new = volume.set.all().filter(|copy| !copy.ready && self.works(copy.disk));
+            let new =
+                volume.stripes[0].set.all().filter(|copy| !copy.ready && self.works(copy.disk));
             for copy in new.copied().collect::<Vec<_>>() {
                 let first = volume.epoch == Epoch::ZERO;
                 self.stored.insert(copy.replica, if first { 0 } else { REBUILD_TICKS });
                 let (volume, replica) = (volume.id, copy.replica);
-                self.catalogue.apply(&Command::ReplicaReady { volume, replica }).unwrap();
+                self.catalogue
+                    .apply(&Command::ReplicaReady { stripe: volume.first_stripe(), replica })
+                    .unwrap();
             }
         }
         let dropped = self.catalogue.dropped().filter(|gone| self.works(gone.copy.disk));
         for gone in dropped.copied().collect::<Vec<_>>() {
             self.stored.remove(&gone.copy.replica);
-            let (volume, replica) = (gone.volume, gone.copy.replica);
+            let (volume, replica) = (gone.stripe, gone.copy.replica);
             assert_eq!(
-                self.apply(&Command::ReplicaGone { volume, replica }),
+                self.apply(&Command::ReplicaGone { stripe: volume, replica }),
                 Ok(CommandOutcome::Gone)
             );
         }
@@ -207,7 +211,7 @@ impl RepairFixture {
             self.apply(&hand_over).unwrap();
             return;
         }
-        for copy in volume.set.all() {
+        for copy in volume.stripes[0].set.all() {
             if self.is_there(copy) {
                 let left = self.stored.get_mut(&copy.replica).unwrap();
                 *left = left.saturating_sub(1);
@@ -217,7 +221,7 @@ impl RepairFixture {
             }
         }
         let leaves = |copy: &ReplicaMember| self.catalogue.is_leaving(copy);
-        let members = &volume.set.members;
+        let members = &volume.stripes[0].set.members;
         let stay = members.iter().filter(|copy| !leaves(copy)).count();
         let wanted = usize::from(volume.replicas);
         let good = members.iter().filter(|copy| !leaves(copy) && self.is_level(copy)).count();
@@ -237,7 +241,8 @@ impl RepairFixture {
                     let is_free = members.iter().all(|old| old.node != copy.node || leaves(old));
                     copy.ready && self.is_level(copy) && !leaves(copy) && is_free
                 };
-                let Some(new) = volume.set.learners.iter().find(fits).filter(|_| stay < wanted)
+                let Some(new) =
+                    volume.stripes[0].set.learners.iter().find(fits).filter(|_| stay < wanted)
                 else {
                     return;
                 };
@@ -246,8 +251,13 @@ impl RepairFixture {
                 next
             }
         };
-        let (epoch, generation) = (volume.epoch, volume.set.generation);
-        let change = Command::ChangeSet { volume: volume.id, epoch, generation, members: next };
+        let (epoch, generation) = (volume.epoch, volume.stripes[0].set.generation);
+        let change = Command::ChangeSet {
+            stripe: volume.id.first_stripe(),
+            epoch,
+            generation,
+            members: next,
+        };
         self.apply(&change).unwrap();
     }
 
@@ -272,7 +282,7 @@ impl RepairFixture {
             let there = |copy: &ReplicaMember| {
                 self.works(copy.disk) && (!copy.ready || self.is_there(copy))
             };
-            for copy in volume.set.all().filter(|copy| !there(copy)) {
+            for copy in volume.stripes[0].set.all().filter(|copy| !there(copy)) {
                 let drive = self.drives.iter().find(|drive| drive.id == copy.disk).unwrap();
                 if self.up[&copy.node] && !drive.works {
                     observed.lost.insert(copy.replica);
@@ -282,8 +292,10 @@ impl RepairFixture {
             }
             let engine = self.catalogue.engine_node(volume).is_some_and(|node| self.up[&node]);
             if engine && volume.epoch > Epoch::ZERO && self.commits(volume) {
-                let level = volume.set.all().filter(|copy| self.is_level(copy));
-                observed.served.insert(volume.id, level.map(|copy| copy.replica).collect());
+                let level = volume.stripes[0].set.all().filter(|copy| self.is_level(copy));
+                observed
+                    .served
+                    .insert(volume.id.first_stripe(), level.map(|copy| copy.replica).collect());
             }
         }
         observed
@@ -297,7 +309,7 @@ impl RepairFixture {
     }
 
     fn space(&self, drive: &Drive) -> DiskUtilization {
-        let dropped = self.catalogue.dropped().map(|gone| (gone.volume, &gone.copy));
+        let dropped = self.catalogue.dropped().map(|gone| (gone.stripe.volume(), &gone.copy));
         let here = self.replicas().chain(dropped).filter(|(_, copy)| copy.disk == drive.id);
         let used_bytes =
             here.map(|(volume, copy)| self.bytes_of(volume, copy.replica)).sum::<u64>();
@@ -312,7 +324,7 @@ impl RepairFixture {
             self.silent_since.entry(*node).or_insert(self.now);
         }
         for volume in self.volumes() {
-            for copy in volume.set.all() {
+            for copy in volume.stripes[0].set.all() {
                 match self.is_there(copy) {
                     true => drop(self.away_since.remove(&copy.replica)),
                     false => drop(self.away_since.entry(copy.replica).or_insert(self.now)),
@@ -340,40 +352,48 @@ impl RepairFixture {
             if is_move(command) && commands[..nth].iter().any(is_move) {
                 continue;
             }
-            if let Command::AddReplica { volume, .. }
-            | Command::DropReplica { volume, .. }
-            | Command::MoveReplica { volume, .. }
-            | Command::MoveWithinNode { volume, .. }
-            | Command::MoveEngine { volume, .. }
-            | Command::HandOver { volume, .. }
-            | Command::MaintenanceAttach { volume, .. } = command
-            {
-                let volume = catalogue.volume(*volume).unwrap();
-                let alone = plan_maintenance(&catalogue, &observed, RULES, &[volume]);
-                assert!(alone.is_none_or(|it| it == std::slice::from_ref(command)), "{command:?}");
-            }
+            let stripe = match command {
+                Command::AddReplica { stripe, .. }
+                | Command::DropReplica { stripe, .. }
+                | Command::MoveReplica { stripe, .. }
+                | Command::MoveWithinNode { stripe, .. } => *stripe,
+                Command::MoveEngine { volume, .. }
+                | Command::HandOver { volume, .. }
+                | Command::MaintenanceAttach { volume, .. } => volume.first_stripe(),
+                _ => continue,
+            };
+            let alone = plan_maintenance(
+                &catalogue,
+                &observed,
+                RULES,
+                &[catalogue.stripe(stripe).unwrap()],
+            );
+            assert!(alone.is_none_or(|it| it == std::slice::from_ref(command)), "{command:?}");
         }
         for command in commands {
             let before = self.volumes();
             if self.apply(&command).is_ok() {
                 self.commands += 1;
-                if let Command::MoveReplica { volume, replica, to, .. } = &command {
-                    let mut copies = before.iter().flat_map(|volume| volume.set.all());
+                if let Command::MoveReplica { stripe, replica, to, .. } = &command {
+                    let mut copies = before.iter().flat_map(|volume| volume.stripes[0].set.all());
                     let from = copies.find(|copy| copy.replica == *replica).unwrap().disk;
                     // A move to the current disk is a cancellation.
-                    self.moved.extend((from != *to).then_some((*volume, from, *to)));
+                    self.moved.extend((from != *to).then_some((stripe.volume(), from, *to)));
                 }
-                if let Command::MoveWithinNode { volume, member, .. } = &command {
+                if let Command::MoveWithinNode { stripe, member, .. } = &command {
                     let mut copies = before
                         .iter()
-                        .filter(|held| held.id == *volume)
-                        .flat_map(|held| held.set.all());
+                        .filter(|held| held.id == stripe.volume())
+                        .flat_map(|held| held.stripes[0].set.all());
                     let from = copies.find(|copy| copy.node == member.node).unwrap().disk;
-                    self.moved.push((*volume, from, member.disk));
+                    self.moved.push((stripe.volume(), from, member.disk));
                 }
                 self.replaced += usize::from(matches!(command, Command::AddReplica { .. }));
                 for (old, new) in before.iter().zip(self.volumes()) {
-                    assert_eq!(old.set.members, new.set.members, "{command:?}");
+                    assert_eq!(
+                        old.stripes[0].set.members, new.stripes[0].set.members,
+                        "{command:?}"
+                    );
                 }
             }
         }
@@ -433,13 +453,14 @@ impl RepairFixture {
 
     fn what_is_missing(&self) -> String {
         let lacks = |volume: &&Volume| {
-            volume.set.members.len() != usize::from(volume.replicas)
-                || !volume.set.learners.is_empty()
-                || !volume.set.members.iter().all(|copy| self.is_level(copy))
+            volume.stripes[0].set.members.len() != usize::from(volume.replicas)
+                || !volume.stripes[0].set.learners.is_empty()
+                || !volume.stripes[0].set.members.iter().all(|copy| self.is_level(copy))
         };
         let copy = |copy: &ReplicaMember| (copy.node, self.up[&copy.node], self.is_level(copy));
         let show = |volume: &Volume| {
-            let (members, learners) = (&volume.set.members, &volume.set.learners);
+            let (members, learners) =
+                (&volume.stripes[0].set.members, &volume.stripes[0].set.learners);
             let members: Vec<_> = members.iter().map(copy).collect();
             let learners: Vec<_> = learners.iter().map(copy).collect();
             let engine = self.catalogue.engine_node(volume);

@@ -4,11 +4,11 @@
 //! volume is therefore purged for a replica that would not fit anyway, or that fits elsewhere.
 
 use super::{
-    ObservedState, Pass, RepairPolicy, VolumePlanner,
+    ObservedState, Pass, RepairPolicy, StripePlanner,
     space::{fullness_updates, limits, shortfall_bytes},
 };
-use crate::{BACKUP_LABEL, Catalogue, Command, Volume};
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use crate::{BACKUP_LABEL, Catalogue, Command, StripeRef};
+use holdfast_types::{DiskId, DriveId, ReplicaId, StripeId, VolumeId};
 use std::collections::BTreeMap;
 
 /// How much of a drive's used space is attributed to the trash.
@@ -20,11 +20,11 @@ pub enum Estimate {
     UpperBound,
 }
 
-/// A new replica of `volume` that needs `bytes` on `disk`.
+/// A new replica of `stripe` that needs `bytes` on `disk`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Demand {
     /// The volume that lacks a replica.
-    pub volume: VolumeId,
+    pub stripe: StripeId,
     /// The disk that would take it.
     pub disk: DiskId,
     /// The replica's data.
@@ -43,7 +43,7 @@ pub fn share(used_bytes: u64, held_bytes: u64, all_held_bytes: u64) -> u64 {
 /// Whether a snapshot or a clone may keep all of the volume's data after a purge.
 #[must_use]
 pub fn may_free_nothing(catalogue: &Catalogue, volume: VolumeId) -> bool {
-    catalogue.snapshots_of(volume.whole()).any(|it| {
+    catalogue.snapshots_of(volume).any(|it| {
         let is_purged = (it.is_of_class() || it.label.labels.contains_key(BACKUP_LABEL))
             && catalogue.check_deletable(it).is_ok();
         it.is_listed() && !is_purged
@@ -61,15 +61,17 @@ pub fn emptied(
     rules: RepairPolicy,
     estimate: Estimate,
 ) -> (Catalogue, ObservedState) {
-    let mut drives = BTreeMap::<DiskId, u64>::new();
-    let freeing = catalogue.expendable_stripes().filter(|it| !may_free_nothing(catalogue, it.id));
-    for copy in freeing.flat_map(|it| it.set.all()) {
+    let mut drives = BTreeMap::<DriveId, u64>::new();
+    let freeing =
+        catalogue.expendable_stripes().filter(|it| !may_free_nothing(catalogue, it.volume.id));
+    for copy in freeing.flat_map(|it| it.get().set.all()) {
         *drives.entry(copy.disk.drive()).or_default() +=
             observed.held_bytes.get(&copy.replica).unwrap_or(&0);
     }
     let (mut after, mut emptied) = (catalogue.clone(), observed.clone());
     for (drive, held) in drives {
-        let used = observed.spaces.get(&drive).map_or(0, |it| it.used_bytes);
+        let used =
+            drive.parts().find_map(|part| observed.spaces.get(&part)).map_or(0, |it| it.used_bytes);
         let freed = match estimate {
             Estimate::Measured => {
                 share(used, held, used.saturating_sub(observed.unattributed_on_drive(drive)))
@@ -97,28 +99,30 @@ pub fn demands(
     catalogue: &Catalogue,
     observed: &ObservedState,
     rules: RepairPolicy,
-    volumes: &[&Volume],
+    stripes: &[StripeRef<'_>],
     estimate: Estimate,
 ) -> Vec<Demand> {
-    if volumes.is_empty() || catalogue.trash().next().is_none() {
+    if stripes.is_empty() || catalogue.trash().next().is_none() {
         return Vec::new();
     }
     // A replica that only waits for its turn needs no room.
     let rules = RepairPolicy { rebuilds_max: usize::MAX, ..rules };
-    let next = |planner: &VolumePlanner<'_>, pass: &mut Pass<'_>| {
+    let next = |planner: &StripePlanner<'_>, pass: &mut Pass<'_>| {
         planner.next(pass, &BTreeMap::new(), &mut || ReplicaId::from_u128(0))
     };
-    let (mut now, mut stuck) = Pass::new(catalogue, observed, rules, volumes, |_| false);
+    let (mut now, mut stuck) = Pass::new(catalogue, observed, rules, stripes, |_| false);
     stuck.retain(|case| {
-        !case.volume.is_in_trash() && now.is_stuck(case.volume.id) && next(case, &mut now).is_none()
+        !case.stripe.volume.is_in_trash()
+            && now.is_stuck(case.stripe.id)
+            && next(case, &mut now).is_none()
     });
     if stuck.is_empty() {
         return Vec::new();
     }
     let (after, emptied) = emptied(catalogue, observed, rules, estimate);
-    let (mut pass, _) = Pass::new(&after, &emptied, rules, volumes, |_| false);
-    let demand = |volume: &Volume| {
-        let planner = VolumePlanner { catalogue: &after, observed: &emptied, rules, volume };
+    let (mut pass, _) = Pass::new(&after, &emptied, rules, stripes, |_| false);
+    let demand = |stripe: StripeRef<'_>| {
+        let planner = StripePlanner { catalogue: &after, observed: &emptied, rules, stripe };
         let disk = match next(&planner, &mut pass)? {
             Command::AddReplica { member, .. } | Command::MoveWithinNode { member, .. } => {
                 member.disk
@@ -126,7 +130,7 @@ pub fn demands(
             Command::MoveReplica { to, .. } => to,
             // A lost learner is dropped once its node has an open disk.
             Command::DropReplica { replica, .. } => {
-                let node = volume.set.all().find(|it| it.replica == replica)?.node;
+                let node = stripe.set.all().find(|it| it.replica == replica)?.node;
                 let fits = |disk: DiskId| {
                     let (limits, bytes) = (limits(&after, rules, disk), planner.needed_bytes(disk));
                     emptied
@@ -135,15 +139,15 @@ pub fn demands(
                         .is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
                 };
                 after
-                    .disks()
+                    .parts()
                     .find(|it| {
-                        it.node == node && emptied.is_open(&after, it, false) && fits(it.id)
+                        it.drive.node == node && emptied.is_open(&after, *it, false) && fits(it.id)
                     })?
                     .id
             }
             _ => return None,
         };
-        Some(Demand { volume: volume.id, disk, bytes: planner.needed_bytes(disk) })
+        Some(Demand { stripe: stripe.id, disk, bytes: planner.needed_bytes(disk) })
     };
-    stuck.iter().map(|case| case.volume).filter_map(demand).collect()
+    stuck.iter().map(|case| case.stripe).filter_map(demand).collect()
 }

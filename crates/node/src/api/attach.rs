@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason, ReplicaState};
 use holdfast_engine::{runtime::INBOUND_MAX, shard::ATTACHED_VOLUMES_MAX};
-use holdfast_meta::{Access, Catalogue, Command, CommandOutcome, FeatureLevel, Volume};
+use holdfast_meta::{Access, Catalogue, Command, CommandOutcome, FeatureLevel, StripeRef, Volume};
 use holdfast_types::NodeId;
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ fn check_engine_limit(
     volume: &Volume,
     node: NodeId,
 ) -> Result<(), ErrorBody> {
-    if catalogue.engine_count(node) + volume.id.stripes().len() <= ATTACHED_VOLUMES_MAX
+    if catalogue.stripe_engine_count(node) + volume.id.stripes().len() <= ATTACHED_VOLUMES_MAX
         || catalogue.engine_node(volume) == Some(node)
     {
         return check_stream_limit(catalogue, volume, node, INBOUND_MAX);
@@ -76,16 +76,17 @@ fn check_stream_limit(
     limit: usize,
 ) -> Result<(), ErrorBody> {
     let is_full = |host: &NodeId| {
-        let disks = catalogue.disks().filter(|disk| disk.node == *host);
+        let disks = catalogue.parts().filter(|disk| disk.drive.node == *host);
         let replicas: usize = disks.map(|disk| catalogue.disk_totals(disk.id).volumes).sum();
-        let streams = |other: &&Volume| {
-            catalogue.engine_node(other).is_some_and(|engine| engine != *host)
+        let streams = |other: &StripeRef<'_>| {
+            catalogue.engine_node(other.volume).is_some_and(|engine| engine != *host)
                 && other.set.all().any(|copy| copy.node == *host)
         };
         // Checking the totals first avoids a scan of the volumes on all but the largest nodes.
-        replicas > limit && catalogue.volumes_on(*host).filter(streams).count() >= limit
+        let own = volume.copies().filter(|copy| copy.node == *host).count();
+        replicas > limit && catalogue.stripes_on(*host).filter(streams).count() + own > limit
     };
-    let mut hosts = volume.set.all().map(|copy| copy.node).filter(|host| *host != node);
+    let mut hosts = volume.copies().map(|copy| copy.node).filter(|host| *host != node);
     let full = catalogue.engine_node(volume).is_none().then(|| hosts.find(is_full)).flatten();
     let Some(full) = full.and_then(|full| catalogue.node(full)) else { return Ok(()) };
     let message = format!(
@@ -105,7 +106,9 @@ async fn changed(
     change: Command,
 ) -> Result<Volume, ErrorBody> {
     match preconditions::propose(cluster, volume, expect, change.clone()).await? {
-        CommandOutcome::Volume(changed) => Ok(changed.into()),
+        CommandOutcome::Volume(changed) => {
+            Ok(Volume { stripes: volume.stripes.clone(), ..changed.into() })
+        }
         other => {
             let message = format!("the metadata group answered {change:?} with {other:?}");
             Err(ErrorBody::new(
@@ -213,7 +216,7 @@ pub(super) async fn served(
                 last = format!("node {} does not answer: {error}", name_of(cluster, at.node));
             }
             Ok(report) => {
-                if let Some(engine) = report.engine(volume.id) {
+                if let Some(engine) = report.engine(volume.id.first_stripe()) {
                     // The engine of an earlier attachment may still be running.
                     let since = catalogue
                         .attachment_generation(volume.id)
@@ -240,7 +243,7 @@ pub(super) async fn served(
                     last = format!("its engine is {}", engine.state);
                 }
                 let mut waiting = report.waiting.into_iter();
-                if let Some((_, reason)) = waiting.find(|(waits, _)| waits.whole() == volume.id) {
+                if let Some((_, reason)) = waiting.find(|(waits, _)| waits.volume() == volume.id) {
                     last = reason;
                 }
             }

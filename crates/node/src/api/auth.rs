@@ -153,7 +153,7 @@ impl SecurityApi for ApiService {
             generation(context).await?;
             let nodes: Vec<_> = context.cluster.summaries().await.into_keys().collect();
             let (catalogue, mut all) = (context.cluster.catalogue(), Vec::new());
-            for volume in catalogue.whole_volumes() {
+            for volume in catalogue.volumes() {
                 let Some(old) = catalogue.wrapped_key(volume.id) else { continue };
                 let new = volume_keys::rewrap(&context.security, volume.id, old, &nodes).await;
                 let wrapped_by = holdfast_keys::wrapped_by(new.as_deref().unwrap_or(old));

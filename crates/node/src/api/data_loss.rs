@@ -2,7 +2,7 @@
 //! and which writes that would lose. This module performs no I/O.
 
 use crate::peer::{LogEnd, QueryError, SurvivingState};
-use holdfast_meta::{Catalogue, Doubt, ReplicaMember, Volume};
+use holdfast_meta::{Catalogue, Doubt, ReplicaMember, StripeRef};
 use holdfast_types::Lsn;
 
 /// A replica and the state that its node reports for it.
@@ -28,15 +28,15 @@ impl SurvivingReplica {
     }
 
     /// Compares the replica with the bounds of a catalogue that was read before its state.
-    pub(super) fn find_doubt(&self, catalogue: &Catalogue, volume: &Volume) -> Option<Doubt> {
-        let found = self.found.as_ref().ok().filter(|it| it.history == volume.history);
-        match (volume.doubts.get(&self.at.replica), found) {
+    pub(super) fn find_doubt(&self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<Doubt> {
+        let found = self.found.as_ref().ok().filter(|it| it.history == stripe.history);
+        match (stripe.doubts.get(&self.at.replica), found) {
             (Some(doubt), _) => Some(*doubt),
-            (None, Some(it)) if catalogue.was_overwritten(volume, it.last.epoch, it.commit) => {
+            (None, Some(it)) if catalogue.was_overwritten(stripe, it.last.epoch, it.commit) => {
                 Some(Doubt::Diverged)
             }
             (None, Some(it)) if !it.damaged => catalogue
-                .bounds(volume)
+                .bounds(stripe)
                 .is_rolled_back(self.at.replica, it.last.lsn)
                 .then_some(Doubt::RolledBack),
             (None, _) => None,
@@ -89,7 +89,7 @@ pub(super) fn assess(copies: &[SurvivingReplica]) -> LossVerdict {
 /// which an engine chooses the best log.
 pub(super) fn rollback(
     catalogue: &Catalogue,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     copies: &[SurvivingReplica],
 ) -> Option<String> {
     let nodes_with = |doubt| {
@@ -101,15 +101,15 @@ pub(super) fn rollback(
             "its histories have diverged after a rollback: the replica on {} has acknowledged \
              writes that the others lack{}",
             nodes_with(Doubt::Diverged),
-            idle_history(catalogue, volume, copies).unwrap_or_default()
+            idle_history(catalogue, stripe, copies).unwrap_or_default()
         ));
     }
-    if volume.has_doubt(Doubt::Diverged) {
+    if stripe.has_doubt(Doubt::Diverged) {
         return Some(
             "its histories had diverged, and the replica with the other one is gone".into(),
         );
     }
-    let (bounds, voters) = (catalogue.bounds(volume), || copies.iter().filter(|copy| copy.voter));
+    let (bounds, voters) = (catalogue.bounds(stripe), || copies.iter().filter(|copy| copy.voter));
     let intact = || voters().filter(|copy| copy.is_authoritative());
     let are_enough = |count: usize| 2 * count >= voters().count();
     if !are_enough(intact().count()) {
@@ -137,21 +137,21 @@ pub(super) fn rollback(
 /// A clause for the verdict, if the current history has only started engines since the other one ended.
 fn idle_history(
     catalogue: &Catalogue,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     copies: &[SurvivingReplica],
 ) -> Option<String> {
     let end_of = |has_diverged: bool| {
         let side = copies.iter().filter(|it| it.has_diverged() == has_diverged);
         let ends = side.map(|copy| {
             let found = copy.found.as_ref().ok()?;
-            (copy.is_authoritative() && found.history == volume.history).then_some(found.last)
+            (copy.is_authoritative() && found.history == stripe.history).then_some(found.last)
         });
         ends.collect::<Option<Vec<_>>>()?.into_iter().max()
     };
     let (other, current) = (end_of(true)?, end_of(false)?);
-    let span = catalogue.idle_since(volume, other.epoch, (current.epoch, current.lsn))?;
+    let span = catalogue.idle_since(stripe, other.epoch, (current.epoch, current.lsn))?;
     // The engines of the other stripes may have logged writes.
-    let scope = if volume.id.is_striped() { " to this stripe" } else { "" };
+    let scope = if stripe.volume.id.is_striped() { " to this stripe" } else { "" };
     Some(format!(
         "; the others have logged no write{scope} since they continued at LSN {}",
         span.first

@@ -25,7 +25,7 @@ pub(super) fn wanted(context: &NodeContext, catalogue: &Catalogue) -> u8 {
 
 /// The replica count that the volume can start with.
 pub(super) fn available(catalogue: &Catalogue) -> u8 {
-    let disks = catalogue.disks().filter(|disk| !catalogue.is_draining(disk.id));
+    let disks = catalogue.drives().filter(|disk| !disk.draining);
     let nodes = disks
         .map(|disk| disk.node)
         .filter(|node| catalogue.scheduling_state(*node) == SchedulingState::Full);

@@ -9,11 +9,11 @@ use crate::{
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_meta::{Command, DiskClaim, DiskSpec, ProposeError, Rejected};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use std::path::Path;
 
 /// Returns the disk that this node has open at `path`, if any.
-pub(super) async fn open_at(cluster: &Cluster, path: &Path) -> Option<DiskId> {
+pub(super) async fn open_at(cluster: &Cluster, path: &Path) -> Option<DriveId> {
     let status = cluster.shard.status().await.ok()?;
     let held = status.disks.iter().find(|disk| Path::new(&disk.label) == path);
     held.map(|disk| disk.disk.drive())
@@ -23,7 +23,7 @@ pub(super) async fn open_at(cluster: &Cluster, path: &Path) -> Option<DiskId> {
 /// requires `is_allowed`, and is refused while the owner still has the disk.
 pub(super) async fn take_over(
     context: &NodeContext,
-    disk: DiskId,
+    disk: DriveId,
     config: &DiskConfig,
     is_allowed: bool,
 ) -> Result<(), ErrorBody> {
@@ -35,11 +35,12 @@ pub(super) async fn take_over(
     let capacity_bytes =
         context.disks.capacity_and_open_time(disk).map_or(0, |(capacity, _)| capacity);
     let path = config.path.display().to_string();
-    let here = DiskSpec { id: disk, node: context.cluster.me.id, path, capacity_bytes };
-    if is_allowed && catalogue.disk(disk).is_none() {
+    let here =
+        DiskSpec { id: disk.first_part(), node: context.cluster.me.id, path, capacity_bytes };
+    if is_allowed && catalogue.drive(disk).is_none() {
         return readmit(&context.cluster, here).await;
     }
-    let known = catalogue.disk(disk).filter(|known| known.node != context.cluster.me.id);
+    let known = catalogue.drive(disk).filter(|known| known.node != context.cluster.me.id);
     let Some(from) = known.map(|known| known.node) else { return Ok(()) };
     let (path, owner) = (config.path.display(), name_of(&context.cluster, from));
     let conflict =
@@ -78,7 +79,7 @@ async fn readmit(cluster: &Cluster, disk: DiskSpec) -> Result<(), ErrorBody> {
     let status = cluster.shard.status().await.map_err(|error| {
         ErrorBody::new(ErrorCode::Internal, error.to_string(), "restart the node")
     })?;
-    let open = status.with_whole_drives().disks.into_iter().find(|it| it.disk == disk.id);
+    let open = status.summed().disks.into_iter().find(|it| it.disk == disk.id.drive());
     if open.is_some_and(|it| disk_claim(cluster, &cluster.catalogue(), &it) == DiskClaim::Removed) {
         let registered = cluster.propose(Command::PutDisk(disk)).await;
         registered.map_err(|error| errors::refused(cluster, error))?;

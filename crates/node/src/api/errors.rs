@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_meta::{
-    BlockReason, Disk, FeatureLevel, LevelBlocked, ProposeError, Rejected, SnapshotRejection,
+    BlockReason, Drive, FeatureLevel, LevelBlocked, ProposeError, Rejected, SnapshotRejection,
     Volume, VolumeName,
 };
 use holdfast_types::NodeId;
@@ -194,10 +194,13 @@ pub(super) fn node(cluster: &Cluster, text: Option<&str>) -> Result<NodeId, Erro
 }
 
 /// Looks up a disk by id in the local catalogue.
-pub(super) fn disk(cluster: &Cluster, text: &str) -> Result<Disk, ErrorBody> {
+pub(super) fn disk(cluster: &Cluster, text: &str) -> Result<Drive, ErrorBody> {
     let catalogue = cluster.catalogue();
-    let disk =
-        text.parse().ok().and_then(|id| catalogue.disk(holdfast_types::DiskId::drive(id))).cloned();
+    let disk = text
+        .parse()
+        .ok()
+        .and_then(|id| catalogue.drive(holdfast_types::DiskId::drive(id)))
+        .cloned();
     disk.ok_or_else(|| no_disk(text))
 }
 

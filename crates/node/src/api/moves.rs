@@ -32,7 +32,7 @@ pub(super) async fn move_engine(
         let has_arrived = attached.is_some_and(|attached| attached.node == to);
         if has_arrived
             && let Ok(report) = cluster.volume_report(to, volume.id).await
-            && report.engine(volume.id).is_some_and(|engine| engine.serving)
+            && report.engine(volume.id.first_stripe()).is_some_and(|engine| engine.serving)
         {
             return Ok(());
         }

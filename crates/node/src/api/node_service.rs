@@ -8,7 +8,7 @@ use holdfast_api::{
         NodeStatus, RemovedNode, SetDiskLimits, SetDuty,
     },
 };
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 
 impl ApiService {
     async fn node(&self, id: NodeId) -> Result<NodeStatus, ErrorBody> {
@@ -17,7 +17,7 @@ impl ApiService {
         nodes.find(|node| node.id == id).ok_or_else(|| errors::no_node(&id))
     }
 
-    async fn disk(&self, id: DiskId) -> Result<DiskStatus, ErrorBody> {
+    async fn disk(&self, id: DriveId) -> Result<DiskStatus, ErrorBody> {
         let id = id.to_string();
         let mut disks = ClusterView::without_volumes(&self.context).await.disks().into_iter();
         disks.find(|disk| disk.id == id).ok_or_else(|| errors::no_disk(&id))

@@ -11,9 +11,9 @@ use crate::{
 };
 use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
-use holdfast_meta::{Catalogue, Command, Disk, LifecyclePhase, SchedulingState};
+use holdfast_meta::{Catalogue, Command, Drive, LifecyclePhase, SchedulingState};
 use holdfast_replica::DiskStoreError;
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 use std::{path::PathBuf, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -128,7 +128,7 @@ pub(super) async fn set_scheduling_state(
 }
 
 /// Adds a disk to this node or to the node that the request names.
-pub(super) async fn add_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
+pub(super) async fn add_disk(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
     let named =
         add.node.as_deref().map(|node| errors::node(&context.cluster, Some(node))).transpose()?;
     let Some(node) = named.filter(|node| *node != context.cluster.me.id) else {
@@ -156,7 +156,7 @@ pub(super) async fn add_disk(context: &NodeContext, add: AddDisk) -> Result<Disk
 pub(crate) async fn add_disk_for_peer(
     context: &NodeContext,
     add: AddDisk,
-) -> Result<DiskId, ErrorBody> {
+) -> Result<DriveId, ErrorBody> {
     // Peers of a plain cluster are not authenticated, so they must not destroy a device's foreign
     // data.
     if add.overwrite.is_some() && !context.security.gate.is_secure() {
@@ -167,7 +167,7 @@ pub(crate) async fn add_disk_for_peer(
     add_own_disk(context, add).await
 }
 
-async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, ErrorBody> {
+async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DriveId, ErrorBody> {
     if context.cluster.meta.is_compute() {
         let remedy = "restart it with --role storage first";
         return Err(ErrorBody::new(
@@ -223,7 +223,7 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
             if context
                 .cluster
                 .catalogue()
-                .disk(disk)
+                .drive(disk)
                 .is_some_and(|it| it.node == context.cluster.me.id)
             {
                 context.disks.set_unregistered(disk, None);
@@ -282,7 +282,7 @@ async fn add_own_disk(context: &NodeContext, add: AddDisk) -> Result<DiskId, Err
     // The reconciler registers the disk within a second.
     let mut catalogues = context.cluster.meta.catalogue();
     let known = catalogues.wait_for(|catalogue| {
-        catalogue.disk(disk).is_some_and(|it| it.node == context.cluster.me.id)
+        catalogue.drive(disk).is_some_and(|it| it.node == context.cluster.me.id)
     });
     let is_registered = timeout(REGISTER_MAX, known).await.is_ok();
     if is_registered {
@@ -330,14 +330,15 @@ async fn forget(context: &NodeContext, path: PathBuf) {
 /// Refuses to remove a disk that holds a replica, even a learner, whose space would never be
 /// reclaimed. A failed disk cannot delete anything, so only replicas that a volume still lists count.
 fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBody> {
-    let is_listed = |volume| {
-        let active = catalogue.volume(volume).filter(|it| it.phase == LifecyclePhase::Active);
+    let is_listed = |stripe| {
+        let active =
+            catalogue.stripe(stripe).filter(|it| it.volume.phase == LifecyclePhase::Active);
         active.is_some_and(|it| it.set.all().any(|copy| copy.disk == disk.disk))
     };
     let held = disk.replicas.iter().find(|held| disk.failure.is_none() || is_listed(held.volume));
     let Some(held) = held else { return Ok(()) };
-    let name = catalogue.volume(held.volume).map(|volume| volume.name.to_string());
-    let name = name.unwrap_or_else(|| held.volume.to_string());
+    let name = catalogue.stripe(held.volume).map(|stripe| stripe.volume.name.to_string());
+    let name = name.unwrap_or_else(|| held.volume.volume().to_string());
     Err(ErrorBody::new(
         ErrorCode::Conflict,
         format!("the disk still holds a replica of volume {name}"),
@@ -352,8 +353,7 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
     let disk = errors::disk(&context.cluster, text)?;
     // A lost disk never confirms that it has deleted a replica, so deleted volumes do not count.
     let mut volumes = catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active);
-    if let Some(volume) = volumes.find(|v| v.set.members.iter().any(|m| m.disk.drive() == disk.id))
-    {
+    if let Some(volume) = volumes.find(|v| v.voters().any(|m| m.disk.drive() == disk.id)) {
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("the disk holds a replica of volume {}", volume.described_name()),
@@ -390,18 +390,18 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
 }
 
 /// Removes a disk of this node at the request of another node.
-pub(crate) async fn remove_own_disk(context: &NodeContext, disk: DiskId) -> Result<(), ErrorBody> {
+pub(crate) async fn remove_own_disk(context: &NodeContext, disk: DriveId) -> Result<(), ErrorBody> {
     let known = context
         .cluster
         .catalogue()
-        .disk(disk)
+        .drive(disk)
         .filter(|disk| disk.node == context.cluster.me.id)
         .cloned();
     unregister_disk(context, &known.ok_or_else(|| errors::no_disk(&disk.to_string()))?).await
 }
 
 /// Takes a disk out of the catalogue, and closes it if it is on this node.
-async fn unregister_disk(context: &NodeContext, disk: &Disk) -> Result<(), ErrorBody> {
+async fn unregister_disk(context: &NodeContext, disk: &Drive) -> Result<(), ErrorBody> {
     let (catalogue, here) = (context.cluster.catalogue(), disk.node == context.cluster.me.id);
     // The catalogue changes first, so that the disk stays in use if the proposal is rejected or
     // times out. Marking the disk as leaving keeps this node from registering it again meanwhile.
@@ -445,7 +445,7 @@ mod tests {
 
     fn report(volume: VolumeId) -> VolumeReport {
         VolumeReport {
-            volume,
+            volume: volume.first_stripe(),
             replica: ReplicaId::from_u128(3),
             history: HistoryId::from_u128(9),
             blocks: 1,
@@ -469,7 +469,7 @@ mod tests {
     fn a_disk_that_holds_a_non_voting_replica_is_in_use() {
         let mut disk = DiskStatus {
             shard: 0,
-            disk: DiskId::from_u128(2),
+            disk: holdfast_types::DiskId::from_u128(2),
             label: "/d".to_owned(),
             backend: String::new(),
             credits: Credits::NONE,

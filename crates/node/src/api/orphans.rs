@@ -35,7 +35,7 @@ async fn collect(context: &NodeContext) -> OrphansByVolume {
         // Earlier releases do not support this query.
         if let Ok((node, Ok(PeerResponse::Orphans(orphans)))) = answered {
             for orphan in orphans {
-                found.entry(orphan.label.volume.whole()).or_default().push((node, orphan));
+                found.entry(orphan.label.volume.volume()).or_default().push((node, orphan));
             }
         }
     }

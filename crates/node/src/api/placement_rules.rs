@@ -11,11 +11,11 @@ use holdfast_api::types::{
     SetDiskLimits, SetPlacement, StuckReplica, ZoneRule,
 };
 use holdfast_meta::{
-    Catalogue, Command, Disk, FillLimits, PlacementRules, TagOwner, Tags, Volume, ZonePolicy,
+    Catalogue, Command, FillLimits, PartRef, PlacementRules, TagOwner, Tags, Volume, ZonePolicy,
     placement,
     repair_controller::{MoveReason, ProposedMove, preview},
 };
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 
 /// Parses the tags of a request.
 pub(super) fn tags(words: &[String]) -> Result<Tags, ErrorBody> {
@@ -62,7 +62,7 @@ pub(super) async fn tag_disk(
     cluster: &Cluster,
     disk: &str,
     change: &ChangeTags,
-) -> Result<DiskId, ErrorBody> {
+) -> Result<DriveId, ErrorBody> {
     errors::catch_up(cluster).await?;
     let disk = errors::disk(cluster, disk)?.id;
     change_tags(cluster, TagOwner::Disk(disk), change).await?;
@@ -74,7 +74,7 @@ pub(super) async fn set_limits(
     context: &NodeContext,
     disk: &str,
     set: SetDiskLimits,
-) -> Result<DiskId, ErrorBody> {
+) -> Result<DriveId, ErrorBody> {
     let disk = errors::disk(&context.cluster, disk)?.id;
     let held = context.cluster.catalogue().fill_limits(disk).unwrap_or(context.rules.fill_limits);
     let SetDiskLimits { nearly_full, full } = set;
@@ -98,7 +98,8 @@ pub(super) fn check_placement(
     }
     let catalogue = cluster.catalogue();
     let request = placement::PlacementRequest { replicas, size_bytes: volume.size_bytes, rules };
-    let usable = |disk: &Disk| placement::is_open(&catalogue, volume, disk);
+    let usable =
+        |disk: PartRef<'_>| volume.stripes().any(|it| placement::is_open(&catalogue, it, disk));
     placement::check(&catalogue, request, &usable).map_err(|it| errors::refused(cluster, it.into()))
 }
 
@@ -164,10 +165,10 @@ pub(super) async fn drain_disk(
     cluster: &Cluster,
     disk: &str,
     draining: bool,
-) -> Result<DiskId, ErrorBody> {
+) -> Result<DriveId, ErrorBody> {
     errors::catch_up(cluster).await?;
     let disk = errors::disk(cluster, disk)?.id;
-    if cluster.catalogue().is_draining(disk) != draining {
+    if cluster.catalogue().drive(disk).is_some_and(|it| it.draining) != draining {
         propose(cluster, Command::DrainDisk { disk, draining }).await?;
     }
     Ok(disk)
@@ -192,11 +193,13 @@ async fn drain_plan(context: &NodeContext, target: TagOwner) -> MovePlan {
 
 fn to_api(cluster: &Cluster, catalogue: &Catalogue, moves: &[ProposedMove]) -> MovePlan {
     let node = |disk| {
-        let disk = catalogue.disk(disk);
-        disk.map_or_else(String::new, |disk| name_of(cluster, disk.node))
+        let disk = catalogue.part(disk);
+        disk.map_or_else(String::new, |disk| name_of(cluster, disk.drive.node))
     };
     let shown = |step: &ProposedMove| PlannedMove {
-        volume: catalogue.volume(step.volume).map_or_else(String::new, |v| v.name.to_string()),
+        volume: catalogue
+            .volume(step.stripe.volume())
+            .map_or_else(String::new, |v| v.name.to_string()),
         from: node(step.from),
         from_disk: step.from.drive().to_string(),
         to: node(step.to),

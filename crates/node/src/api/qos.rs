@@ -8,7 +8,7 @@ use crate::{
     peer::{DiagnosticsQuery, DiagnosticsResponse},
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, SetQos, ThrottledTime, VolumeQos};
-use holdfast_meta::{Command, FeatureLevel};
+use holdfast_meta::{Command, FeatureLevel, InitialSetting};
 use holdfast_types::{NodeId, Qos, VolumeId};
 
 fn changed(held: Qos, set: SetQos) -> Qos {
@@ -81,4 +81,11 @@ pub(super) async fn throttled(
         }
         _ => None,
     }
+}
+
+/// The settings that give a new volume what `set` has beyond the defaults.
+pub(super) fn initial(set: SetQos) -> impl Iterator<Item = InitialSetting> {
+    let qos = Some(changed(Qos::default(), set)).filter(|it| *it != Qos::default());
+    let zones = (set.cross_zone_reads == Some(true)).then_some(InitialSetting::CrossZoneReads);
+    qos.map(InitialSetting::Qos).into_iter().chain(zones)
 }

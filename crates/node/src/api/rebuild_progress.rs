@@ -2,22 +2,22 @@
 
 use crate::{cluster::Cluster, peer::RebuildReport};
 use holdfast_api::types::{FillStatus, ReplicaState, ReplicaStatus};
-use holdfast_meta::Volume;
+use holdfast_meta::StripeRef;
 
 /// Adds rebuild progress to the status of a volume's replicas.
-pub(super) async fn add(cluster: &Cluster, volume: &Volume, replicas: &mut [ReplicaStatus]) {
+pub(super) async fn add(cluster: &Cluster, stripe: StripeRef<'_>, replicas: &mut [ReplicaStatus]) {
     for replica in replicas.iter_mut().filter(|replica| may_be_rebuilding(replica)) {
-        let mut copies = volume.set.all();
+        let mut copies = stripe.set.all();
         let Some(copy) = copies.find(|copy| copy.replica.to_string() == replica.id) else {
             continue;
         };
         // A node reports one progress value per volume. If the node has both a voter and a learner,
         // the value belongs to the learner.
-        let has_learner = volume.set.learners.iter().any(|other| other.node == copy.node);
+        let has_learner = stripe.set.learners.iter().any(|other| other.node == copy.node);
         if replica.holds_all() && has_learner {
             continue;
         }
-        replica.fill = cluster.rebuild_progress(copy.node, volume.id).await.and_then(to_api);
+        replica.fill = cluster.rebuild_progress(copy.node, stripe.id).await.and_then(to_api);
         if let Some(fill) = replica.fill.as_mut().filter(|_| replica.state == ReplicaState::Slow) {
             // A slow replica is not gaining on new writes, so its remaining time is unknown.
             fill.left_s = None;

@@ -19,8 +19,8 @@ use holdfast_api::types::{
     ErrorBody, ErrorCode, Expect, RecoverVolume, Recovery, RemainingReplica,
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
-use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, Volume};
-use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, VolumeId};
+use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, StripeRef};
+use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, StripeId};
 use std::time::{Duration, Instant};
 use survey::{StripeSurvey, survey};
 use tokio::time::timeout_at;
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, ErrorBody> {
     let stripes = survey_stripes(context, name).await?;
     let stripe = shown_stripe(&stripes);
-    let StripeSurvey { volume, verdict, copies, .. } = stripe;
+    let StripeSurvey { record, verdict, copies, .. } = stripe;
     let shown = |copy: &SurvivingReplica| {
         let found = copy.found.as_ref().ok();
         let loss = data_loss::loss(copy, copies).filter(|_| stripe.is_lost());
@@ -66,12 +66,16 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
     Ok(Recovery {
         volume: name.to_owned(),
         needed: stripe.is_lost(),
-        reason: match stripes.iter().filter(|it| it.is_lost() && volume.id.is_striped()).count() {
+        reason: match stripes
+            .iter()
+            .filter(|it| it.is_lost() && record.id.volume().is_striped())
+            .count()
+        {
             0 => verdict.reason().to_owned(),
             count => format!(
                 "a recovery is needed on {count} of its {} stripes, and these are the replicas of stripe {}: {}",
-                volume.id.stripe().count,
-                volume.id.stripe().index,
+                record.id.volume().stripe_count(),
+                record.id.place().index,
                 verdict.reason()
             ),
         },
@@ -85,11 +89,8 @@ pub(super) async fn show(context: &NodeContext, name: &str) -> Result<Recovery, 
 
 /// Surveys all stripes of a volume, of which there is at least one.
 async fn survey_stripes(context: &NodeContext, name: &str) -> Result<Vec<StripeSurvey>, ErrorBody> {
-    let first = errors::volume(&context.cluster, name)?;
-    let stripes: Vec<_> = context.cluster.catalogue().stripes(first.id).cloned().collect();
-    if stripes.is_empty() {
-        return Err(errors::no_volume(name));
-    }
+    let volume = errors::volume(&context.cluster, name)?;
+    let stripes = volume.stripes().collect();
     Ok(survey(context, stripes).await)
 }
 
@@ -113,7 +114,7 @@ async fn recover_stripes(
     // The stop has checked the preconditions, and has then changed the epoch.
     let expect = &if has_stopped { Expect::default() } else { expect.clone() };
     if !volume.id.is_striped() {
-        return recover_one(context, volume.id, expect, &recover.from).await;
+        return recover_one(context, volume.id.first_stripe(), expect, &recover.from).await;
     }
     let stripes = survey_stripes(context, name).await?;
     let shown = shown_stripe(&stripes);
@@ -132,18 +133,18 @@ async fn recover_stripes(
         (named.collect::<Vec<_>>(), None)
     };
     if kept.is_empty() {
-        return recover_one(context, shown.volume.id, expect, &recover.from).await;
+        return recover_one(context, shown.record.id, expect, &recover.from).await;
     }
     let are_some_left = stripes.iter().filter(|it| it.is_lost()).count() > kept.len();
     // The first recovery changes the epoch and the attachment, so only it has the preconditions.
     let (mut expect, mut notices) = (expect.clone(), Vec::new());
     for (stripe, copy) in kept {
-        let (id, from) = (stripe.volume.id, copy.at.replica.to_string());
+        let (id, from) = (stripe.record.id, copy.at.replica.to_string());
         match recover_one(context, id, &std::mem::take(&mut expect), &from).await {
-            Ok(notice) => notices.push(format!("stripe {}: {notice}", id.stripe().index)),
+            Ok(notice) => notices.push(format!("stripe {}: {notice}", id.place().index)),
             Err(error) if notices.is_empty() => return Err(error),
             Err(mut error) => {
-                notices.push(format!("stripe {} failed: {}", id.stripe().index, error.message));
+                notices.push(format!("stripe {} failed: {}", id.place().index, error.message));
                 error.message = notices.join("; ");
                 return Err(error);
             }
@@ -186,7 +187,7 @@ fn choose_history<'a>(
     // A stripe that cannot be recovered must fail the choice before any other has changed.
     let catalogue = cluster.catalogue();
     for (stripe, kept) in &choice.kept {
-        let steps = catalogue.recovery_steps(stripe.volume.id, kept.at, HistoryId::random());
+        let steps = catalogue.recovery_steps(stripe.record.id, kept.at, HistoryId::random());
         steps.map_err(|rejected| impossible(cluster, kept, rejected))?;
     }
     Ok(choice)
@@ -196,9 +197,9 @@ fn choose_history<'a>(
 /// marks keep engines from starting before the last one, even if the request is interrupted.
 fn divergence_marks(stripes: &[StripeSurvey]) -> Vec<Command> {
     let mut marks = Vec::new();
-    for StripeSurvey { volume, copies, .. } in stripes {
+    for StripeSurvey { record, epoch, copies, .. } in stripes {
         for replica in copies.iter().filter(|it| it.has_diverged()).map(|it| it.at.replica) {
-            let mark = ProgressChange::Diverged { volume: volume.id, epoch: volume.epoch, replica };
+            let mark = ProgressChange::Diverged { stripe: record.id, epoch: *epoch, replica };
             marks.push(Command::Progress(mark));
         }
     }
@@ -254,7 +255,7 @@ async fn recover_view(context: &NodeContext, name: &str) -> Result<(), ErrorBody
 
 async fn recover_one(
     context: &NodeContext,
-    id: VolumeId,
+    id: StripeId,
     expect: &Expect,
     from: &str,
 ) -> Result<String, ErrorBody> {
@@ -266,16 +267,15 @@ async fn recover_one(
         barrier.map_err(|error| errors::refused(&context.cluster, error))?;
         // The commands are rejected if the volume changes after this version of the catalogue.
         let catalogue = context.cluster.catalogue();
-        let found = catalogue.volume(id.whole()).zip(catalogue.volume(id).cloned());
-        let (whole, volume) = found.ok_or_else(|| errors::no_volume(&id.whole().to_string()))?;
-        let name = shown_name(whole);
-        preconditions::check_id(whole, expect)?;
-        preconditions::compare(&context.cluster, whole, expect)?;
-        let StripeSurvey { verdict, copies, .. } =
-            survey(context, vec![volume.clone()]).await.remove(0);
-        let engine = engine(&context.cluster, &volume).await;
+        let stripe =
+            catalogue.stripe(id).ok_or_else(|| errors::no_volume(&id.volume().to_string()))?;
+        let name = shown_name(stripe.volume);
+        preconditions::check_id(stripe.volume, expect)?;
+        preconditions::compare(&context.cluster, stripe.volume, expect)?;
+        let StripeSurvey { verdict, copies, .. } = survey(context, vec![stripe]).await.remove(0);
+        let engine = engine(&context.cluster, stripe).await;
         let kept = choose(&context.cluster, engine, (&verdict, &copies), from)?;
-        let blocks = check_blocks(&context.cluster, &volume, kept, check_until).await;
+        let blocks = check_blocks(&context.cluster, stripe, kept, check_until).await;
         // The last usable replica is better than none. A read of its bad block fails.
         let is_other = |it: &SurvivingReplica| it.at != kept.at && it.recoverable().is_some();
         if let Blocks::Corrupt(block) = blocks
@@ -288,22 +288,21 @@ async fn recover_one(
             let remedy = "recover from another replica, or restore a backup";
             return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
         }
-        let steps = catalogue.recovery_steps(volume.id, kept.at, history);
+        let steps = catalogue.recovery_steps(stripe.id, kept.at, history);
         let steps = steps.map_err(|rejected| impossible(&context.cluster, kept, rejected))?;
         attempts += 1;
         match propose_all(&context.cluster, steps).await {
             Ok(()) => {
                 let summary = describe(kept, &copies);
-                context
-                    .cluster
-                    .events
-                    .record(format!("volume {name}: recovered with possible data loss; {summary}"));
-                tracing::warn!(volume = %volume.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {summary}");
-                let begun =
-                    wait_for_new_history(&context.cluster, &volume, &kept.at, history).await;
+                context.cluster.events.record_for(
+                    id,
+                    format!("volume {name}: recovered with possible data loss; {summary}"),
+                );
+                tracing::warn!(volume = %stripe.id, name, replica = %kept.at.replica, %history, "volume recovered with possible data loss; {summary}");
+                let begun = wait_for_new_history(&context.cluster, stripe, &kept.at, history).await;
                 let mut notice = summary;
-                snapshots::check_after_recovery(context, volume.id, &kept.at).await;
-                if catalogue.snapshots_of(volume.id).next().is_some() {
+                snapshots::check_after_recovery(context, stripe.id, &kept.at).await;
+                if catalogue.snapshots_of(stripe.volume.id).next().is_some() {
                     notice += "; snapshots that this replica does not have are lost too (see `holdfast events`)";
                 }
                 match blocks {
@@ -351,7 +350,7 @@ enum Blocks {
 /// marking it as incomplete, so only its blocks can tell.
 async fn check_blocks(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     kept: &SurvivingReplica,
     until: Instant,
 ) -> Blocks {
@@ -359,10 +358,10 @@ async fn check_blocks(
     let Some(found) = kept.found.as_ref().ok().filter(|_| !kept.voter) else {
         return Blocks::Intact;
     };
-    let slots = volume.size_bytes.div_ceil(SLOT_BYTES as u64);
+    let slots = stripe.volume.size_bytes.div_ceil(SLOT_BYTES as u64);
     for from in (0..slots).step_by(DIGEST_SLOTS as usize).map(SlotNo::new) {
         let (replica, at, count) = (kept.at.replica, found.commit, DIGEST_SLOTS);
-        let query = PeerQuery::Digest { volume: volume.id, replica, at, from, count };
+        let query = PeerQuery::Digest { volume: stripe.id, replica, at, from, count };
         match timeout_at(until.into(), cluster.query(kept.at.node, query, CHECK_MAX)).await {
             Ok(Ok(PeerResponse::Digest(_))) => {}
             Ok(Ok(PeerResponse::Corrupt(block))) => return Blocks::Corrupt(block),
@@ -444,14 +443,16 @@ enum EngineActivity {
     Silent(NodeId),
 }
 
-async fn engine(cluster: &Cluster, volume: &Volume) -> EngineActivity {
-    let Some(node) = cluster.catalogue().engine_node(volume) else { return EngineActivity::Idle };
-    match cluster.volume_report(node, volume.id).await {
+async fn engine(cluster: &Cluster, stripe: StripeRef<'_>) -> EngineActivity {
+    let Some(node) = cluster.catalogue().engine_node(stripe.volume) else {
+        return EngineActivity::Idle;
+    };
+    match cluster.volume_report(node, stripe.volume.id).await {
         Err(_) => EngineActivity::Silent(node),
         Ok(report) => {
             // An engine that has lost its quorum still reports `serving` while it waits.
-            let waits = report.waiting.iter().any(|(waits, _)| *waits == volume.id);
-            let serving = report.engine(volume.id).is_some_and(|engine| engine.serving);
+            let waits = report.waiting.iter().any(|(waits, _)| *waits == stripe.id);
+            let serving = report.engine(stripe.id).is_some_and(|engine| engine.serving);
             if serving && !waits { EngineActivity::Serves(node) } else { EngineActivity::Idle }
         }
     }
@@ -476,13 +477,13 @@ fn describe(kept: &SurvivingReplica, copies: &[SurvivingReplica]) -> String {
 /// Waits until the replica has persisted the new history. Returns `false` on timeout.
 async fn wait_for_new_history(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     at: &holdfast_meta::ReplicaMember,
     history: HistoryId,
 ) -> bool {
     let began = Instant::now();
     while began.elapsed() < BEGIN_MAX {
-        let found = cluster.surviving_state(at.node, volume.id, at.replica).await;
+        let found = cluster.surviving_state(at.node, stripe.id, at.replica).await;
         if found.is_ok_and(|found| found.history == history) {
             return true;
         }

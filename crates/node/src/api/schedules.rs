@@ -21,7 +21,7 @@ use holdfast_calendar::Cron;
 use holdfast_meta::{
     BackupChange, Catalogue, Command, FeatureLevel, Schedule,
     ScheduleAction::{self, Backup, Drill, Snapshot},
-    ScheduleKey, ScheduleOptions, ScheduleSpec, SnapshotChange, Volume,
+    ScheduleKey, ScheduleOptions, ScheduleSpec, Volume,
 };
 use holdfast_values::{cron, selector, trim};
 
@@ -85,7 +85,7 @@ fn parse_action(text: &str) -> Result<ScheduleAction, ErrorBody> {
 fn list(catalogue: &Catalogue, action: ScheduleAction) -> Vec<ScheduleDetail> {
     let selecting = catalogue.selecting_schedules().filter(|(key, _)| key.0 == action);
     let mut all: Vec<_> = selecting.map(|(key, it)| describe(catalogue, None, key, it)).collect();
-    for volume in catalogue.whole_volumes() {
+    for volume in catalogue.volumes() {
         let own = volume.all_schedules().filter(|(key, _)| key.0 == action);
         all.extend(own.map(|(key, it)| describe(catalogue, Some(volume), &key, &it)));
     }
@@ -114,18 +114,27 @@ async fn set(
     expect: &Expect,
     put: PutSchedule,
 ) -> Result<ScheduleDetail, ErrorBody> {
-    let (key, mut spec) = ((action, errors::parse(&put.name)?), build_spec(action, &put)?);
+    let (key, spec) = parse(cluster, action, &put)?;
+    let volume = find(cluster, put.volume, expect).await?;
+    store(cluster, volume.as_ref(), expect, key.clone(), Some(spec.clone())).await?;
+    let catalogue = cluster.catalogue();
+    let volume = volume.and_then(|it| catalogue.volume(it.id));
+    Ok(describe(&catalogue, volume, &key, &volume.and_then(|it| it.schedule(&key)).unwrap_or(spec)))
+}
+
+fn parse(
+    cluster: &Cluster,
+    action: ScheduleAction,
+    put: &PutSchedule,
+) -> Result<(ScheduleKey, ScheduleSpec), ErrorBody> {
+    let (key, mut spec) = ((action, errors::parse(&put.name)?), build_spec(action, put)?);
     // A node of release 0.6 would misread `*/1`, and so would this one if the gap fits both meanings.
     if cluster.meta.feature_level() < FeatureLevel::V7
         || schedules::options_in_force(&spec) != spec.options
     {
         spec.options.cron = spec.options.cron.as_deref().map(Cron::with_plain_wildcards);
     }
-    let volume = find(cluster, put.volume, expect).await?;
-    store(cluster, volume.as_ref(), expect, key.clone(), Some(spec.clone())).await?;
-    let catalogue = cluster.catalogue();
-    let volume = volume.and_then(|it| catalogue.volume(it.id));
-    Ok(describe(&catalogue, volume, &key, &volume.and_then(|it| it.schedule(&key)).unwrap_or(spec)))
+    Ok((key, spec))
 }
 
 /// Builds a schedule and validates the parts that the state machine cannot, because the state
@@ -206,27 +215,9 @@ async fn store(
     key: ScheduleKey,
     spec: Option<ScheduleSpec>,
 ) -> Result<(), ErrorBody> {
-    let is_plain = |it: &ScheduleSpec| {
-        it.options == ScheduleOptions::default() && it.target.is_some() == (key.0 == Backup)
-    };
-    let is_older = cluster.catalogue().feature_level() < FeatureLevel::V6
-        && spec.as_ref().is_none_or(is_plain);
-    let volume = owner.map(|it| it.id);
-    let command = match (volume.filter(|_| is_older), key) {
-        (Some(volume), (Snapshot, name)) => Command::Snapshot(SnapshotChange::SetSchedule {
-            volume,
-            name,
-            schedule: spec.map(|it| it.schedule),
-        }),
-        (Some(volume), (Backup, name)) => Command::Backup(BackupChange::SetSchedule {
-            volume,
-            name,
-            schedule: spec.and_then(|it| it.targeted()),
-        }),
-        (_, key) => {
-            Command::Backup(BackupChange::PutSchedule { volume, key, spec: spec.map(Box::new) })
-        }
-    };
+    let (volume, spec) = (owner.map(|it| it.id), spec.map(Box::new));
+    let command = Command::Backup(BackupChange::PutSchedule { volume, key, spec })
+        .for_level(cluster.catalogue().feature_level());
     match owner {
         Some(owner) => preconditions::propose(cluster, owner, expect, command).await,
         None => cluster.propose(command).await.map_err(|error| errors::refused(cluster, error)),

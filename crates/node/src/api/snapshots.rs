@@ -28,7 +28,7 @@ use holdfast_meta::{
     Catalogue, FeatureLevel, Rejected, ReplicaMember, Snapshot, SnapshotChange, SnapshotRejection,
     Volume, VolumeName,
 };
-use holdfast_types::VolumeId;
+use holdfast_types::{StripeId, VolumeId};
 use std::{sync::Arc, time::Duration};
 
 /// How long `volume recover` waits for the check of the snapshots, which continues afterwards.
@@ -165,7 +165,7 @@ pub(super) async fn latest(context: &NodeContext) -> Arc<Catalogue> {
 /// The snapshot that `text` names, as `VOLUME@NAME` or by id, and its volume.
 pub(super) fn find(catalogue: &Catalogue, text: &str) -> Result<(Snapshot, Volume), ErrorBody> {
     let snapshot = match text.parse() {
-        Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed() && it.id.is_whole()),
+        Ok(id) => catalogue.snapshot(id).filter(|it| it.is_listed()),
         Err(_) => {
             VolumeName::parse_with_snapshot(text).and_then(|name| catalogue.snapshot_by_name(&name))
         }
@@ -223,19 +223,19 @@ pub(super) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
 /// from.
 pub(super) async fn check_after_recovery(
     context: &NodeContext,
-    volume: VolumeId,
+    stripe: StripeId,
     kept: &ReplicaMember,
 ) {
     // The recovery itself requests the check if the catalogue lists snapshots.
     let catalogue = context.cluster.catalogue();
-    if catalogue.snapshots_of(volume).next().is_none()
+    if catalogue.snapshots_of(stripe.volume()).next().is_none()
         && catalogue.feature_level() >= FeatureLevel::V4
     {
         // The replica may still hold snapshots whose deletion it missed. If so, request a check,
         // which adds them back to the catalogue.
-        let held = context.cluster.replica_snapshots(volume, kept).await;
+        let held = context.cluster.replica_snapshots(stripe, kept).await;
         if held.is_ok_and(|held| !held.is_empty()) {
-            let _ = propose(context, SnapshotChange::RequestCheck(volume)).await;
+            let _ = propose(context, SnapshotChange::RequestCheck(stripe.volume())).await;
         }
     }
 }

@@ -4,7 +4,7 @@ use super::errors;
 use crate::cluster::{Cluster, name_of};
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_meta::FeatureLevel;
-use holdfast_types::{DiskId, STRIPES_MAX, VolumeId, size};
+use holdfast_types::{DriveId, STRIPES_MAX, VolumeId, size};
 use std::collections::BTreeMap;
 
 /// The number of stripes for a new volume, if the cluster can create that many.
@@ -29,12 +29,12 @@ pub(super) fn overcommit_warning(
     volume: VolumeId,
     size_bytes: u64,
 ) -> Option<String> {
-    let (catalogue, mut parts) = (cluster.catalogue(), BTreeMap::<DiskId, u64>::new());
-    for copy in catalogue.stripes(volume).flat_map(|it| &it.set.members) {
+    let (catalogue, mut parts) = (cluster.catalogue(), BTreeMap::<DriveId, u64>::new());
+    for copy in catalogue.volume(volume)?.voters() {
         *parts.entry(copy.disk.drive()).or_default() +=
-            size_bytes / u64::from(volume.stripe().count);
+            size_bytes / u64::from(volume.stripe_count());
     }
-    let disks = parts.into_iter().filter_map(|(disk, bytes)| Some((catalogue.disk(disk)?, bytes)));
+    let disks = parts.into_iter().filter_map(|(disk, bytes)| Some((catalogue.drive(disk)?, bytes)));
     let (disk, bytes) = disks
         .filter(|(disk, bytes)| *bytes > disk.capacity_bytes)
         .max_by_key(|(disk, bytes)| bytes - disk.capacity_bytes)?;

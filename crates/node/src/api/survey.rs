@@ -111,7 +111,7 @@ impl ApiService {
             events.into_iter().for_each(|event| context.cluster.events.record(event));
             let used: BTreeMap<_, _> =
                 spaces.into_iter().flat_map(|space| space.replicas).collect();
-            let used_bytes = |it| super::trash::used_bytes(&view.catalogue, it, &used);
+            let used_bytes = |it| super::trash::used_bytes(it, &used);
             let volumes =
                 view.catalogue.volumes().filter(|it| has_health(it)).map(|it| SurveyedVolume {
                     id: it.id,
@@ -152,8 +152,7 @@ impl ApiService {
         loop {
             sleep(IDLE_INTERVAL).await;
             if let Ok(shard) = self.context.cluster.shard.status().await {
-                self.metrics
-                    .track_idle(&shard.with_whole_volumes(), &self.context.cluster.catalogue());
+                self.metrics.track_idle(&shard.summed(), &self.context.cluster.catalogue());
             }
         }
     }

@@ -16,7 +16,9 @@ use holdfast_api::{
         UndeleteVolume,
     },
 };
-use holdfast_meta::{Catalogue, Command, LifecyclePhase, TrashChange, Volume, VolumeName};
+use holdfast_meta::{
+    Catalogue, Command, LifecyclePhase, StripeRef, TrashChange, Volume, VolumeName,
+};
 use holdfast_types::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,8 +124,7 @@ pub(super) async fn delete(
 
 async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
     let catalogue = latest(context).await;
-    let nodes: BTreeSet<_> =
-        catalogue.trash().flat_map(|it| catalogue.stripes(it.id)).flat_map(Volume::nodes).collect();
+    let nodes: BTreeSet<_> = catalogue.trash().flat_map(Volume::nodes).collect();
     let spaces = context.cluster.disk_space(&Scope::everything(nodes)).await;
     let used = spaces.into_iter().flat_map(|it| it.replicas).collect();
     let describe = |volume: &Volume| {
@@ -133,7 +134,7 @@ async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
             id: volume.id.to_string(),
             number,
             size_bytes: volume.size_bytes,
-            used_bytes: used_bytes(&catalogue, volume, &used),
+            used_bytes: used_bytes(volume, &used),
             deleted_ms: term.map(|it| it.since_s.saturating_mul(1000)),
             expires_ms: term.map(|it| it.since_s.saturating_add(it.keep_s).saturating_mul(1000)),
             snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
@@ -144,13 +145,10 @@ async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
 }
 
 /// The sum of each stripe's largest replica, if one of each is in `used`.
-pub(super) fn used_bytes(
-    catalogue: &Catalogue,
-    volume: &Volume,
-    used: &BTreeMap<ReplicaId, u64>,
-) -> Option<u64> {
-    let largest = |it: &Volume| it.set.all().filter_map(|it| used.get(&it.replica).copied()).max();
-    catalogue.stripes(volume.id).map(largest).sum()
+pub(super) fn used_bytes(volume: &Volume, used: &BTreeMap<ReplicaId, u64>) -> Option<u64> {
+    let largest =
+        |it: StripeRef<'_>| it.set.all().filter_map(|it| used.get(&it.replica).copied()).max();
+    volume.stripes().map(largest).sum()
 }
 
 /// Returns the volume's name, and a notice for the caller.

@@ -9,14 +9,23 @@ use holdfast_api::types::{
     Difference, ErrorBody, ErrorCode, Verdict, VerifiedReplica, VerifyReport,
 };
 use holdfast_engine::scrub::WalkResult;
-use holdfast_meta::Volume;
+use holdfast_meta::StripeRef;
 use holdfast_types::Lsn;
 
 /// Compares the replicas of the volume of that name.
 pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, ErrorBody> {
-    let (volume, catalogue) = (errors::volume(cluster, name)?, cluster.catalogue());
-    let mut whole = verify_stripe(cluster, &volume).await?;
-    for stripe in catalogue.stripes(volume.id).skip(1) {
+    let volume = errors::volume(cluster, name)?;
+    if let Some(missing) = volume.missing_stripes().next() {
+        let message =
+            format!("no replica of stripe {} of {name} has been found", missing.place().index);
+        return Err(ErrorBody::new(
+            ErrorCode::Unavailable,
+            message,
+            format!("see `holdfast explain {name}`"),
+        ));
+    }
+    let mut whole = verify_stripe(cluster, volume.lowest_stripe()).await?;
+    for stripe in volume.stripes().skip(1) {
         let more = verify_stripe(cluster, stripe).await?;
         if whole.verdict == Verdict::Identical || more.verdict == Verdict::Different {
             whole.verdict = more.verdict;
@@ -32,23 +41,26 @@ pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport
     Ok(whole)
 }
 
-async fn verify_stripe(cluster: &Cluster, volume: &Volume) -> Result<VerifyReport, ErrorBody> {
-    let copies = copies(cluster, volume);
-    let walked = compare(cluster, volume, &copies, 0..u64::MAX).await;
+async fn verify_stripe(
+    cluster: &Cluster,
+    stripe: StripeRef<'_>,
+) -> Result<VerifyReport, ErrorBody> {
+    let copies = copies(cluster, stripe);
+    let walked = compare(cluster, stripe, &copies, 0..u64::MAX).await;
     let Some(at) = walked.at else {
         let causes: Vec<String> = walked.errors.into_iter().flatten().collect();
         return Err(ErrorBody::new(
             ErrorCode::Unavailable,
-            format!("no replica of {} can be queried: {}", volume.name, causes.join("; ")),
+            format!("no replica of {} can be queried: {}", stripe.volume.name, causes.join("; ")),
             "see `holdfast status` for its nodes",
         ));
     };
-    Ok(report(cluster, volume, &copies, at, walked))
+    Ok(report(cluster, stripe, &copies, at, walked))
 }
 
 fn report(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
     at: Lsn,
     walked: WalkResult,
@@ -63,7 +75,7 @@ fn report(
     };
     let name = |copy: &ComparedReplica| name_of(cluster, copy.node);
     VerifyReport {
-        volume: volume.name.to_string(),
+        volume: stripe.volume.name.to_string(),
         verdict,
         lsn: at.get(),
         slots_compared: slots,

@@ -31,10 +31,10 @@ use holdfast_api::types::{
     ZoneRule,
 };
 use holdfast_meta::{
-    Catalogue, Disk, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
-    SchedulingState, TagOwner, Volume, ZonePolicy, placement,
+    Catalogue, Drive, FillLimits, Fullness, LifecyclePhase, MetaStatus, Node, Presence,
+    SchedulingState, StripeRef, TagOwner, Volume, ZonePolicy, placement,
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DriveId, NodeId, ReplicaId, StripeId};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// A snapshot of the cluster: the locally applied catalogue and the status of each reachable node.
@@ -46,11 +46,11 @@ pub(super) struct ClusterView {
     pub(super) conditions: Conditions,
     meta: MetaStatus,
     reports: BTreeMap<NodeId, Result<NodeReport, QueryError>>,
-    spaces: BTreeMap<DiskId, SpaceReport>,
+    spaces: BTreeMap<DriveId, SpaceReport<DriveId>>,
     /// The space that only snapshots hold on each disk.
-    snapshot_bytes: BTreeMap<DiskId, u64>,
+    snapshot_bytes: BTreeMap<DriveId, u64>,
     /// The data in the trash on each drive that is short of space.
-    trash_bytes: BTreeMap<DiskId, u64>,
+    trash_bytes: BTreeMap<DriveId, u64>,
     /// The disks of this node that did not open.
     unopened: Vec<UnopenedDisk>,
     fill_limits: FillLimits,
@@ -172,15 +172,15 @@ impl ClusterView {
                 let drive = disk.disk.drive();
                 let first_open =
                     report.disks.iter().map(|it| it.disk).find(|it| it.drive() == drive);
-                first_open == Some(disk.disk) && self.catalogue.disk(drive).is_none()
+                first_open == Some(disk.disk) && self.catalogue.drive(drive).is_none()
             };
             all.extend(report.disks.iter().filter(unknown).map(|disk| {
-                self.disk(&Disk {
+                self.disk(&Drive {
                     id: disk.disk.drive(),
                     node: self.me.id,
                     path: disk.path.clone(),
                     capacity_bytes: disk.capacity_bytes,
-                    ..Disk::default()
+                    ..Drive::default()
                 })
             }));
         }
@@ -188,7 +188,7 @@ impl ClusterView {
         all
     }
 
-    fn disk(&self, disk: &Disk) -> DiskStatus {
+    fn disk(&self, disk: &Drive) -> DiskStatus {
         let report = self.report(disk.node);
         let live = report.and_then(|report| report.drive(disk.id));
         let live = live.as_ref();
@@ -227,7 +227,7 @@ impl ClusterView {
                 Fullness::Full => DiskFullness::Full,
             },
             limits: Some(self.limits(disk.id)),
-            draining: self.catalogue.is_draining(disk.id),
+            draining: disk.draining,
             snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
             trash_bytes: self.trash_bytes.get(&disk.id).copied(),
             space_warning: self.space_warning(disk),
@@ -237,7 +237,7 @@ impl ClusterView {
 
     /// Whether a drive has answered, and is full or nearly full. This also checks the live usage,
     /// because the catalogue learns of a full disk only after some seconds.
-    fn is_short(&self, drive: DiskId) -> bool {
+    fn is_short(&self, drive: DriveId) -> bool {
         self.spaces.get(&drive).is_some_and(|it| {
             self.catalogue.drive_fullness(drive) != Fullness::Normal
                 || it.space().percent() >= self.limits(drive).nearly_full.min(99)
@@ -245,7 +245,7 @@ impl ClusterView {
     }
 
     /// Warns if snapshots are filling a disk.
-    fn space_warning(&self, disk: &Disk) -> Option<String> {
+    fn space_warning(&self, disk: &Drive) -> Option<String> {
         let space = self.spaces.get(&disk.id)?.space();
         let snapshot_bytes =
             self.snapshot_bytes.get(&disk.id).filter(|_| self.is_short(disk.id))?;
@@ -254,7 +254,7 @@ impl ClusterView {
 
     /// Explains why a disk is not open. Only its own node knows the cause, and records it as an
     /// event.
-    fn why_missing(&self, disk: &Disk) -> String {
+    fn why_missing(&self, disk: &Drive) -> String {
         let mut here = self.unopened.iter().filter(|_| disk.node == self.me.id);
         match here.find(|unopened| unopened.config.path.as_os_str() == &*disk.path) {
             Some(unopened) => unopened.cause.clone(),
@@ -262,7 +262,7 @@ impl ClusterView {
         }
     }
 
-    fn limits(&self, disk: DiskId) -> DiskLimits {
+    fn limits(&self, disk: DriveId) -> DiskLimits {
         let own = self.catalogue.fill_limits(disk);
         let FillLimits { nearly_full, full } = own.unwrap_or(self.fill_limits);
         DiskLimits { nearly_full, full, own: own.is_some() }
@@ -270,33 +270,22 @@ impl ClusterView {
 
     /// The volumes that match, by name.
     pub(super) fn volumes(&self, matches: fn(&Volume) -> bool) -> Vec<VolumeStatus> {
-        let shown = self.catalogue.whole_volumes().filter(|volume| matches(volume));
+        let shown = self.catalogue.volumes().filter(|volume| matches(volume));
         let mut all: Vec<_> = shown.map(|volume| self.status(volume)).collect();
         all.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         all
     }
 
-    fn engine(&self, volume: &Volume) -> Option<&EngineReport> {
-        self.report(volume.attached?.node)?.engine(volume.id)
+    fn engine(&self, stripe: StripeRef<'_>) -> Option<&EngineReport> {
+        self.report(stripe.volume.attached?.node)?.engine(stripe.id)
     }
 
     fn replica(&self, node: NodeId, replica: ReplicaId) -> Option<&ReplicaReport> {
         self.report(node)?.replica(replica)
     }
 
-    fn status_of_stripe(&self, volume: &Volume) -> VolumeStatus {
-        let engine = self.engine(volume);
-        let engine_replica = volume.attached.and_then(|attached| {
-            let mut all = volume.set.all();
-            let copy = all.find(|copy| copy.node == attached.node)?;
-            self.replica(copy.node, copy.replica)
-        });
-        let all = volume.set.all().filter_map(|copy| self.replica(copy.node, copy.replica));
-        let max_applied = all.map(|held| held.applied.get()).max();
-        let voters = volume.set.members.iter().map(|copy| self.copy(volume, copy, true, engine));
-        let learners =
-            volume.set.learners.iter().map(|copy| self.copy(volume, copy, false, engine));
-        let replicas: Vec<ReplicaStatus> = voters.chain(learners).collect();
+    pub(crate) fn status(&self, volume: &Volume) -> VolumeStatus {
+        let sum = self.sum_stripes(volume);
         VolumeStatus {
             health: match volume.phase {
                 LifecyclePhase::Active => self.conditions.health(volume.id),
@@ -307,13 +296,13 @@ impl ClusterView {
             id: shown_id(volume),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
-            stripes: volume.id.is_striped().then(|| volume.id.stripe().count),
+            stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
             wrapped_by: self.catalogue.wrapped_key(volume.id).map(holdfast_keys::wrapped_by),
             phase: match volume.phase {
                 LifecyclePhase::Active => VolumePhase::Active,
                 LifecyclePhase::Deleting => VolumePhase::Deleting,
             },
-            state: self.state(volume, engine),
+            state: sum.state,
             attached: volume.attached.map(|attached| Attachment {
                 node: self.name(attached.node),
                 home: self.name(self.catalogue.attached_node(volume).unwrap_or(attached.node)),
@@ -342,15 +331,15 @@ impl ClusterView {
             }),
             attachment: self.catalogue.attachment_no(volume.id).get(),
             epoch: volume.epoch.get(),
-            generation: volume.set.generation.get(),
+            generation: sum.generation,
             replicas_wanted: volume.replicas,
-            min_replicas: volume.min_replicas,
-            commit_lsn: engine.map_or(0, |engine| engine.commit.get()),
-            applied_lsn: engine_replica.map(|held| held.applied.get()).or(max_applied).unwrap_or(0),
-            sessions: engine.map_or(0, |engine| engine.sessions),
-            in_flight: engine.map_or(0, |engine| engine.in_flight),
-            counters: engine.map(|engine| engine.counters.into()).unwrap_or_default(),
-            replicas,
+            min_replicas: volume.min_replicas(),
+            commit_lsn: sum.commit_lsn,
+            applied_lsn: sum.applied_lsn,
+            sessions: sum.sessions,
+            in_flight: sum.in_flight,
+            counters: sum.counters.into(),
+            replicas: sum.replicas,
             clients: Vec::new(),
             relays: self.catalogue.relays(volume.id).map(|node| self.name(node)).collect(),
             moves_to: self.catalogue.moves_to(volume.id).map(|node| self.name(node)),
@@ -376,7 +365,7 @@ impl ClusterView {
                 ZonePolicy::Hard => ZoneRule::Hard,
             },
             local: self.catalogue.is_local(volume.id),
-            problem: placement::obstacle(&self.catalogue, volume),
+            problem: volume.stripes().find_map(|it| placement::obstacle(&self.catalogue, it)),
         }
     }
 
@@ -385,22 +374,22 @@ impl ClusterView {
         Some(format!("nbd://{}/{}", node.nbd, volume.name))
     }
 
-    fn state(&self, volume: &Volume, engine: Option<&EngineReport>) -> VolumeState {
-        let Some(attached) = volume.attached else {
-            return match volume.phase {
-                LifecyclePhase::Active if volume.is_in_trash() => {
-                    VolumeState::InTrash(volume.name.to_string())
+    fn state(&self, stripe: StripeRef<'_>, engine: Option<&EngineReport>) -> VolumeState {
+        let Some(attached) = stripe.volume.attached else {
+            return match stripe.volume.phase {
+                LifecyclePhase::Active if stripe.volume.is_in_trash() => {
+                    VolumeState::InTrash(stripe.volume.name.to_string())
                 }
-                LifecyclePhase::Active if volume.is_retained() => {
-                    VolumeState::Retained(volume.name.to_string())
+                LifecyclePhase::Active if stripe.volume.is_retained() => {
+                    VolumeState::Retained(stripe.volume.name.to_string())
                 }
                 LifecyclePhase::Active => VolumeState::Detached,
                 LifecyclePhase::Deleting => VolumeState::Deleting,
             };
         };
         let Some(report) = self.report(attached.node) else { return VolumeState::Unreachable };
-        let why = |volume: VolumeId| report.waiting.iter().find(|(waits, _)| *waits == volume);
-        match (engine, why(volume.id)) {
+        let why = |stripe: StripeId| report.waiting.iter().find(|(waits, _)| *waits == stripe);
+        match (engine, why(stripe.id)) {
             (Some(engine), _) if engine.serving => VolumeState::Serving,
             (_, Some((_, reason))) => VolumeState::Attaching(Some(reason.clone())),
             // An engine whose state is `serving` counts as attaching until clients can open the
@@ -410,16 +399,21 @@ impl ClusterView {
         }
     }
 
-    fn replica_state(&self, volume: &Volume, copy: &holdfast_meta::ReplicaMember) -> ReplicaState {
+    fn replica_state(
+        &self,
+        stripe: StripeRef<'_>,
+        copy: &holdfast_meta::ReplicaMember,
+    ) -> ReplicaState {
         use ReplicaState::{
             AtRisk, Creating, Deleting, Down, Idle, Joining, Lost, Streaming, Suspect, Unreachable,
         };
         // The voters of a detached volume stay idle while a maintenance engine comes and goes.
         let maintains = || {
-            let node = volume.maintenance_node.filter(|_| volume.set.learners.contains(copy))?;
-            self.report(node)?.engine(volume.id).filter(|it| it.state == VolumeState::Serving)
+            let node =
+                stripe.volume.maintenance_node.filter(|_| stripe.set.learners.contains(copy))?;
+            self.report(node)?.engine(stripe.id).filter(|it| it.state == VolumeState::Serving)
         };
-        let engine = self.engine(volume).filter(|engine| engine.serving).or_else(maintains);
+        let engine = self.engine(stripe).filter(|engine| engine.serving).or_else(maintains);
         let member = engine.and_then(|it| it.members.iter().find(|it| it.replica == copy.replica));
         let seen = member.map(|member| member.state.clone());
         let Some(report) = self.report(copy.node) else {
@@ -435,8 +429,8 @@ impl ClusterView {
             _ if !disk_works => Lost,
             (Some(state), _) => state,
             (None, Some(held)) if held.suspect => Suspect,
-            (None, Some(_)) if volume.doubts.contains_key(&copy.replica) => Suspect,
-            (None, Some(_)) if volume.phase == LifecyclePhase::Deleting => Deleting,
+            (None, Some(_)) if stripe.doubts.contains_key(&copy.replica) => Suspect,
+            (None, Some(_)) if stripe.volume.phase == LifecyclePhase::Deleting => Deleting,
             (None, Some(_)) => Idle,
             (None, None) => Creating,
         }
@@ -444,7 +438,7 @@ impl ClusterView {
 
     fn copy(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         copy: &holdfast_meta::ReplicaMember,
         voter: bool,
         engine: Option<&EngineReport>,
@@ -460,8 +454,8 @@ impl ClusterView {
             disk: copy.disk.drive().to_string(),
             voter,
             ready: copy.ready,
-            stripe: volume.id.is_striped().then(|| volume.id.stripe().index),
-            state: self.replica_state(volume, copy),
+            stripe: stripe.volume.id.is_striped().then(|| stripe.id.place().index),
+            state: self.replica_state(stripe, copy),
             lag: seen
                 .map(|(engine, member)| engine.last.get().saturating_sub(member.matched.get())),
             last_lsn: held.map(|held| held.last.get()),
@@ -473,7 +467,7 @@ impl ClusterView {
                 Some(space.replicas[at.ok()?].1)
             }),
             moves_to: self.catalogue.replica_move(copy.replica).and_then(|wanted| {
-                let disk = self.catalogue.disk(wanted.to)?;
+                let disk = self.catalogue.drive(wanted.to.drive())?;
                 Some(self.name(disk.node))
             }),
         }
@@ -482,15 +476,12 @@ impl ClusterView {
 
 /// Whether a volume counts in the reports of health.
 pub(super) fn has_health(volume: &Volume) -> bool {
-    volume.phase == LifecyclePhase::Active
-        && !volume.is_internal()
-        && !volume.is_in_trash()
-        && volume.id.is_whole()
+    volume.phase == LifecyclePhase::Active && !volume.is_internal() && !volume.is_in_trash()
 }
 
 /// A retained volume is shown by its id, because another volume may have taken its name.
 pub(super) fn shown_name(volume: &Volume) -> String {
-    if volume.is_retained() { volume.id.whole().to_string() } else { volume.name.to_string() }
+    if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
 }
 
 /// Why this node's catalogue may be out of date and changes are refused, if that is so.

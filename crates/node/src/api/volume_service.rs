@@ -56,7 +56,7 @@ impl VolumeApi for ApiService {
                 Some(source) => snapshots::clones::create(&self.context, create, source).await?,
                 None => volumes::create(&self.context, create).await?,
             };
-            // If this fails, repeating the request completes it.
+            // A new volume has these limits already, and an existing one gets them.
             if !qos.is_empty() {
                 qos::set(&self.context.cluster, &name, &Expect::default(), qos).await?;
             }
@@ -213,12 +213,12 @@ impl VolumeApi for ApiService {
             preconditions::check_id(&volume, &expect)?;
             preconditions::compare(&self.context.cluster, &volume, &expect)?;
             let catalogue = self.context.cluster.catalogue();
-            for volume in catalogue.stripes(volume.id) {
-                let Some(reader) = scrubbing_node(&catalogue, volume) else {
+            for stripe in volume.stripes() {
+                let Some(reader) = scrubbing_node(&catalogue, stripe) else {
                     let message = format!("no replica of volume {name} has been created yet");
                     return Err(ErrorBody::new(ErrorCode::Conflict, message, "try again"));
                 };
-                let begun = self.context.cluster.scrub_progress(reader, volume.id, true).await;
+                let begun = self.context.cluster.scrub_progress(reader, stripe.id, true).await;
                 begun.map_err(|cause| {
                     ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
                 })?;
@@ -270,7 +270,7 @@ async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus) -> 
     let catalogue = cluster.catalogue();
     let Some(known) = catalogue.find_volume(name) else { return volume };
     let mut scrubs = Vec::new();
-    for stripe in catalogue.stripes(known.id) {
+    for stripe in known.stripes() {
         rebuild_progress::add(cluster, stripe, &mut volume.replicas).await;
         if let Some(reader) = scrubbing_node(&catalogue, stripe) {
             scrubs.push(cluster.scrub_progress(reader, stripe.id, false).await.ok());

@@ -1,6 +1,6 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
-use super::{default_minimum, default_replicas, errors, placement_rules, preconditions, stripes};
+use super::{creation, default_replicas, errors, placement_rules, preconditions, stripes};
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
@@ -11,12 +11,13 @@ use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    BackupChange, Catalogue, Command, Disk, FeatureLevel, Inflow, NewStripedVolume, NewVolume,
-    PlacementRules, ProposeError, Rejected, SchedulingState, Volume, VolumeName, placement,
+    Catalogue, Command, Creation, Drive, FeatureLevel, InitialSetting, NewVolume, PartRef,
+    PlacementRules, ProposeError, Rejected, SchedulingState, StripeRef, Volume, VolumeName,
+    VolumeSource, placement,
     planner::PART_REPLICAS_MAX,
     repair_controller::{ObservedState, shortfall_bytes},
 };
-use holdfast_types::{DiskId, Epoch, HistoryId, NodeId, Stripe, VolumeId};
+use holdfast_types::{DiskId, DriveId, Epoch, HistoryId, NodeId, VolumeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -37,16 +38,17 @@ pub(crate) async fn create(
     context: &NodeContext,
     create: CreateVolume,
 ) -> Result<Option<String>, ErrorBody> {
-    create_from(context, create, None).await
+    create_from(context, create, VolumeSource::Empty, Vec::new()).await
 }
 
 /// Like [`create`], with the inflow from a backup target and the description of its source.
 pub(super) async fn create_from(
     context: &NodeContext,
     create: CreateVolume,
-    inflow: Option<(Inflow, String)>,
+    source: VolumeSource,
+    mut settings: Vec<InitialSetting>,
 ) -> Result<Option<String>, ErrorBody> {
-    let source = inflow.as_ref().map(|(_, source)| source.clone());
+    let from = source.inflow().map(|(_, from)| from);
     let name: VolumeName = errors::parse(&create.name)?;
     check_size(create.size_bytes)?;
     let count = stripes::count(&context.cluster, create.stripes).await?;
@@ -57,10 +59,10 @@ pub(super) async fn create_from(
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
     let catalogue = context.cluster.catalogue();
     if let Some(held) = catalogue.by_name(&name) {
-        check_restored_from(held, source.as_ref())?;
+        check_restored_from(held, from.as_ref())?;
         check_same(held, &create, &rules, &catalogue)?;
         if let Some(wanted) = unfinished_count(held, &create) {
-            default_replicas::raise(context, held.id, wanted, held.min_replicas).await?;
+            default_replicas::raise(context, held.id, wanted, held.min_replicas()).await?;
         }
         return wait_ready(&context.cluster, held.id).await;
     }
@@ -77,17 +79,16 @@ pub(super) async fn create_from(
         && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
     let fewest = if may_degrade || create.replicas.is_none() { least } else { wanted };
     let catalogue = super::trash::room::for_volume(context, &name, request(wanted), fewest).await;
-    let is_schedulable = |disk: &&Disk| {
-        catalogue.scheduling_state(disk.node) == SchedulingState::Full
-            && !catalogue.is_draining(disk.id)
+    let is_schedulable = |drive: &&Drive| {
+        catalogue.scheduling_state(drive.node) == SchedulingState::Full && !drive.draining
     };
-    let open = |disk: &Disk| {
+    let open = |disk: PartRef<'_>| {
         placement::accepts(&catalogue, disk, false)
             && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
     };
     let replicas = if may_degrade {
         let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
-        let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+        let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
         let fits = |count| placement::check(&catalogue, request(count), &usable).is_ok();
         default_replicas::degraded(wanted, least, catalogue.storage_nodes().count(), fits)
     } else {
@@ -106,7 +107,11 @@ pub(super) async fn create_from(
         .await
         .map_err(|rejected| {
             let refused = errors::refused(&context.cluster, rejected.into());
-            let full = catalogue.drives().filter(is_schedulable).filter(|disk| !open(disk)).count();
+            let full = catalogue
+                .drives()
+                .filter(is_schedulable)
+                .filter(|it| !it.parts().any(open))
+                .count();
             match full {
                 0 => refused,
                 full => ErrorBody {
@@ -118,7 +123,7 @@ pub(super) async fn create_from(
             }
         })?;
     let members = further.remove(0);
-    let volume = VolumeId::random().on(Stripe { index: 0, count });
+    let volume = VolumeId::random().with_stripes(count);
     let (size_bytes, history) = (create.size_bytes, HistoryId::random());
     let logical_block_bytes = create.logical_block_bytes;
     let logical_block_bytes =
@@ -132,7 +137,7 @@ pub(super) async fn create_from(
     let min_replicas = if least <= wanted { least.min(replicas) } else { least };
     // Lower the minimum if the cluster is too small to meet it, because writes would block.
     let least = if may_degrade { min_replicas } else { least };
-    let is_atomic = inflow.is_some()
+    let is_atomic = from.is_some()
         || volume.is_striped()
         || replicas < wanted && context.cluster.meta.feature_level() >= FeatureLevel::V3;
     let wrapped_key = match create.encrypted {
@@ -152,44 +157,31 @@ pub(super) async fn create_from(
         replicas: counts.0,
         min_replicas: counts.1,
     };
-    let command = match inflow {
-        inflow if volume.is_striped() => Command::CreateStriped(Box::new(NewStripedVolume {
-            volume: new,
-            further,
-            rules: rules.clone(),
-            wrapped_key,
-            inflow,
-        })),
-        Some((inflow, source)) => Command::Backup(BackupChange::CreateFrom {
-            volume: Box::new(new.into()),
-            rules: rules.clone(),
-            wrapped: wrapped_key,
-            inflow: Box::new(inflow),
-            source,
-        }),
-        None => Command::CreateVolume {
-            volume: new,
-            rules: rules.clone(),
-            wrapped_key,
-            degraded: is_atomic,
-        },
+    settings.extend(has_default_minimum.then_some(InitialSetting::DefaultMinimum));
+    settings.extend(super::qos::initial(create.qos));
+    let new = Creation {
+        volume: new,
+        further,
+        rules: rules.clone(),
+        wrapped_key,
+        degraded: is_atomic,
+        source,
+        settings,
     };
-    match context.cluster.propose(command).await {
+    match creation::propose(&context.cluster, new).await {
         // A concurrent request has taken the name, perhaps for an identical volume.
         Err(ProposeError::Rejected(Rejected::NameTaken(name))) => {
             let catalogue = context.cluster.catalogue();
             let Some(held) = catalogue.by_name(&name) else {
                 return Err(errors::refused(&context.cluster, Rejected::NameTaken(name).into()));
             };
-            check_restored_from(held, source.as_ref())?;
+            check_restored_from(held, from.as_ref())?;
             check_same(held, &create, &rules, &catalogue)?;
             return wait_ready(&context.cluster, held.id).await;
         }
         created => created.map_err(|error| errors::refused(&context.cluster, error))?,
     };
-    if has_default_minimum {
-        default_minimum::mark(&context.cluster, volume, wanted).await?;
-    }
+
     let mut degraded = None;
     if replicas < wanted {
         if !is_atomic {
@@ -236,16 +228,16 @@ pub(super) fn check_same(
         format!("has {} bytes", held.size_bytes)
     } else if create.logical_block_bytes.is_some_and(|bytes| bytes != held.logical_block_bytes) {
         format!("has blocks of {} bytes", held.logical_block_bytes)
-    } else if create.stripes.is_some_and(|count| count != held.id.stripe().count) {
+    } else if create.stripes.is_some_and(|count| count != held.id.stripe_count()) {
         "has another number of stripes".to_owned()
     } else if create.replicas.is_some_and(|replicas| replicas != held.replicas)
         && unfinished_count(held, create).is_none()
     {
         format!("has {} replicas", held.replicas)
     } else if create.min_replicas.is_some_and(|least| {
-        least < held.min_replicas || least > held.min_replicas && !create.allow_degraded
+        least < held.min_replicas() || least > held.min_replicas() && !create.allow_degraded
     }) {
-        format!("has a minimum of {} replicas", held.min_replicas)
+        format!("has a minimum of {} replicas", held.min_replicas())
     } else if create.encrypted != catalogue.wrapped_key(held.id).is_some() {
         if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
     } else if rules != catalogue.placement_rules(held.id) {
@@ -286,7 +278,7 @@ async fn choose_healthy(
     request: placement::PlacementRequest<'_>,
     stripes: u8,
     near: Option<NodeId>,
-    open: impl Fn(&Disk) -> bool,
+    open: impl Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
     let (cluster, limits) = (&context.cluster, context.rules.fill_limits);
     let mut observed = ObservedState::default();
@@ -307,14 +299,14 @@ async fn choose_healthy(
         let has_room = |disk: DiskId| {
             let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
             let bytes = request.size_bytes.saturating_mul(here as u64);
-            let limits = catalogue.fill_limits(disk).unwrap_or(limits);
+            let limits = catalogue.fill_limits(disk.drive()).unwrap_or(limits);
             observed.spaces.get(&disk).is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
         };
         if members.iter().all(|it| healthy.contains(&it.disk) && (!may_fit || has_room(it.disk))) {
             return Ok(first);
         }
     }
-    let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
     let second =
         placement::place_volume(catalogue, (&observed, limits), request, stripes, near, &usable);
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
@@ -327,7 +319,7 @@ async fn healthy_disks(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DiskId
     let (mut reports, vitals) = tokio::join!(cluster.reports(&scope), cluster.vitals(nodes));
     reports.retain(|node, _| !vitals.get(node).is_some_and(|it| it.is_store_hung()));
     let paces = vitals.values().flat_map(|it| &it.disk_paces);
-    let hung: BTreeSet<DiskId> = paces.filter(|it| it.1.is_hung).map(|it| it.0.drive()).collect();
+    let hung: BTreeSet<DriveId> = paces.filter(|it| it.1.is_hung).map(|it| it.0).collect();
     let disks = reports.values().flat_map(|report| &report.disks);
     disks
         .filter(|disk| disk.failure.is_none() && !hung.contains(&disk.disk.drive()))
@@ -348,10 +340,10 @@ pub(super) async fn wait_ready(
             return Err(errors::no_volume("that was just created; it was deleted meanwhile"));
         };
         // The stripe that has the fewest replicas decides.
-        let lacks = |it: &&Volume| it.set.members.iter().filter(|copy| !copy.ready).count();
-        let volume = catalogue.stripes(id).max_by_key(lacks).unwrap_or(volume);
-        let all = volume.set.members.len();
-        let missing: Vec<String> = volume
+        let lacks = |it: &StripeRef<'_>| it.set.members.iter().filter(|copy| !copy.ready).count();
+        let stripe = volume.stripes().max_by_key(lacks).unwrap_or(volume.lowest_stripe());
+        let all = stripe.set.members.len();
+        let missing: Vec<String> = stripe
             .set
             .members
             .iter()
@@ -407,7 +399,7 @@ pub(crate) async fn set_replicas(
             Command::SetReplicasWithDefaultMinimum { volume: volume.id, replicas }
         }
         given => {
-            let min_replicas = given.unwrap_or(volume.min_replicas.min(replicas));
+            let min_replicas = given.unwrap_or(volume.min_replicas().min(replicas));
             Command::SetReplicas { volume: volume.id, replicas, min_replicas }
         }
     };
@@ -459,7 +451,8 @@ async fn wait_resized(cluster: &Cluster, volume: &Volume, size_bytes: u64) -> &'
     let deadline = PollDeadline::of(RESIZE_MAX);
     loop {
         let report = cluster.volume_report(attached.node, volume.id).await;
-        let engine = report.as_ref().ok().and_then(|report| report.engine(volume.id));
+        let engine =
+            report.as_ref().ok().and_then(|report| report.engine(volume.id.first_stripe()));
         if engine.is_some_and(|e| e.serving && e.size_bytes >= size_bytes) {
             return "NBD clients see the new size when they connect again";
         }

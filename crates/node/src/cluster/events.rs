@@ -4,8 +4,10 @@
 //! in the file `events` in the data directory, one JSON object per line. A crash may lose the last
 //! second of events from that file, but they also appear in the process's log.
 
+use super::repeats::Repeats;
 use crate::{clock::now, peer::LocalEvent};
 use holdfast_io::crashsafe;
+use holdfast_types::StripeId;
 
 use parking_lot::Mutex;
 use std::{
@@ -34,6 +36,7 @@ pub(crate) struct EventLog {
     file: Arc<PathBuf>,
     entries: Arc<Mutex<VecDeque<LocalEvent>>>,
     unsaved: Arc<Notify>,
+    repeats: Arc<Mutex<Repeats>>,
     /// `None` until this process has written the whole file, whose last line may be torn.
     saved: Arc<Mutex<Option<SavedEvents>>>,
 }
@@ -57,7 +60,13 @@ impl EventLog {
             text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         held.drain(..held.len().saturating_sub(RETAINED_MAX));
         let (held, unsaved) = (Arc::new(Mutex::new(held)), Arc::default());
-        Ok(Self { file: Arc::new(file), entries: held, unsaved, saved: Arc::default() })
+        Ok(Self {
+            file: Arc::new(file),
+            entries: held,
+            unsaved,
+            saved: Arc::default(),
+            repeats: Arc::default(),
+        })
     }
 
     /// Records an event. `what` is one sentence that begins with its subject, such as a volume.
@@ -71,6 +80,13 @@ impl EventLog {
         held.push_back(LocalEvent { number, at_ms, what: what.into() });
         drop(held);
         self.unsaved.notify_one();
+    }
+
+    /// Records what has happened to a stripe, unless another stripe of the volume has just reported it.
+    pub(crate) fn record_for(&self, stripe: StripeId, what: String) {
+        if self.repeats.lock().is_news(stripe, &what, std::time::Instant::now()) {
+            self.record(what);
+        }
     }
 
     /// Returns the most recent events at or after `at_ms`, up to the limit of one response.

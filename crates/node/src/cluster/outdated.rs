@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Incarnation, LabelReport, MEMBERS_MAX, NewerReplica,
-    ProgressChange, ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, Volume,
+    ProgressChange, ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, StripeRef,
 };
 use holdfast_reconcile::label_report;
-use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use parking_lot::Mutex;
 use std::{
@@ -29,7 +29,7 @@ pub(super) struct CatalogueCheck {
     /// The replicas that this process has reported. The lock is held during a report.
     reported: tokio::sync::Mutex<BTreeSet<ReplicaId>>,
     /// The names of the volumes that are on this node's disks, but not in the catalogue.
-    orphans: Mutex<BTreeMap<VolumeId, String>>,
+    orphans: Mutex<BTreeMap<StripeId, String>>,
 }
 
 impl Cluster {
@@ -52,11 +52,11 @@ impl Cluster {
     }
 
     /// Whether a snapshot that the catalogue lacks may have been forgotten rather than deleted.
-    pub(crate) fn may_have_forgotten(&self, volume: VolumeId, id: SnapshotId, lsn: Lsn) -> bool {
+    pub(crate) fn may_have_forgotten(&self, stripe: StripeId, id: SnapshotId, lsn: Lsn) -> bool {
         let is_after_start = self.outdated.at_start.get().is_some_and(|(own, _)| {
             own.feature_level() >= FeatureLevel::V8
-                && own.snapshot(id).is_none()
-                && own.volume(volume).is_some_and(|it| own.bounds(it).commit.1 < lsn)
+                && own.snapshot(id.whole()).is_none()
+                && own.stripe(stripe).is_some_and(|it| own.bounds(it).commit.1 < lsn)
         });
         is_after_start || self.last_gap() != Incarnation::FIRST
     }
@@ -66,12 +66,12 @@ impl Cluster {
     pub(crate) async fn report_forgotten_snapshots(
         &self,
         before: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         held: &[SnapshotReport],
     ) -> Result<(), ProposeError> {
         // After `volume recover`, the survivor may instead have missed the snapshot's deletion.
-        let own = self.outdated.at_start.get().and_then(|(own, _)| own.volume(volume.id));
-        if own.is_none_or(|it| it.history != volume.history) {
+        let own = self.outdated.at_start.get().and_then(|(own, _)| own.stripe(stripe.id));
+        if own.is_none_or(|it| it.history != stripe.history) {
             return Ok(());
         }
         // A gap protects the snapshots that are dated before it.
@@ -79,7 +79,7 @@ impl Cluster {
         let is_exposed = |label: SnapshotLabel| label.name.is_some() && label.created_ms > gap_ms;
         let has_forgotten = held.iter().any(|it| {
             before.snapshot(it.id).is_none()
-                && it.history == volume.history
+                && it.history == stripe.history
                 && SnapshotLabel::from_bytes(&it.label).is_some_and(is_exposed)
         });
         self.check_catalogue(&ShardStatus::default(), has_forgotten).await
@@ -89,25 +89,26 @@ impl Cluster {
     /// Returns whether it has, or `None` if the replica or the metadata group did not answer.
     pub(crate) async fn check_listed_snapshots(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         voter: &ReplicaMember,
     ) -> Option<bool> {
-        let state = || self.surviving_state(voter.node, volume.id, voter.replica);
+        let state = || self.surviving_state(voter.node, stripe.id, voter.replica);
         let before = state().await.ok()?;
         // A replica that has missed an epoch may know a commit LSN, but hold other records below it.
-        if before.last.epoch < self.catalogue().bounds(volume).commit.0 {
+        if before.last.epoch < self.catalogue().bounds(stripe).commit.0 {
             return Some(false);
         }
-        let held = self.replica_snapshots(volume.id, voter).await.ok()?;
-        let held: BTreeSet<_> = held.iter().map(|it| it.id).collect();
+        let held = self.replica_snapshots(stripe.id, voter).await.ok()?;
+        let held: BTreeSet<_> = held.iter().map(|it| it.id.whole()).collect();
         let lacks_one = |catalogue: &Catalogue| {
-            let absent = catalogue.snapshots_of(volume.id).filter(|it| !held.contains(&it.id));
-            let mut lsns = absent.filter_map(|it| it.lsn());
-            lsns.any(|lsn| lsn != Lsn::ZERO && before.holds(volume.history, lsn))
+            let absent =
+                catalogue.snapshots_of(stripe.volume.id).filter(|it| !held.contains(&it.id));
+            let mut lsns = absent.filter_map(|it| it.lsn_on(stripe.id));
+            lsns.any(|lsn| lsn != Lsn::ZERO && before.holds(stripe.history, lsn))
         };
         // The replica may have been reset while it was read.
         if !lacks_one(&self.catalogue())
-            || !state().await.ok()?.holds(volume.history, before.commit)
+            || !state().await.ok()?.holds(stripe.history, before.commit)
         {
             return Some(false);
         }
@@ -116,7 +117,7 @@ impl Cluster {
         if !lacks_one(&self.catalogue()) {
             return Some(false);
         }
-        let request = SnapshotChange::RequestCheck(volume.id.whole());
+        let request = SnapshotChange::RequestCheck(stripe.volume.id);
         self.propose(Command::Snapshot(request)).await.ok().map(|_| true)
     }
 
@@ -132,7 +133,7 @@ impl Cluster {
             return Ok(());
         }
         let mut asked = Vec::new();
-        for stripe in catalogue.stripes(id) {
+        for stripe in catalogue.volume(id).iter().flat_map(|it| &it.stripes) {
             for voter in &stripe.set.members {
                 asked.push(self.surviving_state(voter.node, stripe.id, voter.replica));
             }
@@ -207,17 +208,17 @@ impl Cluster {
             return Ok(());
         };
         let mut lost = Vec::new();
-        for volume in catalogue.volumes() {
+        for stripe in catalogue.stripes() {
             // An engine on another node may have begun to serve.
-            if catalogue.engine_node(volume).is_none_or(|it| it == node) {
-                lost.extend(catalogue.lost_commit(own, volume).map(|report| (volume, report)));
+            if catalogue.engine_node(stripe.volume).is_none_or(|it| it == node) {
+                lost.extend(catalogue.lost_commit(own, stripe).map(|report| (stripe, report)));
             }
         }
         for batch in lost.chunks(REPLICAS_MAX / MEMBERS_MAX) {
             let (mut reports, mut voters) = (Vec::new(), Vec::new());
-            for (volume, report) in batch {
-                let others = volume.set.members.iter().filter(|it| it.node != node);
-                voters.extend(others.map(|it| (volume.id, it.replica)));
+            for (stripe, report) in batch {
+                let others = stripe.set.members.iter().filter(|it| it.node != node);
+                voters.extend(others.map(|it| (stripe.id, it.replica)));
                 reports.push(report.clone());
             }
             self.propose(Command::Progress(ProgressChange::RolledBack(voters))).await?;
@@ -241,13 +242,13 @@ impl Cluster {
     }
 
     /// Updates which of `volumes`, whose local replicas `status` lists, are orphans.
-    pub(crate) fn note_orphans(&self, volumes: &[VolumeId], status: &ShardStatus) {
+    pub(crate) fn note_orphans(&self, volumes: &[StripeId], status: &ShardStatus) {
         let (catalogue, mut orphans) = (self.catalogue(), self.outdated.orphans.lock());
         orphans.retain(|id, _| !volumes.contains(id));
         for held in reports(status).filter(|it| catalogue.is_orphan(it.volume, it.replica)) {
             let name = held.replica_label.map(|it| it.name);
             if !name.as_ref().is_some_and(|it| it.is_snapshot_view()) {
-                let shown = name.map_or(held.volume.whole().to_string(), |it| it.to_string());
+                let shown = name.map_or(held.volume.volume().to_string(), |it| it.to_string());
                 orphans.insert(held.volume, shown);
             }
         }
@@ -256,7 +257,7 @@ impl Cluster {
     /// The first names among the orphans on this node.
     pub(crate) fn orphan_names(&self) -> Vec<String> {
         let (catalogue, orphans) = (self.catalogue(), self.outdated.orphans.lock());
-        let unknown = orphans.iter().filter(|(id, _)| catalogue.volume(**id).is_none());
+        let unknown = orphans.iter().filter(|(id, _)| catalogue.stripe(**id).is_none());
         let names: BTreeSet<_> = unknown.map(|(_, name)| name).collect();
         names.into_iter().take(ORPHANS_NAMED_MAX).cloned().collect()
     }

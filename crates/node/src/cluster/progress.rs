@@ -4,7 +4,7 @@
 use super::{Cluster, name_of};
 use holdfast_engine::runtime::EngineFindings;
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, Notify},
@@ -114,18 +114,19 @@ impl Cluster {
     }
 
     async fn propose_divergences(&self, findings: &EngineFindings) -> Result<(), ProposeError> {
-        for (&volume, &(epoch, replica)) in &findings.diverged {
-            let Some(held) = self.volume(volume) else { continue };
+        let catalogue = self.catalogue();
+        for (&stripe, &(epoch, replica)) in &findings.diverged {
+            let Some(held) = catalogue.stripe(stripe) else { continue };
             let Some(copy) = held.set.all().find(|copy| copy.replica == replica) else { continue };
             if held.doubted(holdfast_meta::Doubt::Diverged).any(|it| it == replica) {
                 continue;
             }
-            let change = ProgressChange::Diverged { volume, epoch, replica };
+            let change = ProgressChange::Diverged { stripe, epoch, replica };
             match self.propose(Command::Progress(change)).await {
-                Ok(_) => self.events.record(format!(
+                Ok(_) => self.events.record_for(stripe, format!(
                     "volume {0}: the replica on {1} has acknowledged writes that the others lack; \
                      `holdfast volume recover {0}` shows both histories",
-                    held.name,
+                    held.volume.name,
                     name_of(self, copy.node)
                 )),
                 Err(ProposeError::Rejected(_)) => {}
@@ -139,10 +140,10 @@ impl Cluster {
 /// Whether a replica on `node` votes in another epoch or set than in the `earlier` catalogue. The
 /// node then records its own log, so that an image from before that change is recognised.
 fn has_new_duty(catalogue: &Catalogue, earlier: &Catalogue, node: NodeId) -> bool {
-    let duty = |catalogue: &Catalogue, id: VolumeId| {
-        let volume = catalogue.volume(id)?;
-        let votes = volume.set.members.iter().any(|member| member.node == node);
-        votes.then_some((volume.epoch, volume.set.generation))
+    let duty = |catalogue: &Catalogue, id: StripeId| {
+        let stripe = catalogue.stripe(id)?;
+        let votes = stripe.set.members.iter().any(|member| member.node == node);
+        votes.then_some((stripe.volume.epoch, stripe.set.generation))
     };
-    catalogue.changed_volumes(earlier).any(|id| duty(catalogue, id) > duty(earlier, id))
+    catalogue.changed_stripes(earlier).any(|id| duty(catalogue, id) > duty(earlier, id))
 }

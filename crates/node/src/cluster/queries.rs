@@ -5,7 +5,7 @@ use crate::peer::{
     DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, QueryError, RebuildReport,
     ScrubRecord, SurvivingState, UsageReport, Vitals,
 };
-use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 use tokio::task::JoinSet;
 
@@ -115,13 +115,13 @@ impl Cluster {
         }
     }
 
-    /// Fetches the rebuild progress of a node's replica of `volume`. Earlier releases report none.
+    /// Fetches the rebuild progress of a node's replica of `stripe`. Earlier releases report none.
     pub(crate) async fn rebuild_progress(
         &self,
         node: NodeId,
-        volume: VolumeId,
+        stripe: StripeId,
     ) -> Option<RebuildReport> {
-        match self.query(node, PeerQuery::RebuildProgress { volume }, REPORT_MAX).await {
+        match self.query(node, PeerQuery::RebuildProgress { volume: stripe }, REPORT_MAX).await {
             Ok(PeerResponse::RebuildProgress(fill)) => fill,
             _ => None,
         }
@@ -159,10 +159,13 @@ impl Cluster {
     pub(crate) async fn surviving_state(
         &self,
         node: NodeId,
-        volume: VolumeId,
+        stripe: StripeId,
         replica: ReplicaId,
     ) -> Result<SurvivingState, QueryError> {
-        match self.query(node, PeerQuery::SurvivingState { volume, replica }, REPORT_MAX).await? {
+        match self
+            .query(node, PeerQuery::SurvivingState { volume: stripe, replica }, REPORT_MAX)
+            .await?
+        {
             PeerResponse::SurvivingState(remains) => Ok(remains),
             _ => Err(QueryError::Unexpected),
         }
@@ -192,10 +195,10 @@ impl Cluster {
     pub(crate) async fn scrub_progress(
         &self,
         node: NodeId,
-        volume: VolumeId,
+        stripe: StripeId,
         begin: bool,
     ) -> Result<ScrubRecord, QueryError> {
-        match self.query(node, PeerQuery::Scrub { volume, begin }, REPORT_MAX).await? {
+        match self.query(node, PeerQuery::Scrub { volume: stripe, begin }, REPORT_MAX).await? {
             PeerResponse::Scrub(scrubbed) => Ok(scrubbed),
             _ => Err(QueryError::Unexpected),
         }

@@ -5,8 +5,8 @@ use crate::{
     peer::{NodeReport, PeerQuery, PeerResponse, QueryError},
     storage::space::SpaceReport,
 };
-use holdfast_meta::{Catalogue, Volume};
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_meta::{Catalogue, StripeRef};
+use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
 use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 
@@ -15,7 +15,7 @@ pub(crate) const SCOPE_VOLUMES_MAX: usize = 1024;
 
 /// Which nodes are asked, and about which volumes. `None` stands for all of a node's volumes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Scope(BTreeMap<NodeId, Option<Vec<VolumeId>>>);
+pub(crate) struct Scope(BTreeMap<NodeId, Option<Vec<StripeId>>>);
 
 impl Scope {
     /// Asks `nodes` about everything.
@@ -28,13 +28,15 @@ impl Scope {
         Self(nodes.into_iter().map(|node| (node, Some(Vec::new()))).collect())
     }
 
-    /// Also asks the nodes that have a replica or the engine of `volume` about it.
-    pub(crate) fn with_volume(mut self, catalogue: &Catalogue, volume: &Volume) -> Self {
-        for node in volume.set.all().map(|copy| copy.node).chain(catalogue.engine_node(volume)) {
+    /// Also asks the nodes that have a replica or the engine of `stripe` about it.
+    pub(crate) fn with_stripe(mut self, catalogue: &Catalogue, stripe: StripeRef<'_>) -> Self {
+        for node in
+            stripe.set.all().map(|copy| copy.node).chain(catalogue.engine_node(stripe.volume))
+        {
             if let Some(volumes) = self.0.entry(node).or_insert(Some(Vec::new()))
-                && volumes.last() != Some(&volume.id)
+                && volumes.last() != Some(&stripe.id)
             {
-                volumes.push(volume.id);
+                volumes.push(stripe.id);
             }
         }
         self
@@ -91,7 +93,7 @@ impl Cluster {
 
     /// The space usage of the disks of the nodes in `scope` that answer.
     pub(crate) async fn disk_space(&self, scope: &Scope) -> Vec<SpaceReport> {
-        let ask = |(node, only): (NodeId, Option<Vec<VolumeId>>)| {
+        let ask = |(node, only): (NodeId, Option<Vec<StripeId>>)| {
             let (cluster, narrow) =
                 (self.clone(), only.map(|volumes| PeerQuery::SpaceOf { volumes }));
             async move {
@@ -107,7 +109,7 @@ impl Cluster {
 
     /// The bytes that only snapshots hold on the drives of those `nodes` that answer. No node is
     /// queried while the cluster has no snapshots.
-    pub(crate) async fn snapshot_space(&self, nodes: Vec<NodeId>) -> BTreeMap<DiskId, u64> {
+    pub(crate) async fn snapshot_space(&self, nodes: Vec<NodeId>) -> BTreeMap<DriveId, u64> {
         let ask = |node| {
             let cluster = self.clone();
             async move {
@@ -129,7 +131,7 @@ impl Cluster {
     async fn report(
         &self,
         node: NodeId,
-        only: Option<Vec<VolumeId>>,
+        only: Option<Vec<StripeId>>,
     ) -> Result<NodeReport, QueryError> {
         let narrow = only.map(|volumes| PeerQuery::ReportOf { volumes });
         let PeerResponse::Report(report) =

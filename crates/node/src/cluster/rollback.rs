@@ -6,7 +6,7 @@ use crate::peer::PeerQuery;
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{ShardGone, ShardStatus};
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
-use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, ReplicaId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::sync::OnceCell;
@@ -27,7 +27,7 @@ pub(super) struct RollbackCheck {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct LocalReplica {
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
     disk: DiskId,
 }
@@ -114,7 +114,7 @@ impl Cluster {
         let _ = self.restore_promises(found).await;
         if !found.is_empty() && self.catalogue().feature_level() >= FeatureLevel::V8 {
             for batch in found.chunks(REPLICAS_MAX) {
-                let replicas = batch.iter().map(|it| (it.volume, it.replica)).collect();
+                let replicas = batch.iter().map(|it| (it.stripe, it.replica)).collect();
                 self.propose(Command::Progress(ProgressChange::RolledBack(replicas))).await?;
             }
             // Engines that are starting elsewhere start again when their nodes see the marks.
@@ -141,12 +141,12 @@ impl Cluster {
     /// Makes the replicas reject superseded engines again, since they may have lost that promise.
     async fn restore_promises(&self, replicas: &[LocalReplica]) -> Result<(), ShardGone> {
         let catalogue = self.catalogue();
-        for &LocalReplica { volume, replica, disk } in replicas {
-            let Some(epoch) = catalogue.volume(volume).map(|it| it.epoch) else { continue };
-            self.shard.suspend_leases(vec![volume]).await?;
+        for &LocalReplica { stripe, replica, disk } in replicas {
+            let Some(epoch) = catalogue.stripe(stripe).map(|it| it.volume.epoch) else { continue };
+            self.shard.suspend_leases(vec![stripe]).await?;
             // A replica that cannot store the promise answers no engine either.
-            if let Err(error) = self.shard.set_floor(disk, volume, replica, epoch).await {
-                tracing::warn!(%volume, %replica, %error, "cannot send the current epoch to the replica");
+            if let Err(error) = self.shard.set_floor(disk, stripe, replica, epoch).await {
+                tracing::warn!(volume = %stripe, %replica, %error, "cannot send the current epoch to the replica");
             }
         }
         Ok(())
@@ -161,18 +161,19 @@ fn working_disks(status: &ShardStatus) -> BTreeSet<DiskId> {
 /// other that has been served, unless there is no second voter to compare it with.
 fn rolled_back(catalogue: &Catalogue, status: &ShardStatus, whole_node: bool) -> Vec<LocalReplica> {
     let has_gone_back = |it: &LocalReplica, last: Lsn| {
-        catalogue.volume(it.volume).is_some_and(|volume| {
-            let voters = &volume.set.members;
-            let may_lack_writes = whole_node && voters.len() > 1 && volume.epoch > Epoch::ZERO;
+        catalogue.stripe(it.stripe).is_some_and(|stripe| {
+            let voters = &stripe.set.members;
+            let may_lack_writes =
+                whole_node && voters.len() > 1 && stripe.volume.epoch > Epoch::ZERO;
             voters.iter().any(|voter| voter.replica == it.replica)
-                && (may_lack_writes || catalogue.bounds(volume).is_rolled_back(it.replica, last))
+                && (may_lack_writes || catalogue.bounds(stripe).is_rolled_back(it.replica, last))
         })
     };
     let mut found = Vec::new();
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
         for held in disk.replicas.iter().filter(|held| !held.suspect) {
             let local =
-                LocalReplica { volume: held.volume, replica: held.replica, disk: disk.disk };
+                LocalReplica { stripe: held.volume, replica: held.replica, disk: disk.disk };
             found.extend(has_gone_back(&local, held.last_lsn).then_some(local));
         }
     }

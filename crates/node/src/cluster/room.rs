@@ -9,7 +9,7 @@ impl Cluster {
     /// Tells a disk's node that `volume` waits for room. The node measures the disk itself, so
     /// callers repeat the request for as long as they wait.
     pub(crate) async fn request_room(&self, disk: DiskId, room: Room, volume: &VolumeName) {
-        let Some(node) = self.catalogue().disk(disk).map(|it| it.node) else { return };
+        let Some(node) = self.catalogue().part(disk).map(|it| it.drive.node) else { return };
         let query = PeerQuery::SharedSpace(SpaceQuery::MakeRoom(disk, room, volume.clone()));
         if let Err(error) = self.query(node, query, REPORT_MAX).await {
             tracing::debug!(%disk, %error, "cannot ask for the space of the trash");
@@ -22,7 +22,7 @@ impl Cluster {
         let oldest = |disk: &DiskId| {
             catalogue.expendable_stripes().position(|it| {
                 it.set.all().any(|copy| copy.disk.drive() == disk.drive())
-                    && !may_free_nothing(&catalogue, it.id)
+                    && !may_free_nothing(&catalogue, it.volume.id)
             })
         };
         disks.retain(|disk| oldest(disk).is_some());

@@ -3,7 +3,7 @@
 use super::{Cluster, SnapshotCallError};
 use crate::peer::QueryError;
 use futures_util::future::try_join_all;
-use holdfast_types::{BlockMask, SLOT_BYTES, SlotNo, SnapshotId, Stripe, VolumeId};
+use holdfast_types::{BlockMask, SLOT_BYTES, SlotNo, SnapshotId, StripeId, StripePlace, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 
 /// Runs of changed slots, each as its first slot and its length, and where the next page starts.
@@ -12,11 +12,12 @@ type Page = (Vec<(SlotNo, u64)>, Option<SlotNo>);
 impl Cluster {
     async fn ask_stripe(
         &self,
-        stripe: VolumeId,
+        stripe: StripeId,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
-        let volume = self.volume(stripe).ok_or(SnapshotCallError::NoSnapshot)?;
-        self.snapshot_request_any(&volume, &request).await
+        let catalogue = self.catalogue();
+        let stripe = catalogue.stripe(stripe).ok_or(SnapshotCallError::NoSnapshot)?;
+        self.snapshot_request_any(stripe, &request).await
     }
 
     /// One page of the slots in which `target` differs from `base`, or from an empty volume.
@@ -27,8 +28,8 @@ impl Cluster {
         target: SnapshotId,
         from: SlotNo,
     ) -> Result<Page, SnapshotCallError> {
-        let ask = |id: VolumeId| async move {
-            let (base, target) = (base.map(|it| it.on(id.stripe())), target.on(id.stripe()));
+        let ask = |id: StripeId| async move {
+            let (base, target) = (base.map(|it| it.on(id.place())), target.on(id.place()));
             match self.ask_stripe(id, SnapshotRequest::Changes { base, target, from }).await? {
                 SnapshotReply::Changes { runs, next } => Ok((runs, next)),
                 _ => Err(QueryError::Unexpected.into()),
@@ -47,9 +48,9 @@ impl Cluster {
     ) -> Result<Vec<BlockMask>, SnapshotCallError> {
         let mut masks = vec![0; slots.len()];
         for id in volume.stripes() {
-            let stripe = id.stripe();
+            let stripe = id.place();
             let is_own = |at: &usize| {
-                Stripe::at(slots[*at].get() * SLOT_BYTES as u64, stripe.count) == stripe
+                StripePlace::at(slots[*at].get() * SLOT_BYTES as u64, stripe.count) == stripe
             };
             let own: Vec<_> = (0..slots.len()).filter(is_own).collect();
             if own.is_empty() {

@@ -4,8 +4,8 @@ use super::{Cluster, Scope};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
 use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
-use holdfast_meta::{ReplicaMember, Volume};
-use holdfast_types::{Backoff, DiskId, Epoch, NodeId, VolumeId};
+use holdfast_meta::{ReplicaMember, StripeRef, Volume};
+use holdfast_types::{Backoff, DiskId, Epoch, NodeId, StripeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use std::time::Duration;
 use tokio::{
@@ -49,11 +49,11 @@ impl Cluster {
     pub(crate) async fn snapshot_query(
         &self,
         node: NodeId,
-        volume: VolumeId,
+        stripe: StripeId,
         query: SnapshotQuery,
         within: Duration,
     ) -> Result<SnapshotResponse, SnapshotCallError> {
-        let asked = self.query(node, PeerQuery::Snapshot { volume, query }, within);
+        let asked = self.query(node, PeerQuery::Snapshot { volume: stripe, query }, within);
         // Apply the timeout here, because a local query has none and would hang on an engine
         // without a quorum.
         let timed_out = QueryError::TimedOut { within_ms: within.as_millis() };
@@ -74,13 +74,13 @@ impl Cluster {
     pub(crate) async fn snapshot_action(
         &self,
         node: NodeId,
-        volume: VolumeId,
+        stripe: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
         within: Duration,
     ) -> Result<SnapshotPoint, SnapshotCallError> {
         let query = SnapshotQuery::Action { epoch, action };
-        match self.snapshot_query(node, volume, query, within).await? {
+        match self.snapshot_query(node, stripe, query, within).await? {
             SnapshotResponse::Action(result) => Ok(result?),
             _ => Err(QueryError::Unexpected.into()),
         }
@@ -89,11 +89,11 @@ impl Cluster {
     /// Lists the snapshots of one replica by LSN.
     pub(crate) async fn replica_snapshots(
         &self,
-        volume: VolumeId,
+        stripe: StripeId,
         &ReplicaMember { node, replica, .. }: &ReplicaMember,
     ) -> Result<Vec<SnapshotReport>, SnapshotCallError> {
         let query = SnapshotQuery::List { replica };
-        match self.snapshot_query(node, volume, query, LOOKUP_MAX).await? {
+        match self.snapshot_query(node, stripe, query, LOOKUP_MAX).await? {
             SnapshotResponse::List(snapshots) => Ok(snapshots),
             _ => Err(QueryError::Unexpected.into()),
         }
@@ -102,12 +102,12 @@ impl Cluster {
     /// Sends a request to one replica.
     pub(crate) async fn snapshot_request(
         &self,
-        volume: VolumeId,
+        stripe: StripeId,
         &ReplicaMember { node, replica, .. }: &ReplicaMember,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
         let query = SnapshotQuery::Request { replica, request };
-        match self.snapshot_query(node, volume, query, REQUEST_MAX).await? {
+        match self.snapshot_query(node, stripe, query, REQUEST_MAX).await? {
             SnapshotResponse::Reply(reply) => Ok(reply),
             _ => Err(QueryError::Unexpected.into()),
         }
@@ -118,11 +118,11 @@ impl Cluster {
     /// next, but at most two work at once.
     pub(crate) async fn snapshot_request_any(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         request: &SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
         let mut members = Vec::new();
-        for member in volume.set.members.iter() {
+        for member in stripe.set.members.iter() {
             let order = (member.node != self.me.id, self.silent_ms(member.node).await);
             members.push((order, member));
         }
@@ -132,7 +132,7 @@ impl Cluster {
         let mut members = members.into_iter();
         while result.is_err() {
             if let Some((_, member)) = members.next() {
-                asked.push(self.snapshot_request(volume.id, member, request.clone()));
+                asked.push(self.snapshot_request(stripe.id, member, request.clone()));
             }
             let may_hedge = asked.len() == 1 && !members.as_slice().is_empty();
             tokio::select! {
@@ -153,26 +153,30 @@ impl Cluster {
         volume: &Volume,
     ) -> Result<bool, SnapshotCallError> {
         let catalogue = self.catalogue();
-        let asked: Vec<_> =
-            catalogue.stripes(volume.id).map(|it| self.stripe_has_space(it)).collect();
+        let asked: Vec<_> = catalogue
+            .volume(volume.id)
+            .unwrap_or(volume)
+            .stripes()
+            .map(|it| self.stripe_has_space(it))
+            .collect();
         Ok(!try_join_all(asked).await?.contains(&false))
     }
 
     /// Lets the trash give way on as few disks as complete a quorum.
-    async fn stripe_has_space(&self, volume: &Volume) -> Result<bool, SnapshotCallError> {
+    async fn stripe_has_space(&self, stripe: StripeRef<'_>) -> Result<bool, SnapshotCallError> {
         let began = Instant::now();
-        let Some((missing, full)) = self.shortage(volume).await? else { return Ok(true) };
+        let Some((missing, full)) = self.shortage(stripe).await? else { return Ok(true) };
         let disks = self.disks_with_trash(full);
         // A deleted volume displaces nothing, least of all itself.
-        if volume.is_retained() || disks.len() < missing {
+        if stripe.volume.is_retained() || disks.len() < missing {
             return Ok(false);
         }
         while began.elapsed() < TRASH_WAIT_MAX {
             for &disk in &disks[..missing] {
-                self.request_room(disk, Room::Snapshot(volume.id), &volume.name).await;
+                self.request_room(disk, Room::Snapshot(stripe.id), &stripe.volume.name).await;
             }
             // This polls a full disk for at least `GROWTH_MAX`.
-            if self.shortage(volume).await?.is_none() {
+            if self.shortage(stripe).await?.is_none() {
                 return Ok(true);
             }
         }
@@ -182,13 +186,13 @@ impl Cluster {
     /// Unless a quorum has space, returns how many replicas it lacks, and the disks without space.
     async fn shortage(
         &self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
     ) -> Result<Option<(usize, Vec<DiskId>)>, SnapshotCallError> {
         let ask = |member: &ReplicaMember| {
-            let (disk, answer) = (member.disk, self.clone().replica_has_space(volume.id, *member));
+            let (disk, answer) = (member.disk, self.clone().replica_has_space(stripe.id, *member));
             async move { (disk, answer.await) }
         };
-        let mut asked: JoinSet<_> = volume.set.members.iter().map(ask).collect();
+        let mut asked: JoinSet<_> = stripe.set.members.iter().map(ask).collect();
         let mut missing = asked.len() / 2 + 1;
         let (mut full, mut error) = (Vec::new(), QueryError::ShuttingDown.into());
         while let Some(Ok((disk, answer))) = asked.join_next().await {
@@ -206,14 +210,14 @@ impl Cluster {
 
     async fn replica_has_space(
         self,
-        volume: VolumeId,
+        stripe: StripeId,
         ReplicaMember { node, replica, disk, .. }: ReplicaMember,
     ) -> Result<bool, SnapshotCallError> {
         let began = Instant::now();
         let mut backoff = Backoff::new(SPACE_RETRY_FIRST, SPACE_RETRY_MAX);
         loop {
             let query = SnapshotQuery::HasRoom { replica };
-            let answer = self.snapshot_query(node, volume, query, LOOKUP_MAX).await;
+            let answer = self.snapshot_query(node, stripe, query, LOOKUP_MAX).await;
             let is_patient = began.elapsed() < BUSY_MAX;
             match answer {
                 Ok(SnapshotResponse::HasRoom(false))

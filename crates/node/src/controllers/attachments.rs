@@ -32,8 +32,10 @@ use holdfast_engine::{
     shard::ReadZones,
 };
 use holdfast_meta::{Catalogue, Volume};
-use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
-use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, Stripe, VolumeId};
+use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
+use holdfast_types::{
+    AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, StripeId, StripePlace, VolumeId,
+};
 use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -69,19 +71,10 @@ struct AttachmentTask {
 struct RunningEngine {
     /// The volume's record at the time of the attach, with any later resize applied.
     volume: Volume,
-    /// The records of its further stripes at that time.
-    further: Vec<Volume>,
     access: AttachMode,
     /// The replica list that was last sent to the engine of each stripe.
-    replicas: BTreeMap<VolumeId, ReplicaList>,
+    replicas: BTreeMap<StripeId, ReplicaList>,
     qos: (QosConfig, ReadZones),
-}
-
-impl RunningEngine {
-    fn may_continue(&self, wanted: &DesiredAttachment) -> bool {
-        let granted = [&self.volume].into_iter().chain(&self.further);
-        wanted.stripes().zip(granted).all(|(now, granted)| now.keeps_engine(self.access, granted))
-    }
 }
 
 impl AttachmentTask {
@@ -95,7 +88,12 @@ impl AttachmentTask {
                 // The volume stays on its shard while it is exported there, because connections
                 // cannot move between shards.
                 Ok(exported) if exported.contains(&true) => {}
-                Ok(_) => self.cluster.shard.assign(volume, self.local_disk(&wanted)).await,
+                Ok(_) => {
+                    self.cluster
+                        .shard
+                        .assign(volume.first_stripe(), self.local_disk(&wanted.stripes[0]))
+                        .await
+                }
                 Err(ShardGone) => return,
             }
             if let AttachMode::Relay { attachment, .. } = access {
@@ -149,7 +147,7 @@ impl AttachmentTask {
     }
 
     /// The disk of the volume's replica on this node, or of its successor during a move.
-    fn local_disk(&self, wanted: &DesiredAttachment) -> Option<DiskId> {
+    fn local_disk(&self, wanted: &DesiredStripe) -> Option<DiskId> {
         let local = wanted.replicas.members.iter().filter(|it| it.node == self.cluster.me.id);
         local.min_by_key(|member| member.leaving).map(|member| member.disk)
     }
@@ -240,8 +238,7 @@ impl AttachmentTask {
         let for_clients = wanted.access != AttachMode::Maintenance;
         let has_data = for_clients || self.wait_for_transfer().await;
         let encryption = self.key.for_engine(&self.security, self.volume, has_data).await?;
-        let Some(granted) = self.acquire_epoch().await? else { return Ok(None) };
-        let epoch = granted.epoch;
+        let Some(epoch) = self.acquire_epoch().await? else { return Ok(None) };
         let cluster = self.cluster.clone();
         // Wait until the local catalogue includes the new epoch. Until then, it may lack restore
         // progress that the previous engine recorded.
@@ -258,14 +255,13 @@ impl AttachmentTask {
         else {
             return Ok(None);
         };
-        // The grant has given all stripes the same epoch.
-        let further: Vec<_> = catalogue.stripes(self.volume).skip(1).cloned().collect();
+
         let spec = |stripe| attach_spec(stripe, &catalogue, wanted.access, encryption.clone());
-        let mut specs: Vec<_> = [&granted].into_iter().chain(&further).map(spec).collect();
+        let mut specs: Vec<_> = held.stripes().map(spec).collect();
         let read_only = specs[0].read_only;
         specs.iter_mut().for_each(|spec| spec.read_only &= held.inflow().is_none());
-        for (stripe, desired) in further.iter().zip(&wanted.further) {
-            cluster.shard.assign(stripe.id, self.local_disk(desired)).await;
+        for stripe in &wanted.stripes[1..] {
+            cluster.shard.assign(stripe.id, self.local_disk(stripe)).await;
         }
         let attaching = cluster.shard.attach_stripes(specs);
         tokio::pin!(attaching);
@@ -303,14 +299,14 @@ impl AttachmentTask {
                 return Ok(None);
             }
         }
-        tracing::info!(volume = %granted.id, name = %granted.name, %epoch, "volume attached");
+        tracing::info!(volume = %held.id, name = %held.name, %epoch, "volume attached");
         if for_clients {
-            cluster.events.record(format!("volume {}: is served here", granted.name));
+            cluster.events.record(format!("volume {}: is served here", held.name));
         }
         let (access, qos) = (wanted.access, (wanted.qos, wanted.read_zones.clone()));
         self.set_qos(qos.clone()).await?;
         let serving =
-            RunningEngine { volume: granted, further, access, replicas: BTreeMap::new(), qos };
+            RunningEngine { volume: held.clone(), access, replicas: BTreeMap::new(), qos };
         let transfers = self.backups.prepare(&held, has_data).await;
         if let Some(attachment) = wanted.access.attachment() {
             let (id, here, gate) = (self.volume, cluster.clone(), transfers.gate());
@@ -327,10 +323,10 @@ impl AttachmentTask {
                             None => engine,
                         }
                     };
-                    let device = gated(engine, Stripe { index: 0, count: 1 });
+                    let device = gated(engine, StripePlace { index: 0, count: 1 });
                     let stripes = match shard.stripe_devices(id) {
                         Some(all) => {
-                            id.stripes().zip(all).map(|(id, it)| gated(it, id.stripe())).collect()
+                            id.stripes().zip(all).map(|(id, it)| gated(it, id.place())).collect()
                         }
                         None => vec![device.clone()],
                     };
@@ -349,9 +345,9 @@ impl AttachmentTask {
     async fn wait_for_transfer(&self) -> bool {
         let has_transfer = || self.cluster.volume(self.volume).is_some_and(|it| it.has_transfer());
         if has_transfer() {
-            let is_ready = |it: &Volume| it.set.members.iter().all(|member| member.ready);
+            let is_ready = |it: &Volume| it.voters().all(|member| member.ready);
             let mut catalogues = self.cluster.meta.catalogue();
-            let ready = catalogues.wait_for(|it| it.stripes(self.volume).all(is_ready));
+            let ready = catalogues.wait_for(|it| it.volume(self.volume).is_none_or(is_ready));
             let _ = timeout(RETRY_MAX, ready).await;
         }
         has_transfer()
@@ -379,12 +375,10 @@ impl AttachmentTask {
         loop {
             self.cluster.work.add(Work::Attach, 1);
             let wanted = self.desired.borrow_and_update().clone();
-            let wanted = wanted.filter(|it| serving.may_continue(it));
+            let wanted = wanted.filter(|it| it.keeps_engine(serving.access, &serving.volume));
             let Some(wanted) = wanted else { return };
             let size_bytes = wanted.size_bytes;
-            for (stripe, DesiredAttachment { replicas, .. }) in
-                volume.stripes().zip(wanted.stripes())
-            {
+            for &DesiredStripe { id: stripe, ref replicas, .. } in &wanted.stripes {
                 let is_new =
                     serving.replicas.insert(stripe, replicas.clone()).as_ref() != Some(replicas);
                 if is_new && shard.set_replicas(stripe, replicas.clone()).await.is_err() {

@@ -19,7 +19,7 @@ use futures_util::FutureExt as _;
 use holdfast_engine::runtime::DiskChangeError;
 use holdfast_io::{BackingFault, BackingFile, Disk};
 use holdfast_replica::{Drive, disk_ids_at, inspect::InspectError, inventory::left_on};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use rustix::io::Errno;
 use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 use tokio::{
@@ -74,7 +74,7 @@ impl DiskMonitor {
         }
         // Each disk has at most one task, so a disk that hangs delays no other and takes one thread.
         let mut tasks = JoinSet::new();
-        let mut checks: BTreeMap<DiskId, AbortHandle> = BTreeMap::new();
+        let mut checks: BTreeMap<DriveId, AbortHandle> = BTreeMap::new();
         let mut reopens: BTreeMap<PathBuf, AbortHandle> = BTreeMap::new();
         loop {
             while tasks.try_join_next().is_some() {}
@@ -94,7 +94,7 @@ impl DiskMonitor {
         }
     }
 
-    async fn check(self, disk: DiskId, config: DiskConfig) {
+    async fn check(self, disk: DriveId, config: DiskConfig) {
         let was_reported = self.disks.fault(disk).is_some();
         let mut found = self.probe(disk, &config).await;
         if matches!(found, Some(Err(_))) && !was_reported {
@@ -152,7 +152,7 @@ impl DiskMonitor {
     /// Returns `None` if the disk is closed or has failed, or if the check was inconclusive.
     async fn probe(
         &self,
-        disk: DiskId,
+        disk: DriveId,
         config: &DiskConfig,
     ) -> Option<Result<DiskSize, BackingFault>> {
         let mut files = Vec::new();
@@ -178,7 +178,7 @@ impl DiskMonitor {
 
     /// Whether the disk has voters, and each of their volumes keeps a quorum of healthy voters without
     /// it. Otherwise its open files may be the last way to read a volume.
-    async fn is_dispensable(&self, disk: DiskId) -> bool {
+    async fn is_dispensable(&self, disk: DriveId) -> bool {
         let catalogue = self.cluster.catalogue();
         let reports = self.cluster.reports(&Scope::everything(self.cluster.node_ids())).await;
         let is_healthy = |copy: &&holdfast_meta::ReplicaMember| {
@@ -190,8 +190,8 @@ impl DiskMonitor {
         };
         let sets = disk
             .parts()
-            .flat_map(|part| catalogue.volumes_on_disk(part))
-            .map(|volume| &volume.set.members);
+            .flat_map(|part| catalogue.stripes_on_disk(part))
+            .map(|stripe| &stripe.get().set.members);
         let mut sets =
             sets.filter(|voters| voters.iter().any(|copy| copy.disk.drive() == disk)).peekable();
         sets.peek().is_some()
@@ -199,13 +199,15 @@ impl DiskMonitor {
     }
 
     /// Follows the size of the device or file system. The reconciler registers the new capacity.
-    async fn resize(&self, disk: DiskId, config: &DiskConfig, extent: &DiskSize) {
+    async fn resize(&self, disk: DriveId, config: &DiskConfig, extent: &DiskSize) {
         let Some((before, _)) = self.disks.capacity_and_open_time(disk) else { return };
         self.disks.set_underlying_bytes(disk, extent.free_bytes);
         let tolerance = if extent.device_bytes.is_some() { 0 } else { before / RESIZE_DIVISOR };
         if let (Some(bytes), limit) = (extent.device_bytes, config.capacity_bytes) {
-            let enlarged = self.cluster.shard.of_disk(disk).run(move |shard| async move {
-                shard.enlarge_disk(disk, bytes, limit);
+            // Only an undivided device has a fixed size in its store.
+            let part = disk.first_part();
+            let enlarged = self.cluster.shard.of_disk(part).run(move |shard| async move {
+                shard.enlarge_disk(part, bytes, limit);
             });
             // The reconciler reports a shard that has stopped.
             let _ = enlarged.await;
@@ -225,15 +227,15 @@ impl DiskMonitor {
         let (path, expected) = (config.path.clone(), self.known_disks.at(&config.path));
         let probed = path.clone();
         let identify = move || match drive_without_first_part(&probed) {
-            Some(id) if expected == Some(id) && !probed.is_dir() => Ok(vec![id]),
+            Some(id) if expected == Some(id) && !probed.is_dir() => Ok(vec![id.first_part()]),
             _ => disk_ids_at(&probed),
         };
         let Ok(Ok(ids)) = spawn_blocking(identify).await else { return };
-        let is_back = |id: &DiskId| {
+        let is_back = |id: &DriveId| {
             expected.is_none_or(|expected| expected == *id)
                 && self.disks.capacity_and_open_time(*id).is_none()
         };
-        if !ids.iter().any(is_back) {
+        if !ids.iter().any(|it| is_back(&it.drive())) {
             return;
         }
         // Ignore `--overwrite`, which must not take effect during an automatic reopen.
@@ -262,7 +264,7 @@ impl DiskMonitor {
         &self,
         config: DiskConfig,
         store: StoreConfig,
-    ) -> Result<DiskId, ReopenError> {
+    ) -> Result<DriveId, ReopenError> {
         // Opening blocks the shard and all its volumes, so another thread reads the disk first.
         let trial = spawn_blocking(move || {
             await_answer(&config.path, &store);
@@ -288,12 +290,12 @@ impl DiskMonitor {
 
 fn inspect(
     files: &[BackingFile],
-    disk: DiskId,
+    disk: DriveId,
     config: &DiskConfig,
 ) -> Result<DiskSize, BackingFault> {
     files.iter().try_for_each(BackingFile::check)?;
     let inaccessible = |error| BackingFault::Inaccessible(config.path.clone(), error);
-    if !disk_ids_at(&config.path).map_err(inaccessible)?.contains(&disk) {
+    if !disk_ids_at(&config.path).map_err(inaccessible)?.contains(&disk.first_part()) {
         return Err(inaccessible(io::Error::other("its superblocks were overwritten")));
     }
     DiskSize::of(config).map_err(inaccessible)

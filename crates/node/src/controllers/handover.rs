@@ -121,7 +121,7 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
     let candidates = leaving.iter().flat_map(|volume| {
-        let nodes = volume.set.all().map(|copy| copy.node).chain(catalogue.relays(volume.id));
+        let nodes = volume.copies().map(|copy| copy.node).chain(catalogue.relays(volume.id));
         nodes.filter(|node| alive(*node)).map(|node| (volume.id, node))
     });
     let candidates: BTreeSet<_> = candidates.collect();

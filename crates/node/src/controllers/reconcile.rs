@@ -14,9 +14,9 @@ use crate::{
 };
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, ProposeError, Volume};
+use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef};
 use holdfast_reconcile::ReplicaFault;
-use holdfast_types::{DiskId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, ReplicaId, StripeId};
 use labels::ReportedLabels;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::{
@@ -41,7 +41,7 @@ pub(crate) struct Reconciler {
     reported: retire::ReportedReplicas,
     tasks: JoinSet<()>,
     registered: watch::Sender<bool>,
-    /// The labels that were already reported for unconfirmed volumes.
+    /// The labels that were already reported for unconfirmed stripes.
     reported_labels: ReportedLabels,
     /// The replicas that were searched for snapshots that the catalogue has forgotten.
     searched: BTreeSet<ReplicaId>,
@@ -80,11 +80,11 @@ impl Reconciler {
     async fn reconcile_replicas(
         &mut self,
         catalogue: &Catalogue,
-        volumes: &[VolumeId],
+        stripes: &[StripeId],
         status: &ShardStatus,
     ) -> Result<bool, NodeError> {
         self.record_disk_failures(status);
-        self.cluster.note_orphans(volumes, status);
+        self.cluster.note_orphans(stripes, status);
         while self.tasks.try_join_next().is_some() {}
         self.healing.retain(|_, task| !task.is_finished());
         // If the metadata group is unavailable, later steps skip it, and the next pass retries.
@@ -97,13 +97,13 @@ impl Reconciler {
         let me = self.cluster.me.id;
         self.retire(catalogue, status);
         // Unconfirmed volumes are skipped, because their catalogue records may be outdated.
-        let volumes = volumes.iter().filter_map(|volume| catalogue.volume(*volume));
-        for volume in volumes.filter(|volume| catalogue.unconfirmed_volume(volume.id).is_none()) {
-            for copy in volume.set.all().filter(|copy| copy.node == me) {
+        let stripes = stripes.iter().filter_map(|stripe| catalogue.stripe(*stripe));
+        for stripe in stripes.filter(|stripe| stripe.unconfirmed.is_none()) {
+            for copy in stripe.set.all().filter(|copy| copy.node == me) {
                 meta_available =
-                    meta_available && self.reconcile_replica(catalogue, volume, copy, status).await;
+                    meta_available && self.reconcile_replica(catalogue, stripe, copy, status).await;
                 meta_available = meta_available
-                    && self.search_for_snapshots(catalogue, volume, copy.disk, copy.replica).await;
+                    && self.search_for_snapshots(catalogue, stripe, copy.disk, copy.replica).await;
             }
         }
         Ok(meta_available)
@@ -138,17 +138,17 @@ impl Reconciler {
             return Ok(false);
         }
         let shard = &self.cluster.shard;
-        for volume in status.unfloored.iter().copied() {
-            let delivered = match self.cluster.volume(volume) {
-                Some(now) => shard.floor_leases(volume, now.epoch).await,
+        for stripe in status.unfloored.iter().copied() {
+            let delivered = match self.cluster.catalogue().stripe(stripe) {
+                Some(now) => shard.floor_leases(stripe, now.volume.epoch).await,
                 // The volume was deleted, so no engine reads from it.
-                None => shard.forget_leases(volume).await,
+                None => shard.forget_leases(stripe).await,
             };
             delivered.map_err(|_| NodeError::shard_gone())?;
         }
         for (disk, id, replica) in needing_floor {
-            match self.cluster.volume(id) {
-                Some(now) => self.set_floor(disk, &now, replica),
+            match self.cluster.catalogue().stripe(id) {
+                Some(now) => self.set_floor(disk, now, replica),
                 // Damage to the log may have lost the replica's deletion.
                 None => self.discard(disk, id, replica),
             }
@@ -156,8 +156,8 @@ impl Reconciler {
         Ok(true)
     }
 
-    fn set_floor(&mut self, disk: DiskId, now: &Volume, replica: ReplicaId) {
-        let (shard, id, epoch) = (self.cluster.shard.clone(), now.id, now.epoch);
+    fn set_floor(&mut self, disk: DiskId, now: StripeRef<'_>, replica: ReplicaId) {
+        let (shard, id, epoch) = (self.cluster.shard.clone(), now.id, now.volume.epoch);
         self.heal(replica, async move {
             if let Err(error) = shard.set_floor(disk, id, replica, epoch).await {
                 tracing::warn!(volume = %id, %replica, %error, "cannot send the current epoch to the replica");
@@ -166,13 +166,13 @@ impl Reconciler {
     }
 
     /// Deletes a replica in a task, if the gate allows it.
-    fn discard(&mut self, disk: DiskId, volume: VolumeId, replica: ReplicaId) {
+    fn discard(&mut self, disk: DiskId, stripe: StripeId, replica: ReplicaId) {
         let cluster = self.cluster.clone();
         self.heal(replica, async move {
-            match gate::delete(&cluster, gate::Candidate { disk, volume, replica }, |_| true).await {
-                Ok(()) => tracing::info!(%volume, %replica, %disk, "replica deleted: it is no longer needed"),
-                Err(gate::Refusal::Retained(reason)) => tracing::debug!(%volume, %replica, %reason, "replica kept"),
-                Err(error) => tracing::warn!(%volume, %replica, %disk, %error, "cannot delete a replica yet"),
+            match gate::delete(&cluster, gate::Candidate { disk, stripe, replica }, |_| true).await {
+                Ok(()) => tracing::info!(volume = %stripe, %replica, %disk, "replica deleted: it is no longer needed"),
+                Err(gate::Refusal::Retained(reason)) => tracing::debug!(volume = %stripe, %replica, %reason, "replica kept"),
+                Err(error) => tracing::warn!(volume = %stripe, %replica, %disk, %error, "cannot delete a replica yet"),
             }
         });
     }

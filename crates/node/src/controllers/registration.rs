@@ -11,7 +11,7 @@ use holdfast_meta::{
     REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 use std::{path::Path, time::Duration};
 
 /// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
@@ -35,8 +35,9 @@ pub(crate) async fn await_engines_if_moved(cluster: &Cluster) {
     if catalogue.node(me).is_none_or(|held| held.peer == cluster.me.peer) {
         return;
     }
-    let here = catalogue.volumes_on(me).filter(|it| it.attached.is_some_and(|at| at.node == me));
-    let mut waiting: Vec<_> = here.map(|volume| volume.id).collect();
+    let here =
+        catalogue.stripes_on(me).filter(|it| it.volume.attached.is_some_and(|at| at.node == me));
+    let mut waiting: Vec<_> = here.map(|stripe| stripe.id).collect();
     let started = async {
         while !waiting.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -96,16 +97,16 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         cluster.shard.status_of(Vec::new()).await.map_err(|_| NodeError::shard_gone())?;
     // The full status is needed only to check the replicas of a disk that is new to the cluster.
     let catalogue = cluster.catalogue();
-    if status.disks.iter().any(|disk| catalogue.disk(disk.disk.drive()).is_none()) {
+    if status.disks.iter().any(|disk| catalogue.drive(disk.disk.drive()).is_none()) {
         status = cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
     }
     let mut all = true;
     // A drive is new to the cluster only if none of its parts holds replicas, so all must be open.
     // A damaged drive is judged by its intact parts, if they hold replicas or are in the catalogue.
-    let is_identified = |drive: DiskId| {
+    let is_identified = |drive: DriveId| {
         let mut parts = status.disks.iter().filter(|it| it.disk.drive() == drive);
         disks.failure(drive).is_some()
-            && parts.any(|it| !it.replicas.is_empty() || catalogue.disk(it.disk).is_some())
+            && parts.any(|it| !it.replicas.is_empty() || catalogue.part(it.disk).is_some())
     };
     let is_open = |part| status.disks.iter().any(|it| it.disk == part);
     let partial: Vec<_> = status
@@ -113,10 +114,10 @@ pub(crate) async fn register(cluster: &Cluster, disks: &DiskInventory) -> Result
         .iter()
         .map(|it| it.disk.drive())
         .filter(|it| {
-            catalogue.disk(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
+            catalogue.drive(*it).is_none() && !it.parts().all(is_open) && !is_identified(*it)
         })
         .collect();
-    for disk in status.with_whole_drives().disks.iter().filter(|it| !partial.contains(&it.disk)) {
+    for disk in status.summed().disks.iter().filter(|it| !partial.contains(&it.disk)) {
         all &= register_disk(cluster, &catalogue, disks, disk).await;
     }
     Ok(all)
@@ -137,16 +138,16 @@ async fn register_disk(
     cluster: &Cluster,
     catalogue: &Catalogue,
     disks: &DiskInventory,
-    disk: &DiskStatus,
+    disk: &DiskStatus<DriveId>,
 ) -> bool {
     let entry = DiskSpec {
-        id: disk.disk,
+        id: disk.disk.first_part(),
         node: cluster.me.id,
         path: disk.label.clone(),
         capacity_bytes: disks.capacity_and_open_time(disk.disk).map_or(0, |(capacity, _)| capacity),
     };
-    let has_all_parts = catalogue.parts_of(disk.disk).all(|part| catalogue.disk(part).is_some());
-    if has_all_parts && catalogue.disk(disk.disk).is_some_and(|held| held.spec() == entry) {
+    let has_all_parts = catalogue.parts_of(entry.id).all(|part| catalogue.part(part).is_some());
+    if has_all_parts && catalogue.drive(disk.disk).is_some_and(|held| held.spec() == entry) {
         // This node may have taken the disk over since its registration was rejected.
         disks.set_unregistered(disk.disk, None);
         return true;
@@ -248,10 +249,14 @@ pub(crate) async fn declare_tags(cluster: &Cluster, placement: &PlacementConfig)
 }
 
 /// Decides about a whole drive from the replicas that it holds.
-pub(crate) fn disk_claim(cluster: &Cluster, catalogue: &Catalogue, disk: &DiskStatus) -> DiskClaim {
+pub(crate) fn disk_claim(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    disk: &DiskStatus<DriveId>,
+) -> DiskClaim {
     let label = |held: &VolumeReport| ReplicaLabel::from_bytes(&held.replica_label);
     let labels: Vec<_> = disk.replicas.iter().map(label).collect();
-    let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_volume(held.volume).is_some();
+    let is_awaited = |held: &VolumeReport| catalogue.unconfirmed_stripe(held.volume).is_some();
     match catalogue.disk_claim(cluster.meta.status().incarnation, disk.disk, &labels) {
         // A recovered catalogue also waits for replicas that have no label.
         DiskClaim::Foreign if disk.replicas.iter().any(is_awaited) => DiskClaim::Register,
@@ -275,7 +280,7 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
 fn unregistered(
     cluster: &Cluster,
     disks: &DiskInventory,
-    disk: &DiskStatus,
+    disk: &DiskStatus<DriveId>,
     reason: String,
 ) -> bool {
     if disks.set_unregistered(disk.disk, Some(reason.clone())) {

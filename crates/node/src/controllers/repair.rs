@@ -21,13 +21,13 @@ use crate::{
 use finding::Answers;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, Fullness, ProposeError, RebalanceRequest, SnapshotChange,
-    Volume,
+    StripeRef, Volume,
     repair_controller::{
         ObservedState, RepairPolicy, is_settled, plan, plan_maintenance,
         trash::{self, Estimate},
     },
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, StripeId, VolumeId};
 use observer::Observer;
 use std::{
     collections::BTreeSet,
@@ -57,9 +57,9 @@ pub(crate) fn rules(config: &Config) -> RepairPolicy {
 fn in_progress(
     catalogue: &Catalogue,
     observed: &ObservedState,
-    volumes: &[&Volume],
+    stripes: &[StripeRef<'_>],
 ) -> BTreeSet<ReplicaId> {
-    let learners = volumes.iter().flat_map(|volume| &volume.set.learners);
+    let learners = stripes.iter().flat_map(|stripe| &stripe.get().set.learners);
     let all = learners.chain(catalogue.dropped().map(|dropped| &dropped.copy));
     all.filter(|copy| observed.disks.contains_key(&copy.disk)).map(|copy| copy.replica).collect()
 }
@@ -67,7 +67,7 @@ fn in_progress(
 /// Whether the cluster has no volume, and nothing that its last volume has left behind.
 fn has_nothing_to_plan(catalogue: &Catalogue) -> bool {
     catalogue.volumes().next().is_none()
-        && catalogue.disks().all(|disk| disk.fullness == Fullness::Normal)
+        && catalogue.parts().all(|disk| disk.fullness == Fullness::Normal)
         && *catalogue.rebalance() == RebalanceRequest::default()
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct RepairController {
     room: RoomForRebuilds,
     changes: ChangeTracker,
     /// The volumes that were not settled when they were last examined.
-    unsettled: BTreeSet<VolumeId>,
+    unsettled: BTreeSet<StripeId>,
     /// The disks that worked at the last full pass.
     working_disks: BTreeSet<DiskId>,
     /// The replicas that were being rebuilt or deleted at the last full pass.
@@ -146,21 +146,21 @@ impl RepairController {
         {
             return self.propose_all(&catalogue, commands, &ObservedState::default()).await;
         }
-        let volumes: Vec<&Volume> = catalogue.volumes().collect();
-        self.cluster.work.add(Work::Resync, volumes.len());
+        let stripes: Vec<StripeRef<'_>> = catalogue.stripes().collect();
+        self.cluster.work.add(Work::Resync, stripes.len());
         let scope = Scope::everything(self.cluster.node_ids());
-        let (answered, spaces, mut observed) = self.observe(&catalogue, &volumes, &scope).await;
+        let (answered, spaces, mut observed) = self.observe(&catalogue, &stripes, &scope).await;
         self.answered = Some(answered);
         sharing::observe(&self.cluster, &spaces, &mut observed).await;
         self.working_disks = observed.disks.keys().copied().collect();
-        self.note_unsettled(&catalogue, &observed, &volumes);
-        self.in_progress = in_progress(&catalogue, &observed, &volumes);
+        self.note_unsettled(&catalogue, &observed, &stripes);
+        self.in_progress = in_progress(&catalogue, &observed, &stripes);
         let commands = self.plan(&catalogue, &mut observed).await;
         let demands =
-            trash::demands(&catalogue, &observed, self.rules, &volumes, Estimate::Measured);
+            trash::demands(&catalogue, &observed, self.rules, &stripes, Estimate::Measured);
         self.room.request(&self.cluster, demands).await;
         if commands.is_empty() {
-            self.changes.resynced(volumes.len(), now);
+            self.changes.resynced(stripes.len(), now);
             return false;
         }
         self.changes.invalidate();
@@ -186,16 +186,20 @@ impl RepairController {
             // A drive's event comes from the first part to reach a level, or the last to leave it.
             let is_known = matches!(command, Command::NoteFullness { disk, fullness } if {
                 let now = self.cluster.catalogue();
-                let others = disk.parts().filter(|part| *part != disk).map(|part| now.fullness(part)).max();
+                let others = disk.drive().parts().filter(|part| *part != disk).map(|part| now.fullness(part)).max();
                 others >= Some(fullness.max(now.fullness(disk)))
             });
+            let stripe = repaired_stripe(&command);
             let restarts_clone = matches!(command, Command::Snapshot(_));
             match self.cluster.propose(command).await {
                 Ok(_) if is_known => changed = true,
                 Ok(_) => {
                     (changed, self.warned_level) = (true, false);
                     tracing::info!("{what}");
-                    self.cluster.events.record(what);
+                    match stripe {
+                        Some(stripe) => self.cluster.events.record_for(stripe, what),
+                        None => self.cluster.events.record(what),
+                    }
                 }
                 // The catalogue has changed since this step was planned.
                 Err(ProposeError::Rejected(reason)) => {
@@ -231,7 +235,7 @@ impl RepairController {
         else {
             return None;
         };
-        let held = self.cluster.snapshot_space(vec![catalogue.disk(disk)?.node]).await;
+        let held = self.cluster.snapshot_space(vec![catalogue.part(disk)?.drive.node]).await;
         blame_snapshots(observed.spaces.get(&disk)?.used_bytes, *held.get(&disk.drive())?)
     }
 
@@ -241,25 +245,27 @@ impl RepairController {
     async fn plan_changed(
         &mut self,
         catalogue: &Catalogue,
-        mut ids: BTreeSet<VolumeId>,
+        changed: BTreeSet<VolumeId>,
     ) -> Option<Vec<Command>> {
+        let mut ids: BTreeSet<_> = changed.into_iter().flat_map(VolumeId::stripes).collect();
         ids.extend(&self.unsettled);
         if ids.len() > SCOPE_VOLUMES_MAX {
             return None;
         }
         self.cluster.work.add(Work::Repair, ids.len());
-        let volumes: Vec<&Volume> = ids.iter().filter_map(|id| catalogue.volume(*id)).collect();
+        let stripes: Vec<StripeRef<'_>> =
+            ids.iter().filter_map(|id| catalogue.stripe(*id)).collect();
         let nodes = Scope::disks(self.cluster.node_ids());
         let scope =
-            volumes.iter().fold(nodes, |scope, volume| scope.with_volume(catalogue, volume));
-        let (answered, _, observed) = self.observe(catalogue, &volumes, &scope).await;
-        self.note_unsettled(catalogue, &observed, &volumes);
+            stripes.iter().fold(nodes, |scope, stripe| scope.with_stripe(catalogue, *stripe));
+        let (answered, _, observed) = self.observe(catalogue, &stripes, &scope).await;
+        self.note_unsettled(catalogue, &observed, &stripes);
         let is_same = self.answered == Some(answered)
             && self.working_disks.iter().eq(observed.disks.keys())
-            && trash::demands(catalogue, &observed, self.rules, &volumes, Estimate::UpperBound)
+            && trash::demands(catalogue, &observed, self.rules, &stripes, Estimate::UpperBound)
                 .is_empty()
-            && self.in_progress == in_progress(catalogue, &observed, &volumes);
-        plan_maintenance(catalogue, &observed, self.rules, &volumes).filter(|_| is_same)
+            && self.in_progress == in_progress(catalogue, &observed, &stripes);
+        plan_maintenance(catalogue, &observed, self.rules, &stripes).filter(|_| is_same)
     }
 
     /// `volumes` must include all that were unsettled before.
@@ -267,11 +273,11 @@ impl RepairController {
         &mut self,
         catalogue: &Catalogue,
         observed: &ObservedState,
-        volumes: &[&Volume],
+        stripes: &[StripeRef<'_>],
     ) {
         let unsettled =
-            volumes.iter().filter(|it| !is_settled(catalogue, observed, self.rules, it));
-        self.unsettled = unsettled.map(|volume| volume.id).collect();
+            stripes.iter().filter(|it| !is_settled(catalogue, observed, self.rules, **it));
+        self.unsettled = unsettled.map(|stripe| stripe.id).collect();
     }
 
     /// Plans the next steps. Only the destinations of engine moves are checked for keys, because a
@@ -306,7 +312,7 @@ impl RepairController {
     async fn observe(
         &mut self,
         catalogue: &Catalogue,
-        volumes: &[&Volume],
+        stripes: &[StripeRef<'_>],
         scope: &Scope,
     ) -> (BTreeSet<NodeId>, Vec<SpaceReport>, ObservedState) {
         let cluster = &self.cluster;
@@ -317,19 +323,20 @@ impl RepairController {
         );
         let (answers, now) = (Answers { reports, vitals }, Instant::now());
         let mut observed =
-            self.observer.observe((catalogue, volumes), (&answers, &spaces), self.rules, now);
+            self.observer.observe((catalogue, stripes), (&answers, &spaces), self.rules, now);
         // Like a node without the key, a node with a hung store could not start an engine.
         for (node, _) in answers.vitals.iter().filter(|(_, it)| it.is_store_hung()) {
-            observed.keyless.extend(volumes.iter().map(|volume| (volume.id, *node)));
+            observed.keyless.extend(stripes.iter().map(|stripe| (stripe.volume.id, *node)));
         }
         observed.disk_moves = cluster.meta.feature_level() >= FeatureLevel::V3;
         // A new leader does not repeat the events of the old one.
-        for (volume, node) in self.observer.newly_slow.iter().filter(|_| self.answered.is_some()) {
-            let Some(Volume { name, .. }) = catalogue.volume(*volume) else { continue };
+        for (stripe, node) in self.observer.newly_slow.iter().filter(|_| self.answered.is_some()) {
+            let Some(Volume { name, .. }) = catalogue.volume(stripe.volume()) else { continue };
             let node = name_of(cluster, *node);
-            cluster
-                .events
-                .record(format!("volume {name}: the replica on {node} is too slow to vote"));
+            cluster.events.record_for(
+                *stripe,
+                format!("volume {name}: the replica on {node} is too slow to vote"),
+            );
         }
         (answers.reports.into_keys().collect(), spaces, observed)
     }
@@ -340,10 +347,10 @@ impl RepairController {
         rules: RepairPolicy,
         catalogue: &Catalogue,
     ) -> ObservedState {
-        let volumes: Vec<&Volume> = catalogue.volumes().collect();
+        let stripes: Vec<StripeRef<'_>> = catalogue.stripes().collect();
         let scope = Scope::everything(cluster.node_ids());
         let (_, spaces, mut observed) =
-            Self::new(cluster.clone(), rules).observe(catalogue, &volumes, &scope).await;
+            Self::new(cluster.clone(), rules).observe(catalogue, &stripes, &scope).await;
         sharing::observe(cluster, &spaces, &mut observed).await;
         observed
     }
@@ -355,27 +362,42 @@ impl RepairController {
         };
         let node = |node| name_of(&self.cluster, node);
         match command {
-            Command::AddReplica { volume, member, .. } => {
-                format!("volume {}: building a new replica on {}", name(*volume), node(member.node))
+            Command::AddReplica { stripe, member, .. } => {
+                format!(
+                    "volume {}: building a new replica on {}",
+                    name(stripe.volume()),
+                    node(member.node)
+                )
             }
-            Command::MoveWithinNode { volume, member, .. } => {
+            Command::MoveWithinNode { stripe, member, .. } => {
                 let to = self.disk(catalogue, member.disk);
-                format!("volume {}: moving a replica within its node, to {to}", name(*volume))
+                format!(
+                    "volume {}: moving a replica within its node, to {to}",
+                    name(stripe.volume())
+                )
             }
-            Command::DropReplica { volume, replica, .. } => {
-                let mut all = catalogue.volume(*volume).into_iter().flat_map(|it| it.set.all());
+            Command::DropReplica { stripe, replica, .. } => {
+                let mut all =
+                    catalogue.stripe(*stripe).into_iter().flat_map(|it| it.get().set.all());
                 let at = all.find(|copy| copy.replica == *replica);
                 let at = at.map_or_else(|| replica.to_string(), |copy| node(copy.node));
                 format!(
                     "volume {}: removing the replica on {at}, which is no longer needed",
-                    name(*volume)
+                    name(stripe.volume())
                 )
             }
-            Command::ChangeSet { volume, .. } => {
-                format!("volume {}: a replica could not be cloned, and is rebuilt", name(*volume))
+            Command::ChangeSet { stripe, .. } => {
+                format!(
+                    "volume {}: a replica could not be cloned, and is rebuilt",
+                    name(stripe.volume())
+                )
             }
-            Command::Snapshot(SnapshotChange::RestartClone { volume, member, .. }) => {
-                format!("volume {}: cloning it again on {}", name(*volume), node(member.node))
+            Command::Snapshot(SnapshotChange::RestartClone { stripe, member, .. }) => {
+                format!(
+                    "volume {}: cloning it again on {}",
+                    name(stripe.volume()),
+                    node(member.node)
+                )
             }
             Command::MoveEngine { volume, to } => {
                 format!("volume {}: requested a move of its engine to {}", name(*volume), node(*to))
@@ -393,16 +415,20 @@ impl RepairController {
             Command::MaintenanceAttach { volume, .. } => {
                 format!("volume {}: maintenance attachment ended", name(*volume))
             }
-            Command::MoveReplica { volume, replica, to, .. } => {
-                let mut all = catalogue.volume(*volume).into_iter().flat_map(|it| it.set.all());
+            Command::MoveReplica { stripe, replica, to, .. } => {
+                let mut all =
+                    catalogue.stripe(*stripe).into_iter().flat_map(|it| it.get().set.all());
                 let Some(copy) = all.find(|copy| copy.replica == *replica) else {
-                    return format!("volume {}: a replica is scheduled to move", name(*volume));
+                    return format!(
+                        "volume {}: a replica is scheduled to move",
+                        name(stripe.volume())
+                    );
                 };
-                let to = match catalogue.disk(*to).filter(|to| to.id != copy.disk) {
-                    Some(to) => format!("is scheduled to move to {}", node(to.node)),
+                let to = match catalogue.part(*to).filter(|to| to.id != copy.disk) {
+                    Some(to) => format!("is scheduled to move to {}", node(to.drive.node)),
                     None => "is no longer scheduled to move".to_owned(),
                 };
-                format!("volume {}: the replica on {} {to}", name(*volume), node(copy.node))
+                format!("volume {}: the replica on {} {to}", name(stripe.volume()), node(copy.node))
             }
             Command::NoteFullness { disk, fullness } => {
                 let what = match fullness {
@@ -421,9 +447,22 @@ impl RepairController {
 
     /// Describes a disk by its path and node.
     fn disk(&self, catalogue: &Catalogue, disk: DiskId) -> String {
-        catalogue.disk(disk).map_or_else(
+        catalogue.part(disk).map_or_else(
             || disk.to_string(),
-            |disk| format!("{} on {}", disk.path, name_of(&self.cluster, disk.node)),
+            |disk| format!("{} on {}", disk.drive.path, name_of(&self.cluster, disk.drive.node)),
         )
+    }
+}
+
+/// The stripe whose replicas a step of the planner changes.
+fn repaired_stripe(command: &Command) -> Option<StripeId> {
+    match command {
+        Command::AddReplica { stripe, .. }
+        | Command::MoveWithinNode { stripe, .. }
+        | Command::DropReplica { stripe, .. }
+        | Command::ChangeSet { stripe, .. }
+        | Command::MoveReplica { stripe, .. }
+        | Command::Snapshot(SnapshotChange::RestartClone { stripe, .. }) => Some(*stripe),
+        _ => None,
     }
 }

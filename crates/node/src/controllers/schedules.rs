@@ -115,7 +115,7 @@ pub(crate) fn to_api(spec: &ScheduleSpec) -> api::ScheduleOptions {
 
 /// A volume's schedules. They pause while its data is arriving.
 pub(super) fn active(catalogue: &Catalogue, id: VolumeId) -> Vec<(ScheduleKey, ScheduleSpec)> {
-    let volume = catalogue.volume(id).filter(|it| id.is_whole() && it.inflow().is_none());
+    let volume = catalogue.volume(id).filter(|it| it.inflow().is_none());
     volume.into_iter().flat_map(Volume::all_schedules).collect()
 }
 

@@ -15,8 +15,8 @@ use compare::compare_part;
 pub(crate) use detached::scrubbing_node;
 use holdfast_engine::scrub::{PART_SLOTS, Scrub, ScrubStep, ScrubTotals, SnapshotSlots};
 use holdfast_io::crashsafe;
-use holdfast_meta::{Catalogue, Volume};
-use holdfast_types::{BlockNo, VolumeId};
+use holdfast_meta::{Catalogue, StripeRef};
+use holdfast_types::{BlockNo, StripeId};
 
 use parking_lot::Mutex;
 use std::{
@@ -42,11 +42,11 @@ const RESUME_DELAY: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub(crate) struct ScrubSchedule {
     file: Arc<PathBuf>,
-    records: Arc<Mutex<BTreeMap<VolumeId, ScrubRecord>>>,
+    records: Arc<Mutex<BTreeMap<StripeId, ScrubRecord>>>,
     /// The volumes to scrub regardless of the interval, each with its earliest start time.
-    requested: Arc<Mutex<BTreeMap<VolumeId, Instant>>>,
+    requested: Arc<Mutex<BTreeMap<StripeId, Instant>>>,
     /// The interrupted scrubs, each with its start time.
-    unfinished: Arc<Mutex<BTreeMap<VolumeId, (Scrub, Instant)>>>,
+    unfinished: Arc<Mutex<BTreeMap<StripeId, (Scrub, Instant)>>>,
     woken: Arc<Notify>,
 }
 
@@ -69,30 +69,30 @@ impl ScrubSchedule {
     }
 
     /// Returns a volume's last scrub result and its current progress.
-    pub(crate) fn of(&self, volume: VolumeId) -> ScrubRecord {
-        let waits = self.requested.lock().contains_key(&volume);
-        let mut known = self.records.lock().get(&volume).copied().unwrap_or_default();
-        let reached = self.unfinished.lock().get(&volume).map_or(0, |(scrub, _)| scrub.percent());
+    pub(crate) fn of(&self, stripe: StripeId) -> ScrubRecord {
+        let waits = self.requested.lock().contains_key(&stripe);
+        let mut known = self.records.lock().get(&stripe).copied().unwrap_or_default();
+        let reached = self.unfinished.lock().get(&stripe).map_or(0, |(scrub, _)| scrub.percent());
         known.percent = known.percent.or(waits.then_some(reached));
         known
     }
 
     /// Queues a volume for an immediate scrub from its first block.
-    pub(crate) fn request(&self, volume: VolumeId) {
-        self.unfinished.lock().remove(&volume);
-        self.requested.lock().insert(volume, Instant::now());
+    pub(crate) fn request(&self, stripe: StripeId) {
+        self.unfinished.lock().remove(&stripe);
+        self.requested.lock().insert(stripe, Instant::now());
         self.woken.notify_one();
     }
 
     /// Adds and removes scrub records to match the volumes that exist, and returns whether any was
     /// added. A new volume's interval starts now on every node, so a volume that moves is scrubbed
     /// early rather than late.
-    fn sync_volumes(&self, volumes: impl IntoIterator<Item = (VolumeId, bool)>) -> bool {
+    fn sync_volumes(&self, stripes: impl IntoIterator<Item = (StripeId, bool)>) -> bool {
         let (mut held, mut is_new) = (self.records.lock(), false);
-        for (volume, exists) in volumes {
+        for (stripe, exists) in stripes {
             if !exists {
-                held.remove(&volume);
-            } else if let Entry::Vacant(entry) = held.entry(volume) {
+                held.remove(&stripe);
+            } else if let Entry::Vacant(entry) = held.entry(stripe) {
                 entry.insert(ScrubRecord { at_s: now_s(), ..ScrubRecord::default() });
                 is_new = true;
             }
@@ -104,54 +104,54 @@ impl ScrubSchedule {
     /// one if `every_s` has passed since then.
     fn take_next(
         &self,
-        served: &BTreeSet<VolumeId>,
+        served: &BTreeSet<StripeId>,
         every_s: u64,
         now: Instant,
-    ) -> Option<VolumeId> {
-        self.unfinished.lock().retain(|volume, _| served.contains(volume));
+    ) -> Option<StripeId> {
+        self.unfinished.lock().retain(|stripe, _| served.contains(stripe));
         let mut asked = self.requested.lock();
-        asked.retain(|volume, _| served.contains(volume));
-        let ready = asked.iter().find(|(_, from)| **from <= now).map(|(volume, _)| *volume);
-        if let Some(volume) = ready {
-            asked.remove(&volume);
+        asked.retain(|stripe, _| served.contains(stripe));
+        let ready = asked.iter().find(|(_, from)| **from <= now).map(|(stripe, _)| *stripe);
+        if let Some(stripe) = ready {
+            asked.remove(&stripe);
             return ready;
         }
         let (held, now_s) = (self.records.lock(), now_s());
-        let known = served.iter().filter_map(|volume| held.get_key_value(volume));
-        let old = known.filter(|(volume, known)| {
-            !asked.contains_key(volume)
+        let known = served.iter().filter_map(|stripe| held.get_key_value(stripe));
+        let old = known.filter(|(stripe, known)| {
+            !asked.contains_key(stripe)
                 // A date in the future comes from a wrong clock, and must not postpone the scrub.
                 && now_s.abs_diff(known.at_s) >= every_s
         });
-        old.min_by_key(|(_, known)| known.at_s).map(|(volume, _)| *volume)
+        old.min_by_key(|(_, known)| known.at_s).map(|(stripe, _)| *stripe)
     }
 
-    fn set(&self, volume: VolumeId, change: impl FnOnce(&mut ScrubRecord)) {
-        change(self.records.lock().entry(volume).or_default());
+    fn set(&self, stripe: StripeId, change: impl FnOnce(&mut ScrubRecord)) {
+        change(self.records.lock().entry(stripe).or_default());
     }
 
     /// Writes the scrub results to their file. This call blocks on disk I/O.
     fn save(&self) -> io::Result<()> {
-        let line = |(volume, known): (&VolumeId, &ScrubRecord)| {
+        let line = |(stripe, known): (&StripeId, &ScrubRecord)| {
             let ScrubRecord { at_s, blocks, repaired: mended, different, .. } = known;
-            format!("{volume} {at_s} {blocks} {mended} {different}\n")
+            format!("{stripe} {at_s} {blocks} {mended} {different}\n")
         };
         let lines: String = self.records.lock().iter().map(line).collect();
         crashsafe::atomic_write(&self.file, format!("{FIRST_LINE}\n{lines}").as_bytes())
     }
 }
 
-fn parse(text: &str) -> BTreeMap<VolumeId, ScrubRecord> {
+fn parse(text: &str) -> BTreeMap<StripeId, ScrubRecord> {
     let mut lines = text.lines();
     if lines.next() != Some(FIRST_LINE) {
         return BTreeMap::new();
     }
     let known = |line: &str| {
         let mut words = line.split(' ');
-        let volume = words.next()?.parse().ok()?;
+        let stripe = words.next()?.parse().ok()?;
         let numbers: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
         let [at_s, blocks, mended, different] = *numbers.as_slice() else { return None };
-        Some((volume, ScrubRecord { at_s, blocks, repaired: mended, different, percent: None }))
+        Some((stripe, ScrubRecord { at_s, blocks, repaired: mended, different, percent: None }))
     };
     lines.filter_map(known).collect()
 }
@@ -162,8 +162,10 @@ pub(crate) async fn run(cluster: Cluster, scrubs: ScrubSchedule, config: ScrubCo
         Duration::from_millis(config.every_ms / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
     let mut seen = Arc::default();
     loop {
-        while let Some(volume) = next(&cluster, &scrubs, &mut seen, config).await {
-            scrub(&cluster, &scrubs, &volume, config).await;
+        while let Some(id) = next(&cluster, &scrubs, &mut seen, config).await {
+            if let Some(stripe) = seen.stripe(id) {
+                scrub(&cluster, &scrubs, stripe, config).await;
+            }
         }
         tokio::select! {
             () = tokio::time::sleep(poll_interval) => {}
@@ -178,23 +180,24 @@ async fn next(
     scrubs: &ScrubSchedule,
     seen: &mut Arc<Catalogue>,
     config: ScrubConfig,
-) -> Option<Volume> {
+) -> Option<StripeId> {
     let served = cluster.shard.gather(|shard| shard.running_engines()).await.ok()?;
     let catalogue = cluster.catalogue();
     let unused = detached::volumes(&catalogue, cluster.me.id);
-    let served: BTreeSet<VolumeId> = served.into_iter().chain(unused).collect();
+    let served: BTreeSet<StripeId> = served.into_iter().chain(unused).collect();
     let earlier = std::mem::replace(seen, catalogue.clone());
     if earlier.volume_count() == 0 && catalogue.volume_count() > 0 {
         // These volumes were deleted while the node was down.
-        scrubs.records.lock().retain(|volume, _| catalogue.volume(*volume).is_some());
+        scrubs.records.lock().retain(|stripe, _| catalogue.stripe(*stripe).is_some());
     }
-    let exists = |volume| (volume, catalogue.volume(volume).is_some());
-    if scrubs.sync_volumes(catalogue.changed_volumes(&earlier).map(exists)) {
+    let exists = |stripe| (stripe, catalogue.stripe(stripe).is_some());
+    if scrubs.sync_volumes(catalogue.changed_stripes(&earlier).map(exists)) {
         // Without this save, every restart would postpone a new volume's first scrub.
         save(scrubs).await;
     }
-    let next = scrubs.take_next(&served, config.every_ms / 1000, Instant::now())?;
-    catalogue.volume(next).cloned()
+    scrubs
+        .take_next(&served, config.every_ms / 1000, Instant::now())
+        .filter(|id| catalogue.stripe(*id).is_some())
 }
 
 async fn save(scrubs: &ScrubSchedule) {
@@ -205,8 +208,13 @@ async fn save(scrubs: &ScrubSchedule) {
     }
 }
 
-async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, config: ScrubConfig) {
-    let (id, name) = (volume.id, &volume.name);
+async fn scrub(
+    cluster: &Cluster,
+    scrubs: &ScrubSchedule,
+    stripe: StripeRef<'_>,
+    config: ScrubConfig,
+) {
+    let (id, name) = (stripe.id, &stripe.volume.name);
     let every = Duration::from_millis(config.every_ms);
     // An interrupted scrub starts over after a full interval, so that one offline replica cannot
     // keep the others from being read on schedule.
@@ -215,21 +223,21 @@ async fn scrub(cluster: &Cluster, scrubs: &ScrubSchedule, volume: &Volume, confi
     let (mut scrub, began) = match unfinished {
         Some(unfinished) => unfinished,
         None => {
-            let scrub = Scrub::new(volume.size_bytes, PART_SLOTS, config.bytes_per_s);
-            (scrub.with_snapshots(snapshots::list(cluster, volume).await), Instant::now())
+            let scrub = Scrub::new(stripe.volume.size_bytes, PART_SLOTS, config.bytes_per_s);
+            (scrub.with_snapshots(snapshots::list(cluster, stripe).await), Instant::now())
         }
     };
     let ended = drive(cluster, scrubs, id, &mut scrub).await;
     let ScrubTotals { blocks, repaired: mended, unrepaired: unmended, different } = scrub.totals();
     if (is_new || ended.is_ok()) && mended + unmended + different > 0 {
         cluster.events.record(format!(
-            "volume {name}: scrub repaired {mended} bad copies of blocks and could not repair \
+            "volume {stripe}: scrub repaired {mended} bad copies of blocks and could not repair \
              {unmended}; {different} blocks differ between replicas"
         ));
     }
     if let Err(why) = ended {
         if is_new {
-            cluster.events.record(format!("volume {name}: scrub did not finish: {why}"));
+            cluster.events.record_for(id, format!("volume {name}: scrub did not finish: {why}"));
         }
         // A request that arrived meanwhile starts a new scrub at once instead of resuming this one.
         if !scrubs.requested.lock().contains_key(&id) {
@@ -268,29 +276,29 @@ enum Interruption {
 async fn drive(
     cluster: &Cluster,
     scrubs: &ScrubSchedule,
-    id: VolumeId,
+    id: StripeId,
     scrub: &mut Scrub,
 ) -> Result<(), Interruption> {
     loop {
         scrubs.set(id, |known| known.percent = Some(scrub.percent()));
         // A scrub can take hours, during which replicas and engines may move.
         let catalogue = cluster.catalogue();
-        let volume = catalogue.volume(id).ok_or(Interruption::Deleted)?;
-        if scrubbing_node(&catalogue, volume) != Some(cluster.me.id) {
+        let stripe = catalogue.stripe(id).ok_or(Interruption::Deleted)?;
+        if scrubbing_node(&catalogue, stripe) != Some(cluster.me.id) {
             return Err(Interruption::Moved);
         }
         match scrub.step() {
-            ScrubStep::Compare(slots) => compare_step(cluster, volume, scrub, None, slots).await,
+            ScrubStep::Compare(slots) => compare_step(cluster, stripe, scrub, None, slots).await,
             ScrubStep::CompareSnapshot(snapshot, slots) => {
-                compare_step(cluster, volume, scrub, Some(snapshot), slots).await;
+                compare_step(cluster, stripe, scrub, Some(snapshot), slots).await;
             }
             ScrubStep::RepairSnapshot(snapshot, bad) => {
                 for block in bad {
-                    snapshots::repair_block(cluster, volume, snapshot, block).await;
+                    snapshots::repair_block(cluster, stripe, snapshot, block).await;
                 }
             }
             ScrubStep::Repair(bad) => {
-                if !repair_blocks(cluster, volume, bad).await {
+                if !repair_blocks(cluster, stripe, bad).await {
                     return Err(Interruption::NoEngine);
                 }
             }
@@ -303,17 +311,17 @@ async fn drive(
 
 async fn compare_step(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     scrub: &mut Scrub,
     snapshot: Option<SnapshotSlots>,
     slots: Range<u64>,
 ) {
     let began = Instant::now();
-    let walked = compare_part(cluster, volume, snapshot, slots).await;
+    let walked = compare_part(cluster, stripe, snapshot, slots).await;
     let different = walked.found.intact_differences();
     if different > 0 {
         tracing::error!(
-            volume = %volume.name, ?snapshot, different, first = ?walked.found.listed.first(),
+            volume = %stripe.volume.name, ?snapshot, different, first = ?walked.found.listed.first(),
             "replicas differ in blocks that match their checksums; this is a bug, please report it \
              with the output of `holdfast replica verify`"
         );
@@ -322,10 +330,10 @@ async fn compare_step(
 }
 
 /// Asks an engine to rewrite `bad`, and returns whether it accepted the request.
-async fn repair_blocks(cluster: &Cluster, volume: &Volume, bad: Vec<BlockNo>) -> bool {
-    match volume.attached {
-        None => detached::repair_blocks(cluster, volume.id, bad).await,
-        Some(_) => matches!(cluster.shard.repair(volume.id, bad).await, Ok(true)),
+async fn repair_blocks(cluster: &Cluster, stripe: StripeRef<'_>, bad: Vec<BlockNo>) -> bool {
+    match stripe.volume.attached {
+        None => detached::repair_blocks(cluster, stripe.id, bad).await,
+        Some(_) => matches!(cluster.shard.repair(stripe.id, bad).await, Ok(true)),
     }
 }
 
@@ -337,7 +345,7 @@ mod tests {
     fn an_interrupted_scrub_resumes_before_the_next_interval() {
         let dir = tempfile::tempdir().unwrap();
         let scrubs = ScrubSchedule::load(dir.path().join(FILE)).unwrap();
-        let (old, new) = (VolumeId::from_u128(1), VolumeId::from_u128(2));
+        let (old, new) = (StripeId::from_u128(1), StripeId::from_u128(2));
         let (served, now) = (BTreeSet::from([old, new]), Instant::now());
         let next = |at| scrubs.take_next(&served, 3600, at);
         assert!(
@@ -367,17 +375,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         let scrubs = ScrubSchedule::load(file.clone()).unwrap();
-        let volume = VolumeId::from_u128(7);
-        assert_eq!(scrubs.of(volume), ScrubRecord::default());
+        let stripe = StripeId::from_u128(7);
+        assert_eq!(scrubs.of(stripe), ScrubRecord::default());
         let done = ScrubRecord { at_s: 5, blocks: 9, repaired: 1, different: 0, percent: None };
-        scrubs.set(volume, |known| *known = ScrubRecord { percent: Some(40), ..done });
-        assert_eq!(scrubs.of(volume).percent, Some(40));
+        scrubs.set(stripe, |known| *known = ScrubRecord { percent: Some(40), ..done });
+        assert_eq!(scrubs.of(stripe).percent, Some(40));
         scrubs.save().unwrap();
         let again = ScrubSchedule::load(file.clone()).unwrap();
-        assert_eq!(again.of(volume), done);
-        again.request(volume);
-        assert_eq!(again.of(volume).percent, Some(0), "a requested scrub is reported at 0%");
+        assert_eq!(again.of(stripe), done);
+        again.request(stripe);
+        assert_eq!(again.of(stripe).percent, Some(0), "a requested scrub is reported at 0%");
         std::fs::write(&file, "something else\n1 2 3\n").unwrap();
-        assert_eq!(ScrubSchedule::load(file).unwrap().of(volume), ScrubRecord::default());
+        assert_eq!(ScrubSchedule::load(file).unwrap().of(stripe), ScrubRecord::default());
     }
 }

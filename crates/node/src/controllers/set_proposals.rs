@@ -5,8 +5,8 @@
 use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
-use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
-use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, VolumeId};
+use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, VolumeSummary};
+use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, StripeId};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
 
@@ -19,7 +19,7 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// What an engine proposes.
 struct ProposedSet {
-    volume: VolumeId,
+    stripe: StripeId,
     epoch: Epoch,
     generation: Generation,
     members: Vec<ReplicaId>,
@@ -35,8 +35,8 @@ pub(crate) async fn forward(cluster: Cluster, mut proposals: mpsc::Receiver<SetP
 }
 
 async fn propose(cluster: Cluster, proposal: SetProposal) {
-    let SetProposal { volume, epoch, generation, members, mut answer } = proposal;
-    let wanted = ProposedSet { volume, epoch, generation, members };
+    let SetProposal { volume: stripe, epoch, generation, members, mut answer } = proposal;
+    let wanted = ProposedSet { stripe, epoch, generation, members };
     let asked = async {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
@@ -51,9 +51,9 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
         // The engine has stopped, and its successor reads the set from the catalogue.
         () = answer.closed() => return,
     };
-    tracing::info!(%volume, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
+    tracing::info!(volume = %stripe, %epoch, %generation, wanted = ?wanted.members, ?said, "replica set changed");
     if let SetAnswer::InForce { members, .. } = &said {
-        record_event(&cluster, volume, members);
+        record_event(&cluster, stripe, members);
     }
     // The send fails only if the engine has just stopped, which is equally harmless.
     let _ = answer.send(said);
@@ -61,26 +61,32 @@ async fn propose(cluster: Cluster, proposal: SetProposal) {
 }
 
 /// Records an event that lists the nodes of the new voting replicas.
-fn record_event(cluster: &Cluster, volume: VolumeId, members: &[ReplicaId]) {
-    let Some(volume) = cluster.volume(volume) else { return };
-    let voters = volume.set.all().filter(|copy| members.contains(&copy.replica));
-    let nodes: Vec<String> = voters.map(|copy| name_of(cluster, copy.node)).collect();
-    let text = format!("volume {}: voting replicas are now on {}", volume.name, nodes.join(", "));
-    cluster.events.record(text);
+fn record_event(cluster: &Cluster, stripe: StripeId, members: &[ReplicaId]) {
+    let catalogue = cluster.catalogue();
+    let Some(stripe) = catalogue.stripe(stripe) else { return };
+    let voters = stripe.set.all().filter(|copy| members.contains(&copy.replica));
+    let mut nodes: Vec<String> = voters.map(|copy| name_of(cluster, copy.node)).collect();
+    // Stripes order their sets differently.
+    if stripe.volume.id.is_striped() {
+        nodes.sort();
+    }
+    let text =
+        format!("volume {}: voting replicas are now on {}", stripe.volume.name, nodes.join(", "));
+    cluster.events.record_for(stripe.id, text);
 }
 
 /// Proposes the change once. Returns `None` if the outcome is unknown.
 async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
-        volume: wanted.volume,
+        stripe: wanted.stripe,
         epoch: wanted.epoch,
         generation: wanted.generation,
         members: wanted.members.clone(),
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
+        Ok(CommandOutcome::Volume(stripe)) => Some(current_set(&stripe, wanted)),
         Ok(other) => {
-            tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
+            tracing::error!(volume = %wanted.stripe, ?other, "unexpected response to a replica set change");
             None
         }
         Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => {
@@ -91,29 +97,29 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             Some(SetAnswer::Fenced { epoch: wanted.epoch.next() })
         }
         Err(ProposeError::Rejected(reason)) => {
-            tracing::debug!(volume = %wanted.volume, %reason, "replica set not changed");
+            tracing::debug!(volume = %wanted.stripe, %reason, "replica set not changed");
             // The engine needs the current set, and the local catalogue may lag.
             cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-            match cluster.volume(wanted.volume) {
-                Some(volume) if is_undecided(&volume, wanted) => {
-                    finalize_refusal(cluster, wanted, &volume).await
+            match cluster.catalogue().stripe(wanted.stripe).map(|it| it.summary()) {
+                Some(stripe) if is_undecided(&stripe, wanted) => {
+                    finalize_refusal(cluster, wanted, &stripe).await
                 }
-                Some(volume) => Some(current_set(&volume, wanted)),
+                Some(stripe) => Some(current_set(&stripe, wanted)),
                 None => Some(SetAnswer::Fenced { epoch: wanted.epoch.next() }),
             }
         }
         Err(
             error @ (ProposeError::Level(_) | ProposeError::Unavailable(_) | ProposeError::Unknown),
         ) => {
-            tracing::debug!(volume = %wanted.volume, %error, "replica set change is not confirmed yet");
+            tracing::debug!(volume = %wanted.stripe, %error, "replica set change is not confirmed yet");
             None
         }
     }
 }
 
 /// Whether a duplicate of the rejected proposal could still be accepted.
-fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
-    volume.epoch == wanted.epoch && volume.set.generation == wanted.generation
+fn is_undecided(stripe: &VolumeSummary, wanted: &ProposedSet) -> bool {
+    stripe.epoch == wanted.epoch && stripe.set.generation == wanted.generation
 }
 
 /// Makes a rejection final. An earlier attempt that timed out may still be in flight, and the
@@ -123,27 +129,27 @@ fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
 async fn finalize_refusal(
     cluster: &Cluster,
     wanted: &ProposedSet,
-    volume: &Volume,
+    stripe: &VolumeSummary,
 ) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
-        volume: wanted.volume,
+        stripe: wanted.stripe,
         epoch: wanted.epoch,
         generation: wanted.generation,
-        members: volume.set.members.iter().map(|member| member.replica).collect(),
+        members: stripe.set.members.iter().map(|member| member.replica).collect(),
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
+        Ok(CommandOutcome::Volume(stripe)) => Some(current_set(&stripe, wanted)),
         // The caller retries from the start, which determines the outcome.
         Ok(_) | Err(_) => None,
     }
 }
 
-fn current_set(volume: &Volume, wanted: &ProposedSet) -> SetAnswer {
-    if volume.epoch != wanted.epoch {
-        return SetAnswer::Fenced { epoch: volume.epoch };
+fn current_set(stripe: &VolumeSummary, wanted: &ProposedSet) -> SetAnswer {
+    if stripe.epoch != wanted.epoch {
+        return SetAnswer::Fenced { epoch: stripe.epoch };
     }
     SetAnswer::InForce {
-        generation: volume.set.generation,
-        members: volume.set.members.iter().map(|member| member.replica).collect(),
+        generation: stripe.set.generation,
+        members: stripe.set.members.iter().map(|member| member.replica).collect(),
     }
 }

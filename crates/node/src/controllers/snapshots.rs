@@ -22,7 +22,7 @@ pub(crate) async fn engine_node(cluster: &Cluster, volume: &Volume) -> NodeId {
     if let Some(node) = cluster.catalogue().engine_node(volume) {
         return node;
     }
-    let mut nodes: Vec<_> = volume.set.members.iter().map(|member| member.node).collect();
+    let mut nodes: Vec<_> = volume.voters().map(|member| member.node).collect();
     nodes.sort_by_key(|node| *node != me);
     for node in nodes {
         if node == me || cluster.silent_ms(node).await.is_none() {

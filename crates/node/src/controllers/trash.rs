@@ -6,7 +6,7 @@ pub(crate) mod space;
 
 use crate::{cluster::Cluster, peer::Room};
 use holdfast_meta::{Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, StripeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
@@ -41,19 +41,19 @@ pub(crate) async fn purge(
 
 /// The disk that the repair controller last asked to make room for each volume, and when.
 #[derive(Default)]
-pub(super) struct RoomForRebuilds(BTreeMap<VolumeId, (DiskId, Instant)>);
+pub(super) struct RoomForRebuilds(BTreeMap<StripeId, (DiskId, Instant)>);
 
 impl RoomForRebuilds {
     /// Asks each disk to make room for one of the `demands`.
     pub(super) async fn request(&mut self, cluster: &Cluster, demands: Vec<Demand>) {
         self.0.retain(|_, (_, at)| at.elapsed() < OTHER_DISK_AFTER);
         let mut asked = BTreeSet::new();
-        for Demand { volume, disk, bytes } in demands {
-            if self.0.get(&volume).is_some_and(|(earlier, _)| earlier.drive() != disk.drive()) {
+        for Demand { stripe, disk, bytes } in demands {
+            if self.0.get(&stripe).is_some_and(|(earlier, _)| earlier.drive() != disk.drive()) {
                 continue;
             }
-            self.0.insert(volume, (disk, Instant::now()));
-            if let Some(volume) = cluster.volume(volume).filter(|_| asked.insert(disk)) {
+            self.0.insert(stripe, (disk, Instant::now()));
+            if let Some(volume) = cluster.volume(stripe.volume()).filter(|_| asked.insert(disk)) {
                 cluster.request_room(disk, Room::Replica(bytes), &volume.name).await;
             }
         }

@@ -30,7 +30,7 @@ pub(crate) use availability::FULL_BELOW_BYTES;
 pub(crate) use conditions::Conditions;
 pub(crate) use evidence::{
     BackupEvidence, DiskEvidence, DrainEvidence, Evidence, Focus, Neighbour, NodeEvidence,
-    RebuildEvidence, ReplicaEvidence, VolumeEvidence,
+    RebuildEvidence, ReplicaEvidence, StripeEvidence,
 };
 pub(crate) use upgrades::{ChangeEvidence, UpgradeChange};
 
@@ -53,7 +53,7 @@ fn apply_rules(report: &mut Report<'_>) {
     latency::round_trips(report);
     for volume in &evidence.volumes {
         if let Some(reason) = blind_spots::reason(report, volume) {
-            report.unknown.insert(volume.id.whole(), reason);
+            report.unknown.insert(volume.id.volume(), reason);
             continue;
         }
         latency::bandwidth(report, volume);
@@ -97,7 +97,7 @@ fn summary(evidence: &Evidence, conditions: &Conditions, findings: &[Condition])
     let Some(volume) = evidence.subject_volume() else {
         return "No problem was found in the cluster.".to_owned();
     };
-    if let Some(unknown) = conditions.why_unknown(volume.id.whole()) {
+    if let Some(unknown) = conditions.why_unknown(volume.id.volume()) {
         return unknown;
     }
     let is_idle = evidence.trace(volume).map(|trace| trace.io.requests() == 0);

@@ -5,7 +5,7 @@
 
 use super::sampler::{Reading, micros};
 use crate::{cluster::Cluster, peer::DiskPace};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ const OPERATION_BYTES: u64 = 64 << 10;
 
 /// The measurements of all working disks.
 #[derive(Default)]
-pub(crate) struct DiskPaces(Mutex<BTreeMap<DiskId, PaceMeter>>);
+pub(crate) struct DiskPaces(Mutex<BTreeMap<DriveId, PaceMeter>>);
 
 impl DiskPaces {
     /// Takes readings until the shards stop.
@@ -66,7 +66,7 @@ impl DiskPaces {
         }
     }
 
-    pub(super) fn report(&self) -> Vec<(DiskId, DiskPace)> {
+    pub(super) fn report(&self) -> Vec<(DriveId, DiskPace)> {
         self.0.lock().iter().map(|(disk, meter)| (*disk, meter.pace())).collect()
     }
 }

@@ -19,14 +19,16 @@ impl Diagnostics {
         let census = cluster.shard.each(|shard| async move { shard.census() }).await?;
         let census = census.into_iter().collect();
         let disks = cluster.shard.status_of(Vec::new()).await?.disks;
-        let disks = disks.iter().map(|disk| (disk.disk, self.failure(disk).is_some()));
+        let disks = disks
+            .iter()
+            .map(|disk| (disk.disk, self.failure(disk.disk.drive(), &disk.failure).is_some()));
         let mut found = compare(&catalogue, cluster.me.id, census, disks.collect());
         found.not_serving.extend(waits.into_iter().map(|(volume, _)| volume));
         Ok(found)
     }
 
     pub(super) async fn vitals(&self, cluster: &Cluster) -> Result<Vitals, ShardGone> {
-        let status = cluster.shard.status_of(Vec::new()).await?.with_whole_drives();
+        let status = cluster.shard.status_of(Vec::new()).await?.summed();
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let busy = status.disks.iter().filter(|disk| {
             (disk.in_flight > 0 || self.disks.is_check_overdue(disk.disk)) && disk.failure.is_none()
@@ -59,15 +61,15 @@ fn compare(
 ) -> Exceptions {
     let Census { serving, lagging, held, suspect } = census;
     let mut found = Exceptions { disks, lagging, suspect, ..Exceptions::default() };
-    for volume in catalogue.volumes_on(node) {
-        for replica in volume.set.all() {
+    for stripe in catalogue.stripes_on(node) {
+        for replica in stripe.set.all() {
             if replica.node == node && held.binary_search(&replica.replica).is_err() {
                 found.absent.push(replica.replica);
             }
         }
-        let is_attached = volume.attached.is_some_and(|attached| attached.node == node);
-        if is_attached && serving.binary_search(&volume.id).is_err() {
-            found.not_serving.push(volume.id);
+        let is_attached = stripe.volume.attached.is_some_and(|attached| attached.node == node);
+        if is_attached && serving.binary_search(&stripe.id).is_err() {
+            found.not_serving.push(stripe.id);
         }
     }
     found

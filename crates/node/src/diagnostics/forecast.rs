@@ -2,7 +2,7 @@
 
 use crate::{peer::Trend, storage::space};
 use holdfast_engine::runtime::ShardHandle;
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,7 +22,7 @@ const DAY_S: u64 = 86_400;
 
 /// The history of all working disks. It is not persisted.
 #[derive(Default)]
-pub(crate) struct UsageHistory(Mutex<BTreeMap<DiskId, DiskHistory>>);
+pub(crate) struct UsageHistory(Mutex<BTreeMap<DriveId, DiskHistory>>);
 
 #[derive(Default)]
 struct DiskHistory {
@@ -48,7 +48,7 @@ impl UsageHistory {
         }
     }
 
-    pub(super) fn trend(&self, disk: DiskId) -> Option<Trend> {
+    pub(super) fn trend(&self, disk: DriveId) -> Option<Trend> {
         self.0.lock().get(&disk)?.trend
     }
 }

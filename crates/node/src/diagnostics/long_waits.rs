@@ -6,7 +6,7 @@ use crate::{
     peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse},
 };
 use holdfast_engine::runtime::ShardGone;
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A wait of 15 s must show in every report of health, and a summary is cached for up to 4 s.
@@ -16,15 +16,15 @@ const LONG_WAIT: Duration = Duration::from_secs(11);
 const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 
 /// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
-pub(crate) type LongWaits = BTreeMap<VolumeId, Vec<(NodeId, u64)>>;
+pub(crate) type LongWaits = BTreeMap<StripeId, Vec<(NodeId, u64)>>;
 
 /// The long waits at this node's engines and relays, in milliseconds.
-pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(VolumeId, u64)>, ShardGone> {
+pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, ShardGone> {
     let at_engines = cluster.shard.gather(|shard| shard.long_waits(LONG_WAIT)).await?;
     let mut at_relays = cluster.shard.gather(|_| relay::long_waits(LONG_WAIT)).await?;
     let catalogue = cluster.catalogue();
     at_relays.retain(|(id, waited, cut_off)| {
-        let qos = catalogue.volume(id.whole()).map(|volume| volume.qos);
+        let qos = catalogue.volume(id.volume()).map(|volume| volume.qos);
         let has_limits = qos.is_some_and(|qos| qos.max_iops > 0 || qos.max_bytes_per_s > 0);
         !has_limits || *cut_off >= LONG_WAIT || *waited >= LONG_WAIT_UNDER_LIMITS
     });

@@ -11,7 +11,7 @@ use crate::{
 };
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{IoTotals, MemberStatus, Shard, ShardGone, VolumeStatus};
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -31,7 +31,7 @@ const SUBJECTS_MAX: usize = 16;
 struct Observation {
     reading: Reading,
     /// The pairs of a volume and a disk whose write-ahead log blocks that volume's writes.
-    blocked: Vec<(VolumeId, DiskId)>,
+    blocked: Vec<(VolumeId, DriveId)>,
 }
 
 /// Runs a probe. The caller adds the connection limit.
@@ -73,9 +73,9 @@ pub(super) async fn run(
 
 /// Counts the hits and misses of each disk's map cache during one window.
 pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>, ShardGone> {
-    let first = cluster.shard.status_of(Vec::new()).await?.with_whole_drives().disks;
+    let first = cluster.shard.status_of(Vec::new()).await?.summed().disks;
     sleep(WINDOW).await;
-    let last = cluster.shard.status_of(Vec::new()).await?.with_whole_drives().disks;
+    let last = cluster.shard.status_of(Vec::new()).await?.summed().disks;
     let samples = last.iter().filter_map(|status| {
         let (disk, now) = (status.disk, status.map_cache);
         let before = first.iter().find(|it| it.disk == disk)?.map_cache;
@@ -102,12 +102,12 @@ fn busiest_shard(first: &Reading, last: &Reading) -> usize {
 async fn observe(cluster: &Cluster, volumes: &[VolumeId]) -> Result<Vec<Observation>, ShardGone> {
     let (start, mut observed) = (Instant::now(), Vec::new());
     loop {
-        let blocked = |shard: &Shard, volumes: &[VolumeId]| {
+        let blocked = |shard: &Shard, volumes: &[StripeId]| {
             let blocked = volumes.iter().flat_map(|volume| {
                 shard
                     .disks_blocking_writes(*volume)
                     .into_iter()
-                    .map(|disk| (volume.whole(), disk.drive()))
+                    .map(|disk| (volume.volume(), disk.drive()))
             });
             blocked.collect()
         };
@@ -135,7 +135,7 @@ async fn shortest_round_trip(cluster: &Cluster, peer: NodeId) -> Option<(NodeId,
     Some((peer, round_trips.into_iter().min()?))
 }
 
-fn slices(observed: &[Observation], disk: DiskId) -> Vec<DiskWork> {
+fn slices(observed: &[Observation], disk: DriveId) -> Vec<DiskWork> {
     let (mut start, mut slices) = (&observed[0].reading, Vec::new());
     for Observation { reading, .. } in observed {
         if reading.at - start.at >= SLICE {
@@ -148,33 +148,34 @@ fn slices(observed: &[Observation], disk: DiskId) -> Vec<DiskWork> {
 }
 
 /// Summarises the observations of the engine whose final state is `last`.
-fn trace(observed: &[Observation], last: &VolumeStatus) -> VolumeTrace {
+fn trace(observed: &[Observation], last: &VolumeStatus<VolumeId>) -> VolumeTrace {
     let of_engine = observed.iter().filter_map(|observation| {
         let mut volumes = observation.reading.status.volumes.iter();
         Some((observation, volumes.find(|it| (it.volume, it.epoch) == (last.volume, last.epoch))?))
     });
     // The list is never empty, because it includes the last observation.
-    let seen: Vec<(&Observation, &VolumeStatus)> = of_engine.collect();
+    let seen: Vec<(&Observation, &VolumeStatus<VolumeId>)> = of_engine.collect();
     let ((start, first), (end, _)) = (seen[0], seen[seen.len() - 1]);
     let window_us = micros(end.reading.at - start.reading.at);
     let records = last.last_lsn.get().saturating_sub(first.last_lsn.get())
-        / u64::from(last.volume.stripe().count);
+        / u64::from(last.volume.stripe_count());
     let percent = |count: usize| (count * 100 / seen.len()) as u8;
     let member = |member: &MemberStatus| {
         let states = seen.iter().flat_map(|(_, volume)| &volume.members);
         let states = states.filter(|state| state.replica == member.replica);
         let lags: Vec<u64> = states.clone().filter_map(|state| state.lag).collect();
         let blocked =
-            seen.iter().filter(|(it, _)| it.blocked.contains(&(last.volume, member.disk)));
+            seen.iter().filter(|(it, _)| it.blocked.contains(&(last.volume, member.disk.drive())));
         MemberTrace {
             node: member.node,
-            disk: member.disk,
+            disk: member.disk.drive(),
             ack_us: ack_time_us(&lags, records, window_us),
             backlog_percent: percent(states.filter(|state| state.queued_bytes > 0).count()),
             log_wait_percent: percent(blocked.count()),
         }
     };
-    let totals = |status: &VolumeStatus| IoTotals::new(status.counters, &status.latencies);
+    let totals =
+        |status: &VolumeStatus<VolumeId>| IoTotals::new(status.counters, &status.latencies);
     VolumeTrace {
         volume: last.volume,
         io: totals(last).since(totals(first)).into(),

@@ -5,7 +5,7 @@
 //! counts.
 
 use holdfast_engine::runtime::CatchUpStatus;
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -18,7 +18,7 @@ const REMEMBER: Duration = Duration::from_secs(300);
 
 /// The recent catch-ups of a node.
 #[derive(Default)]
-pub(super) struct RebuildMarks(BTreeMap<VolumeId, Rebuild>);
+pub(super) struct RebuildMarks(BTreeMap<StripeId, Rebuild>);
 
 struct Rebuild {
     mark: u64,
@@ -56,7 +56,7 @@ impl Rebuild {
 impl RebuildMarks {
     /// Adds a sample, and returns [`crate::peer::Vitals::rebuild_marks`]. A catch-up that waits for
     /// its turn advances whenever a running one does.
-    pub(super) fn sample(&mut self, all: &[CatchUpStatus], now: Instant) -> Vec<(VolumeId, u64)> {
+    pub(super) fn sample(&mut self, all: &[CatchUpStatus], now: Instant) -> Vec<(StripeId, u64)> {
         let (running, waiting): (Vec<_>, Vec<_>) =
             all.iter().partition(|it| it.progress.began_ms.is_some());
         let mut queue_advances = false;
@@ -87,7 +87,7 @@ mod tests {
 
     fn status(volume: u128, began_ms: Option<u64>, bytes: u64) -> CatchUpStatus {
         CatchUpStatus {
-            volume: VolumeId::from_u128(volume),
+            volume: StripeId::from_u128(volume),
             source: None,
             state: "",
             last: Lsn::ZERO,

@@ -12,7 +12,7 @@ use crate::{
 use holdfast_engine::runtime::{
     CatchUpStatus, DiskStatus, Shard, ShardGone, ShardStatus, ShardUsage, VolumeLoad,
 };
-use holdfast_types::VolumeId;
+use holdfast_types::{DriveId, StripeId, VolumeId};
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
@@ -30,7 +30,7 @@ pub(super) struct Reading {
     pub(super) at: Instant,
     /// For each shard, its usage and the time that it took to answer.
     pub(super) shards: Vec<(ShardUsage, Duration)>,
-    pub(super) status: ShardStatus,
+    pub(super) status: holdfast_engine::runtime::SummedStatus,
     /// The shards with an engine or a replica of the volumes.
     pub(super) involved: Vec<usize>,
 }
@@ -40,7 +40,7 @@ impl Reading {
     pub(super) async fn take<T: Send + 'static>(
         cluster: &Cluster,
         volumes: Vec<VolumeId>,
-        also: fn(&Shard, &[VolumeId]) -> Vec<T>,
+        also: fn(&Shard, &[StripeId]) -> Vec<T>,
     ) -> Result<(Self, Vec<T>), ShardGone> {
         let volumes: Vec<_> = volumes.into_iter().flat_map(VolumeId::stripes).collect();
         let read = move |shard: Shard| async move {
@@ -57,8 +57,7 @@ impl Reading {
         let holders =
             status.disks.iter().filter(|disk| !disk.replicas.is_empty()).map(|disk| disk.shard);
         let involved = holders.chain(status.volumes.iter().map(|volume| volume.shard)).collect();
-        let reading =
-            Self { at, shards, status: status.with_whole_volumes().with_whole_drives(), involved };
+        let reading = Self { at, shards, status: status.summed(), involved };
         Ok((reading, lists.into_iter().flatten().collect()))
     }
 
@@ -73,7 +72,7 @@ impl Reading {
 
     /// Returns the I/O that `disk` has done since this reading, or nothing if the disk was not open
     /// then.
-    pub(super) fn work_until(&self, disk: &DiskStatus) -> DiskWork {
+    pub(super) fn work_until(&self, disk: &DiskStatus<DriveId>) -> DiskWork {
         let earlier = self.status.disks.iter().find(|earlier| earlier.disk == disk.disk);
         let earlier = earlier.unwrap_or(disk).work;
         DiskWork {
@@ -108,13 +107,13 @@ impl Diagnostics {
         let (end, volumes) = read(cluster).await?;
         let catch_ups = cluster.shard.gather(Shard::catch_ups).await?;
         let spaces = space::of_drives(&cluster.shard).await?;
-        let disk = |disk: &DiskStatus| {
+        let disk = |disk: &DiskStatus<DriveId>| {
             let space = spaces.iter().find(|space| space.disk == disk.disk);
             let log_used = disk.log.size_bytes.saturating_sub(disk.log.free_bytes);
             DiskSample {
                 disk: disk.disk,
                 shard: disk.shard as u16,
-                failure: self.failure(disk),
+                failure: self.failure(disk.disk, &disk.failure),
                 work: start.work_until(disk),
                 in_flight: disk.in_flight as u64,
                 space: space.map(|space| (space.used_bytes, space.free_bytes)),

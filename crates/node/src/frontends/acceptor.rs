@@ -171,7 +171,7 @@ impl Acceptor {
         clients::watch(&self.control.security, &stream);
         let socket = stream.detach();
         let mismatches = self.sector_mismatches.clone();
-        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
+        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
             move |shard| async move {
                 serve_here(&shard, &permit, socket, negotiated, &peer, &mismatches).await;
                 drop(permit);

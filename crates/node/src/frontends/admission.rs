@@ -292,7 +292,7 @@ impl Exports for Admission {
         let catalogue = self.control.cluster.catalogue();
         let here = catalogue
             .volumes_on(self.control.cluster.me.id)
-            .filter(|volume| volume.id.is_whole() && !self.needs_number(volume))
+            .filter(|volume| !self.needs_number(volume))
             .filter_map(|volume| {
                 Some(exports::export(volume, self.is_read_only(&catalogue, volume)?))
             });

@@ -5,7 +5,7 @@
 //! therefore grouped by host: either a remote IP address or this node's own machine.
 
 use holdfast_io::net::{Address, Stream};
-use holdfast_types::VolumeId;
+use holdfast_types::{StripeId, VolumeId};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Instant};
 
@@ -60,7 +60,7 @@ pub(crate) struct ClientRegistry(Arc<Mutex<BTreeMap<VolumeId, VolumeClients>>>);
 struct VolumeClients {
     hosts: Vec<HostConnections>,
     /// The number of connections that each stripe has been given.
-    by_stripe: BTreeMap<VolumeId, usize>,
+    by_stripe: BTreeMap<StripeId, usize>,
 }
 
 /// Keeps a connection registered until the guard is dropped.
@@ -68,7 +68,7 @@ struct VolumeClients {
 pub(crate) struct ConnectionGuard {
     clients: ClientRegistry,
     /// The stripe that had the fewest connections when this one arrived.
-    pub(crate) stripe: VolumeId,
+    pub(crate) stripe: StripeId,
     machine: ClientHost,
 }
 
@@ -87,8 +87,10 @@ impl ClientRegistry {
     ) -> (ConnectionGuard, Option<Vec<ClientHost>>) {
         let mut volumes = self.0.lock();
         let VolumeClients { hosts: present, by_stripe } = volumes.entry(volume).or_default();
-        let stripe =
-            volume.stripes().min_by_key(|it| by_stripe.get(it).unwrap_or(&0)).unwrap_or(volume);
+        let stripe = volume
+            .stripes()
+            .min_by_key(|it| by_stripe.get(it).unwrap_or(&0))
+            .unwrap_or(volume.first_stripe());
         *by_stripe.entry(stripe).or_default() += 1;
         let presence = ConnectionGuard { clients: self.clone(), stripe, machine };
         if let Some(client) = present.iter_mut().find(|client| client.machine == machine) {
@@ -105,7 +107,7 @@ impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         let mut volumes = self.clients.0.lock();
         if let Some(VolumeClients { hosts: present, by_stripe }) =
-            volumes.get_mut(&self.stripe.whole())
+            volumes.get_mut(&self.stripe.volume())
         {
             by_stripe.entry(self.stripe).and_modify(|count| *count -= 1);
             present.retain_mut(|client| {
@@ -113,7 +115,7 @@ impl Drop for ConnectionGuard {
                 client.connections > 0
             });
             if present.is_empty() {
-                volumes.remove(&self.stripe.whole());
+                volumes.remove(&self.stripe.volume());
             }
         }
     }

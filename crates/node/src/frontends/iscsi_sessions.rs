@@ -153,7 +153,7 @@ impl Acceptor {
         let socket = stream.detach();
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
         let removable = self.iscsi.removable;
-        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
+        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
             move |shard| async move {
                 let make = |target, port, shared| {
                     let identity = UnitIdentity { volume, target, port, removable };
@@ -179,7 +179,7 @@ impl Acceptor {
         portals::refresh(&self.control.cluster, &self.portals, self.control.cluster.node_ids())
             .await;
         let (cluster, catalogue) = (&self.control.cluster, self.control.cluster.catalogue());
-        let attached = catalogue.whole_volumes().filter(|volume| volume.attached.is_some());
+        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut targets: Vec<Target> = attached
             .map(|volume| portals::target(&self.portals, cluster.me.id, &catalogue, volume))
             .collect();

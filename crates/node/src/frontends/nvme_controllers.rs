@@ -168,7 +168,7 @@ impl Acceptor {
         };
         let (socket, volume, peer) = (stream.detach(), permit.volume, peer.to_string());
         let (cluster, control) = (self.control.cluster.clone(), Handle::current());
-        let serving = self.control.cluster.shard.of_volume(permit.presence.stripe).spawn(
+        let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(
             move |shard| async move {
                 let stream = match socket.attach() {
                     Ok(stream) => stream,
@@ -225,7 +225,7 @@ impl Acceptor {
         portals::refresh(cluster, &self.portals, cluster.node_ids()).await;
         let catalogue = cluster.catalogue();
         let paths = |volume| nvme_paths::announced(&self.portals, me, &catalogue, volume);
-        let attached = catalogue.whole_volumes().filter(|volume| volume.attached.is_some());
+        let attached = catalogue.volumes().filter(|volume| volume.attached.is_some());
         let mut records: Vec<_> = attached.flat_map(paths).collect();
         if let Some(ip) = local_ip.filter(|_| self.portals.own_nvme.wildcard_port.is_some()) {
             let own = portals::portal_group_tag(&catalogue, me);

@@ -104,7 +104,7 @@ pub(super) fn announced(
     volume: &Volume,
 ) -> Vec<DiscoveryRecord> {
     let (mut nodes, for_readers) = (portals::serving(volume, me), volume.readers.contains(&me));
-    for node in volume.set.members.iter().map(|replica| replica.node).chain([me]) {
+    for node in volume.voters().map(|replica| replica.node).chain([me]) {
         if !for_readers && !nodes.contains(&node) && can_add(catalogue, volume, node) {
             nodes.push(node);
         }

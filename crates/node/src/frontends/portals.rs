@@ -224,7 +224,7 @@ mod tests {
         let cluster = ClusterId::from_u128(0x0123_4567_89ab_cdef << 64);
         catalogue.apply(&Command::InitCluster { cluster }).unwrap();
         let volume = holdfast_meta::VolumeSummary {
-            id: VolumeId::from_u128(1),
+            id: VolumeId::from_u128(1).first_stripe(),
             name: "db".parse().unwrap(),
             size_bytes: 4096,
             logical_block_bytes: 512,

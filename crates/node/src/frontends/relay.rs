@@ -20,7 +20,7 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::Stream;
 use holdfast_link::greeting;
-use holdfast_types::{AttachmentNo, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, NodeId, StripeId, VolumeId};
 use holdfast_wire::peer::{HelloPurpose, Welcome};
 use std::{
     cell::RefCell,
@@ -76,7 +76,7 @@ struct ActiveRelay {
 
 std::thread_local! {
     /// The relays of the current shard.
-    static ACTIVE_RELAYS: RefCell<BTreeMap<VolumeId, ActiveRelay>> = const { RefCell::new(BTreeMap::new()) };
+    static ACTIVE_RELAYS: RefCell<BTreeMap<StripeId, ActiveRelay>> = const { RefCell::new(BTreeMap::new()) };
     /// The devices through which this shard's clients reach the relays of striped volumes.
     static STRIPED: RefCell<BTreeMap<VolumeId, Weak<StripedDevice>>> =
         const { RefCell::new(BTreeMap::new()) };
@@ -94,9 +94,13 @@ pub(crate) async fn relay_to(
     let shared = shard_exports::shared(&cluster.shard, id).await?;
     if !id.is_striped() {
         let begin = move |shard| async move {
-            if let Some(relay) =
-                start_or_redirect(shard, router, (me, engine), (id, attachment), geometry)
-            {
+            if let Some(relay) = start_or_redirect(
+                shard,
+                router,
+                (me, engine),
+                (id.first_stripe(), attachment),
+                geometry,
+            ) {
                 shard_exports::publish(id, (relay, Vec::new()), attachment, shared);
             }
         };
@@ -121,7 +125,7 @@ pub(crate) async fn relay_to(
                 servers.into_iter().for_each(|end| shard.serve_device(end, relay.clone()))
             })
         };
-        is_new = cluster.shard.of_volume(stripe).run(begin).await?.is_some();
+        is_new = cluster.shard.of_stripe(stripe).run(begin).await?.is_some();
     }
     for (thread, ends) in cluster.shard.all().iter().zip(by_shard) {
         let (geometry, shared) = (geometry.clone(), shared.clone());
@@ -151,7 +155,7 @@ fn start_or_redirect(
     shard: Shard,
     router: Router,
     (me, engine): (NodeId, NodeId),
-    (id, attachment): (VolumeId, AttachmentNo),
+    (id, attachment): (StripeId, AttachmentNo),
     geometry: Geometry,
 ) -> Option<Rc<dyn BlockDevice>> {
     let known = ACTIVE_RELAYS.with_borrow(|all| {
@@ -205,7 +209,7 @@ pub(crate) async fn is_connected(cluster: &Cluster, volume: VolumeId) -> Option<
 
 /// Lists the current shard's relays at which a request has waited for `at_least`, with that wait and
 /// the time since the relay was last known to reach its engine.
-pub(crate) fn long_waits(at_least: Duration) -> Vec<(VolumeId, Duration, Duration)> {
+pub(crate) fn long_waits(at_least: Duration) -> Vec<(StripeId, Duration, Duration)> {
     let now = std::time::Instant::now();
     ACTIVE_RELAYS.with_borrow(|all| {
         let waits = all.iter().map(|(id, it)| {
@@ -229,26 +233,26 @@ async fn connect(
     shard: Shard,
     me: NodeId,
     uplink: Rc<Uplink>,
-    (volume, attachment): (VolumeId, AttachmentNo),
+    (stripe, attachment): (StripeId, AttachmentNo),
 ) -> Result<Stream, RelayError> {
     let engine = uplink.engine.get();
     if engine != me {
-        let purpose = match (attachment, reservations::node_fence(volume.whole())) {
-            (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume },
-            (attachment, fence) => HelloPurpose::Reserved { volume, fence, attachment },
+        let purpose = match (attachment, reservations::node_fence(stripe.volume())) {
+            (AttachmentNo::ZERO, 0) => HelloPurpose::Volume { volume: stripe },
+            (attachment, fence) => HelloPurpose::Reserved { volume: stripe, fence, attachment },
         };
         return Ok(match uplink.via.get() {
             Some(via) => uplink.router.tunnel(via, engine, purpose).await?.attach()?,
             None => shard.connect(engine, purpose).await?,
         });
     }
-    if !shard_exports::matches_attachment(volume.whole(), attachment) {
+    if !shard_exports::matches_attachment(stripe.volume(), attachment) {
         return Err(RelayError::AttachmentEnded);
     }
-    let device = shard_exports::stripe_device(volume).ok_or(RelayError::NoEngine)?;
+    let device = shard_exports::stripe_device(stripe).ok_or(RelayError::NoEngine)?;
     let pair = UnixStream::pair().and_then(|(a, b)| Ok((Stream::unix(a)?, Stream::unix(b)?)));
     let (ours, theirs) = pair?;
-    let negotiated = negotiated(volume.to_string(), device.geometry());
+    let negotiated = negotiated(stripe.to_string(), device.geometry());
     spawn_local(async move {
         let connections = shard_exports::connections();
         nbd::serve(theirs, negotiated, device, &connections, shard.pool()).await
@@ -277,10 +281,10 @@ pub(crate) async fn admit(
     connections: &ConnectionLimiter,
     mut stream: Stream,
     origin: RelayOrigin,
-    volume: VolumeId,
+    stripe: StripeId,
 ) {
     let RelayOrigin { node: from, attachment, fence } = origin;
-    let export = match served_here(cluster, exports, from, volume.whole()).await {
+    let export = match served_here(cluster, exports, from, stripe.volume()).await {
         Ok(export) => export,
         Err(error) => {
             let reason = error.to_string();
@@ -290,19 +294,19 @@ pub(crate) async fn admit(
         }
     };
     let (me, socket, connections) = (cluster.me.id, stream.detach(), connections.clone());
-    let serving = cluster.shard.of_volume(volume).spawn(move |shard| async move {
+    let serving = cluster.shard.of_stripe(stripe).spawn(move |shard| async move {
         let mut stream = match socket.attach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(node = %from, %error, "cannot serve a relay"),
         };
-        if reservations::fence(volume.whole()) > fence {
+        if reservations::fence(stripe.volume()) > fence {
             // The relay might forward I/O that a newer reservation forbids. It reconnects once it
             // has applied the change.
             let reason = "the volume's reservations have changed".to_owned();
             let _ = greeting::welcome(&mut stream, Welcome::Refused { reason }).await;
             return;
         }
-        if !shard_exports::matches_attachment(volume.whole(), attachment) {
+        if !shard_exports::matches_attachment(stripe.volume(), attachment) {
             // The relay's clients belong to an earlier attachment, or to a later one that this node
             // has not applied yet.
             let _ = greeting::welcome(
@@ -312,7 +316,7 @@ pub(crate) async fn admit(
             .await;
             return;
         }
-        let Some(target) = shard_exports::relay_target(volume, from) else { return };
+        let Some(target) = shard_exports::relay_target(stripe, from) else { return };
         // The slot is taken after closing the node's previous connection, which held one too.
         let _slot = match connections.enter().await {
             Ok(slot) => slot,
@@ -327,10 +331,10 @@ pub(crate) async fn admit(
             return;
         }
         let negotiated = negotiated(export.name, export.geometry);
-        tracing::debug!(%volume, node = %from, "relay connected");
+        tracing::debug!(volume = %stripe, node = %from, "relay connected");
         let end =
             nbd::serve(stream, negotiated, target.device, &target.connections, shard.pool()).await;
-        tracing::debug!(%volume, node = %from, ?end, "relay disconnected");
+        tracing::debug!(volume = %stripe, node = %from, ?end, "relay disconnected");
     });
     if serving.await.is_err() {
         tracing::debug!("the shard stopped before a connection reached it");

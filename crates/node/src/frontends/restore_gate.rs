@@ -5,7 +5,7 @@ use holdfast_backup::LEAF_SLOTS;
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Extent, Geometry, Op, Reply, Request, Session,
 };
-use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, Stripe};
+use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, StripePlace};
 use std::{
     cell::RefCell,
     collections::BTreeSet,
@@ -52,7 +52,7 @@ pub(crate) struct RestoreGate(Rc<Gate>);
 struct Gate {
     engine: Rc<dyn BlockDevice>,
     /// The stripe that `engine` stores. It is stripe 0 of 1 for a whole volume.
-    stripe: Stripe,
+    stripe: StripePlace,
     link: GateLink,
     /// The engine must accept the restore's writes, so the gate refuses those of clients.
     read_only: bool,
@@ -64,7 +64,7 @@ struct Gate {
 impl RestoreGate {
     pub(crate) fn new(
         engine: Rc<dyn BlockDevice>,
-        stripe: Stripe,
+        stripe: StripePlace,
         link: GateLink,
         read_only: bool,
     ) -> Self {
@@ -321,7 +321,7 @@ mod tests {
         let link = GateLink { cursor: Arc::default(), demands };
         let gate = RestoreGate::new(
             Rc::new(Silent(RefCell::default(), requests)),
-            Stripe { index: 0, count: 1 },
+            StripePlace { index: 0, count: 1 },
             link,
             false,
         );

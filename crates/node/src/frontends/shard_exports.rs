@@ -13,7 +13,7 @@ use holdfast_frontend::{
     scsi::{SharedUnit, Unit},
 };
 use holdfast_reconcile::AttachMode;
-use holdfast_types::{AttachmentNo, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, NodeId, StripeId, VolumeId};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -46,7 +46,7 @@ struct ShardExport {
     /// The device of each stripe, for relays. The list is empty unless the engines are on this node.
     stripes: Vec<Rc<dyn BlockDevice>>,
     /// The nodes that relay the volume, each with one connection for each stripe.
-    nodes: BTreeMap<(NodeId, VolumeId), Connections>,
+    nodes: BTreeMap<(NodeId, StripeId), Connections>,
 }
 
 /// What the clients of a volume on one shard must know of those on the others.
@@ -188,18 +188,18 @@ pub(crate) fn iscsi_target(
 }
 
 /// Returns the device of a stripe whose engine is on this node.
-pub(crate) fn stripe_device(stripe: VolumeId) -> Option<Rc<dyn BlockDevice>> {
+pub(crate) fn stripe_device(stripe: StripeId) -> Option<Rc<dyn BlockDevice>> {
     SHARD_EXPORTS.with_borrow(|all| {
-        all.volumes.get(&stripe.whole())?.stripes.get(usize::from(stripe.stripe().index)).cloned()
+        all.volumes.get(&stripe.volume())?.stripes.get(usize::from(stripe.place().index)).cloned()
     })
 }
 
 /// Returns the target for a relaying node. This closes that node's previous connection, so that its
 /// stale requests cannot run after those of the new connection.
-pub(crate) fn relay_target(stripe: VolumeId, node: NodeId) -> Option<ConnectionTarget> {
+pub(crate) fn relay_target(stripe: StripeId, node: NodeId) -> Option<ConnectionTarget> {
     let (device, connections) = (stripe_device(stripe)?, connections());
     let older = SHARD_EXPORTS.with_borrow_mut(|all| {
-        all.volumes.get_mut(&stripe.whole())?.nodes.insert((node, stripe), connections.clone())
+        all.volumes.get_mut(&stripe.volume())?.nodes.insert((node, stripe), connections.clone())
     });
     if let Some(older) = older {
         older.close();

@@ -44,12 +44,13 @@ pub(crate) fn engine_reason(
     let absent =
         voters.clone().filter(|copy| matches!(copy.state, MemberState::Down | MemberState::Lost));
     let absent: Vec<NodeId> = absent.map(|copy| copy.node).collect();
-    let is_doubted = || cluster.volume(status.volume).is_some_and(|it| !it.doubts.is_empty());
+    let is_doubted =
+        || cluster.catalogue().stripe(status.volume).is_some_and(|it| !it.doubts.is_empty());
     if status.state == StateName::Fencing && !absent.is_empty() && is_doubted() {
         return Some(format!("{}, and another was rolled back", waits_for(cluster, &absent)));
     }
     if is_majority_without(&absent, voters.count()) {
-        let why = failures.failure_reason(status.volume);
+        let why = failures.failure_reason(status.volume.volume());
         return Some(why.unwrap_or_else(|| match status.state {
             StateName::Serving => {
                 "is waiting for its replicas' nodes to renew their leases".to_owned()
@@ -77,13 +78,13 @@ pub(crate) fn no_engine_reason(
     };
     let alive = shard.peers.iter().filter(|peer| peer.alive).map(|peer| peer.node);
     let alive: BTreeSet<NodeId> = alive.chain([cluster.me.id]).collect();
-    let voters = &known.set.members;
-    let absent = voters.iter().map(|copy| copy.node).filter(|node| !alive.contains(node));
-    let absent: Vec<NodeId> = absent.collect();
-    match is_majority_without(&absent, voters.len()) {
-        true => other(),
-        false => waits_for(cluster, &absent),
-    }
+    let waits = known.stripes.iter().find_map(|stripe| {
+        let voters = &stripe.set.members;
+        let absent = voters.iter().map(|copy| copy.node).filter(|node| !alive.contains(node));
+        let absent: Vec<NodeId> = absent.collect();
+        (!is_majority_without(&absent, voters.len())).then(|| waits_for(cluster, &absent))
+    });
+    waits.unwrap_or_else(other)
 }
 
 fn is_majority_without(absent: &[NodeId], voters: usize) -> bool {

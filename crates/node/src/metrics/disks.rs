@@ -6,12 +6,14 @@ use super::{
 };
 use holdfast_engine::runtime::DiskStatus;
 use holdfast_meta::Fullness;
+use holdfast_types::DriveId;
 
 impl MetricSources {
     pub(super) fn disks(&self, page: &mut MetricsPage) {
-        type Value<'a> = &'a dyn Fn(&DiskStatus) -> f64;
-        let space = |disk: &DiskStatus| self.spaces.iter().find(|space| space.disk == disk.disk);
-        let size = |disk: &DiskStatus| {
+        type Value<'a> = &'a dyn Fn(&DiskStatus<DriveId>) -> f64;
+        let space =
+            |disk: &DiskStatus<DriveId>| self.spaces.iter().find(|space| space.disk == disk.disk);
+        let size = |disk: &DiskStatus<DriveId>| {
             space(disk).map_or(0.0, |space| (space.used_bytes + space.free_bytes) as f64)
         };
         let each: [(&str, MetricKind, &str, Value<'_>); 14] = [

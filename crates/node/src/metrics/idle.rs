@@ -1,7 +1,7 @@
 //! Decides which engines are idle, so that the default page can omit most of their series.
 
 use super::volumes::is_serving;
-use holdfast_engine::runtime::{MemberState, MemberStatus, ShardStatus, VolumeStatus};
+use holdfast_engine::runtime::{MemberState, MemberStatus, SummedStatus, VolumeStatus};
 use holdfast_meta::Catalogue;
 use holdfast_types::VolumeId;
 use std::{
@@ -27,11 +27,11 @@ pub(super) struct Sample {
 }
 
 /// Samples the engines that were not asked to stop.
-pub(super) fn samples(shard: &ShardStatus, catalogue: &Catalogue) -> Vec<Sample> {
+pub(super) fn samples(shard: &SummedStatus, catalogue: &Catalogue) -> Vec<Sample> {
     let is_in_sync = |copy: &MemberStatus| {
         copy.state == MemberState::Streaming && copy.lag == Some(0) && copy.queued_bytes == 0
     };
-    let sample = |engine: &VolumeStatus| {
+    let sample = |engine: &VolumeStatus<VolumeId>| {
         let wanted = catalogue.volume(engine.volume).map_or(0, |volume| volume.replicas);
         let done = engine.counters;
         Sample {
@@ -39,7 +39,7 @@ pub(super) fn samples(shard: &ShardStatus, catalogue: &Catalogue) -> Vec<Sample>
             requests: done.reads + done.writes + done.flushes + done.discards + done.errors,
             is_settled: is_serving(engine)
                 && engine.in_flight == 0
-                && engine.members.len() >= usize::from(wanted)
+                && engine.members.len() >= usize::from(wanted) * engine.volume.stripes().len()
                 && engine.members.iter().all(is_in_sync),
         }
     };

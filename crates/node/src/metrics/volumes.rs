@@ -5,22 +5,23 @@ use super::{
     text::{MetricKind, MetricsPage},
 };
 use holdfast_engine::runtime::{Latencies, MemberState, MemberStatus, StateName, VolumeStatus};
+use holdfast_types::VolumeId;
 use std::cmp::Reverse;
 
 /// Whether the engine can complete both reads and writes.
-pub(super) fn is_serving(volume: &VolumeStatus) -> bool {
+pub(super) fn is_serving(volume: &VolumeStatus<VolumeId>) -> bool {
     volume.has_lease && volume.has_quorum && volume.state == StateName::Serving
 }
 
 impl MetricSources {
     /// Engines that were not asked to stop.
-    fn engines(&self) -> impl Iterator<Item = (String, &VolumeStatus)> {
+    fn engines(&self) -> impl Iterator<Item = (String, &VolumeStatus<VolumeId>)> {
         let engines = self.shard.volumes.iter().filter(|volume| volume.stopped.is_none());
         engines.map(|volume| (self.volume(volume.volume), volume))
     }
 
     /// Engines whose I/O and replica series are on the page.
-    fn detailed_engines(&self) -> impl Iterator<Item = (String, &VolumeStatus)> {
+    fn detailed_engines(&self) -> impl Iterator<Item = (String, &VolumeStatus<VolumeId>)> {
         self.engines().filter(|(_, volume)| !self.idle.contains(&volume.volume))
     }
 
@@ -73,7 +74,7 @@ impl MetricSources {
                 throttled.add(&[("volume", &name), ("cause", cause)], ns as f64 / 1e9);
             }
         }
-        type Value<'a> = &'a dyn Fn(&VolumeStatus) -> u64;
+        type Value<'a> = &'a dyn Fn(&VolumeStatus<VolumeId>) -> u64;
         let each: [(&str, MetricKind, &str, Value<'_>); 3] = [
             (
                 "holdfast_volume_errors_total",
@@ -107,7 +108,7 @@ impl MetricSources {
 
     /// The series that every engine has, even an idle one.
     pub(super) fn volume_states(&self, page: &mut MetricsPage) {
-        type Value<'a> = &'a dyn Fn(&VolumeStatus) -> u64;
+        type Value<'a> = &'a dyn Fn(&VolumeStatus<VolumeId>) -> u64;
         let each: [(&str, &str, Value<'_>); 3] = [
             ("holdfast_volume_sessions", "Connections to the engine of a volume.", &|volume| {
                 volume.sessions as u64

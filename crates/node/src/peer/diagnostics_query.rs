@@ -3,7 +3,7 @@
 
 use super::{HealthHistory, RebuildReport, Vitals};
 use holdfast_engine::runtime::{IoTotals, VolumeCounters};
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A query about a node's load or health.
@@ -51,18 +51,18 @@ pub(crate) enum DiagnosticsResponse {
         Vec<(String, String)>,
         Vec<String>,
         Vec<holdfast_types::waits::OverdueWait>,
-        Vec<(DiskId, super::DiskPace)>,
+        Vec<(DriveId, super::DiskPace)>,
     ),
     PathFaults(Vec<super::PathFault>),
     /// The longest wait of each volume, in milliseconds.
-    LongWaits(Vec<(VolumeId, u64)>),
+    LongWaits(Vec<(StripeId, u64)>),
     CatalogueLags(bool),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MapCacheSample {
-    pub(crate) disk: DiskId,
+    pub(crate) disk: DriveId,
     pub(crate) limit_bytes: u64,
     pub(crate) used_bytes: u64,
     pub(crate) map_bytes: u64,
@@ -152,7 +152,7 @@ impl IoSample {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VolumeSample {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) shard: u16,
     pub(crate) io: IoSample,
     pub(crate) in_flight: u64,
@@ -160,7 +160,7 @@ pub(crate) struct VolumeSample {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskSample {
-    pub(crate) disk: DiskId,
+    pub(crate) disk: DriveId,
     pub(crate) shard: u16,
     pub(crate) failure: Option<String>,
     pub(crate) work: DiskWork,
@@ -190,7 +190,7 @@ pub(crate) struct Trend {
 /// A local replica that is being rebuilt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RebuildSample {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) source: Option<NodeId>,
     pub(crate) progress: RebuildReport,
 }
@@ -208,7 +208,7 @@ pub(crate) struct Exceptions {
     pub(crate) lagging: Vec<(ReplicaId, String)>,
     /// The volumes that are attached to the node and have no serving engine, or whose clients have
     /// long waited at the node.
-    pub(crate) not_serving: Vec<VolumeId>,
+    pub(crate) not_serving: Vec<StripeId>,
 }
 
 /// What a node has observed during a probe.
@@ -223,7 +223,7 @@ pub(crate) struct ProbeReport {
     /// delays of this order, which are the fault of neither a disk nor the network.
     pub(crate) loop_delay_us: u64,
     /// Each disk's work, in consecutive slices of the window.
-    pub(crate) disks: Vec<(DiskId, Vec<DiskWork>)>,
+    pub(crate) disks: Vec<(DriveId, Vec<DiskWork>)>,
     pub(crate) volumes: Vec<VolumeTrace>,
     /// The shortest round trip to each peer that answered a ping, in microseconds.
     pub(crate) round_trips: Vec<(NodeId, u64)>,
@@ -251,7 +251,7 @@ pub(crate) struct VolumeTrace {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberTrace {
     pub(crate) node: NodeId,
-    pub(crate) disk: DiskId,
+    pub(crate) disk: DriveId,
     /// The mean time from sequencing a record to its acknowledgement, if it could be estimated.
     pub(crate) ack_us: Option<u64>,
     /// The percentage of time for which the connection could not take all data for the replica.

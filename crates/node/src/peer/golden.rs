@@ -22,14 +22,20 @@ fn queries() -> Vec<PeerQuery> {
     let (volume, replica) = (VOLUME, REPLICA);
     vec![
         PeerQuery::Report,
-        PeerQuery::Hold { volume, replica, elapsed_ms: 1 },
-        PeerQuery::Release { volume, replica },
-        PeerQuery::Digest { volume, replica, at: Lsn::new(1), from: SlotNo::new(2), count: 3 },
+        PeerQuery::Hold { volume: volume.first_stripe(), replica, elapsed_ms: 1 },
+        PeerQuery::Release { volume: volume.first_stripe(), replica },
+        PeerQuery::Digest {
+            volume: volume.first_stripe(),
+            replica,
+            at: Lsn::new(1),
+            from: SlotNo::new(2),
+            count: 3,
+        },
         PeerQuery::Usage { volume },
-        PeerQuery::Scrub { volume, begin: true },
+        PeerQuery::Scrub { volume: volume.first_stripe(), begin: true },
         PeerQuery::Events { since_ms: 1 },
-        PeerQuery::RebuildProgress { volume },
-        PeerQuery::SurvivingState { volume, replica },
+        PeerQuery::RebuildProgress { volume: volume.first_stripe() },
+        PeerQuery::SurvivingState { volume: volume.first_stripe(), replica },
         PeerQuery::MetadataFault,
         PeerQuery::Portal,
         PeerQuery::Orphans,
@@ -39,7 +45,7 @@ fn queries() -> Vec<PeerQuery> {
         PeerQuery::Audit { since_ms: 1 },
         PeerQuery::CanUnwrapKey { volume, wrapped: "a".into() },
         PeerQuery::Clock,
-        PeerQuery::RemoveDisk { disk: DISK },
+        PeerQuery::RemoveDisk { disk: DISK.drive() },
     ]
 }
 
@@ -101,7 +107,7 @@ fn replica_report() -> ReplicaReport {
     let [last, commit, applied, fetched] = [2, 3, 4, 5].map(Lsn::new);
     let (volume, replica, disk) = (VOLUME, REPLICA, DISK);
     ReplicaReport {
-        volume,
+        volume: volume.first_stripe(),
         replica,
         disk,
         blocks: 1,
@@ -132,7 +138,7 @@ fn node_report() -> NodeReport {
     };
     let node = NodeId::from_u128(0x55);
     let engine = EngineReport {
-        volume: VOLUME,
+        volume: VOLUME.first_stripe(),
         state: "f".to_owned().into(),
         serving: true,
         epoch: Epoch::new(1),
@@ -164,7 +170,7 @@ fn node_report() -> NodeReport {
         disks: vec![disk],
         engines: vec![engine],
         replicas: vec![replica_report()],
-        waiting: vec![(VOLUME, "h".into())],
+        waiting: vec![(VOLUME.first_stripe(), "h".into())],
     }
 }
 
@@ -172,7 +178,7 @@ fn responses() -> Vec<PeerResponse> {
     let end = |epoch, lsn| LogEnd { epoch: Epoch::new(epoch), lsn: Lsn::new(lsn) };
     let client = ClientReport { machine: "a".into(), connected_s: 1, connections: 2 };
     let label = LabelReport {
-        volume: VOLUME,
+        volume: VOLUME.first_stripe(),
         replica: REPLICA,
         history: HISTORY,
         promised: Epoch::new(1),
@@ -262,9 +268,9 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
     let load = LoadSample {
         interval_us: 9,
         shards: vec![ShardSample { cpu: Some(cpu), engines: 3, disks: 4 }],
-        volumes: vec![VolumeSample { volume, shard: 1, io, in_flight: 8 }],
+        volumes: vec![VolumeSample { volume: volume.first_stripe(), shard: 1, io, in_flight: 8 }],
         disks: vec![DiskSample {
-            disk,
+            disk: disk.drive(),
             shard: 1,
             failure: Some("a".into()),
             work,
@@ -273,24 +279,33 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
             log_percent: 8,
             trend: Some(Trend { bytes_per_day: -1, window_s: 2 }),
         }],
-        rebuilds: vec![RebuildSample { volume, source: Some(PEER), progress }],
+        rebuilds: vec![RebuildSample {
+            volume: volume.first_stripe(),
+            source: Some(PEER),
+            progress,
+        }],
     };
     let exceptions = Exceptions {
         disks: vec![(disk, true)],
         absent: vec![REPLICA],
         suspect: Vec::new(),
         lagging: vec![(REPLICA, "a".into())],
-        not_serving: vec![volume],
+        not_serving: vec![volume.first_stripe()],
     };
-    let member =
-        MemberTrace { node: PEER, disk, ack_us: Some(1), backlog_percent: 2, log_wait_percent: 3 };
+    let member = MemberTrace {
+        node: PEER,
+        disk: disk.drive(),
+        ack_us: Some(1),
+        backlog_percent: 2,
+        log_wait_percent: 3,
+    };
     let throttled = super::ThrottledSample { limit_us: 4, share_us: 5 };
     let probe = ProbeReport {
         window_us: 9,
         shard: Some(1),
         cpu: Some(cpu),
         loop_delay_us: 8,
-        disks: vec![(disk, vec![work])],
+        disks: vec![(disk.drive(), vec![work])],
         volumes: vec![VolumeTrace {
             volume,
             io,
@@ -313,11 +328,13 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
         unreachable: vec![(PEER, "a".into())],
         seeds: vec!["b".into()],
         connection_limit: Some((1, "c".into())),
-        busy_disks: vec![(disk, 2)],
-        rebuild_marks: vec![(VOLUME, 3)],
+        busy_disks: vec![(disk.drive(), 2)],
+        rebuild_marks: vec![(VOLUME.first_stripe(), 3)],
     };
-    let onset =
-        super::Onset { since_ms: 2, announced: Some((super::Subject::Disk(disk), "b".into())) };
+    let onset = super::Onset {
+        since_ms: 2,
+        announced: Some((super::Subject::Disk(disk.drive()), "b".into())),
+    };
     let task = super::Task { state: "d".into(), mark: 3, progressed_ms: 4, total: 5 };
     let history = super::HealthHistory {
         at_ms: 1,
@@ -332,7 +349,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
         DiagnosticsResponse::Vitals(vitals),
         DiagnosticsResponse::History(Some(history)),
         DiagnosticsResponse::MapCaches(vec![MapCacheSample {
-            disk,
+            disk: disk.drive(),
             limit_bytes: 1,
             used_bytes: 2,
             map_bytes: 3,
@@ -345,7 +362,7 @@ fn diagnostics_responses() -> [DiagnosticsResponse; 7] {
 #[test]
 fn the_bytes_of_queries_and_responses_are_pinned() {
     let mut text = String::new();
-    let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME, query };
+    let about_snapshots = |query| PeerQuery::Snapshot { volume: VOLUME.first_stripe(), query };
     let all = queries().into_iter().chain(snapshot_queries().into_iter().map(about_snapshots));
     let all = all.chain(diagnostics_queries().map(PeerQuery::Diagnostics));
     let request = SnapshotRequest::ChangedBlocks {

@@ -1,7 +1,7 @@
 //! What nodes exchange to compute conditions, at feature level 6 (ADR 0072). The encoding is
 //! positional, so a released type never changes.
 
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -17,9 +17,9 @@ pub(crate) struct Vitals {
     /// The number of client connections that the node allows and the remedy, if all are in use.
     pub(crate) connection_limit: Option<(u64, String)>,
     /// The disks with operations in flight, each with the number that it has completed.
-    pub(crate) busy_disks: Vec<(DiskId, u64)>,
+    pub(crate) busy_disks: Vec<(DriveId, u64)>,
     /// For each recent rebuild on the node, a number that changes whenever it makes progress.
-    pub(crate) rebuild_marks: Vec<(VolumeId, u64)>,
+    pub(crate) rebuild_marks: Vec<(StripeId, u64)>,
     /// The protocols whose access files the node cannot use, each with the reason. This field
     /// travels beside the others, whose encoding is released.
     #[serde(skip)]
@@ -32,7 +32,7 @@ pub(crate) struct Vitals {
     pub(crate) overdue: Vec<holdfast_types::waits::OverdueWait>,
     /// The pace of each working disk. They travel likewise.
     #[serde(skip)]
-    pub(crate) disk_paces: Vec<(DiskId, DiskPace)>,
+    pub(crate) disk_paces: Vec<(DriveId, DiskPace)>,
 }
 
 /// How long a disk's operations take, without queueing.
@@ -57,7 +57,7 @@ impl Vitals {
 
     /// The mark of a volume's rebuild. One that has not begun may wait for the node's other
     /// rebuilds, so it uses their marks.
-    pub(crate) fn rebuild_mark(&self, volume: VolumeId) -> u64 {
+    pub(crate) fn rebuild_mark(&self, volume: StripeId) -> u64 {
         let own = self.rebuild_marks.iter().find(|(id, _)| *id == volume);
         own.map_or_else(|| self.queue_mark(), |(_, mark)| *mark)
     }
@@ -98,7 +98,7 @@ pub(crate) struct Onset {
 pub(crate) enum Subject {
     Cluster,
     Node(NodeId),
-    Disk(DiskId),
+    Disk(DriveId),
     Volume(VolumeId),
     Target(String),
 }

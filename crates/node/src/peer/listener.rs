@@ -14,7 +14,7 @@ use holdfast_link::{
 };
 use holdfast_meta::{BoxFuture, FeatureLevel, OutdatedPeer};
 use holdfast_trust::Fingerprint;
-use holdfast_types::{AttachmentNo, NodeId, VolumeId};
+use holdfast_types::{AttachmentNo, NodeId, StripeId};
 use holdfast_wire::{
     Frame, KindSet,
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION, Welcome},
@@ -62,7 +62,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
         from: SocketAddr,
     ) -> BoxFuture<'_, AdmissionReply>;
     /// Admits or refuses a relay connection. The peer is still waiting for the handshake's reply.
-    fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: VolumeId)
+    fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: StripeId)
     -> BoxFuture<'_, ()>;
 }
 

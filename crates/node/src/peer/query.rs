@@ -15,8 +15,8 @@ use holdfast_engine::runtime::CatchUpStatus;
 use holdfast_meta::{FeatureLevel, LabelReport};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{
-    BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
-    VolumeId, codec,
+    BlockMask, DiskId, DriveId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS,
+    SlotNo, StripeId, VolumeId, codec,
 };
 use holdfast_wire::snapshot::SnapshotRequest;
 use serde::{Deserialize, Serialize};
@@ -45,21 +45,21 @@ pub(crate) enum PeerQuery {
     Report,
     /// Stops the replica from applying records for the next `elapsed_ms`. Repeating the query only
     /// moves the deadline.
-    Hold { volume: VolumeId, replica: ReplicaId, elapsed_ms: u64 },
+    Hold { volume: StripeId, replica: ReplicaId, elapsed_ms: u64 },
     /// Ends a hold.
-    Release { volume: VolumeId, replica: ReplicaId },
+    Release { volume: StripeId, replica: ReplicaId },
     /// Reads the checksums of `count` slots starting at `from`, as of the LSN `at`.
-    Digest { volume: VolumeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
+    Digest { volume: StripeId, replica: ReplicaId, at: Lsn, from: SlotNo, count: u64 },
     /// Reports how clients use the volume.
     Usage { volume: VolumeId },
     /// Reports the progress of the volume's scrub, and schedules one if `begin` is set.
-    Scrub { volume: VolumeId, begin: bool },
+    Scrub { volume: StripeId, begin: bool },
     /// Lists the events at or after `since_ms` (Unix time).
     Events { since_ms: u64 },
     /// Reports the rebuild progress of the node's replica, if it is being rebuilt.
-    RebuildProgress { volume: VolumeId },
+    RebuildProgress { volume: StripeId },
     /// Reports what could be recovered if this were the only replica left.
-    SurvivingState { volume: VolumeId, replica: ReplicaId },
+    SurvivingState { volume: StripeId, replica: ReplicaId },
     /// Reports why the node is not participating in the metadata group, if it is not.
     MetadataFault,
     /// Reports the node's iSCSI listen address.
@@ -79,13 +79,13 @@ pub(crate) enum PeerQuery {
     /// Reports the node's wall clock.
     Clock,
     /// Removes an unused disk of the node.
-    RemoveDisk { disk: DiskId },
+    RemoveDisk { disk: DriveId },
     /// Like [`Self::Report`], but lists only the engines and replicas of these volumes.
-    ReportOf { volumes: Vec<VolumeId> },
+    ReportOf { volumes: Vec<StripeId> },
     /// Like [`Self::Space`], but lists only the replicas of these volumes.
-    SpaceOf { volumes: Vec<VolumeId> },
+    SpaceOf { volumes: Vec<StripeId> },
     /// Queries the volume's engine or one of its replicas about snapshots.
-    Snapshot { volume: VolumeId, query: SnapshotQuery },
+    Snapshot { volume: StripeId, query: SnapshotQuery },
     /// Reports the bytes that only snapshots hold on each of the node's disks.
     SnapshotSpace,
     /// Queries the node about its transfers, or about a backup target.
@@ -212,7 +212,7 @@ pub(crate) enum PeerResponse {
     /// To [`PeerQuery::Diagnostics`].
     Diagnostics(DiagnosticsResponse),
     /// To [`PeerQuery::AddDisk`].
-    DiskAdded(DiskId),
+    DiskAdded(DriveId),
     /// To [`PeerQuery::SharedSpace`].
     SharedSpace(super::SpaceResponse),
     /// To [`PeerQuery::Portals`]. Each address is `HOST:PORT`, or empty.
@@ -260,12 +260,12 @@ pub(crate) struct NodeReport {
     pub(crate) engines: Vec<EngineReport>,
     pub(crate) replicas: Vec<ReplicaReport>,
     /// Volumes attached here that are not served, and why.
-    pub(crate) waiting: Vec<(VolumeId, String)>,
+    pub(crate) waiting: Vec<(StripeId, String)>,
 }
 
 impl NodeReport {
     /// The engine of a volume, if there is one.
-    pub(crate) fn engine(&self, volume: VolumeId) -> Option<&EngineReport> {
+    pub(crate) fn engine(&self, volume: StripeId) -> Option<&EngineReport> {
         let at = self.engines.binary_search_by_key(&volume, |engine| engine.volume).ok()?;
         self.engines.get(at)
     }
@@ -299,7 +299,7 @@ pub(crate) struct DiskReport {
 /// The state of an engine on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EngineReport {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) state: VolumeState,
     /// Whether clients can open the volume, which they cannot with a maintenance engine.
     pub(crate) serving: bool,
@@ -345,7 +345,7 @@ pub(crate) struct MemberReport {
 /// The state of a replica on the reporting node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaReport {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) replica: ReplicaId,
     pub(crate) disk: DiskId,
     pub(crate) blocks: u64,

@@ -2,7 +2,7 @@
 //! released variant never changes.
 
 use holdfast_replica::{Deletion, ReplicaLayers};
-use holdfast_types::{DiskId, SnapshotId, VolumeId};
+use holdfast_types::{DiskId, SnapshotId, StripeId};
 use serde::{Deserialize, Serialize};
 
 /// A query to a node's disks.
@@ -24,7 +24,7 @@ pub(crate) enum Room {
     /// A new replica with this many bytes.
     Replica(u64),
     /// A snapshot, a clone or a revert of this stripe, or the marker of its restore.
-    Snapshot(VolumeId),
+    Snapshot(StripeId),
 }
 
 /// The response to a [`SpaceQuery`].
@@ -37,8 +37,8 @@ pub(crate) enum SpaceResponse {
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Deletion")]
 struct EncodedDeletion {
-    snapshots: Vec<(VolumeId, SnapshotId)>,
+    snapshots: Vec<(StripeId, SnapshotId)>,
     origins: Vec<SnapshotId>,
-    heads: Vec<VolumeId>,
+    heads: Vec<StripeId>,
     earlier: Vec<SnapshotId>,
 }

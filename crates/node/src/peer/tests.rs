@@ -11,7 +11,7 @@ use holdfast_link::gate::admission::{AdmissionReply, Applicant};
 use holdfast_link::greeting;
 use holdfast_meta::{BoxFuture, OutdatedPeer, Transport};
 use holdfast_trust::{Fingerprint, KeyStore};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::peer::{Hello, HelloPurpose, Welcome};
 use std::{
     net::SocketAddr,
@@ -60,7 +60,7 @@ impl PeerHandler for Echo {
         Box::pin(async { AdmissionReply::No(String::new()) })
     }
 
-    fn admit_relay(&self, stream: Stream, _: RelayOrigin, _: VolumeId) -> BoxFuture<'_, ()> {
+    fn admit_relay(&self, stream: Stream, _: RelayOrigin, _: StripeId) -> BoxFuture<'_, ()> {
         drop(stream);
         Box::pin(std::future::ready(()))
     }
@@ -122,8 +122,8 @@ fn identity(node: u128, cluster: Option<u128>) -> NodeIdentity {
 }
 
 fn question(count: u64) -> PeerQuery {
-    use holdfast_types::{Lsn, ReplicaId, SlotNo, VolumeId};
-    let (volume, replica) = (VolumeId::from_u128(1), ReplicaId::from_u128(2));
+    use holdfast_types::{Lsn, ReplicaId, SlotNo, StripeId};
+    let (volume, replica) = (StripeId::from_u128(1), ReplicaId::from_u128(2));
     PeerQuery::Digest { volume, replica, at: Lsn::new(9), from: SlotNo::new(0), count }
 }
 

@@ -20,7 +20,7 @@ use holdfast_engine::runtime::{
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_reconcile::label_report;
 use holdfast_replica::{ReadError, SlotDigest, VolumeReport};
-use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId};
+use holdfast_types::{DiskId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo, StripeId, VolumeId};
 use std::collections::BTreeMap;
 
 /// Why a query fails. The node that asked receives the text.
@@ -187,22 +187,22 @@ fn usage(context: &NodeContext, volume: VolumeId) -> UsageReport {
 
 async fn rebuild_progress(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
 ) -> Result<Option<RebuildReport>, AnswerError> {
-    let shard = cluster.shard.status_of(vec![volume]).await?;
-    let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == volume);
+    let shard = cluster.shard.status_of(vec![stripe]).await?;
+    let found = shard.catch_ups.iter().find(|catch_up| catch_up.volume == stripe);
     Ok(found.map(RebuildReport::from))
 }
 
 async fn surviving_state(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
 ) -> Result<SurvivingState, AnswerError> {
-    let shard = cluster.shard.status_of(vec![volume]).await?;
+    let shard = cluster.shard.status_of(vec![stripe]).await?;
     let held = shard.disks.iter().find_map(|disk| {
         let mut held = disk.replicas.iter();
-        Some((disk, held.find(|held| (held.volume, held.replica) == (volume, replica))?))
+        Some((disk, held.find(|held| (held.volume, held.replica) == (stripe, replica))?))
     });
     let Some((disk, held)) = held else {
         return Err(AnswerError::NoDisk);
@@ -215,12 +215,14 @@ async fn surviving_state(
 
 async fn report(
     context: &NodeContext,
-    only: Option<Vec<VolumeId>>,
+    only: Option<Vec<StripeId>>,
 ) -> Result<PeerResponse, AnswerError> {
     let (shard, failed) = match only {
         None => (context.cluster.shard.status().await?, context.attachments.waiting()),
-        Some(mut volumes) => {
-            let shard = context.cluster.shard.status_of(volumes.clone()).await?;
+        Some(stripes) => {
+            let shard = context.cluster.shard.status_of(stripes.clone()).await?;
+            let mut volumes: Vec<_> = stripes.into_iter().map(StripeId::volume).collect();
+            volumes.dedup();
             volumes.retain(|volume| context.attachments.failure_reason(*volume).is_some());
             (shard, volumes)
         }
@@ -243,12 +245,12 @@ fn unavailable_volumes(
     context: &NodeContext,
     shard: &ShardStatus,
     failed: Vec<VolumeId>,
-) -> Vec<(VolumeId, String)> {
-    let mut waiting: BTreeMap<VolumeId, String> = failed
+) -> Vec<(StripeId, String)> {
+    let mut waiting: BTreeMap<StripeId, String> = failed
         .into_iter()
         .map(|volume| {
             (
-                volume,
+                volume.first_stripe(),
                 unavailability::no_engine_reason(
                     &context.cluster,
                     &context.attachments,
@@ -270,7 +272,7 @@ fn unavailable_volumes(
 
 fn local_disk(context: &NodeContext, disk: &DiskStatus) -> DiskReport {
     let (capacity_bytes, took) =
-        context.disks.capacity_and_open_time(disk.disk).unwrap_or_default();
+        context.disks.capacity_and_open_time(disk.disk.drive()).unwrap_or_default();
     DiskReport {
         disk: disk.disk,
         path: disk.label.clone(),
@@ -278,7 +280,7 @@ fn local_disk(context: &NodeContext, disk: &DiskStatus) -> DiskReport {
         backend: disk.backend.clone(),
         free_bytes: disk.credits.slots.saturating_mul(SLOT_BYTES as u64),
         wal_free_bytes: disk.credits.wal_bytes,
-        failure: disk.failure.clone().or_else(|| context.disks.failure(disk.disk)),
+        failure: disk.failure.clone().or_else(|| context.disks.failure(disk.disk.drive())),
         recovery: RecoveryReport {
             records: disk.recovery.records,
             wal_bytes: disk.recovery.wal_bytes,
@@ -305,7 +307,7 @@ fn local_replicas(disk: &DiskStatus) -> impl Iterator<Item = ReplicaReport> {
 
 fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
     let counters = volume.counters;
-    let geometry = context.exports.geometry(volume.volume.whole());
+    let geometry = context.exports.geometry(volume.volume.volume());
     EngineReport {
         volume: volume.volume,
         state: match (volume.state, &volume.stopped) {
@@ -354,47 +356,47 @@ fn local_engine(context: &NodeContext, volume: &VolumeStatus) -> EngineReport {
 /// Finds the local replica with exactly this id. Its report names its disk.
 pub(super) async fn disk_of(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
 ) -> Result<ReplicaReport, AnswerError> {
-    let shard = cluster.shard.status_of(vec![volume]).await?;
+    let shard = cluster.shard.status_of(vec![stripe]).await?;
     let mut held = shard.disks.iter().flat_map(local_replicas);
-    held.find(|held| (held.volume, held.replica) == (volume, replica)).ok_or(AnswerError::NoReplica)
+    held.find(|held| (held.volume, held.replica) == (stripe, replica)).ok_or(AnswerError::NoReplica)
 }
 
 async fn hold(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
     for_ms: u64,
 ) -> Result<PeerResponse, AnswerError> {
-    let disk = disk_of(cluster, volume, replica).await?.disk;
-    let held = cluster.shard.hold(disk, volume, for_ms).await;
+    let disk = disk_of(cluster, stripe, replica).await?.disk;
+    let held = cluster.shard.hold(disk, stripe, for_ms).await;
     held?;
-    Ok(PeerResponse::Held(disk_of(cluster, volume, replica).await?))
+    Ok(PeerResponse::Held(disk_of(cluster, stripe, replica).await?))
 }
 
 async fn release(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
 ) -> Result<PeerResponse, AnswerError> {
-    let disk: DiskId = disk_of(cluster, volume, replica).await?.disk;
-    let released = cluster.shard.release(disk, volume).await;
+    let disk: DiskId = disk_of(cluster, stripe, replica).await?.disk;
+    let released = cluster.shard.release(disk, stripe).await;
     released?;
     Ok(PeerResponse::Done)
 }
 
 async fn digest(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     replica: ReplicaId,
     at: Lsn,
     from: SlotNo,
     count: u64,
 ) -> Result<PeerResponse, AnswerError> {
-    let disk = disk_of(cluster, volume, replica).await?.disk;
-    match cluster.shard.digest(disk, volume, at, from, count.min(DIGEST_SLOTS)).await {
+    let disk = disk_of(cluster, stripe, replica).await?.disk;
+    match cluster.shard.digest(disk, stripe, at, from, count.min(DIGEST_SLOTS)).await {
         Ok(Ok(slots)) => Ok(PeerResponse::Digest(slots.iter().map(slot_checksums).collect())),
         Ok(Err(ReadError::Corrupt { block })) => Ok(PeerResponse::Corrupt(block)),
         Ok(Err(error)) => Err(error.into()),

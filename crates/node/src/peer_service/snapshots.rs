@@ -7,34 +7,38 @@ use crate::{
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_replica::ReadError;
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::Refusal;
 
 pub(super) async fn answer(
     cluster: &Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     query: SnapshotQuery,
 ) -> Result<SnapshotResponse, AnswerError> {
     let shard = &cluster.shard;
-    let disk = async |replica| disk_of(cluster, volume, replica).await.map(|held| held.disk);
+    let disk = async |replica| disk_of(cluster, stripe, replica).await.map(|held| held.disk);
     let read = match query {
         SnapshotQuery::Action { epoch, action } => {
-            Ok(SnapshotResponse::Action(shard.snapshot_action(volume, epoch, action).await))
+            // On the wire, the first stripe stands for the whole volume.
+            Ok(SnapshotResponse::Action(match stripe.is_first() {
+                true => shard.snapshot_action(stripe.volume(), epoch, action).await,
+                false => shard.stripe_snapshot_action(stripe, epoch, action).await,
+            }))
         }
         SnapshotQuery::List { replica } => {
-            Ok(SnapshotResponse::List(shard.snapshots(disk(replica).await?, volume).await?))
+            Ok(SnapshotResponse::List(shard.snapshots(disk(replica).await?, stripe).await?))
         }
         SnapshotQuery::HasRoom { replica } => {
-            let has_space = shard.has_space_for_snapshot(disk(replica).await?, volume).await?;
+            let has_space = shard.has_space_for_snapshot(disk(replica).await?, stripe).await?;
             Ok(SnapshotResponse::HasRoom(has_space))
         }
         SnapshotQuery::Request { replica, request } => {
-            let reply = shard.snapshot_request(disk(replica).await?, volume, request).await?;
+            let reply = shard.snapshot_request(disk(replica).await?, stripe, request).await?;
             reply.map(SnapshotResponse::Reply)
         }
         SnapshotQuery::Digest { replica, snapshot, above, from, count } => {
             let (disk, count) = (disk(replica).await?, count.min(DIGEST_SLOTS));
-            let slots = shard.digest_snapshot(disk, volume, (snapshot, above), from, count).await?;
+            let slots = shard.digest_snapshot(disk, stripe, (snapshot, above), from, count).await?;
             slots.map(|slots| SnapshotResponse::Digest(slots.iter().map(slot_checksums).collect()))
         }
     };
@@ -56,7 +60,7 @@ pub(super) async fn space(
             SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))
         }
         SpaceQuery::MakeRoom(disk, room, volume) => {
-            if cluster.catalogue().disk(disk).is_some() {
+            if cluster.catalogue().part(disk).is_some() {
                 cluster
                     .room_requests
                     .lock()

@@ -6,7 +6,7 @@ use crate::{
     storage::known_disks::{self, KnownDisks},
 };
 use holdfast_meta::{
-    Catalogue, CatalogueExport, LabelReport, ReplicaLabel, Volume,
+    Catalogue, CatalogueExport, LabelReport, ReplicaLabel, StripeRef,
     recover::{self, FoundDisk},
 };
 use holdfast_replica::{
@@ -113,8 +113,8 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
     let catalogue = export.catalogue();
     let mut warnings = Vec::new();
     for held in found.iter().flat_map(|found| &found.disk.replicas) {
-        match catalogue.volume(held.volume) {
-            Some(volume) => warnings.extend(compared(catalogue, export, volume, held)),
+        match catalogue.stripe(held.volume) {
+            Some(stripe) => warnings.extend(compared(export, stripe, held)),
             None => {
                 let name = held
                     .replica_label
@@ -124,7 +124,7 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
                     "this node has a replica of volume {}{}, which is not in the catalogue \
                      because it was created later or deleted; once the cluster is running, \
                      `holdfast volume adopt` restores it",
-                    held.volume,
+                    held.volume.volume(),
                     name.unwrap_or_default()
                 ));
             }
@@ -137,23 +137,20 @@ pub(super) fn uncertain(export: &CatalogueExport, found: &[ScannedDisk]) -> Vec<
             name(catalogue, held)
         ));
     }
+    // The stripes of a volume give the same warnings.
+    let mut seen = BTreeSet::new();
+    warnings.retain(|it| seen.insert(it.clone()));
     warnings
 }
 
 fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {
-    let known = catalogue.volume(held.volume);
+    let known = catalogue.volume(held.volume.volume());
     known.map_or_else(|| held.volume.to_string(), |volume| volume.name.to_string())
 }
 
-fn compared(
-    catalogue: &Catalogue,
-    export: &CatalogueExport,
-    volume: &Volume,
-    held: &LabelReport,
-) -> Option<String> {
-    let name = &volume.name;
-    let is_open =
-        catalogue.unconfirmed_volume(volume.id).is_some_and(|unconfirmed| unconfirmed.is_open);
+fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport) -> Option<String> {
+    let name = &stripe.volume.name;
+    let is_open = stripe.unconfirmed.as_ref().is_some_and(|unconfirmed| unconfirmed.is_open);
     if is_open {
         return Some(format!(
             "volume {name}: its replica was written by an earlier release and does not record \
@@ -162,13 +159,13 @@ fn compared(
              {name})"
         ));
     }
-    let known = (export.incarnation, volume.set.generation);
+    let known = (export.incarnation, stripe.set.generation);
     match &held.replica_label {
         Some(replica_label) if replica_label.rank() > known => Some(format!(
             "volume {name} has a newer replica set than the catalogue; the catalogue adopts it \
              from the replica on this node"
         )),
-        _ if volume.set.all().all(|copy| copy.replica != held.replica) => Some(format!(
+        _ if stripe.set.all().all(|copy| copy.replica != held.replica) => Some(format!(
             "volume {name}: the catalogue does not list the replica on this node, which may be outdated; it is kept \
              until the listed replicas are back, and `holdfast volume recover {name}` offers it if they are lost"
         )),
@@ -178,7 +175,7 @@ fn compared(
                 .as_ref()
                 .map(|replica_label| replica_label.nodes.join(", "))
                 .unwrap_or_default();
-            Some(match volume.set.members.len() {
+            Some(match stripe.set.members.len() {
                 1 => format!(
                     "volume {name}: its only replica is on this node; if the volume was deleted \
                      while this node was down, it reappears and must be deleted again"
@@ -190,10 +187,10 @@ fn compared(
                 ),
             })
         }
-        None if held.promised > volume.epoch => Some(format!(
+        None if held.promised > stripe.volume.epoch => Some(format!(
             "volume {name} was served under epoch {}, but the catalogue has epoch {}: its \
              replica set may have changed",
-            held.promised, volume.epoch
+            held.promised, stripe.volume.epoch
         )),
         _ => None,
     }

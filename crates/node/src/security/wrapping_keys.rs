@@ -17,7 +17,7 @@ pub(crate) async fn try_each(
     catalogue: &Catalogue,
 ) -> Vec<(String, Result<(), KeyError>)> {
     let mut samples = BTreeMap::new();
-    for volume in catalogue.whole_volumes() {
+    for volume in catalogue.volumes() {
         if let Some(wrapped) = catalogue.wrapped_key(volume.id) {
             samples.insert(wrapped_by(wrapped), (volume.key_id(), wrapped.to_owned()));
         }

@@ -101,7 +101,7 @@ pub(crate) async fn foreign_disk(cluster: &Cluster) -> NodeError {
     match status.disks.into_iter().find(|disk| !disk.replicas.is_empty()) {
         Some(disk) => {
             let path = PathBuf::from(disk.label);
-            let or = disk_format::overwrite_hint(&path, disk.disk);
+            let or = disk_format::overwrite_hint(&path, disk.disk.drive());
             NodeError::OthersDisk { path, or }
         }
         None => MetaError::Forgotten.into(),
@@ -115,9 +115,9 @@ async fn refuse_foreign_disk(context: &NodeContext) -> Result<(), NodeError> {
         return Err(NodeError::shard_gone());
     };
     for disk in status.disks {
-        if context.disks.unregistered(disk.disk).is_some() {
+        if context.disks.unregistered(disk.disk.drive()).is_some() {
             let path = PathBuf::from(disk.label);
-            let or = disk_format::overwrite_hint(&path, disk.disk);
+            let or = disk_format::overwrite_hint(&path, disk.disk.drive());
             return Err(NodeError::OthersDisk { path, or });
         }
     }

@@ -139,8 +139,7 @@ pub(crate) async fn run(meta: MetaGroup, dir: PathBuf) {
             // The change stays pending. Keys are erased at the usual pace meanwhile.
             changes.mark_changed();
         } else if let Some(export) = meta.export(at.clone()) {
-            let volumes =
-                u32::try_from(export.catalogue().whole_volumes().count()).unwrap_or(u32::MAX);
+            let volumes = u32::try_from(export.catalogue().volumes().count()).unwrap_or(u32::MAX);
             next_write = Instant::now() + WRITE_INTERVAL_PER_VOLUME.saturating_mul(volumes);
             eraser.note(&export);
             let (dir, text) = (dir.clone(), at.clone());

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use holdfast_io::{DirLock, FileIdentity, crashsafe, dirlock::LOCK_FILE};
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -45,7 +45,7 @@ pub struct DataDirSummary {
     /// The directory's path within its file system, which is the same inside a container.
     pub place: PathBuf,
     /// The disks that the node has opened because its settings named them.
-    pub disks: Vec<(PathBuf, DiskId)>,
+    pub disks: Vec<(PathBuf, DriveId)>,
 }
 
 impl DataDir {

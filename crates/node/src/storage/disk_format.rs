@@ -6,7 +6,7 @@ use holdfast_io::{
     signature::{DeviceInstance, Fingerprint, WipeConsent, forget_partitions},
 };
 use holdfast_replica::{DiskStore, DiskStoreError, Drive, FormatOptions};
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, DriveId};
 use std::path::Path;
 
 /// Formats a disk with the target WAL layout `log`. This call blocks.
@@ -18,7 +18,7 @@ pub(crate) fn format(
 ) -> Result<(), DiskStoreError> {
     let (options, consent) = options(config, log, overwrite);
     let id = DiskStore::format_over(disk, DiskId::random(), &options, &consent)?;
-    announce(config, id);
+    announce(config, id.drive());
     Ok(())
 }
 
@@ -30,7 +30,7 @@ pub(crate) fn format_divided(
     overwrite: &[Fingerprint],
 ) -> Result<(), DiskStoreError> {
     let (id, (options, consent)) =
-        (DiskId::random().divided_into(parts), options(config, log, overwrite));
+        (DriveId::random().divided_into(parts), options(config, log, overwrite));
     Drive::format(&config.path, id, &options, &consent).map(|()| announce(config, id))
 }
 
@@ -52,7 +52,7 @@ fn options(
     (options, WipeConsent { device: device_instance(&config.path), given: overwrite.to_vec() })
 }
 
-fn announce(config: &DiskConfig, id: DiskId) {
+fn announce(config: &DiskConfig, id: DriveId) {
     let path = config.path.display();
     tracing::info!(disk = %id, %path, "disk formatted");
     // The kernel may still list the device's old partitions.
@@ -69,12 +69,12 @@ fn announce(config: &DiskConfig, id: DiskId) {
 
 /// Returns an error message suffix with the fingerprint of another cluster's disk. It is
 /// empty unless the disk is a block device whose first superblock names it.
-pub(crate) fn overwrite_hint(path: &Path, disk: DiskId) -> String {
+pub(crate) fn overwrite_hint(path: &Path, disk: DriveId) -> String {
     let device = device_instance(path);
     if device == DeviceInstance::default() || drive_without_first_part(path).is_some() {
         return String::new();
     }
-    let fingerprint = Fingerprint::of_id(disk.drive().to_bytes(), device);
+    let fingerprint = Fingerprint::of_id(disk.to_bytes(), device);
     format!(
         ". It may hold the only copy of a volume, so it is destroyed only with --overwrite {fingerprint}"
     )

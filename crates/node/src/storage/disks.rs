@@ -26,7 +26,7 @@ use holdfast_replica::{
     DiskStore, DiskStoreError, DiskStoreOptions, SpareSpace, WantedLog, disk_ids_at,
     drive_of_further_parts,
 };
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DriveId, NodeId, ReplicaId, StripeId};
 use std::{
     collections::BTreeSet,
     io::{self, Seek as _},
@@ -222,7 +222,7 @@ pub(crate) fn open(
         other => other,
     };
     let (mut disk_store, recovery) = opened.map_err(unusable)?;
-    if inventory.has_original(disk_store.disk_id(), drive) {
+    if inventory.has_original(disk_store.disk_id().drive(), drive) {
         return Err(NodeError::DuplicateDisk { path, disk: disk_store.disk_id().drive() });
     }
     drive.parts.set_underlying_bytes(extent.free_bytes);
@@ -260,10 +260,10 @@ pub(crate) fn volumes_with_missing_replicas(
     catalogue: &Catalogue,
     me: NodeId,
     held: &BTreeSet<ReplicaId>,
-) -> Vec<VolumeId> {
+) -> Vec<StripeId> {
     let missing = |copy: &ReplicaMember| copy.node == me && !held.contains(&copy.replica);
-    let away = catalogue.volumes_on(me).filter(|volume| volume.set.all().any(missing));
-    away.map(|volume| volume.id).collect()
+    let away = catalogue.stripes_on(me).filter(|stripe| stripe.set.all().any(missing));
+    away.map(|stripe| stripe.id).collect()
 }
 
 /// Adds the remedy to the error that refuses a new disk, if only a part of it is damaged. This call
@@ -271,7 +271,7 @@ pub(crate) fn volumes_with_missing_replicas(
 pub(crate) fn with_salvage_advice(error: NodeError) -> NodeError {
     match error {
         NodeError::Disk { path, source: DiskStoreError::Damaged(cause) }
-            if disk_ids_at(&path).is_ok_and(|ids| ids.iter().any(|id| id.is_divided())) =>
+            if disk_ids_at(&path).is_ok_and(|ids| ids.iter().any(|id| id.drive().is_divided())) =>
         {
             NodeError::DamagedPart { path, cause }
         }
@@ -310,7 +310,7 @@ pub(crate) async fn add_to_shards(
     store: &StoreConfig,
     inventory: &DiskInventory,
     accepts_damage: bool,
-) -> Result<DiskId, DiskChangeError<NodeError>> {
+) -> Result<DriveId, DiskChangeError<NodeError>> {
     let add = |index| {
         let (drive, store, inventory) = (drive.clone(), store.clone(), inventory.clone());
         shards.add_disk(move |pool: &BufPool| open(&drive, index, &store, pool, &inventory))

@@ -9,7 +9,7 @@ use crate::{
     storage::{added_disks::read_list, data_dir::restore_file, mounts},
 };
 use holdfast_io::crashsafe;
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ const FIRST_LINE: &str = "holdfast opened disks 1";
 #[derive(Clone)]
 pub(crate) struct KnownDisks {
     file: Arc<PathBuf>,
-    entries: Arc<Mutex<BTreeMap<PathBuf, DiskId>>>,
+    entries: Arc<Mutex<BTreeMap<PathBuf, DriveId>>>,
 }
 
 impl KnownDisks {
@@ -66,7 +66,7 @@ impl KnownDisks {
     }
 
     /// The disk that was last opened at `path`.
-    pub(crate) fn at(&self, path: &Path) -> Option<DiskId> {
+    pub(crate) fn at(&self, path: &Path) -> Option<DriveId> {
         let held = self.entries.lock();
         held.get(&absolute(path).ok()?).copied()
     }
@@ -75,7 +75,7 @@ impl KnownDisks {
     /// blocks.
     pub(crate) fn record(
         &self,
-        disks: impl IntoIterator<Item = (PathBuf, DiskId)>,
+        disks: impl IntoIterator<Item = (PathBuf, DriveId)>,
     ) -> io::Result<()> {
         self.change(|held| {
             for (path, disk) in disks {
@@ -103,7 +103,7 @@ impl KnownDisks {
         Ok(!held.is_empty() && restore_file(&self.file, serialize(&held).as_bytes())?)
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<PathBuf, DiskId>)) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<PathBuf, DriveId>)) -> io::Result<()> {
         let mut held = self.entries.lock();
         let mut new = held.clone();
         change(&mut new);
@@ -141,12 +141,12 @@ fn is_blank(path: &Path) -> bool {
     read.is_ok() && beginning.iter().all(|&byte| byte == 0)
 }
 
-fn serialize(disks: &BTreeMap<PathBuf, DiskId>) -> String {
+fn serialize(disks: &BTreeMap<PathBuf, DriveId>) -> String {
     let lines = disks.iter().map(|(path, disk)| format!("{disk} {}\n", path.display()));
     format!("{FIRST_LINE}\n{}", lines.collect::<String>())
 }
 
-fn parse(text: &str) -> BTreeMap<PathBuf, DiskId> {
+fn parse(text: &str) -> BTreeMap<PathBuf, DriveId> {
     let mut lines = text.split('\n');
     if lines.next() != Some(FIRST_LINE) {
         return BTreeMap::new();
@@ -166,7 +166,7 @@ mod tests {
     fn disk_paths_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
-        let (one, two) = (DiskId::from_u128(1), DiskId::from_u128(2));
+        let (one, two) = (DriveId::from_u128(1), DriveId::from_u128(2));
         let opened = KnownDisks::load(file.clone()).unwrap();
         opened.record([("/mnt/a disk".into(), one), ("relative".into(), two)]).unwrap();
         let again = KnownDisks::load(file.clone()).unwrap();
@@ -185,13 +185,13 @@ mod tests {
         let opened = KnownDisks::load(dir.path().join(FILE)).unwrap();
         for path in [&disk, &device] {
             opened.check(path).unwrap();
-            opened.record([(path.clone(), DiskId::from_u128(1))]).unwrap();
+            opened.record([(path.clone(), DriveId::from_u128(1))]).unwrap();
             let refused = opened.check(path).unwrap_err();
             assert!(matches!(refused, NodeError::BlankDisk { .. }), "{refused}");
             opened.forget(path).unwrap();
             opened.check(path).unwrap();
         }
-        opened.record([(disk.clone(), DiskId::from_u128(1))]).unwrap();
+        opened.record([(disk.clone(), DriveId::from_u128(1))]).unwrap();
         std::fs::create_dir(&disk).unwrap();
         std::fs::write(disk.join("superblock"), "x").unwrap();
         opened.check(&disk).unwrap();

@@ -3,7 +3,7 @@
 use crate::storage::disks::size_and_free;
 use holdfast_engine::runtime::{ShardGone, ShardHandle};
 use holdfast_meta::repair_controller::DiskUtilization;
-use holdfast_types::{DiskId, ReplicaId, VolumeId, size};
+use holdfast_types::{DiskId, DriveId, ReplicaId, StripeId, size};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -19,8 +19,8 @@ pub(crate) const FILE_SYSTEM_MAX: Duration = Duration::from_millis(500);
 
 /// A disk's space usage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SpaceReport {
-    pub(crate) disk: DiskId,
+pub(crate) struct SpaceReport<Id = DiskId> {
+    pub(crate) disk: Id,
     pub(crate) used_bytes: u64,
     /// The space available for data, including growth into the underlying file system.
     pub(crate) free_bytes: u64,
@@ -28,7 +28,7 @@ pub(crate) struct SpaceReport {
     pub(crate) replicas: Vec<(ReplicaId, u64)>,
 }
 
-impl SpaceReport {
+impl<Id> SpaceReport<Id> {
     /// The part of the disk's capacity that is neither used nor free.
     pub(crate) fn other_bytes(&self, capacity_bytes: u64) -> u64 {
         capacity_bytes.saturating_sub(self.used_bytes).saturating_sub(self.free_bytes)
@@ -42,7 +42,7 @@ impl SpaceReport {
 /// Reports each working disk, with all its replicas or `only` those of some volumes.
 pub(crate) async fn of_disks(
     shard: &ShardHandle,
-    only: Option<Vec<VolumeId>>,
+    only: Option<Vec<StripeId>>,
 ) -> Result<Vec<SpaceReport>, ShardGone> {
     let disks = shard.gather(move |shard| shard.space(only.as_deref())).await?;
     let mut found = Vec::new();
@@ -59,7 +59,7 @@ pub(crate) async fn of_disks(
 }
 
 /// Reports each working drive, without its replicas.
-pub(crate) async fn of_drives(shard: &ShardHandle) -> Result<Vec<SpaceReport>, ShardGone> {
+pub(crate) async fn of_drives(shard: &ShardHandle) -> Result<Vec<SpaceReport<DriveId>>, ShardGone> {
     Ok(by_drive(of_disks(shard, Some(Vec::new())).await?))
 }
 
@@ -73,18 +73,15 @@ pub(crate) fn utilizations(parts: &[SpaceReport]) -> BTreeMap<DiskId, DiskUtiliz
 }
 
 /// Combines the reports of each drive's parts. Each of them counts the drive's pool as free.
-pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport> {
-    parts.iter_mut().for_each(|part| part.disk = part.disk.drive());
+pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport<DriveId>> {
     parts.sort_by_key(|part| part.disk);
-    parts.dedup_by(|part, drive| {
-        if part.disk == drive.disk {
-            drive.used_bytes += part.used_bytes;
-            drive.free_bytes = drive.free_bytes.max(part.free_bytes);
-            drive.replicas.append(&mut part.replicas);
-        }
-        part.disk == drive.disk
-    });
-    parts
+    let sum = |parts: &[SpaceReport]| SpaceReport {
+        disk: parts[0].disk.drive(),
+        used_bytes: parts.iter().map(|it| it.used_bytes).sum(),
+        free_bytes: parts.iter().map(|it| it.free_bytes).max().unwrap_or(0),
+        replicas: parts.iter().flat_map(|it| &it.replicas).copied().collect(),
+    };
+    parts.chunk_by(|a, b| a.disk.drive() == b.disk.drive()).map(sum).collect()
 }
 
 /// The free bytes of a disk's file system. A block device has no such limit, and returns

@@ -1,10 +1,10 @@
 //! I11: a replica that is being moved votes until the desired number of other replicas do.
 
 use super::{Invariant::I11MovesKeepCopies, Violation, ensure};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
 /// Checks a proposal that removes a healthy member and leaves `left` members.
-pub fn check_left(volume: VolumeId, left: usize, wanted: usize) -> Result<(), Violation> {
+pub fn check_left(volume: StripeId, left: usize, wanted: usize) -> Result<(), Violation> {
     ensure(I11MovesKeepCopies, left >= wanted, || {
         format!("{volume}: removing a healthy member leaves {left} of {wanted} desired replicas")
     })
@@ -13,7 +13,7 @@ pub fn check_left(volume: VolumeId, left: usize, wanted: usize) -> Result<(), Vi
 /// Checks that the members of a proposed set are on distinct nodes. Losing a node must cost at most
 /// one vote.
 pub fn check_distinct_nodes(
-    volume: VolumeId,
+    volume: StripeId,
     members: usize,
     nodes: usize,
 ) -> Result<(), Violation> {

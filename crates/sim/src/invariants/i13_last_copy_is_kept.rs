@@ -4,12 +4,12 @@
 
 use super::{Invariant::I13LastCopyIsKept, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
-use holdfast_types::{ReplicaId, VolumeId};
+use holdfast_types::{ReplicaId, StripeId};
 
 /// Checks that deleting the intact replica whose log ends at `end` loses no committed record.
 /// `others` are the ends of the logs of the volume's other intact replicas.
 pub fn check_deleted(
-    (volume, replica): (VolumeId, ReplicaId),
+    (volume, replica): (StripeId, ReplicaId),
     reference_log: &ReferenceLog,
     end: RecordId,
     others: &[RecordId],

@@ -4,12 +4,12 @@
 
 use super::{Invariant::I1OneWriter, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
-use holdfast_types::{Epoch, VolumeId};
+use holdfast_types::{Epoch, StripeId};
 
 /// Checks an engine's commit up to `end`. `commit_epoch` is the highest epoch that has committed a
 /// record.
 pub fn check_commit(
-    volume: VolumeId,
+    volume: StripeId,
     reference_log: &ReferenceLog,
     commit_epoch: Epoch,
     end: RecordId,
@@ -27,7 +27,7 @@ pub fn check_commit(
 
 /// Checks that an epoch is granted to only one node.
 pub fn check_granted(
-    volume: VolumeId,
+    volume: StripeId,
     epoch: Epoch,
     before: Option<usize>,
     node: usize,

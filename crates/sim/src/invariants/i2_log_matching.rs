@@ -5,10 +5,10 @@
 use super::{Anomaly, Invariant::I2LogMatching, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog};
 use holdfast_replica::VolumeReport;
-use holdfast_types::{Epoch, EpochSpan, Lsn, VolumeId};
+use holdfast_types::{Epoch, EpochSpan, Lsn, StripeId};
 
 /// Reports a record that was resent with different content or a different predecessor.
-pub fn check_sent(volume: VolumeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
+pub fn check_sent(volume: StripeId, sent: Result<(), Anomaly>) -> Result<(), Violation> {
     sent.map_err(|what| Violation { invariant: I2LogMatching, what: format!("{volume}: {what}") })
 }
 

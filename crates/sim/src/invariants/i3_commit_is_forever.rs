@@ -3,7 +3,7 @@
 use super::{Invariant::I3CommitIsForever, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, VolumeModel};
 use holdfast_engine::core::StopReason;
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::Promise;
 
 /// The log that a fenced replica reports must hold all that was committed, with
@@ -36,7 +36,7 @@ pub fn check_log(volume: &VolumeModel, promise: &Promise) -> Result<(), Violatio
 
 /// Checks that a commit up to `end` is consistent with all earlier commits.
 pub fn check_commit(
-    volume: VolumeId,
+    volume: StripeId,
     reference_log: &ReferenceLog,
     end: RecordId,
 ) -> Result<(), Violation> {
@@ -49,7 +49,7 @@ pub fn check_commit(
 
 /// Checks that the engine of the latest epoch finds no second history, which would need an operator.
 pub fn check_stop(
-    volume: VolumeId,
+    volume: StripeId,
     is_current: bool,
     reason: &StopReason,
 ) -> Result<(), Violation> {

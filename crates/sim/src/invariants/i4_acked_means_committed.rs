@@ -3,12 +3,12 @@
 
 use super::{Invariant::I4AckedMeansCommitted, Violation, ensure};
 use crate::model::{RecordId, ReferenceLog, WriteId};
-use holdfast_types::{Epoch, VolumeId};
+use holdfast_types::{Epoch, StripeId};
 
 /// Checks a write that the engine of `epoch` is about to acknowledge. `holders` are those of the
 /// current `members` that have reported its records as durable.
 pub fn check_acked<R: std::fmt::Debug>(
-    volume: VolumeId,
+    volume: StripeId,
     reference_log: &ReferenceLog,
     (id, epoch): (WriteId, Epoch),
     holders: &[R],
@@ -31,7 +31,7 @@ pub fn check_acked<R: std::fmt::Debug>(
 /// Checks that a write is acknowledged with at least `minimum` durable copies. A majority does not
 /// imply that, because the replica set can become smaller than the minimum.
 pub fn check_copies<R: std::fmt::Debug>(
-    volume: VolumeId,
+    volume: StripeId,
     id: WriteId,
     holders: &[R],
     minimum: u8,
@@ -46,7 +46,7 @@ pub fn check_copies<R: std::fmt::Debug>(
 
 /// Checks that a disk's durable log, which ends at `found`, contains an acknowledged record.
 pub fn check_on_disk(
-    volume: VolumeId,
+    volume: StripeId,
     node: usize,
     reference_log: &ReferenceLog,
     record: RecordId,

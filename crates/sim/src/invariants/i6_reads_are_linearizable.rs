@@ -12,7 +12,7 @@ use crate::{
     history::History,
     model::{VolumeModel, WriteId},
 };
-use holdfast_types::{BlockNo, Lsn, VolumeId};
+use holdfast_types::{BlockNo, Lsn, StripeId};
 
 /// Checks one block of a read at LSN `at`, answered while the replica may have applied up to
 /// `applied`.
@@ -54,7 +54,7 @@ pub fn check_block(
 }
 
 /// Checks that the clients' history of a volume is linearizable across all its engines.
-pub fn check_history(volume: VolumeId, history: &History) -> Result<(), Violation> {
+pub fn check_history(volume: StripeId, history: &History) -> Result<(), Violation> {
     history.check().map_err(|disorder| Violation {
         invariant: I6ReadsAreLinearizable,
         what: format!("{volume} {}: {}", disorder.location, disorder.what),

@@ -6,7 +6,7 @@ use holdfast_engine::{
     Encryption, VolumeKey,
     cipher::{Cipher, Salt, VERSION_BYTES},
 };
-use holdfast_types::{BLOCK_BYTES, BlockNo, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, StripeId};
 use holdfast_wire::{BlockAuth, Record, RecordOp};
 use std::collections::BTreeMap;
 
@@ -23,15 +23,16 @@ pub struct EncryptionModel {
 impl EncryptionModel {
     /// Returns the model of an empty volume with a random key.
     #[must_use]
-    pub fn new(volume: VolumeId, mut rng: SimRng) -> Self {
-        let key = VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(volume);
+    pub fn new(volume: StripeId, mut rng: SimRng) -> Self {
+        let key =
+            VolumeKey::new(&std::array::from_fn(|_| rng.bits() as u8)).owned_by(volume.volume());
         let cipher = Cipher::new(key.clone(), volume, Salt([0; 12]));
         Self { key, cipher, salts: rng, auth_by_version: BTreeMap::new(), blocks: BTreeMap::new() }
     }
 
     /// Returns the model of a clone, which has the same key and inherits the blocks.
     #[must_use]
-    pub fn for_clone(&self, clone: VolumeId, salts: SimRng) -> Self {
+    pub fn for_clone(&self, clone: StripeId, salts: SimRng) -> Self {
         Self {
             key: self.key.clone(),
             cipher: Cipher::new(self.key.clone(), clone, Salt([0; 12])),

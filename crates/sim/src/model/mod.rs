@@ -13,16 +13,16 @@ pub use image::{Image, ModelSnapshot, SnapshotChange};
 pub use reference_log::{RecordEffect, RecordId, ReferenceLog};
 pub use volume::{Existence, LogEntry, SentOp, VolumeModel};
 
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use std::collections::BTreeMap;
 
 /// The expected state of a node's volumes. The simulator keeps it across crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     /// The volumes that were created or are being created, by id.
-    pub volumes: BTreeMap<VolumeId, VolumeModel>,
+    pub volumes: BTreeMap<StripeId, VolumeModel>,
     /// Deleted volumes, whose ids may be used again for empty ones.
-    pub deleted: Vec<VolumeId>,
+    pub deleted: Vec<StripeId>,
     last_write: u64,
 }
 

@@ -1,7 +1,7 @@
 //! One volume as its engine knows it.
 
 use super::WriteId;
-use holdfast_types::{BlockNo, BlockRange, Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, Epoch, EpochSpan, HistoryId, Lsn, ReplicaId, StripeId};
 use std::collections::BTreeMap;
 
 /// Whether a volume must be there after a crash.
@@ -44,7 +44,7 @@ const VERSIONS_KEPT: usize = 8;
 #[derive(Clone, Debug)]
 pub struct VolumeModel {
     /// The id under which the disk store knows the volume.
-    pub id: VolumeId,
+    pub id: StripeId,
     /// The id of the volume's replica on the simulated disk.
     pub replica: ReplicaId,
     /// The history id with which the replica is created.
@@ -71,7 +71,7 @@ pub struct VolumeModel {
 impl VolumeModel {
     /// A volume that is about to be created with `blocks` blocks.
     #[must_use]
-    pub fn new(id: VolumeId, replica: ReplicaId, history: HistoryId, blocks: u64) -> Self {
+    pub fn new(id: StripeId, replica: ReplicaId, history: HistoryId, blocks: u64) -> Self {
         Self {
             id,
             replica,
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     fn volume() -> VolumeModel {
-        let id = VolumeId::from_u128(1);
+        let id = StripeId::from_u128(1);
         VolumeModel::new(id, ReplicaId::from_u128(2), HistoryId::from_u128(3), 8)
     }
 

@@ -107,7 +107,5 @@ pub const CASES: &[MutantCase] = &[
     (StripeShipsForeignDiscard, Stripes, I16RestorableTimesAreExact, 1),
     (OneStripeFenced, Stripes, I19StripesAreOneVolume, 3),
     (RevertUnmarked, Stripes, I19StripesAreOneVolume, 0),
-    (StripeKeepsSize, Stripes, I19StripesAreOneVolume, 0),
-    (StripeKeepsEpoch, Stripes, I19StripesAreOneVolume, 0),
     (QueuesKeepClaims, Nvme, I6ReadsAreLinearizable, 49),
 ];

@@ -6,9 +6,9 @@ use holdfast_engine::{
     core::{Colocated, EngineConfig, MemberSet, ReplicaTarget},
 };
 use holdfast_io::BufPool;
-use holdfast_types::{HistoryId, NodeId, VolumeId};
+use holdfast_types::{HistoryId, NodeId, StripeId};
 
-pub(super) const VOLUME: VolumeId = VolumeId::from_u128(1);
+pub(super) const VOLUME: StripeId = StripeId::from_u128(1);
 pub(super) const HISTORY: HistoryId = HistoryId::from_u128(2);
 
 /// Returns the settings of an unencrypted volume that keeps all of its replicas.

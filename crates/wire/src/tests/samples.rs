@@ -5,7 +5,7 @@ use super::{LARGE, blocks};
 use holdfast_io::Buf;
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, ClusterId, Epoch, EpochSpan, Generation, HistoryId, Lsn,
-    NodeId, ReplicaId, SlotNo, VolumeId, block_crc,
+    NodeId, ReplicaId, SlotNo, StripeId, block_crc,
 };
 
 fn crcs(data: &[u8]) -> BlockCrcs {
@@ -21,7 +21,7 @@ pub(super) fn write(lsn: u64, start: u64, count: usize) -> Record {
 
 pub(super) fn append(records: Vec<Record>) -> Frame {
     Frame::ToReplica(ToReplica::Append(Append {
-        volume: VolumeId::from_u128(1),
+        volume: StripeId::from_u128(1),
         history: HistoryId::from_u128(2),
         epoch: Epoch::new(3),
         generation: Generation::new(4),
@@ -39,7 +39,7 @@ fn range() -> BlockRange {
 
 pub(super) fn promise() -> Promise {
     Promise {
-        volume: VolumeId::from_u128(1),
+        volume: StripeId::from_u128(1),
         epoch: Epoch::new(9),
         last_epoch: Epoch::new(8),
         last_lsn: Lsn::new(1000),
@@ -68,7 +68,7 @@ pub(super) fn samples() -> Vec<Frame> {
             from: NodeId::from_u128(2),
             to: None,
             purpose: HelloPurpose::Stream {
-                volume: VolumeId::from_u128(3),
+                volume: StripeId::from_u128(3),
                 replica: ReplicaId::from_u128(4),
             },
         }),
@@ -76,11 +76,11 @@ pub(super) fn samples() -> Vec<Frame> {
         Frame::Welcome(Welcome::Refused { reason: "no".to_owned() }),
         Frame::Meta(vec![1, 2, 3]),
         Frame::Meta(Vec::new()),
-        Frame::Renew(LeaseRenewal { seq: 1, confirmed: vec![(VolumeId::from_u128(1), epoch)] }),
+        Frame::Renew(LeaseRenewal { seq: 1, confirmed: vec![(StripeId::from_u128(1), epoch)] }),
         Frame::Grant(LeaseGrant {
             seq: 1,
             lease_ms: 1000,
-            fenced: vec![(VolumeId::from_u128(1), epoch)],
+            fenced: vec![(StripeId::from_u128(1), epoch)],
         }),
         append(Vec::new()),
         append(vec![write(7, 0, 1)]),
@@ -93,7 +93,7 @@ pub(super) fn samples() -> Vec<Frame> {
             write(12, 5, 3),
         ]),
     ];
-    let volume = VolumeId::from_u128(1);
+    let volume = StripeId::from_u128(1);
     let fence = Fence {
         volume,
         history: HistoryId::from_u128(2),

@@ -17,7 +17,7 @@ pub(super) use read::ExpectedVersions;
 
 use crate::cipher::{Cipher, Encryption, Salt};
 use holdfast_io::{Buf, BufMut, BufPool};
-use holdfast_types::{DISCARD_SLOTS_MAX, VolumeId};
+use holdfast_types::{DISCARD_SLOTS_MAX, StripeId};
 use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 use poll::VersionPolls;
 use version_cache::VersionCache;
@@ -37,7 +37,7 @@ pub(super) struct Keyed {
 }
 
 impl EncryptionState {
-    pub(super) fn new(encryption: Encryption, volume: VolumeId, salt: Salt) -> Self {
+    pub(super) fn new(encryption: Encryption, volume: StripeId, salt: Salt) -> Self {
         match encryption {
             Encryption::Plain => Self::Plain,
             Encryption::Locked => Self::Locked,

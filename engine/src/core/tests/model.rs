@@ -3,7 +3,7 @@
 
 use holdfast_io::BufPool;
 use holdfast_replica::{ReadError, ReadSegments};
-use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, EpochSpan, Lsn, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, EpochSpan, Lsn, StripeId};
 use holdfast_wire::{
     Ack, Append, Fence, Promise, Record, RecordOp, Refusal, StreamSession, Truncate,
 };
@@ -112,7 +112,7 @@ impl Model {
         }
         let (last_epoch, last_lsn) = self.last();
         Ok(Promise {
-            volume: VolumeId::from_u128(1),
+            volume: StripeId::from_u128(1),
             epoch: fence.epoch,
             last_epoch,
             last_lsn,

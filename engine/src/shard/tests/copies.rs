@@ -4,10 +4,11 @@
 use super::*;
 use holdfast_io::{BackendChoice, Disk, open_disk};
 use holdfast_replica::{DiskStore, DiskStoreOptions, FormatOptions, NewVolume};
+use holdfast_types::StripeId;
 use holdfast_wire::peer::LeaseRenewal;
 use std::path::Path;
 
-const SHARED: VolumeId = VolumeId::from_u128(8);
+const SHARED: StripeId = StripeId::from_u128(8);
 
 fn add_disk(rig: &mut TestShard, dir: &Path) -> DiskId {
     let mut disk: Box<dyn Disk> = open_disk(dir, BackendChoice::Threads, &[]).unwrap();

@@ -19,7 +19,7 @@ use crate::disk_store::{
 };
 use crate::store::{LeafFormat, LeafNo, SlotStore};
 use holdfast_types::{
-    IdMap, Lsn, SlotNo, VolumeId,
+    IdMap, Lsn, SlotNo, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wal::EntryId;
@@ -85,7 +85,7 @@ pub(crate) struct ApplyBatch {
     /// The number of slots in progress that are being copied from a shared slot.
     pub(super) copies: usize,
     /// The replicas that could not perform a snapshot record, and must be rebuilt.
-    pub(crate) lost: Vec<VolumeId>,
+    pub(crate) lost: Vec<StripeId>,
 }
 
 impl ApplyBatch {

@@ -30,7 +30,7 @@ use crate::disk_store::{
 use crate::store::{MapLookup, MapRecord, PhysBlock, PhysSlot, Redirect};
 use holdfast_io::{Buf, DiskError, DiskErrorKind, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, VolumeId, block_crc, bound_crc,
+    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, SlotNo, StripeId, block_crc, bound_crc,
     mutant::{self, Mutant},
 };
 use holdfast_wal::Ring;
@@ -65,7 +65,7 @@ pub(super) struct SlotUpdate {
     slot: SlotNo,
     target: Lsn,
     /// The volume id to which the checksums in `outcome` are bound.
-    family: VolumeId,
+    family: StripeId,
     outcome: MapUpdate,
     /// Whether the batch has records for the slot, which is otherwise only folded.
     has_records: bool,

@@ -1,7 +1,7 @@
 //! The calls that divide the disk between volumes and background work.
 
 use crate::disk_store::{DiskStore, sharing::DriveLoads};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::{ClientLoad, DiskShare};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ impl DiskStore {
     }
 
     /// Records the load of a volume, and returns its share of the disk.
-    pub fn report_load(&mut self, volume: VolumeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+    pub fn report_load(&mut self, volume: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
         self.sharing.report(volume, load, now_ms)
     }
 

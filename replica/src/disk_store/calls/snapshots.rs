@@ -9,14 +9,14 @@ use crate::disk_store::{
 };
 use crate::store::Deletion;
 use holdfast_io::{DiskError, OpResult};
-use holdfast_types::{Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{Lsn, SlotNo, SnapshotId, StripeId};
 use holdfast_wire::snapshot::{SnapshotReport, SnapshotRequest};
 
 impl DiskStore {
     /// Lists a replica's snapshots, oldest first, as of the last record that it knows to be
     /// committed.
     #[must_use]
-    pub fn snapshots(&self, volume: VolumeId) -> Vec<SnapshotReport> {
+    pub fn snapshots(&self, volume: StripeId) -> Vec<SnapshotReport> {
         let Some(replica) =
             self.replicas.serving(volume).ok().and_then(|replica_no| self.replicas.get(replica_no))
         else {
@@ -37,7 +37,7 @@ impl DiskStore {
     ///
     /// Ask a commit quorum before logging such a record. A replica without free space rejects it,
     /// which blocks all later records.
-    pub fn has_space_for_snapshot(&mut self, volume: VolumeId) -> bool {
+    pub fn has_space_for_snapshot(&mut self, volume: StripeId) -> bool {
         let pages = self.storage.store.page_count(volume);
         self.replicas.find_trusted(&self.health, volume).is_ok()
             && self.creditor().credits_now().wal_bytes > 0
@@ -46,22 +46,23 @@ impl DiskStore {
 
     /// A deleted volume frees its data by a revert, which must also work on a full disk. It has no
     /// clients that a rejected record could block, so it needs no margin beyond that of admission.
-    fn admits_revert_of_deleted(&self, volume: VolumeId) -> bool {
+    fn admits_revert_of_deleted(&self, volume: StripeId) -> bool {
         let (store, space) = (&self.storage.store, &self.storage.space);
         let frozen = self
             .snapshots(volume)
             .into_iter()
             .map(|it| store.page_count(crate::store::MapId::Frozen(it.id)));
         // The revert of a stripe begins with a marker, which is a snapshot of the head.
-        let pages = frozen.chain(volume.is_striped().then(|| store.page_count(volume))).max();
-        self.storage.deleted.contains(&volume.whole())
+        let pages =
+            frozen.chain((volume.place().count > 1).then(|| store.page_count(volume))).max();
+        self.storage.deleted.contains(&volume)
             && store.can_add_map()
             && store.may_share_pages(space.pages() + pages.unwrap_or(0) + 1, space.reserved())
     }
 
     /// Serves a request about a replica's snapshots, once they are applied. Answered by
     /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot).
-    pub fn snapshot_request(&mut self, tag: Tag, volume: VolumeId, request: SnapshotRequest) {
+    pub fn snapshot_request(&mut self, tag: Tag, volume: StripeId, request: SnapshotRequest) {
         self.snapshot_handler().take(tag, volume, SnapshotWork::Request(request));
     }
 
@@ -70,7 +71,7 @@ impl DiskStore {
     pub fn digest_snapshot(
         &mut self,
         tag: Tag,
-        volume: VolumeId,
+        volume: StripeId,
         snapshot: SnapshotId,
         above: Lsn,
         from: SlotNo,
@@ -151,7 +152,7 @@ impl DiskStore {
     /// Measures the data that a deletion would free on this disk. Answered by
     /// [`Event::Snapshot`](crate::disk_store::Event::Snapshot) with a `Usage` reply.
     pub fn preview_deletion(&mut self, tag: Tag, deletion: Deletion) {
-        let volume = deletion.snapshots.first().map_or(VolumeId::from_u128(0), |it| it.0);
+        let volume = deletion.snapshots.first().map_or(StripeId::from_u128(0), |it| it.0);
         let preview = Preview::new(deletion, self.clock.now_ms());
         self.snapshot_handler().take(tag, volume, SnapshotWork::Preview(preview));
     }

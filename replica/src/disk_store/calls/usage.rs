@@ -2,7 +2,7 @@
 
 use crate::disk_store::DiskStore;
 use crate::store::SlotStore;
-use holdfast_types::{BLOCK_BYTES, ReplicaId, SLOT_BYTES, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, ReplicaId, SLOT_BYTES, SnapshotId, StripeId};
 
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl DiskStore {
 
     /// Like [`Self::disk_space`], but lists only the replicas of `volumes`.
     #[must_use]
-    pub fn disk_space_of(&self, volumes: &[VolumeId]) -> DiskSpace {
+    pub fn disk_space_of(&self, volumes: &[StripeId]) -> DiskSpace {
         let store = &self.storage.store;
         let used = store.used_blocks(volumes).into_iter();
         DiskSpace {
@@ -88,7 +88,7 @@ impl DiskStore {
 
     /// While the drive has `deleted` volumes, a write that lacks space waits for the node to purge one,
     /// up to a deadline. `is_surplus_awaited` returns free space to the drive without the usual delay.
-    pub fn set_trash(&mut self, deleted: Vec<VolumeId>, is_surplus_awaited: bool) {
+    pub fn set_trash(&mut self, deleted: Vec<StripeId>, is_surplus_awaited: bool) {
         self.storage.deleted = deleted;
         self.storage.is_surplus_awaited = is_surplus_awaited;
     }

@@ -17,13 +17,13 @@ use crate::disk_store::{
     },
 };
 use crate::store::Torn;
-use holdfast_types::{Epoch, HistoryId, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, HistoryId, ReplicaId, StripeId};
 
 impl ControlHandler<'_> {
     pub(crate) fn take_history(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         replica_id: ReplicaId,
         epoch: Epoch,
         history: HistoryId,

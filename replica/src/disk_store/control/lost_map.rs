@@ -11,18 +11,18 @@
 //! deleted.
 
 use crate::disk_store::{Event, control::ControlHandler};
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::{SlotNo, StripeId};
 use holdfast_wire::Refusal;
 
 impl ControlHandler<'_> {
     /// Abandons the replica because a write must be applied under its damaged page.
-    pub(crate) fn lose_map(&mut self, id: VolumeId, slot: SlotNo) {
+    pub(crate) fn lose_map(&mut self, id: StripeId, slot: SlotNo) {
         self.give_up(id);
         self.storage.store.blank_leaf(id, slot);
     }
 
     /// Abandons the replica, so that it is rebuilt in full.
-    pub(crate) fn give_up(&mut self, id: VolumeId) {
+    pub(crate) fn give_up(&mut self, id: StripeId) {
         let replica =
             self.replicas.number(id).and_then(|replica_no| self.replicas.get_mut(replica_no));
         let Some(replica) = replica.filter(|replica| !replica.map_lost) else { return };

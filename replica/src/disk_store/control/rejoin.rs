@@ -44,7 +44,7 @@ use crate::disk_store::{
 };
 use crate::store::{SlotStore, Torn};
 use holdfast_io::DiskError;
-use holdfast_types::{Epoch, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, ReplicaId, StripeId};
 use holdfast_wal::EntryId;
 
 /// A pending reset of a suspect replica.
@@ -63,7 +63,7 @@ impl ControlHandler<'_> {
     pub(crate) fn take_floor(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         replica_id: ReplicaId,
         epoch: Epoch,
     ) {
@@ -82,7 +82,7 @@ impl ControlHandler<'_> {
     pub(crate) fn take_reset(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         replica_id: ReplicaId,
         epoch: Epoch,
     ) {
@@ -104,7 +104,7 @@ impl ControlHandler<'_> {
         self.out.emit(Event::VolumeChanged { tag, result });
     }
 
-    pub(crate) fn take_abandon(&mut self, tag: Tag, id: VolumeId, replica_id: ReplicaId) {
+    pub(crate) fn take_abandon(&mut self, tag: Tag, id: StripeId, replica_id: ReplicaId) {
         let result = match self.copy_of(id, replica_id) {
             Err(error) => Err(error),
             Ok(replica_no)
@@ -157,7 +157,7 @@ impl ControlHandler<'_> {
     /// Finds this exact replica of the volume, if it exists and the disk has not failed.
     pub(crate) fn copy_of(
         &self,
-        id: VolumeId,
+        id: StripeId,
         replica_id: ReplicaId,
     ) -> Result<ReplicaNo, DiskStoreError> {
         if let Some(error) = self.health.failure() {

@@ -4,7 +4,7 @@
 //! before then restores the previous label, so it suits only data that can be written again.
 
 use crate::disk_store::{DiskStoreError, control::ControlHandler};
-use holdfast_types::{ReplicaId, VolumeId};
+use holdfast_types::{ReplicaId, StripeId};
 use std::sync::Arc;
 
 pub use crate::store::REPLICA_LABEL_BYTES_MAX;
@@ -42,7 +42,7 @@ impl ReplicaLabels {
 impl ControlHandler<'_> {
     pub(crate) fn take_replica_label(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         replica_id: ReplicaId,
         replica_label: Arc<[u8]>,
     ) -> Result<(), DiskStoreError> {

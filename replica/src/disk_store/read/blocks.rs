@@ -22,7 +22,7 @@ use crate::disk_store::{
 };
 use holdfast_io::{Buf, DiskError, FileId, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId,
+    BLOCK_BYTES, BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, StripeId,
     block_crc,
     mutant::{self, Mutant},
 };
@@ -123,7 +123,7 @@ impl ReplicaTable {
     /// Checks that this replica can serve a read at LSN `at` for the engine of `epoch`.
     pub(crate) fn may_read(
         &self,
-        id: VolumeId,
+        id: StripeId,
         epoch: Epoch,
         at: Lsn,
     ) -> Result<ReplicaNo, Refusal> {
@@ -164,7 +164,7 @@ impl ReadHandler<'_> {
     pub(crate) fn take_read(
         &mut self,
         tag: Tag,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,

@@ -5,7 +5,7 @@ use crate::disk_store::{
     read::blocks::{ReadKind, Reads},
     read::status::Statuses,
 };
-use holdfast_types::{BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Lsn, StripeId};
 
 /// The reads and allocation queries in progress on one disk.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) struct ClientQueries {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientQuery {
     pub(crate) tag: Tag,
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) epoch: Epoch,
     pub(crate) at: Lsn,
     pub(crate) range: BlockRange,

@@ -9,7 +9,7 @@ use crate::disk_store::{
 };
 use crate::store::MapLookup;
 use holdfast_io::DiskError;
-use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, VolumeId};
+use holdfast_types::{BlockMask, BlockNo, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SlotNo, StripeId};
 use holdfast_wire::Refusal;
 use slab::Slab;
 
@@ -47,7 +47,7 @@ impl StatusReader<'_> {
     pub(crate) fn take_status(
         &mut self,
         tag: Tag,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,

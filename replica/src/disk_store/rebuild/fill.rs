@@ -34,7 +34,7 @@ use crate::disk_store::{
 use crate::store::{MapId, MapLookup, PhysSlot, Redirects};
 use holdfast_io::DiskError;
 use holdfast_types::{
-    BLOCK_BYTES, IdMap, Lsn, SLOT_BYTES, SlotNo, VolumeId,
+    BLOCK_BYTES, IdMap, Lsn, SLOT_BYTES, SlotNo, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::{Refusal, catchup::SlotCopy};
@@ -177,7 +177,7 @@ pub(crate) struct FillHandler<'a> {
 }
 
 impl FillHandler<'_> {
-    pub(crate) fn take_fill(&mut self, tag: Tag, id: VolumeId, slots: Vec<SlotCopy>, applied: Lsn) {
+    pub(crate) fn take_fill(&mut self, tag: Tag, id: StripeId, slots: Vec<SlotCopy>, applied: Lsn) {
         let has_patches = slots.iter().any(|copy| copy.kept != 0);
         let taken = self.may_fill(id).and_then(|replica_no| {
             self.check_exclusive(replica_no, has_patches)?;
@@ -224,7 +224,7 @@ impl FillHandler<'_> {
     }
 
     /// The replica of a volume, if it can be a sink.
-    pub(crate) fn may_fill(&self, id: VolumeId) -> Result<ReplicaNo, FillError> {
+    pub(crate) fn may_fill(&self, id: StripeId) -> Result<ReplicaNo, FillError> {
         let replica_no = self.replicas.find_trusted(self.health, id)?;
         if self.health.has_failed() {
             return Err(Refusal::DiskFailed.into());

@@ -21,7 +21,7 @@ use crate::disk_store::{
     },
 };
 use crate::store::{MAP_SLOTS_MAX, SlotStore};
-use holdfast_types::{Epoch, Lsn, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{Epoch, Lsn, SLOT_BLOCKS, StripeId};
 use holdfast_wire::{Refusal, catchup::SourceState};
 
 /// Blocks that a map can hold.
@@ -122,7 +122,7 @@ impl Jumps {
 }
 
 impl FillHandler<'_> {
-    pub(crate) fn take_fill_done(&mut self, tag: Tag, id: VolumeId, opened: SourceState) {
+    pub(crate) fn take_fill_done(&mut self, tag: Tag, id: StripeId, opened: SourceState) {
         let result = match self.try_fill_done(id, &opened) {
             Ok(Some(replica_no)) => {
                 self.clock.note_activity();
@@ -145,7 +145,7 @@ impl FillHandler<'_> {
     /// Validates a jump. Returns `None` if the log has already reached that LSN.
     fn try_fill_done(
         &self,
-        id: VolumeId,
+        id: StripeId,
         opened: &SourceState,
     ) -> Result<Option<ReplicaNo>, FillError> {
         let replica_no = self.may_fill(id)?;

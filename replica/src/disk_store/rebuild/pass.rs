@@ -22,7 +22,7 @@ use crate::disk_store::{
     },
 };
 use crate::store::{MapId, NotReady, SlotStore, Unreadable};
-use holdfast_types::{IdMap, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{IdMap, Lsn, SnapshotId, StripeId};
 use holdfast_wire::{Refusal, catchup::SourceState, snapshot::SourceMap};
 
 /// The map that fetched slots go to. A call fails if this changes while it is in progress.
@@ -145,7 +145,7 @@ impl FillHandler<'_> {
         Ok(FillTarget { map, serial: pass.serial, ..head })
     }
 
-    pub(crate) fn take_begin_pass(&mut self, tag: Tag, id: VolumeId, opened: SourceState) {
+    pub(crate) fn take_begin_pass(&mut self, tag: Tag, id: StripeId, opened: SourceState) {
         let well_formed = |replica_no| match opened.maps.is_well_formed(opened.applied) {
             true => Ok(replica_no),
             false => Err(FillError::Malformed("a list of snapshots that is out of order")),

@@ -8,7 +8,7 @@
 use crate::disk_store::state::replica::Replica;
 use crate::store::{MapId, SlotStore};
 use holdfast_types::{
-    HistoryId, Lsn, SnapshotId, VolumeId,
+    HistoryId, Lsn, SnapshotId, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wire::{
@@ -68,7 +68,7 @@ pub(super) fn needed<'a>(
 /// A range of LSNs without a revert. Every state in it is an ancestor of the state at its end.
 #[derive(Clone, Copy)]
 pub(super) struct Branch {
-    pub(super) volume: VolumeId,
+    pub(super) volume: StripeId,
     pub(super) history: HistoryId,
     since: Lsn,
     lsn: Lsn,

@@ -9,7 +9,7 @@ use crate::disk_store::{
 };
 use crate::store::{MAP_SLOTS_MAX, MapRecord, PhysBlock, PhysSlot, Redirects};
 use holdfast_io::{Buf, Op};
-use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, VolumeId, bound_crc};
+use holdfast_types::{BLOCK_BYTES, BlockMask, BlockNo, Lsn, SLOT_BLOCKS, StripeId, bound_crc};
 use holdfast_wire::{BlockAuth, catchup::SlotCopy};
 use smallvec::SmallVec;
 
@@ -44,7 +44,7 @@ impl FillHandler<'_> {
 /// Returns the record that replaces `old`. Kept blocks keep their checksums, so that damage to them
 /// stays detectable.
 pub(super) fn record_of(
-    volume: VolumeId,
+    volume: StripeId,
     copy: &SlotCopy,
     old: Option<MapRecord>,
     phys: Option<PhysSlot>,

@@ -16,7 +16,7 @@ use crate::disk_store::{
 use crate::store::{MapId, PhysSlot};
 use holdfast_io::{Buf, BufPool, FileId};
 use holdfast_types::{
-    BLOCK_BYTES, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, VolumeId,
+    BLOCK_BYTES, BlockRange, Epoch, Lsn, SLOT_BLOCKS, SLOT_BYTES, SlotNo, StripeId,
 };
 use holdfast_wire::{
     BlockCrcs, Record, RecordOp, Refusal,
@@ -173,7 +173,7 @@ impl Copier<'_> {
     pub(crate) fn take_source_slots(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         wanted: Option<SourceMap>,
         from: SlotNo,
         above: Lsn,
@@ -286,7 +286,7 @@ impl Copier<'_> {
         Ok(None)
     }
 
-    pub(crate) fn take_source_records(&mut self, tag: Tag, id: VolumeId, from: Lsn) {
+    pub(crate) fn take_source_records(&mut self, tag: Tag, id: StripeId, from: Lsn) {
         match self.replicas.find_trusted(self.health, id) {
             Err(refusal) => {
                 self.out.emit(Event::SourceRecords { tag, result: Err(refusal.into()) });

@@ -9,7 +9,7 @@ use crate::disk_store::{
     },
 };
 use crate::store::SlotStore;
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::{Refusal, catchup::SourceState};
 use std::collections::BTreeMap;
 
@@ -109,7 +109,7 @@ pub(crate) struct ApplyWaitHandler<'a> {
 }
 
 impl ApplyWaitHandler<'_> {
-    pub(crate) fn take_source_open(&mut self, tag: Tag, id: VolumeId, above: Lsn, settle: Lsn) {
+    pub(crate) fn take_source_open(&mut self, tag: Tag, id: StripeId, above: Lsn, settle: Lsn) {
         if let Err(refusal) = self.try_source_open(tag, id, above, settle) {
             self.out.emit(Event::SourceOpened { tag, result: Err(refusal.into()) });
         }
@@ -118,7 +118,7 @@ impl ApplyWaitHandler<'_> {
     fn try_source_open(
         &mut self,
         tag: Tag,
-        id: VolumeId,
+        id: StripeId,
         above: Lsn,
         settle: Lsn,
     ) -> Result<(), Refusal> {
@@ -167,7 +167,7 @@ impl ApplyWaitHandler<'_> {
         Event::SourceOpened { tag, result }
     }
 
-    pub(crate) fn take_settle_all(&mut self, tag: Tag, id: VolumeId) {
+    pub(crate) fn take_settle_all(&mut self, tag: Tag, id: StripeId) {
         let replica_no = match self.replicas.find_trusted(self.health, id) {
             Ok(replica_no) => replica_no,
             Err(refusal) => {

@@ -5,7 +5,7 @@
 //! therefore has a floor, which rises for as long as that volume does not slow down.
 
 use super::{PROBE_EVERY_MS, PROBE_MS, reference::ReferenceLatency};
-use holdfast_types::{IdMap, VolumeId};
+use holdfast_types::{IdMap, StripeId};
 use holdfast_wire::{ClientLoad, REQUEST_DEPTH};
 use std::ops::RangeInclusive;
 
@@ -61,9 +61,9 @@ impl Allowance {
 /// The latest report of each volume that uses the disk.
 #[derive(Debug, Default)]
 pub(super) struct FairShares {
-    reports: IdMap<VolumeId, Report>,
+    reports: IdMap<StripeId, Report>,
     /// The busy volume that imposes the tightest limit on the others.
-    lightest: Option<(VolumeId, Allowance)>,
+    lightest: Option<(StripeId, Allowance)>,
     /// How far the floor has risen above its minimum.
     floor_raised: u64,
     /// When the floor last returned to its minimum for a probe, or for lack of a second volume.
@@ -79,7 +79,7 @@ impl FairShares {
     /// Records a volume's load, and returns the limit on its depth if it needs one.
     pub(super) fn report(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         load: ClientLoad,
         now_ms: u64,
     ) -> Option<u32> {
@@ -121,10 +121,10 @@ impl FairShares {
 
     fn lighter(
         &self,
-        best: Option<(VolumeId, Allowance)>,
-        volume: VolumeId,
+        best: Option<(StripeId, Allowance)>,
+        volume: StripeId,
         load: ClientLoad,
-    ) -> Option<(VolumeId, Allowance)> {
+    ) -> Option<(StripeId, Allowance)> {
         let is_lighter = |it: &Allowance| best.is_none_or(|(_, best)| it.is_below(best));
         let allowance = Allowance::of(load, FLOOR.start() + self.floor_raised);
         allowance.filter(is_lighter).map(|it| (volume, it)).or(best)

@@ -2,7 +2,7 @@
 //! once, and its stripes never limit each other.
 
 use super::fair::{BUSY_MS, FairShares};
-use holdfast_types::{IdMap, VolumeId};
+use holdfast_types::{IdMap, StripeId};
 use holdfast_wire::ClientLoad;
 
 /// A busy engine reports three times within this long. A stripe that has been silent for so much
@@ -11,7 +11,7 @@ const SILENT_MS: u64 = 30;
 
 /// The latest report of each stripe, and its time.
 #[derive(Debug, Default)]
-pub(super) struct StripeLoads(IdMap<VolumeId, (ClientLoad, u64)>);
+pub(super) struct StripeLoads(IdMap<StripeId, (ClientLoad, u64)>);
 
 impl StripeLoads {
     /// Reports the load of the stripe's volume to `shares`. Returns the stripe's part of the volume's
@@ -19,16 +19,16 @@ impl StripeLoads {
     pub(super) fn report(
         &mut self,
         shares: &mut FairShares,
-        stripe: VolumeId,
+        stripe: StripeId,
         load: ClientLoad,
         now_ms: u64,
     ) -> Option<u32> {
-        if !stripe.is_striped() {
+        if !stripe.volume().is_striped() {
             return shares.report(stripe, load, now_ms);
         }
         let previous_ms = self.0.insert(stripe, (load, now_ms)).map_or(now_ms, |(_, at_ms)| at_ms);
         let (mut depth, mut slowdown) = (0_u128, 0_u128);
-        for (load, at_ms) in stripe.whole().stripes().filter_map(|it| self.0.get(&it)) {
+        for (load, at_ms) in stripe.volume().stripes().filter_map(|it| self.0.get(&it)) {
             if at_ms + SILENT_MS >= previous_ms {
                 depth += u128::from(load.depth);
                 slowdown += u128::from(load.depth) * u128::from(load.slowdown_percent);
@@ -39,7 +39,7 @@ impl StripeLoads {
             slowdown_percent: (slowdown / depth.max(1)) as u32,
             ..load
         };
-        let share = shares.report(stripe.whole(), sum, now_ms)?;
+        let share = shares.report(stripe.volume().first_stripe(), sum, now_ms)?;
         Some((u128::from(share) * u128::from(load.depth) / depth.max(1)) as u32)
     }
 

@@ -4,7 +4,7 @@ use super::{
     DiskSharing,
     background::{RATE_MIN, SLOWDOWN_MAX_PERCENT},
 };
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::ClientLoad;
 
 const MIB: u64 = 1 << 20;
@@ -14,13 +14,13 @@ fn load(weight: u32, depth: u32) -> ClientLoad {
 }
 
 fn report(disk: &mut DiskSharing, volume: usize, load: ClientLoad, now_ms: u64) -> Option<u32> {
-    disk.report(VolumeId::from_u128(volume as u128), load, now_ms).depth
+    disk.report(StripeId::from_u128(volume as u128), load, now_ms).depth
 }
 
 #[test]
 fn the_stripes_of_a_volume_have_one_weight_and_do_not_limit_each_other() {
     let stripe = |disk: &mut DiskSharing, index, depth, now_ms| {
-        let id = VolumeId::from_u128(7 << 64).on(holdfast_types::Stripe { index, count: 4 });
+        let id = StripeId::from_u128(7 << 64).on(holdfast_types::StripePlace { index, count: 4 });
         disk.report(id, load(100, depth), now_ms).depth
     };
     let disk = &mut DiskSharing::default();

@@ -12,7 +12,7 @@ use crate::disk_store::state::{
     storage::Storage,
 };
 use crate::store::{NotReady, SlotStore, Unreadable};
-use holdfast_types::{Lsn, SnapshotId, VolumeId};
+use holdfast_types::{Lsn, SnapshotId, StripeId};
 use holdfast_wal::EntryId;
 use holdfast_wire::snapshot::{FrozenMap, SnapshotOp};
 
@@ -24,7 +24,7 @@ pub(crate) enum Leading {
     /// A map is being loaded.
     Waits,
     /// The replica cannot perform the record. The caller must abandon it and call again.
-    Lost(VolumeId),
+    Lost(StripeId),
 }
 
 /// Applies the snapshot records at the front of a log, from the WAL entries up to `upto`.

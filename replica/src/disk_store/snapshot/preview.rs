@@ -2,7 +2,7 @@
 
 use super::tasks::{LEAVES_PER_TURN, SnapshotHandler, Stop, stop_at};
 use crate::store::{Deletion, Measurement};
-use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, StripeId};
 
 /// The longest wait for an apply pass. On a busier disk, the result leaves out the newest writes.
 const APPLY_WAIT_MS: u64 = 4000;
@@ -14,7 +14,7 @@ pub(crate) struct Preview {
     deadline_ms: u64,
     measurement: Option<Measurement>,
     /// The LSN that each volume has yet to apply.
-    unapplied: Vec<(VolumeId, Lsn)>,
+    unapplied: Vec<(StripeId, Lsn)>,
 }
 
 impl Preview {
@@ -48,7 +48,7 @@ impl SnapshotHandler<'_> {
     }
 
     /// Returns a replica's applied and last LSN.
-    fn log_ends(&self, volume: VolumeId) -> Option<(Lsn, Lsn)> {
+    fn log_ends(&self, volume: StripeId) -> Option<(Lsn, Lsn)> {
         let log = &self.replicas.get(self.replicas.serving(volume).ok()?)?.log;
         Some((log.applied(), log.last()))
     }

@@ -18,7 +18,7 @@ use crate::disk_store::{
 use crate::store::{Deletion, MAP_SLOTS_MAX, MapId, NotReady, Unreadable};
 use holdfast_io::{DiskError, Op, OpResult};
 use holdfast_types::{
-    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SlotNo, SnapshotId, VolumeId, block_crc, unbind_crc,
+    BLOCK_BYTES, BlockMask, BlockNo, Lsn, SlotNo, SnapshotId, StripeId, block_crc, unbind_crc,
 };
 use holdfast_wire::{
     Refusal,
@@ -45,7 +45,7 @@ pub(crate) enum SnapshotWork {
 #[derive(Debug)]
 struct SnapshotTask {
     tag: Tag,
-    volume: VolumeId,
+    volume: StripeId,
     work: SnapshotWork,
     changed: Vec<SlotNo>,
     masks: Vec<BlockMask>,
@@ -58,7 +58,7 @@ struct SnapshotTask {
 pub(crate) enum Handoff {
     Digest(Tag, ReplicaNo, DigestTask),
     /// A snapshot's map is damaged where a block is to be repaired.
-    Damaged(VolumeId),
+    Damaged(StripeId),
 }
 
 /// The calls that wait for a snapshot record to be applied, or for map pages.
@@ -137,7 +137,7 @@ pub(crate) struct SnapshotHandler<'a> {
 }
 
 impl SnapshotHandler<'_> {
-    pub(crate) fn take(&mut self, tag: Tag, volume: VolumeId, work: SnapshotWork) {
+    pub(crate) fn take(&mut self, tag: Tag, volume: StripeId, work: SnapshotWork) {
         let task = SnapshotTask {
             tag,
             volume,
@@ -210,7 +210,7 @@ impl SnapshotHandler<'_> {
     /// Succeeds once the replica has the snapshot in its store.
     pub(crate) fn listed(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         snapshot: SnapshotId,
     ) -> Result<ReplicaNo, Stop> {
         let replica_no = self.replicas.find_trusted(self.health, volume)?;

@@ -8,7 +8,7 @@ use crate::disk_store::{
         space::SlotReservations,
     },
 };
-use holdfast_types::{Epoch, HistoryId, Lsn, VolumeId};
+use holdfast_types::{Epoch, HistoryId, Lsn, StripeId};
 use holdfast_wal::EntryId;
 use holdfast_wire::Refusal;
 
@@ -18,7 +18,7 @@ pub(crate) struct ControlOp {
     pub(crate) tag: Tag,
     pub(crate) replica_no: ReplicaNo,
     /// The volume id, for replying after the replica has been removed.
-    pub(crate) id: VolumeId,
+    pub(crate) id: StripeId,
     pub(crate) what: ControlKind,
 }
 

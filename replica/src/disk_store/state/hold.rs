@@ -9,7 +9,7 @@ use crate::disk_store::{
         replicas::ReplicaTable,
     },
 };
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::Refusal;
 
 impl ReplicaTable {
@@ -31,7 +31,7 @@ impl ReplicaTable {
         Ok(held)
     }
 
-    pub(crate) fn end_hold(&mut self, id: VolumeId) {
+    pub(crate) fn end_hold(&mut self, id: StripeId) {
         if let Some(replica_no) = self.number(id)
             && let Some(replica) = self.get_mut(replica_no)
         {

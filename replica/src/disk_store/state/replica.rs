@@ -10,7 +10,7 @@ use crate::disk_store::state::{
 };
 use crate::store::Torn;
 use holdfast_types::{
-    Epoch, HistoryId, Lsn, ReplicaId, VolumeId,
+    Epoch, HistoryId, Lsn, ReplicaId, StripeId,
     mutant::{self, Mutant},
 };
 use holdfast_wal::EntryId;
@@ -30,7 +30,7 @@ pub(crate) struct ReplicaNo(pub(crate) u32);
 /// The in-memory state of a replica.
 #[derive(Debug)]
 pub(crate) struct Replica {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) id: ReplicaId,
     pub(crate) history: HistoryId,
     /// Whether the replica's blocks have authentication metadata.
@@ -78,7 +78,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(
-        volume: VolumeId,
+        volume: StripeId,
         id: ReplicaId,
         history: HistoryId,
         log: ReplicaLog,

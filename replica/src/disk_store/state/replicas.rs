@@ -20,7 +20,7 @@ use crate::disk_store::{
     },
 };
 use holdfast_io::BufPool;
-use holdfast_types::{Epoch, IdMap, Lsn, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, IdMap, Lsn, SlotNo, SnapshotId, StripeId};
 use holdfast_wal::EntryId;
 use holdfast_wire::{Refusal, snapshot::SnapshotOp};
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ impl ReplicasByNumber {
 #[derive(Debug)]
 pub(crate) struct ReplicaTable {
     all: ReplicasByNumber,
-    by_id: IdMap<VolumeId, ReplicaNo>,
+    by_id: IdMap<StripeId, ReplicaNo>,
     nodes: IndexNodes,
     totals: UnappliedTotals,
     cache: PayloadCache,
@@ -48,7 +48,7 @@ pub(crate) struct ReplicaTable {
     /// The replicas that may have unapplied snapshot records.
     with_snapshot_ops: BTreeSet<ReplicaNo>,
     /// The snapshots whose deletion has just left the log.
-    deleted_snapshots: Vec<(VolumeId, SnapshotId)>,
+    deleted_snapshots: Vec<(StripeId, SnapshotId)>,
     /// The replicas that may have a hold, each listed once.
     pub(crate) held: Vec<ReplicaNo>,
 }
@@ -83,12 +83,12 @@ impl ReplicaTable {
         self.all.get_mut(replica_no)
     }
 
-    pub(crate) fn number(&self, volume: VolumeId) -> Option<ReplicaNo> {
+    pub(crate) fn number(&self, volume: StripeId) -> Option<ReplicaNo> {
         self.by_id.get(&volume).copied()
     }
 
     /// The replica of `volume`, unless there is none or it is being deleted.
-    pub(crate) fn serving(&self, volume: VolumeId) -> Result<ReplicaNo, Refusal> {
+    pub(crate) fn serving(&self, volume: StripeId) -> Result<ReplicaNo, Refusal> {
         let replica_no = self.number(volume).ok_or(Refusal::Unknown)?;
         self.get(replica_no)
             .filter(|replica| !replica.closing)
@@ -127,7 +127,7 @@ impl ReplicaTable {
     pub(crate) fn find_trusted(
         &self,
         health: &DiskStoreHealth,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> Result<ReplicaNo, Refusal> {
         let replica_no = self.serving(volume)?;
         match self.get(replica_no) {
@@ -483,7 +483,7 @@ impl ReplicaTable {
         &mut self,
         replica_no: ReplicaNo,
         space: &mut SlotReservations,
-    ) -> Option<VolumeId> {
+    ) -> Option<StripeId> {
         let mut replica = self.all.0.get_mut(replica_no.0 as usize)?.take()?;
         self.by_id.remove(&replica.volume);
         let Some(entry) = replica.deleted else {

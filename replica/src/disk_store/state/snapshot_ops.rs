@@ -3,7 +3,7 @@
 //! A create or a revert is a *barrier*: after it, the head shares all its slots and pages.
 
 use crate::store::{MapId, SlotStore};
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::snapshot::SnapshotOp;
 use std::collections::VecDeque;
 
@@ -68,7 +68,7 @@ impl PendingOps {
 }
 
 /// Returns the number of pages that a record makes shared, with one for its catalogue page.
-pub(crate) fn pages_shared_by(op: &SnapshotOp, volume: VolumeId, store: &SlotStore) -> u64 {
+pub(crate) fn pages_shared_by(op: &SnapshotOp, volume: StripeId, store: &SlotStore) -> u64 {
     match op {
         SnapshotOp::Delete { .. } => 0,
         SnapshotOp::Revert { id } if store.has_map(MapId::Frozen(*id)) => {

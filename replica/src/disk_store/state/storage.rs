@@ -16,7 +16,7 @@ use crate::disk_store::{
 };
 use crate::store::{MapId, MapLookup, SlotStore, StoreEvent};
 use holdfast_io::{Completion, IoQueue};
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::{SlotNo, StripeId};
 
 /// The interval at which a full data area retries growing.
 const RETRY_GROWTH_MS: u64 = 5000;
@@ -36,7 +36,7 @@ pub(crate) struct Storage {
     /// Whether writes may be waiting for the underlying storage to get the surplus space back.
     pub(crate) is_surplus_awaited: bool,
     /// The volumes that are in the trash, or are being purged from it.
-    pub(crate) deleted: Vec<VolumeId>,
+    pub(crate) deleted: Vec<StripeId>,
     reclaim_timer: ReclaimTimer,
     /// A reusable list for the store's events.
     events: Vec<StoreEvent>,

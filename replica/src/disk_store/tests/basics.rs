@@ -13,10 +13,10 @@ use holdfast_io::{BufPool, Disk, IoQueue};
 use holdfast_testkit::disk::Fail;
 use holdfast_testkit::pick;
 use holdfast_testkit::records::{append, fence};
-use holdfast_types::{Epoch, HistoryId, Lsn, SLOT_BYTES, VolumeId};
+use holdfast_types::{Epoch, HistoryId, Lsn, SLOT_BYTES, StripeId};
 use holdfast_wire::{Append, Record, RecordOp, Refusal, StreamSession};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 
 fn start() -> (TestStore, Writer) {
     let mut rig = TestStore::new(1);
@@ -162,7 +162,7 @@ fn mismatched_appends_are_refused_and_change_nothing() {
     let mismatch = Refusal::Mismatch { last: Lsn::new(2), last_epoch: Epoch::new(1) };
     let fenced = Refusal::Fenced { promised: Epoch::new(1) };
     let next = |epoch| append_of((2, 1), epoch, vec![record(3, 1)]);
-    let (volume, history, held) = (VolumeId::from_u128(99), HistoryId::from_u128(1), history());
+    let (volume, history, held) = (StripeId::from_u128(99), HistoryId::from_u128(1), history());
     let cases = [
         ("a gap", append_of((3, 1), 1, vec![record(4, 1)]), mismatch),
         ("another epoch before", append_of((2, 0), 1, vec![record(3, 1)]), mismatch),
@@ -304,7 +304,7 @@ fn a_read_never_sees_what_is_not_committed() {
 #[test]
 fn unsettled_records_are_carried_forward_and_do_not_pin_the_wal() {
     let (mut rig, mut writer) = start();
-    let stuck = VolumeId::from_u128(6);
+    let stuck = StripeId::from_u128(6);
     rig.create(stuck, 4096);
     let mut idle = Writer::start(&mut rig, stuck, 1);
     for i in 0..20 {
@@ -353,7 +353,7 @@ fn deleting_a_volume_frees_its_space() {
         "{} {free}",
         rig.disk_store.credits().slots
     );
-    assert!(rig.delete(VolumeId::from_u128(1)).is_err());
+    assert!(rig.delete(StripeId::from_u128(1)).is_err());
 }
 
 #[test]
@@ -592,7 +592,7 @@ fn credits_shrink_with_appends_and_their_growth_is_reported() {
 #[test]
 fn a_disk_reports_the_space_of_each_replica() {
     let mut rig = TestStore::new(6);
-    let other = VolumeId::from_u128(6);
+    let other = StripeId::from_u128(6);
     let empty = rig.disk_store.disk_space();
     for (volume, slots) in [(VOLUME, 192), (other, 64)] {
         rig.create(volume, 1 << 14);
@@ -624,7 +624,7 @@ fn a_large_discard_is_charged_by_its_size_and_indexed_in_bitmaps() {
 #[test]
 fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
     let (mut rig, mut writer) = start();
-    let other = VolumeId::from_u128(6);
+    let other = StripeId::from_u128(6);
     rig.create(other, 64);
     writer.commit_write(&mut rig, 0, 4, 1);
     rig.disk_store.drain();
@@ -652,7 +652,7 @@ fn a_deletion_logged_behind_the_barrier_is_not_in_that_checkpoint() {
 #[test]
 fn the_status_of_a_fragmented_range_is_capped_at_the_extent_limit() {
     let (mut rig, _) = start();
-    let volume = VolumeId::from_u128(6);
+    let volume = StripeId::from_u128(6);
     rig.create(volume, 9000);
     let mut writer = Writer::start(&mut rig, volume, 1);
     let pool = BufPool::new(0);

@@ -181,7 +181,7 @@ fn discards_propagate_through_a_replica_that_never_had_the_data() {
 
 #[test]
 fn a_full_sink_fails_the_catch_up_and_resumes_once_space_is_freed() {
-    let other = holdfast_types::VolumeId::from_u128(6);
+    let other = holdfast_types::StripeId::from_u128(6);
     let mut pair = Pair::on(4, SMALL, 12 * MIB);
     let mut neighbour = Writer::create(&mut pair.sink, other, SMALL);
     let mut slot = 0;

@@ -2,9 +2,9 @@
 
 use super::rig::{MIB, TestStore, Writer, options};
 use crate::store::MapLookup;
-use holdfast_types::{SlotNo, VolumeId};
+use holdfast_types::{SlotNo, StripeId};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 const SLOTS: u64 = 128;
 const BOUNDARY: u64 = 64;
 

@@ -7,10 +7,10 @@ use super::{
     rig::{MIB, TestStore, Writer, data, write_op},
 };
 use holdfast_io::BufPool;
-use holdfast_types::{BLOCK_BYTES, Lsn, SlotNo, VolumeId, block_crc};
+use holdfast_types::{BLOCK_BYTES, Lsn, SlotNo, StripeId, block_crc};
 use holdfast_wire::{RecordOp, Refusal};
 
-const OTHER: VolumeId = VolumeId::from_u128(6);
+const OTHER: StripeId = StripeId::from_u128(6);
 const BLOCKS: u64 = 1 << 20;
 
 fn start(options: DiskStoreOptions) -> (TestStore, Writer) {

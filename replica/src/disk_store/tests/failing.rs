@@ -3,9 +3,9 @@
 use super::rig::{TestStore, Writer};
 use crate::disk_store::{Event, state::apply_phase::ApplyPhase, token::TOKEN_OWNER};
 use holdfast_io::{Completion, Disk, DiskError, DiskErrorKind, IoQueue, Token};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 
 fn start() -> (TestStore, Writer) {
     let mut rig = TestStore::new(1);

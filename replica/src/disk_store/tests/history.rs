@@ -1,10 +1,10 @@
 //! Tests of starting a new history from one surviving replica.
 
 use super::rig::{TestStore, Writer, history};
-use holdfast_types::{Epoch, HistoryId, VolumeId};
+use holdfast_types::{Epoch, HistoryId, StripeId};
 use holdfast_wire::{RecordOp, Refusal};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 const NEXT: HistoryId = HistoryId::from_u128(78);
 
 /// An engine of epoch 1 has written two blocks, and knows the first to be committed.

@@ -4,10 +4,10 @@ use super::{
     super::WantedLog,
     rig::{MIB, TestStore, Writer, options},
 };
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::RecordOp;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 const SHAPE: (u32, u32) = (MIB as u32, 8);
 const WANTED: WantedLog =
     WantedLog { segment_bytes: SHAPE.0, segments: SHAPE.1, apart: false, once_used: false };

@@ -1,11 +1,11 @@
 //! A damaged map page fails only its replica, not the whole disk.
 
 use super::rig::{TestStore, Writer, range};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::{RecordOp, Refusal};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
-const OTHER: VolumeId = VolumeId::from_u128(6);
+const VOLUME: StripeId = StripeId::from_u128(5);
+const OTHER: StripeId = StripeId::from_u128(6);
 
 /// Creates two volumes with one applied block each.
 fn written(seed: u64) -> TestStore {
@@ -20,7 +20,7 @@ fn written(seed: u64) -> TestStore {
 }
 
 /// Whether a page is a leaf of that volume's map (docs/format/store.md).
-fn is_map_of(volume: VolumeId, page: &[u8]) -> bool {
+fn is_map_of(volume: StripeId, page: &[u8]) -> bool {
     page[..4] == *b"HFPG" && page[6..8] == [3, 0] && page[16..32] == volume.to_bytes()
 }
 

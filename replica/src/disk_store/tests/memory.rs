@@ -3,9 +3,9 @@
 use super::rig::{MIB, TestStore, Writer};
 use crate::{Drive, disk_store::DiskStoreOptions};
 use holdfast_io::BufPool;
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 const RECORDS: u64 = 9216;
 
 /// Logs a charge of 72 MiB, which is too little to start a pass.

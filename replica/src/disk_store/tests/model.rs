@@ -8,7 +8,7 @@ use super::{
     rig::{MIB, TestStore, Writer, history, range, values, write_op},
 };
 use holdfast_io::BufPool;
-use holdfast_types::{BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Lsn, StripeId};
 use holdfast_wire::{Fence, RecordOp, Truncate};
 
 /// Blocks of a volume: its map has more leaves than the cache holds.
@@ -124,7 +124,7 @@ impl Test {
     }
 
     fn create(&mut self) {
-        let volume = VolumeId::from_u128(self.next_volume);
+        let volume = StripeId::from_u128(self.next_volume);
         self.next_volume += 1;
         let writer = Writer::create(&mut self.rig, volume, BLOCKS);
         self.volumes.push(Volume { writer, log: Vec::new(), acked: 0, commit: 0 });

@@ -1,11 +1,11 @@
 //! Tests of full and nearly full disks.
 
 use super::rig::{MIB, TestStore, Writer, options, range};
-use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, StripeId};
 use holdfast_wire::Refusal;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
-const OTHER: VolumeId = VolumeId::from_u128(6);
+const VOLUME: StripeId = StripeId::from_u128(5);
+const OTHER: StripeId = StripeId::from_u128(6);
 
 /// Blocks that one map leaf covers.
 const LEAF_BLOCKS: u64 = 46 * 16;

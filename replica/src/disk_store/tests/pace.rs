@@ -7,10 +7,10 @@ use crate::disk_store::{
     state::{apply_phase::ApplyPhase, output::APPLY_IN_FLIGHT_MAX},
 };
 use holdfast_io::{BufPool, Disk as _, IoQueue};
-use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{Lsn, RECORD_BLOCKS_MAX, SLOT_BLOCKS, StripeId};
 use holdfast_wire::RecordOp;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 
 /// Returns the peak concurrency of an apply pass whose backlog is `eighths` eighths of the
 /// unapplied limit.

@@ -8,14 +8,14 @@ use super::{
 };
 use holdfast_io::BufPool;
 use holdfast_testkit::records::append;
-use holdfast_types::{BlockNo, Epoch, Lsn, SlotNo, VolumeId};
+use holdfast_types::{BlockNo, Epoch, Lsn, SlotNo, StripeId};
 use holdfast_wire::{
     Append, Record, RecordOp, Refusal, StreamSession,
     catchup::{SlotCopy, SourceState},
 };
 use std::collections::BTreeMap;
 
-pub(super) const VOLUME: VolumeId = VolumeId::from_u128(5);
+pub(super) const VOLUME: StripeId = StripeId::from_u128(5);
 
 type Slots = (Vec<SlotCopy>, Option<SlotNo>, Lsn);
 type Records = (Vec<Record>, Epoch, Lsn);

@@ -4,9 +4,9 @@ use super::{
     super::DiskStoreOptions,
     rig::{MIB, TestStore, Writer, options},
 };
-use holdfast_types::{SLOT_BLOCKS, VolumeId};
+use holdfast_types::{SLOT_BLOCKS, StripeId};
 
-const VOLUME: VolumeId = VolumeId::from_u128(1);
+const VOLUME: StripeId = StripeId::from_u128(1);
 const BLOCKS: u64 = 16 * SLOT_BLOCKS as u64;
 
 /// Returns a volume with applied data and scattered writes above it that are not cached, and the

@@ -4,11 +4,11 @@ use super::{
     pair::{Pair, VOLUME},
     rig::{TestStore, Writer},
 };
-use holdfast_types::{Epoch, Lsn, VolumeId};
+use holdfast_types::{Epoch, Lsn, StripeId};
 use holdfast_wire::{RecordOp, Refusal};
 use std::cell::RefCell;
 
-const SOLE: VolumeId = VolumeId::from_u128(6);
+const SOLE: StripeId = StripeId::from_u128(6);
 
 /// Corrupts the WAL block that is filled with `value`.
 fn damage(rig: &mut TestStore, value: u64) {

@@ -2,10 +2,10 @@
 
 use super::rig::{TestStore, Writer, history};
 use crate::{REPLICA_LABEL_BYTES_MAX, inventory::left_on};
-use holdfast_types::{Epoch, Lsn, VolumeId};
+use holdfast_types::{Epoch, Lsn, StripeId};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
-const OTHER: VolumeId = VolumeId::from_u128(6);
+const VOLUME: StripeId = StripeId::from_u128(5);
+const OTHER: StripeId = StripeId::from_u128(6);
 
 #[test]
 fn a_replica_label_of_an_idle_disk_is_durable_within_seconds() {

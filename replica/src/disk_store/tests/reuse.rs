@@ -6,16 +6,16 @@ use crate::disk_store::{
     DiskStoreOptions, Tag,
     state::{apply_phase::ApplyPhase, record::LogOp},
 };
-use holdfast_types::{Epoch, Lsn, VolumeId};
+use holdfast_types::{Epoch, Lsn, StripeId};
 
-const GONE: VolumeId = VolumeId::from_u128(1);
-const WIDE: VolumeId = VolumeId::from_u128(2);
-const NEXT: VolumeId = VolumeId::from_u128(3);
+const GONE: StripeId = StripeId::from_u128(1);
+const WIDE: StripeId = StripeId::from_u128(2);
+const NEXT: StripeId = StripeId::from_u128(3);
 
 /// Blocks that one map leaf covers.
 const LEAF_BLOCKS: u64 = 46 * 16;
 
-fn fresh_slots(rig: &TestStore, volume: VolumeId) -> Vec<u64> {
+fn fresh_slots(rig: &TestStore, volume: StripeId) -> Vec<u64> {
     let replica_no = rig.disk_store.replicas.number(volume).unwrap();
     let records = rig.disk_store.replicas.get(replica_no).unwrap().log.records();
     let slots = records.filter_map(|(_, record)| match &record.op {

@@ -11,7 +11,7 @@ use holdfast_testkit::pick;
 use holdfast_testkit::records;
 pub(super) use holdfast_testkit::records::range;
 use holdfast_types::{
-    BLOCK_BYTES, BlockNo, BlockRange, Epoch, HistoryId, Lsn, ReplicaId, VolumeId, block_crc,
+    BLOCK_BYTES, BlockNo, BlockRange, Epoch, HistoryId, Lsn, ReplicaId, StripeId, block_crc,
 };
 use holdfast_wire::{Ack, Append, Fence, Promise, RecordOp, Refusal, StreamSession, Truncate};
 use std::collections::HashMap;
@@ -35,7 +35,7 @@ pub(super) struct TestStore {
     queue: IoQueue,
     next_tag: u64,
     /// The latest acknowledgement of each volume.
-    pub(super) acks: HashMap<VolumeId, Ack>,
+    pub(super) acks: HashMap<StripeId, Ack>,
     /// The history that fences and appends carry.
     pub(super) history: HistoryId,
 }
@@ -199,7 +199,7 @@ impl TestStore {
         panic!("no such event; {:?}", self.events);
     }
 
-    pub(super) fn create(&mut self, volume: VolumeId, blocks: u64) {
+    pub(super) fn create(&mut self, volume: StripeId, blocks: u64) {
         let tag = self.tag();
         let replica = ReplicaId::random();
         let new = NewVolume { volume, replica, history: history(), blocks, encrypted: false };
@@ -207,13 +207,13 @@ impl TestStore {
         self.changed(tag).unwrap();
     }
 
-    pub(super) fn delete(&mut self, volume: VolumeId) -> Result<(), String> {
+    pub(super) fn delete(&mut self, volume: StripeId) -> Result<(), String> {
         let tag = self.tag();
         self.disk_store.delete_volume(tag, volume);
         self.changed(tag)
     }
 
-    pub(super) fn abandon(&mut self, volume: VolumeId) {
+    pub(super) fn abandon(&mut self, volume: StripeId) {
         let (tag, replica) = (self.tag(), self.replica(volume));
         self.disk_store.abandon(tag, volume, replica);
         self.changed(tag).unwrap();
@@ -228,26 +228,26 @@ impl TestStore {
         })
     }
 
-    pub(super) fn fence(&mut self, volume: VolumeId, epoch: u64) -> Result<Promise, Refusal> {
+    pub(super) fn fence(&mut self, volume: StripeId, epoch: u64) -> Result<Promise, Refusal> {
         let tag = self.tag();
         self.disk_store
             .fence(tag, &Fence { history: self.history, ..records::fence(volume, epoch) });
         self.wait(result_of!(Promised, tag))
     }
 
-    fn replica(&self, volume: VolumeId) -> ReplicaId {
+    fn replica(&self, volume: StripeId) -> ReplicaId {
         self.disk_store.volumes().iter().find(|report| report.volume == volume).unwrap().replica
     }
 
     /// Sets the bound on a suspect replica's lost promises, which is a node's first recovery step.
-    pub(super) fn floor(&mut self, volume: VolumeId, epoch: u64) {
+    pub(super) fn floor(&mut self, volume: StripeId, epoch: u64) {
         let (tag, replica) = (self.tag(), self.replica(volume));
         self.disk_store.set_floor(tag, volume, replica, Epoch::new(epoch));
         self.changed(tag).unwrap();
     }
 
     /// Resets a suspect replica.
-    pub(super) fn reset(&mut self, volume: VolumeId, epoch: u64) -> Result<(), String> {
+    pub(super) fn reset(&mut self, volume: StripeId, epoch: u64) -> Result<(), String> {
         let (tag, replica) = (self.tag(), self.replica(volume));
         self.disk_store.reset(tag, volume, replica, Epoch::new(epoch));
         self.changed(tag)
@@ -255,7 +255,7 @@ impl TestStore {
 
     pub(super) fn truncate(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: u64,
         last: u64,
     ) -> Result<(), Refusal> {
@@ -267,7 +267,7 @@ impl TestStore {
 
     pub(super) fn read(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
@@ -279,7 +279,7 @@ impl TestStore {
 
     pub(super) fn status(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: u64,
         at: u64,
         range: BlockRange,
@@ -289,7 +289,7 @@ impl TestStore {
         self.wait(result_of!(Status, tag)).unwrap()
     }
 
-    pub(super) fn reserve(&mut self, volume: VolumeId, range: BlockRange) -> (Tag, bool) {
+    pub(super) fn reserve(&mut self, volume: StripeId, range: BlockRange) -> (Tag, bool) {
         let tag = self.tag();
         self.disk_store.reserve(tag, volume, range);
         let granted = self.wait(|event| match event {
@@ -300,7 +300,7 @@ impl TestStore {
     }
 
     /// Waits until `lsn` is acknowledged.
-    pub(super) fn acked(&mut self, volume: VolumeId, lsn: u64) -> Ack {
+    pub(super) fn acked(&mut self, volume: StripeId, lsn: u64) -> Ack {
         for _ in 0..100_000 {
             match self.acks.get(&volume) {
                 Some(ack) if ack.durable_lsn >= Lsn::new(lsn) => return *ack,
@@ -311,7 +311,7 @@ impl TestStore {
     }
 
     /// Returns the LSN of the latest acknowledgement, or 0 if there is none.
-    pub(super) fn acked_lsn(&self, volume: VolumeId) -> u64 {
+    pub(super) fn acked_lsn(&self, volume: StripeId) -> u64 {
         self.acks.get(&volume).map_or(0, |ack| ack.durable_lsn.get())
     }
 
@@ -359,7 +359,7 @@ impl TestStore {
     /// the log cover, because an apply pass may have begun to overwrite them.
     pub(super) fn check_store(&mut self) {
         let replicas = &self.disk_store.replicas;
-        let covered = |id: VolumeId, block: BlockNo| {
+        let covered = |id: StripeId, block: BlockNo| {
             let Some(replica) = replicas.number(id).and_then(|replica_no| replicas.get(replica_no))
             else {
                 // Skip a replica that is being removed. It may have been deleted during an apply
@@ -387,7 +387,7 @@ impl TestStore {
 
 /// A minimal engine for a single replica, which assigns LSNs and tracks the commit LSN.
 pub(super) struct Writer {
-    pub(super) volume: VolumeId,
+    pub(super) volume: StripeId,
     pub(super) epoch: u64,
     pub(super) session: u64,
     pub(super) last: u64,
@@ -396,7 +396,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn attach(rig: &mut TestStore, volume: VolumeId, epoch: u64) -> Self {
+    pub(super) fn attach(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
         let promise = rig.fence(volume, epoch).unwrap();
         Self {
             volume,
@@ -409,20 +409,20 @@ impl Writer {
     }
 
     /// Creates a replica, and attaches to it in epoch 1.
-    pub(super) fn create(rig: &mut TestStore, volume: VolumeId, blocks: u64) -> Self {
+    pub(super) fn create(rig: &mut TestStore, volume: StripeId, blocks: u64) -> Self {
         rig.create(volume, blocks);
         Self::attach(rig, volume, 1)
     }
 
     /// Attaches, and appends the first record of the epoch.
-    pub(super) fn start(rig: &mut TestStore, volume: VolumeId, epoch: u64) -> Self {
+    pub(super) fn start(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
         let mut writer = Self::attach(rig, volume, epoch);
         writer.append(rig, vec![RecordOp::EpochStart]);
         writer
     }
 
     /// Attaches, and commits the first record of the epoch.
-    pub(super) fn serve(rig: &mut TestStore, volume: VolumeId, epoch: u64) -> Self {
+    pub(super) fn serve(rig: &mut TestStore, volume: StripeId, epoch: u64) -> Self {
         let mut writer = Self::start(rig, volume, epoch);
         writer.commit_all(rig);
         writer

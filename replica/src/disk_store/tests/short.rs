@@ -2,9 +2,9 @@
 
 use super::rig::{MIB, TestStore, Writer, range};
 use holdfast_testkit::disk::Fail;
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 
 fn start() -> (TestStore, Writer) {
     let mut rig = TestStore::new(9);

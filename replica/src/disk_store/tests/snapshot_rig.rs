@@ -7,7 +7,7 @@ use super::{
 };
 use crate::store::{FsckOptions, FsckReport, fsck};
 use holdfast_io::BufPool;
-use holdfast_types::{Epoch, Generation, Lsn, ReplicaId, SlotNo, SnapshotId, VolumeId, block_crc};
+use holdfast_types::{Epoch, Generation, Lsn, ReplicaId, SlotNo, SnapshotId, StripeId, block_crc};
 use holdfast_wire::{
     Append, Record, RecordOp, Refusal, StreamSession,
     snapshot::{SnapshotOp, SnapshotReply, SnapshotRequest, SourceMap},
@@ -22,7 +22,7 @@ pub(super) type Content = BTreeMap<u64, u64>;
 
 /// A volume, its engine, and what it must contain.
 pub(super) struct Subject {
-    pub(super) id: VolumeId,
+    pub(super) id: StripeId,
     pub(super) writer: Writer,
     pub(super) head: Content,
     pub(super) snapshots: BTreeMap<SnapshotId, Content>,
@@ -34,11 +34,11 @@ pub(super) struct Subject {
 
 impl Subject {
     pub(super) fn create(rig: &mut TestStore, number: u128) -> Self {
-        rig.create(VolumeId::from_u128(number), BLOCKS);
-        Self::attach(rig, VolumeId::from_u128(number), Content::new())
+        rig.create(StripeId::from_u128(number), BLOCKS);
+        Self::attach(rig, StripeId::from_u128(number), Content::new())
     }
 
-    fn attach(rig: &mut TestStore, id: VolumeId, head: Content) -> Self {
+    fn attach(rig: &mut TestStore, id: StripeId, head: Content) -> Self {
         let writer = Writer::attach(rig, id, 2);
         let (snapshots, log) = Default::default();
         let mut subject = Self { id, writer, head, snapshots, hides_reverts: false, log };
@@ -47,7 +47,7 @@ impl Subject {
     }
 
     pub(super) fn clone_of(&self, rig: &mut TestStore, snapshot: SnapshotId, number: u128) -> Self {
-        let volume = VolumeId::from_u128(number);
+        let volume = StripeId::from_u128(number);
         rig.create_clone(volume, snapshot).unwrap();
         Self::attach(rig, volume, self.snapshots[&snapshot].clone())
     }
@@ -290,7 +290,7 @@ impl TestStore {
 
     pub(super) fn create_clone(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         origin: SnapshotId,
     ) -> Result<(), String> {
         let (tag, replica) = (self.tag(), ReplicaId::random());
@@ -300,13 +300,13 @@ impl TestStore {
         self.changed(tag)
     }
 
-    pub(super) fn delete_replica(&mut self, volume: VolumeId) {
+    pub(super) fn delete_replica(&mut self, volume: StripeId) {
         self.delete(volume).unwrap();
     }
 
     pub(super) fn snapshot_digest(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         id: SnapshotId,
         above: Lsn,
     ) -> Result<Vec<SlotDigest>, ReadError> {
@@ -318,7 +318,7 @@ impl TestStore {
 
     pub(super) fn request(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, ReadError> {
         self.call(

@@ -11,7 +11,7 @@ use super::{
     snapshot_rig::Subject,
 };
 use holdfast_io::{BufPool, Completion, Disk, DiskError, DiskErrorKind, IoQueue, Op};
-use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, Lsn, SLOT_BYTES, SlotNo, SnapshotId, StripeId};
 use holdfast_wire::{
     Refusal,
     snapshot::{SnapshotReply, SnapshotRequest},
@@ -120,7 +120,7 @@ fn a_full_disk_refuses_overwrites_of_shared_slots_but_discards_and_deletes() {
     }
     assert!(!rig.reserve(subject.id, range(0, 1)).1, "overwriting a shared slot needs a free slot");
     assert!(!rig.disk_store.has_space_for_snapshot(subject.id));
-    assert!(rig.create_clone(VolumeId::from_u128(2), snapshot).unwrap_err().contains("too full"));
+    assert!(rig.create_clone(StripeId::from_u128(2), snapshot).unwrap_err().contains("too full"));
     subject.discard(&mut rig, 100 * 16 + 1, 100 * 16 - 2);
     subject.check(&mut rig);
     subject.delete(&mut rig, snapshot);

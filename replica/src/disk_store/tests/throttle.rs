@@ -3,9 +3,9 @@
 use super::rig::{MIB, TestStore, Writer, write_op};
 use crate::disk_store::{DiskStoreOptions, state::apply_phase::ApplyPhase};
 use holdfast_io::BufPool;
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 
-const VOLUME: VolumeId = VolumeId::from_u128(5);
+const VOLUME: StripeId = StripeId::from_u128(5);
 const DEPTH: u64 = 512;
 /// More blocks than a pass has records. None is next to another, so no writes are merged.
 const BLOCKS: u64 = 16_384;

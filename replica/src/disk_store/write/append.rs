@@ -18,7 +18,7 @@ use crate::disk_store::{
         wal_queue::OutboxItem,
     },
 };
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::{Append, Record, RecordOp, Refusal};
 
 /// Handles appends and commit notifications.
@@ -67,7 +67,7 @@ impl Appender<'_> {
         Ok(())
     }
 
-    pub(crate) fn commit_to(&mut self, volume: VolumeId, commit: Lsn) {
+    pub(crate) fn commit_to(&mut self, volume: StripeId, commit: Lsn) {
         let Ok(replica_no) = self.replicas.serving(volume) else { return };
         let Some(replica) = self.replicas.get_mut(replica_no) else { return };
         let before = replica.log.settled();

@@ -4,7 +4,7 @@ use crate::disk_store::state::{
     cache::UnappliedTotals, health::DiskStoreHealth, journal::Journal, replica::ReplicaNo,
     replicas::ReplicaTable, storage::Storage,
 };
-use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{DISCARD_SLOTS_MAX, SLOT_BLOCKS, StripeId};
 use holdfast_wire::Credits;
 
 /// The minimum WAL quota of a volume, if that much is available at all. It fits the record with the
@@ -77,7 +77,7 @@ impl CreditCalculator<'_> {
 
     /// Returns the volumes whose hold leaves too few credits for the next record. Abandoning the
     /// comparison is better than stalling clients or dropping the replica from its set.
-    pub(crate) fn blocking_holds(&self) -> Vec<VolumeId> {
+    pub(crate) fn blocking_holds(&self) -> Vec<StripeId> {
         // Credits are normally at most half of the limit, so a small limit needs a lower threshold.
         let least = PART_WAL_BYTES_MIN.min(self.journal.limits().unapplied_max / 4);
         let held = self

@@ -9,7 +9,7 @@ use crate::disk_store::{
     },
 };
 use crate::store::MapLookup;
-use holdfast_types::{BlockRange, VolumeId};
+use holdfast_types::{BlockRange, StripeId};
 
 /// Handles reservation calls.
 pub(crate) struct ReserveHandler<'a> {
@@ -21,7 +21,7 @@ pub(crate) struct ReserveHandler<'a> {
 }
 
 impl ReserveHandler<'_> {
-    pub(crate) fn take_reserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+    pub(crate) fn take_reserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
         let Ok(replica_no) = self.replicas.serving(volume) else {
             return self.out.emit(Event::Reserved { tag, granted: false });
         };
@@ -116,7 +116,7 @@ impl ReserveHandler<'_> {
         self.out.emit(Event::Reserved { tag: call.tag, granted: false });
     }
 
-    pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: VolumeId, range: BlockRange) {
+    pub(crate) fn take_unreserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
         let Ok(replica_no) = self.replicas.serving(volume) else { return };
         let mut calls = self.storage.reserves.calls.iter();
         match calls

@@ -4,7 +4,7 @@ use super::rig::{A, B, Engine, TestNode, VOLUME, fence, range, replica, write};
 use crate::disk_store::Event;
 use crate::server::credits::{CREDITS_EVERY_MS, RECALL_MS, SLOTS_LENT_MAX};
 use crate::server::{ConnId, ServerOutput};
-use holdfast_types::{Lsn, VolumeId};
+use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::{Append, Fence, FromReplica, StreamSession, ToReplica};
 
 /// Returns the credit updates since the last call, as (connection, `as_of`, slots, WAL bytes).
@@ -21,7 +21,7 @@ fn credit_updates(rig: &mut TestNode) -> Vec<(u64, u64, u64, u64)> {
 #[test]
 fn slot_credits_are_lent_exclusively() {
     let mut rig = TestNode::new();
-    let volumes: Vec<_> = (2..8).map(VolumeId::from_u128).collect();
+    let volumes: Vec<_> = (2..8).map(StripeId::from_u128).collect();
     volumes.iter().for_each(|volume| rig.create(*volume));
     let all = rig.disk_store.credits().slots;
     rig.connect(1, A);
@@ -119,7 +119,7 @@ fn an_engine_that_respects_its_credits_is_never_refused_or_stalled() {
 #[test]
 fn the_periodic_review_unblocks_an_engine_without_credits() {
     let mut rig = TestNode::sized(2048, 16);
-    let volumes: Vec<_> = (2..10).map(VolumeId::from_u128).collect();
+    let volumes: Vec<_> = (2..10).map(StripeId::from_u128).collect();
     volumes.iter().for_each(|volume| rig.create(*volume));
     let mut engine = rig.attach(1, 5, A);
     let mut others = Vec::new();
@@ -168,7 +168,7 @@ fn the_periodic_review_unblocks_an_engine_without_credits() {
 #[test]
 fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
     let mut rig = TestNode::sized(2048, 16);
-    let other = VolumeId::from_u128(2);
+    let other = StripeId::from_u128(2);
     rig.create(other);
     let mut idle = rig.attach(1, 5, A);
     rig.server.open_stream(ConnId(2), other, replica(other), B, &rig.disk_store).unwrap();
@@ -188,7 +188,7 @@ fn an_idle_stream_with_enough_credits_gets_no_updates_until_it_writes() {
 
 #[test]
 fn lent_slots_go_to_another_volume_only_after_a_recall() {
-    let (mut rig, other) = (TestNode::sized(24, 2), VolumeId::from_u128(2));
+    let (mut rig, other) = (TestNode::sized(24, 2), StripeId::from_u128(2));
     rig.create(other);
     let mut engine = rig.attach(1, 5, A);
     let (tag, all) = (rig.tag(), rig.disk_store.credits().slots);

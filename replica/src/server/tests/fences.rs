@@ -6,7 +6,7 @@ use crate::server::ConnId;
 use crate::server::ServerOutput::{Close, EngineFenced, Send};
 use holdfast_testkit::assert_matches;
 use holdfast_testkit::disk::Fail;
-use holdfast_types::{Epoch, HistoryId, Lsn, VolumeId};
+use holdfast_types::{Epoch, HistoryId, Lsn, StripeId};
 use holdfast_wire::FromReplica::{Promised, Refused};
 use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
@@ -195,7 +195,7 @@ fn a_refused_local_fence_changes_nothing() {
     let now_ms = rig.now_ms;
     rig.server.local_fence(&fence(4, HERE), &mut rig.disk_store, now_ms);
     rig.server.local_fence(&fence(5, HERE), &mut rig.disk_store, now_ms);
-    let unknown = Fence { volume: VolumeId::from_u128(9), ..fence(9, HERE) };
+    let unknown = Fence { volume: StripeId::from_u128(9), ..fence(9, HERE) };
     rig.server.local_fence(&unknown, &mut rig.disk_store, now_ms);
     assert!(rig.outputs().is_empty());
     assert_eq!(renew(&mut rig, A).fenced, []);
@@ -204,7 +204,7 @@ fn a_refused_local_fence_changes_nothing() {
 #[test]
 fn connections_to_missing_replicas_or_failed_disks_are_rejected() {
     let mut rig = TestNode::new();
-    let other = VolumeId::from_u128(9);
+    let other = StripeId::from_u128(9);
     let server = &mut rig.server;
     let open = server.open_stream(ConnId(1), VOLUME, replica(other), A, &rig.disk_store);
     assert_eq!(open, Err(Refusal::Unknown));

@@ -5,7 +5,7 @@ use crate::server::ServerOutput::{Close, Send};
 use crate::server::{ConnId, ServerOutput};
 use holdfast_io::BufPool;
 use holdfast_testkit::assert_matches;
-use holdfast_types::{BlockNo, BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, Epoch, Lsn, StripeId};
 use holdfast_wire::FromReplica::Refused;
 use holdfast_wire::{
     Append, BlockCrcs, Fence, Record, RecordOp, Refusal, StreamSession, StreamTag, ToReplica,
@@ -24,7 +24,7 @@ fn append() -> Append {
 fn invalid_messages() -> Vec<ToReplica> {
     let (tag, epoch, at) = (StreamTag(1), Epoch::new(5), Lsn::ZERO);
     let huge = BlockRange::new(BlockNo::new(u64::MAX - 3), u64::MAX - 3);
-    let other = VolumeId::from_u128(2);
+    let other = StripeId::from_u128(2);
     vec![
         ToReplica::Fence(Fence { volume: other, ..fence(6, A) }, StreamSession(2)),
         ToReplica::Fence(fence(6, B), StreamSession(2)),

@@ -11,7 +11,7 @@ use crate::server::pulls::PULLS_PER_DISK;
 use crate::server::{ConnId, PullId, ServerOutput};
 use holdfast_testkit::assert_matches;
 use holdfast_testkit::disk::Fail;
-use holdfast_types::{BLOCK_BYTES, Lsn, NodeId, SLOT_BLOCKS, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Lsn, NodeId, SLOT_BLOCKS, StripeId};
 use holdfast_wire::FromReplica::{CaughtUp, Promised};
 use holdfast_wire::peer::PROTOCOL_VERSION;
 use holdfast_wire::{
@@ -362,7 +362,7 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     let mut rig = TestNode::new();
     let count = PULLS_PER_DISK as u64 + 3;
     for number in 0..count {
-        let volume = VolumeId::from_u128(50 + u128::from(number));
+        let volume = StripeId::from_u128(50 + u128::from(number));
         rig.create(volume);
         let conn = ConnId(number);
         rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
@@ -377,7 +377,7 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     assert_eq!(waiting, 3);
     rig.close(1);
     let out = rig.replies();
-    let expected = VolumeId::from_u128(50 + PULLS_PER_DISK as u128);
+    let expected = StripeId::from_u128(50 + PULLS_PER_DISK as u128);
     assert_matches!(out.as_slice(), [Hangup(_), Connect { volume, .. }] if *volume == expected);
     // Catch-ups with unreachable sources eventually fail, which lets the waiting ones start.
     for _ in 0..SOURCE_PASSES_MAX {

@@ -7,13 +7,13 @@ use holdfast_io::{BufPool, Disk, IoQueue};
 use holdfast_testkit::disk::TestDisk;
 pub(crate) use holdfast_testkit::records::range;
 use holdfast_testkit::records::{self, HISTORY};
-use holdfast_types::{BlockRange, Epoch, Generation, Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Generation, Lsn, NodeId, ReplicaId, StripeId};
 use holdfast_wire::catchup::{CatchUp, CatchUpRequest, CatchUpSource};
 use holdfast_wire::{Append, Fence, FromReplica, Promise, RecordOp, StreamSession, ToReplica};
 
 const MIB: u64 = 1 << 20;
 pub(crate) const LEASE_MS: u64 = 1000;
-pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
+pub(crate) const VOLUME: StripeId = StripeId::from_u128(1);
 /// The volume's size.
 pub(crate) const BLOCKS: u64 = 4096;
 /// The node under test, and two remote nodes that run engines.
@@ -21,7 +21,7 @@ pub(crate) const HERE: NodeId = NodeId::from_u128(100);
 pub(crate) const A: NodeId = NodeId::from_u128(101);
 pub(crate) const B: NodeId = NodeId::from_u128(102);
 
-pub(crate) fn replica(volume: VolumeId) -> ReplicaId {
+pub(crate) fn replica(volume: StripeId) -> ReplicaId {
     ReplicaId::from_u128(1000 + u128::from(volume.to_bytes()[15]))
 }
 
@@ -91,7 +91,7 @@ impl TestNode {
         Self::open(self.disk, self.now_ms, 2)
     }
 
-    pub(crate) fn create(&mut self, volume: VolumeId) {
+    pub(crate) fn create(&mut self, volume: StripeId) {
         let new = NewVolume {
             volume,
             replica: replica(volume),

@@ -5,7 +5,7 @@ use super::{
     disk::{Fail, Rng, TestDisk},
     rig::{CACHE_BYTES, ModelledStore, fsck_clean, volume_state},
 };
-use holdfast_types::{Epoch, EpochSpan, Lsn, SlotNo};
+use holdfast_types::{Epoch, EpochSpan, Lsn, SlotNo, StripeId};
 
 const GIB: u64 = 1 << 30;
 
@@ -45,7 +45,7 @@ fn a_thousand_random_checkpoints_leak_nothing() {
         }
     }
     // After all volumes are removed, the disk holds no data and only its reserve of metadata pages.
-    let volumes: Vec<VolumeId> = rig.model.volumes.keys().copied().collect();
+    let volumes: Vec<StripeId> = rig.model.volumes.keys().copied().collect();
     for volume in volumes {
         rig.remove(volume);
     }
@@ -138,12 +138,12 @@ fn power_loss_at_any_operation_leaves_the_old_or_the_new_state() {
             rig.checkpoint();
         },
         |rig| {
-            let volume = VolumeId::from_u128(1);
+            let volume = StripeId::from_u128(1);
             rig.write_every(volume, 61, 30, 0x0ff0);
             for slot in 0..10 {
                 rig.discard(volume, slot * 20);
             }
-            if rig.store.volume(VolumeId::from_u128(2)).is_none() {
+            if rig.store.volume(StripeId::from_u128(2)).is_none() {
                 let second = rig.add(2);
                 rig.write(second, 1_000_000, 1);
             }
@@ -161,7 +161,7 @@ fn power_loss_during_a_removal_loses_and_leaks_nothing() {
             rig.checkpoint();
         },
         |rig| {
-            let volume = VolumeId::from_u128(2);
+            let volume = StripeId::from_u128(2);
             if rig.store.volume(volume).is_some() {
                 rig.remove(volume);
             }

@@ -5,8 +5,9 @@ use super::{
     disk::{Rng, TestDisk},
     rig::{CACHE_BYTES, ModelledStore},
 };
+use holdfast_types::StripeId;
 
-fn prepared() -> (TestDisk, VolumeId) {
+fn prepared() -> (TestDisk, StripeId) {
     let (mut rig, volume) = ModelledStore::with_volume(TestDisk::directory(1 << 30));
     rig.write_every(volume, 46, 20, 0xf);
     rig.checkpoint();

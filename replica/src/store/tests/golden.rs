@@ -8,7 +8,7 @@ use super::{
     },
     rig::volume_state,
 };
-use holdfast_types::{Epoch, EpochSpan, Lsn};
+use holdfast_types::{DiskId, Epoch, EpochSpan, Lsn, StripeId};
 use holdfast_wal::{Position, RingConfig, StreamId};
 use std::fmt::Write;
 
@@ -103,7 +103,7 @@ fn map_leaf() {
     let identity = PageIdentity {
         tree: TreeKind::Map,
         level: 0,
-        owner: VolumeId::from_u128(0xabc).to_bytes(),
+        owner: StripeId::from_u128(0xabc).to_bytes(),
         index: 3,
     };
     let crc = seal(&mut page[..], &identity, 12);
@@ -151,7 +151,7 @@ fn the_page_of_an_encrypted_volume_has_flag_8() {
 
 #[test]
 fn interior_page() {
-    let mut tree = PageTree::new(TreeKind::Map, VolumeId::from_u128(0xabc).to_bytes());
+    let mut tree = PageTree::new(TreeKind::Map, StripeId::from_u128(0xabc).to_bytes());
     tree.touch(399);
     tree.set(0, 200, child(5));
     tree.set(0, 399, child(6));
@@ -281,7 +281,7 @@ fn snapshot_formats_match_the_golden_bytes() {
         ..forest::Frozen::new(id, 0x66, 0x77, forest::Retention::Hidden)
     };
     let lineage = forest::Lineage {
-        family: VolumeId::from_u128(0xfa),
+        family: StripeId::from_u128(0xfa),
         parent: Some(8),
         since: Lsn::new(0x44),
     };

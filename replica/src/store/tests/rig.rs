@@ -5,7 +5,7 @@ use super::disk::{Rng, TestDisk};
 use holdfast_io::Op;
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, Epoch, HistoryId, Lsn, ReplicaId, SLOT_BLOCKS, SLOT_BYTES, SlotNo,
-    block_crc, bound_crc,
+    StripeId, block_crc, bound_crc,
 };
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(super) fn options() -> StoreOptions {
 
 pub(super) fn volume_state(id: u128) -> VolumeState {
     VolumeState {
-        volume: VolumeId::from_u128(id),
+        volume: StripeId::from_u128(id),
         replica: ReplicaId::from_u128(id + 1000),
         history: HistoryId::from_u128(id + 2000),
         blocks: 1 << 20,
@@ -40,8 +40,8 @@ pub(super) fn volume_state(id: u128) -> VolumeState {
 /// Everything that one checkpoint must make durable.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Model {
-    pub(super) volumes: BTreeMap<VolumeId, VolumeState>,
-    pub(super) maps: BTreeMap<VolumeId, BTreeMap<u64, MapRecord>>,
+    pub(super) volumes: BTreeMap<StripeId, VolumeState>,
+    pub(super) maps: BTreeMap<StripeId, BTreeMap<u64, MapRecord>>,
 }
 
 pub(super) struct ModelledStore {
@@ -59,7 +59,7 @@ impl ModelledStore {
         Self::open(disk)
     }
 
-    pub(super) fn with_volume(disk: TestDisk) -> (Self, VolumeId) {
+    pub(super) fn with_volume(disk: TestDisk) -> (Self, StripeId) {
         let mut rig = Self::new(disk);
         let volume = rig.add(1);
         (rig, volume)
@@ -70,7 +70,7 @@ impl ModelledStore {
         Self { disk, store, log, model: Model::default(), events: Vec::new(), lsn: 0 }
     }
 
-    pub(super) fn add(&mut self, id: u128) -> VolumeId {
+    pub(super) fn add(&mut self, id: u128) -> StripeId {
         let state = volume_state(id);
         let volume = state.volume;
         assert!(self.store.add_volume(state.clone()));
@@ -79,7 +79,7 @@ impl ModelledStore {
         volume
     }
 
-    pub(super) fn remove(&mut self, volume: VolumeId) {
+    pub(super) fn remove(&mut self, volume: StripeId) {
         assert!(self.store.remove_volume(volume));
         self.model.volumes.remove(&volume);
         self.model.maps.remove(&volume);
@@ -115,7 +115,7 @@ impl ModelledStore {
         assert!(self.store.failure.is_none(), "{:?}", self.store.failure);
     }
 
-    pub(super) fn lookup(&mut self, volume: VolumeId, slot: u64) -> MapLookup {
+    pub(super) fn lookup(&mut self, volume: StripeId, slot: u64) -> MapLookup {
         let slot = SlotNo::new(slot);
         loop {
             match self.store.lookup(volume, slot) {
@@ -136,7 +136,7 @@ impl ModelledStore {
     }
 
     /// Writes one slot of data into a fresh slot and maps it.
-    pub(super) fn write(&mut self, volume: VolumeId, slot: u64, mask: u16) -> Option<PhysSlot> {
+    pub(super) fn write(&mut self, volume: StripeId, slot: u64, mask: u16) -> Option<PhysSlot> {
         assert_ne!(self.lookup(volume, slot), MapLookup::Miss);
         let phys = self.store.alloc_run(1)?.start;
         self.lsn += 1;
@@ -170,12 +170,12 @@ impl ModelledStore {
     }
 
     /// Writes `count` slots that are `stride` apart.
-    pub(super) fn write_every(&mut self, volume: VolumeId, stride: u64, count: u64, mask: u16) {
+    pub(super) fn write_every(&mut self, volume: StripeId, stride: u64, count: u64, mask: u16) {
         assert!((0..count).all(|nth| self.write(volume, nth * stride, mask).is_some()));
     }
 
     /// Like [`Self::write_every`], but with a checkpoint whenever the dirty limit is reached.
-    pub(super) fn write_many(&mut self, volume: VolumeId, stride: u64, count: u64) {
+    pub(super) fn write_many(&mut self, volume: StripeId, stride: u64, count: u64) {
         for nth in 0..count {
             if self.store.dirty_bytes() >= self.store.dirty_limit() {
                 self.checkpoint();
@@ -184,7 +184,7 @@ impl ModelledStore {
         }
     }
 
-    pub(super) fn update(&mut self, volume: VolumeId, slot: u64, record: Option<MapRecord>) {
+    pub(super) fn update(&mut self, volume: StripeId, slot: u64, record: Option<MapRecord>) {
         self.store.update(volume, SlotNo::new(slot), record);
         let map = self.model.maps.get_mut(&volume).unwrap();
         match record {
@@ -196,7 +196,7 @@ impl ModelledStore {
         self.model.volumes.insert(volume, state.clone());
     }
 
-    pub(super) fn discard(&mut self, volume: VolumeId, slot: u64) {
+    pub(super) fn discard(&mut self, volume: StripeId, slot: u64) {
         if let MapLookup::Record(record) = self.lookup(volume, slot) {
             self.lsn += 1;
             let tombstone = MapRecord::tombstone(Lsn::new(self.lsn).max(record.lsn));

@@ -130,10 +130,17 @@ impl Daemon {
             }
             Call::recover_volume(name, _, recover) => {
                 let held = self.named(name)?;
-                let (volume, epoch, generation) = (held.id, held.epoch, held.set.generation);
+                let (volume, epoch, generation) =
+                    (held.id, held.epoch, held.stripes[0].set.generation);
                 let replica = recover.from.parse().unwrap_or(ReplicaId::from_u128(3));
                 let history = HistoryId::from_u128(u128::from(epoch.get()) + 1000);
-                Command::RecoverVolume { volume, epoch, generation, replica, history }
+                Command::RecoverVolume {
+                    stripe: volume.first_stripe(),
+                    epoch,
+                    generation,
+                    replica,
+                    history,
+                }
             }
             Call::rebalance(it) => Command::Rebalance {
                 volume: it.volume.as_deref().map(id).transpose()?,
@@ -143,18 +150,20 @@ impl Daemon {
                 Command::RemoveNode { node: node(name), force: *force }
             }
             Call::tag_node(_, change) => tag(TagOwner::Node(NODE), change)?,
-            Call::tag_disk(_, change) => tag(TagOwner::Disk(DISK), change)?,
+            Call::tag_disk(_, change) => tag(TagOwner::Disk(DISK.drive()), change)?,
             Call::set_disk_limits(_, set) => {
                 let nearly_full = set.nearly_full.unwrap_or(FillLimits::default().nearly_full);
                 let full = set.full.unwrap_or(FillLimits::default().full);
                 Command::SetFillLimits {
-                    disk: DISK,
+                    disk: DISK.drive(),
                     limits: Some(FillLimits { nearly_full, full }),
                 }
             }
-            Call::drain_disk(_) => Command::DrainDisk { disk: DISK, draining: true },
-            Call::cancel_disk_drain(_) => Command::DrainDisk { disk: DISK, draining: false },
-            Call::remove_disk(_) => Command::RemoveDisk { disk: DISK },
+            Call::drain_disk(_) => Command::DrainDisk { disk: DISK.drive(), draining: true },
+            Call::cancel_disk_drain(_) => {
+                Command::DrainDisk { disk: DISK.drive(), draining: false }
+            }
+            Call::remove_disk(_) => Command::RemoveDisk { disk: DISK.drive() },
             Call::join(_) => return Err(ErrorBody::new(ErrorCode::Conflict, "already joined", "")),
             _ => return Ok(None),
         }))
@@ -233,9 +242,9 @@ fn shown(volume: &Volume) -> VolumeStatus {
             }
         }),
         epoch: volume.epoch.get(),
-        generation: volume.set.generation.get(),
+        generation: volume.stripes[0].set.generation.get(),
         replicas_wanted: volume.replicas,
-        min_replicas: volume.min_replicas,
+        min_replicas: volume.stripes[0].min_replicas,
         labels: volume.labels.clone(),
         ..VolumeStatus::default()
     }

@@ -33,9 +33,9 @@ impl KnownIds {
         let mut known = Self::few();
         let front = |known: usize| known.min(4);
         let nodes: Vec<NodeId> = catalogue.nodes().map(|node| node.id).take(front(4)).collect();
-        let disks = catalogue.disks().map(|disk| (disk.id, disk.node)).take(front(4));
+        let disks = catalogue.parts().map(|disk| (disk.id, disk.drive.node)).take(front(4));
         let volumes = catalogue.volumes().map(|volume| volume.id).take(front(4));
-        let sets = catalogue.volumes().flat_map(|volume| volume.set.all());
+        let sets = catalogue.volumes().flat_map(|volume| volume.stripes[0].set.all());
         let replicas = sets.map(|member| member.replica).take(front(4));
         known.disks.splice(0..0, disks);
         known.volumes.splice(0..0, volumes);
@@ -87,7 +87,7 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
                 capacity_bytes: input.u64(),
             })
         }
-        4 => Command::RemoveDisk { disk: input.pick(&known.disks).0 },
+        4 => Command::RemoveDisk { disk: input.pick(&known.disks).0.drive() },
         5 => {
             let count = 1 + input.below(4);
             let first = input.u8();
@@ -113,8 +113,14 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
             })
         }
         6 => Command::DeleteVolume { volume },
-        7 => Command::ReplicaReady { volume, replica: input.pick(&known.replicas) },
-        8 => Command::ReplicaGone { volume, replica: input.pick(&known.replicas) },
+        7 => Command::ReplicaReady {
+            stripe: volume.first_stripe(),
+            replica: input.pick(&known.replicas),
+        },
+        8 => Command::ReplicaGone {
+            stripe: volume.first_stripe(),
+            replica: input.pick(&known.replicas),
+        },
         9 => {
             let node = input.pick(&known.nodes);
             Command::Attach {
@@ -134,7 +140,7 @@ pub(super) fn command(input: &mut Input<'_>, known: &KnownIds) -> Command {
             let bits = input.u16();
             let chosen = known.replicas.iter().enumerate().filter(|(at, _)| bits >> at & 1 == 1);
             Command::ChangeSet {
-                volume,
+                stripe: volume.first_stripe(),
                 epoch: Epoch::new(epoch.into()),
                 generation: Generation::new(generation.into()),
                 members: chosen.map(|(_, replica)| *replica).collect(),
@@ -152,9 +158,9 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
         0 => {
             let (disk, node) = input.pick(&known.disks);
             let member = ReplicaMember { replica, node, disk, ready: input.u8() % 2 == 1 };
-            Command::AddReplica { volume, generation, member }
+            Command::AddReplica { stripe: volume.first_stripe(), generation, member }
         }
-        1 => Command::DropReplica { volume, generation, replica },
+        1 => Command::DropReplica { stripe: volume.first_stripe(), generation, replica },
         2 => {
             let node = Some(input.pick(&known.nodes)).filter(|_| !input.u8().is_multiple_of(4));
             Command::MaintenanceAttach { volume, epoch: Epoch::new(generation.get()), node }
@@ -168,7 +174,7 @@ fn repair_command(kind: u8, volume: VolumeId, input: &mut Input<'_>, known: &Kno
         // Implausible replica counts select further commands.
         _ => match (input.u8(), input.u8()) {
             (u8::MAX, epoch) => Command::RecoverVolume {
-                volume,
+                stripe: volume.first_stripe(),
                 epoch: Epoch::new(epoch.into()),
                 generation,
                 replica,
@@ -247,6 +253,11 @@ fn trash_change(kind: u8, volume: VolumeId, number: u64) -> TrashChange {
         2 => TrashChange::Purge { volume, version, snapshots: Vec::new() },
         3 => TrashChange::Age(vec![(volume, version, time_s)]),
         4 => TrashChange::SetDefault(time_s),
-        _ => TrashChange::Recover { volume, name, lineage: Box::default(), version },
+        _ => TrashChange::Recover {
+            stripe: volume.first_stripe(),
+            name,
+            lineage: Box::default(),
+            version,
+        },
     }
 }

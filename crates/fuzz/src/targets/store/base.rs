@@ -10,7 +10,7 @@ use crate::{
 };
 use holdfast_testkit::disk::Image;
 use holdfast_testkit::records::range;
-use holdfast_types::{SnapshotId, VolumeId};
+use holdfast_types::{SnapshotId, StripeId};
 use holdfast_wal::{Ring, RingConfig, StreamId};
 use holdfast_wire::{RecordOp, snapshot::SnapshotOp};
 use std::{collections::BTreeMap, sync::OnceLock};
@@ -20,8 +20,8 @@ pub(super) const EPOCH: u64 = 1;
 /// Both logs are committed up to here, before any snapshot.
 const COMMITTED: u64 = 12;
 /// The volumes and their sizes in blocks; the second spans several map leaves.
-pub(super) const VOLUMES: [(VolumeId, u64); 2] =
-    [(VolumeId::from_u128(0xa1), 128), (VolumeId::from_u128(0xa2), 1600)];
+pub(super) const VOLUMES: [(StripeId, u64); 2] =
+    [(StripeId::from_u128(0xa1), 128), (StripeId::from_u128(0xa2), 1600)];
 
 /// The intact disk image that each fuzz input corrupts, with the locations of its structures.
 pub(super) struct BaseImage {
@@ -43,7 +43,7 @@ pub(super) struct BaseImage {
 
 impl BaseImage {
     /// Returns the byte that a block is expected to be filled with.
-    pub(super) fn fill(&self, volume: VolumeId, block: u64) -> u8 {
+    pub(super) fn fill(&self, volume: StripeId, block: u64) -> u8 {
         self.fills.get(&(volume, block)).copied().unwrap_or(0)
     }
 }
@@ -54,10 +54,10 @@ pub(super) fn base(snapshots: bool) -> &'static BaseImage {
 }
 
 /// The byte that each written block is filled with.
-type Fills = BTreeMap<(VolumeId, u64), u8>;
+type Fills = BTreeMap<(StripeId, u64), u8>;
 
 /// Returns a write, and records its effect in `fills`.
-fn noted(fills: &mut Fills, volume: VolumeId, start: u64, fill: u8, blocks: u64) -> RecordOp {
+fn noted(fills: &mut Fills, volume: StripeId, start: u64, fill: u8, blocks: u64) -> RecordOp {
     fills.extend((start..start + blocks).map(|block| ((volume, block), fill)));
     write(start, fill, blocks)
 }
@@ -116,7 +116,7 @@ fn make(snapshots: bool) -> BaseImage {
 /// Leaves each volume with its content, with three snapshots and a revert in the store, and with
 /// an uncommitted deletion and revert in the log. Returns the commit LSN.
 fn add_snapshots(rig: &mut FuzzedStore) -> u64 {
-    let id = |volume: VolumeId, nth: u128| {
+    let id = |volume: StripeId, nth: u128| {
         SnapshotId::from_u128(u128::from_be_bytes(volume.to_bytes()) ^ nth << 32)
     };
     let create = |id| RecordOp::Snapshot(SnapshotOp::Create { id, label: [1, 2, 3].into() });

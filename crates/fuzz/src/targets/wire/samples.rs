@@ -6,7 +6,7 @@ mod shared;
 use crate::forge::frames::HEADER_BYTES;
 use holdfast_io::{Buf, BufPool};
 use holdfast_types::{
-    AttachmentNo, BLOCK_BYTES, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, VolumeId,
+    AttachmentNo, BLOCK_BYTES, Epoch, HistoryId, Lsn, NodeId, ReplicaId, SlotNo, StripeId,
 };
 use holdfast_wire::catchup::{CatchUpError, CatchUpRequest};
 use holdfast_wire::peer::{Hello, HelloPurpose, PROTOCOL_VERSION};
@@ -70,7 +70,7 @@ fn blocks(fill: u8, count: usize) -> Buf {
 
 /// Returns the samples of the codec's tests, and the variants of their fields that those lack.
 fn frames() -> Vec<Frame> {
-    let (volume, replica) = (VolumeId::from_u128(3), ReplicaId::from_u128(4));
+    let (volume, replica) = (StripeId::from_u128(3), ReplicaId::from_u128(4));
     let (tag, session, at) = (StreamTag(40), StreamSession(5), Lsn::new(99));
     let purposes = [
         HelloPurpose::Meta,

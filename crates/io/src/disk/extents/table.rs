@@ -13,7 +13,7 @@
 
 use super::EXTENT_BYTES;
 use crate::{BufPool, Disk, FileId, Op, OpResult};
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, DriveId};
 use std::collections::BTreeSet;
 
 /// The entries of a page. The device has page *n* of every part in its *n*th group of this many extents,
@@ -27,12 +27,12 @@ const HOLE: u32 = u32::MAX;
 
 /// The extent that holds the table pages of a group. In the first group, it follows the first extent of
 /// each part.
-pub(super) fn table_extent(drive: DiskId, group: u32) -> u32 {
+pub(super) fn table_extent(drive: DriveId, group: u32) -> u32 {
     if group == 0 { drive.parts().len() as u32 } else { group * GROUP_EXTENTS }
 }
 
 fn page_offset(part: DiskId, page: u32, copy: u64) -> u64 {
-    u64::from(table_extent(part, page)) * EXTENT_BYTES
+    u64::from(table_extent(part.drive(), page)) * EXTENT_BYTES
         + copy * EXTENT_BYTES / 2
         + (part.part_index() * PAGE_BYTES) as u64
 }
@@ -52,7 +52,7 @@ pub(super) struct ExtentTable {
 pub(super) fn load(
     device: &mut dyn Disk,
     file: FileId,
-    drive: DiskId,
+    drive: DriveId,
     count: u32,
     reached_bytes: &[u64],
 ) -> Vec<ExtentTable> {
@@ -66,8 +66,10 @@ pub(super) fn load(
     let (mut tables, pool) = (Vec::from_iter(drive.parts().map(new)), BufPool::new(0));
     for page in 0..count.div_ceil(GROUP_EXTENTS) {
         let copies = [0, 1].map(|copy| {
-            let (offset, buf) =
-                (page_offset(drive, page, copy), pool.alloc(tables.len() * PAGE_BYTES));
+            let (offset, buf) = (
+                page_offset(drive.first_part(), page, copy),
+                pool.alloc(tables.len() * PAGE_BYTES),
+            );
             device.run(Op::Read { file, offset, buf })
         });
         for (index, table) in tables.iter_mut().enumerate() {

@@ -83,7 +83,8 @@ impl World {
     }
 
     fn voters(&self, volume: VolumeId) -> Vec<ReplicaState> {
-        let members = self.catalogue.volume(volume).into_iter().flat_map(|it| &it.set.members);
+        let members =
+            self.catalogue.volume(volume).into_iter().flat_map(|it| &it.stripes[0].set.members);
         members.filter_map(|it| self.state_of(volume, it)).collect()
     }
 
@@ -91,7 +92,7 @@ impl World {
     fn place(&mut self, volume: VolumeId, at: usize) -> Option<ReplicaMember> {
         let (node, replica) = (self.node_on(at)?, ReplicaId::from_u128(self.next()));
         let (&disk, _) = self.drives.iter().find(|(id, drive)| {
-            let is_own = self.catalogue.disk(**id).is_some_and(|it| it.node == node);
+            let is_own = self.catalogue.part(**id).is_some_and(|it| it.drive.node == node);
             drive.host == at && is_own && !drive.replicas.contains_key(&volume)
         })?;
         Some(ReplicaMember { replica, node, disk, ready: true })
@@ -101,7 +102,7 @@ impl World {
         let (replica, lsn) = (member.replica, Lsn::new(self.now));
         let label = ReplicaLabel::of(
             &self.catalogue,
-            self.catalogue.volume(volume).unwrap(),
+            self.catalogue.volume(volume).unwrap().lowest_stripe(),
             self.incarnation,
         );
         let state = ReplicaState {
@@ -113,7 +114,7 @@ impl World {
             intact: true,
         };
         self.drives.get_mut(&member.disk).unwrap().replicas.insert(volume, (state, label.unwrap()));
-        self.apply(Command::ReplicaReady { volume, replica });
+        self.apply(Command::ReplicaReady { stripe: volume.first_stripe(), replica });
     }
 
     fn create_volume(&mut self, first: usize, count: usize) {
@@ -159,7 +160,8 @@ impl World {
             // The drive moves, and an operator may take it over there.
             11..=13 => {
                 self.drives.get_mut(&disk).unwrap().host = at;
-                let owner = self.catalogue.disk(disk).map(|it| it.node).filter(|_| random.bool());
+                let owner =
+                    self.catalogue.part(disk).map(|it| it.drive.node).filter(|_| random.bool());
                 if let Some((from, node)) = owner.zip(self.node_on(at)) {
                     self.apply(Command::MoveDisk { disk: spec(disk, node), from });
                 }
@@ -222,8 +224,8 @@ impl World {
     fn reconcile(&mut self, disk: DiskId, drive: Drive) {
         let Some(node) = self.node_on(drive.host) else { return };
         let labels: Vec<_> = drive.replicas.values().map(|it| Some(it.1.clone())).collect();
-        let has_returned = self.catalogue.disk(disk).is_none() && !labels.is_empty();
-        match self.catalogue.disk_claim(self.incarnation, disk, &labels) {
+        let has_returned = self.catalogue.part(disk).is_none() && !labels.is_empty();
+        match self.catalogue.disk_claim(self.incarnation, disk.drive(), &labels) {
             DiskClaim::Register => {
                 if self.apply(Command::PutDisk(spec(disk, node))) && has_returned {
                     self.note("Readmitted");
@@ -239,10 +241,10 @@ impl World {
         }
         for (volume, (state, label)) in drive.replicas {
             let (replica, label) = (state.replica, Some(label));
-            if self.catalogue.unconfirmed_volume(volume).is_some() {
+            if self.catalogue.unconfirmed_stripe(volume.first_stripe()).is_some() {
                 let (promised, replica_label) = (Epoch::ZERO, label.clone());
                 let report = LabelReport {
-                    volume,
+                    volume: volume.first_stripe(),
                     replica,
                     history: HISTORY,
                     promised,
@@ -254,7 +256,14 @@ impl World {
                     replicas: vec![report],
                 });
             }
-            let found = FoundReplica { node, disk, volume, state, label, has_local_origin: false };
+            let found = FoundReplica {
+                node,
+                disk,
+                stripe: volume.first_stripe(),
+                state,
+                label,
+                has_local_origin: false,
+            };
             match self.catalogue.may_destroy(
                 self.incarnation,
                 Destruction::Delete,
@@ -265,7 +274,7 @@ impl World {
                     self.drives.get_mut(&disk).unwrap().replicas.remove(&volume);
                     let mut left = self.drives.values().filter_map(|it| it.replicas.get(&volume));
                     assert!(left.any(|it| it.0.last >= state.last), "the newest copy was deleted");
-                    self.apply(Command::ReplicaGone { volume, replica });
+                    self.apply(Command::ReplicaGone { stripe: volume.first_stripe(), replica });
                     self.note("Deleted");
                 }
                 Err(reason) => self.note(format!("{reason:?}").split(' ').next().unwrap()),
@@ -274,28 +283,30 @@ impl World {
     }
 
     /// Takes one step of repair and commits a write, if the volume has a quorum.
-    fn serve(&mut self, Volume { id: volume, epoch, set, replicas, unconfirmed, .. }: Volume) {
-        if unconfirmed.is_some() || 2 * self.voters(volume).len() <= set.members.len() {
+    fn serve(&mut self, Volume { epoch, replicas, mut stripes, .. }: Volume) {
+        let holdfast_meta::Stripe { id: volume, set, unconfirmed, .. } = stripes.remove(0);
+        if unconfirmed.is_some() || 2 * self.voters(volume.volume()).len() <= set.members.len() {
             return;
         }
         let (mut up, down): (Vec<ReplicaMember>, Vec<_>) =
-            set.all().copied().partition(|it| self.state_of(volume, it).is_some());
+            set.all().copied().partition(|it| self.state_of(volume.volume(), it).is_some());
         let (generation, voters) = (set.generation, set.members.iter().map(|it| it.replica));
-        let change = |members| Command::ChangeSet { volume, epoch, generation, members };
+        let change = |members| Command::ChangeSet { stripe: volume, epoch, generation, members };
         if let Some(&ReplicaMember { replica, .. }) = down.first() {
             self.apply(match voters.clone().any(|it| it == replica) {
                 true => change(voters.filter(|it| *it != replica).collect()),
-                false => Command::DropReplica { volume, generation, replica },
+                false => Command::DropReplica { stripe: volume, generation, replica },
             });
         } else if let Some(learner) = set.learners.first() {
             self.apply(change(voters.chain([learner.replica]).collect()));
         } else if up.len() < replicas.into() {
             up.extend((0..4).find_map(|at| {
-                let member = self.place(volume, at)?;
-                self.apply(Command::AddReplica { volume, generation, member }).then_some(member)
+                let member = self.place(volume.volume(), at)?;
+                self.apply(Command::AddReplica { stripe: volume, generation, member })
+                    .then_some(member)
             }));
         }
-        up.iter().for_each(|member| self.write(volume, member));
+        up.iter().for_each(|member| self.write(volume.volume(), member));
     }
 
     fn storage(&self) -> Storage {
@@ -308,13 +319,13 @@ impl World {
             ..blank.clone()
         });
         let volumes = self.catalogue.volumes().map(|volume| {
-            let replicas = volume.set.all().map(|member| ReplicaStatus {
+            let replicas = volume.stripes[0].set.all().map(|member| ReplicaStatus {
                 node: self
                     .catalogue
                     .node(member.node)
                     .map(|it| it.name.clone())
                     .unwrap_or_default(),
-                voter: volume.set.members.contains(member),
+                voter: volume.stripes[0].set.members.contains(member),
                 state: self
                     .state_of(volume.id, member)
                     .map_or(api::ReplicaState::Lost, |_| api::ReplicaState::Streaming),

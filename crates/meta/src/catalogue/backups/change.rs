@@ -61,7 +61,7 @@ pub enum BackupChange {
         /// The new value.
         needs_base: bool,
     },
-    /// Creates a volume together with its inflow, so that no client can see it empty.
+    /// The released form of a [`Creation`](crate::Creation) of an unstriped volume with an inflow.
     CreateFrom {
         /// The volume, which may have fewer members than replicas.
         volume: Box<VolumeSummary>,

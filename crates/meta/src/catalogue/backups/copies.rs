@@ -4,36 +4,33 @@
 //! snapshot cannot be deleted while a copy needs it.
 
 use crate::{
-    Catalogue, CloneOrigin, Inflow, InflowStage, NewClone, Rejected, Snapshot, SnapshotRejection,
-    Volume, catalogue::IndexKey,
+    Catalogue, CloneOrigin, Inflow, InflowStage, NewClone, Rejected, RestorePoint, Snapshot,
+    SnapshotRejection, TargetName, Volume, catalogue::IndexKey,
 };
 use holdfast_types::SnapshotId;
 use std::collections::BTreeSet;
 
 /// The label of a snapshot that a copy has taken for itself. Its value is the copy's name.
 pub const COPY_LABEL: &str = "holdfast.io/copied-to";
-/// What lists of transfers show as the target of a copy. No target is opened under this name.
-const SHOWN_TARGET: &str = "snapshot";
 
 fn is_taken_by_copy(snapshot: &Snapshot) -> bool {
     snapshot.label.labels.contains_key(COPY_LABEL)
 }
 
 impl Inflow {
-    /// The inflow of a new copy.
-    #[must_use]
-    pub fn of_snapshot(snapshot: &Snapshot) -> Self {
-        let stage =
-            InflowStage::Restore { point: snapshot.id.to_string(), cursor: 0, done_bytes: 0 };
-        let Ok(target) = SHOWN_TARGET.parse() else { unreachable!("the name is valid") };
-        Self { target, repository: snapshot.volume, stage }
+    /// What lists of transfers show as the target of a copy. No target is opened under this name.
+    pub(crate) fn copy_target() -> TargetName {
+        let Ok(target) = "snapshot".parse() else { unreachable!("the name is valid") };
+        target
     }
 
     /// The snapshot that the data comes from, unless it comes from a backup target.
     #[must_use]
     pub fn snapshot(&self) -> Option<SnapshotId> {
-        let InflowStage::Restore { point, .. } = &self.stage else { return None };
-        point.parse().ok()
+        match self.stage {
+            InflowStage::Restore { point: RestorePoint::Snapshot(id), .. } => Some(id),
+            _ => None,
+        }
     }
 }
 

@@ -69,19 +69,12 @@ impl Catalogue {
         self.feature_level() >= FeatureLevel::V6
     }
 
-    /// Starts the inflow of a new volume, and records the description of its `source`.
-    pub(in crate::catalogue) fn begin_copy(
+    /// Starts the restore or the standby that a user has requested.
+    pub(in crate::catalogue) fn begin_inflow(
         &mut self,
         id: VolumeId,
         inflow: &Inflow,
-        source: &str,
     ) -> Result<(), Rejected> {
-        self.update(id, |it| it.backups.restored_from = Some(source.to_owned()))?;
-        self.begin_inflow(id, inflow)
-    }
-
-    /// Starts the restore or the standby that a user has requested.
-    pub(super) fn begin_inflow(&mut self, id: VolumeId, inflow: &Inflow) -> Result<(), Rejected> {
         let origin = match inflow.snapshot() {
             Some(snapshot) => Some(self.copy_origin(snapshot, &self.active(id)?)?),
             None => self.backup_target(&inflow.target).map(|_| None)?,
@@ -90,7 +83,9 @@ impl Catalogue {
         volume.change_role(RoleChange::BeginInflow(inflow.clone()))?;
         if origin.is_some() {
             volume.backups.copy_origin = origin;
-        } else if let InflowStage::Restore { point, .. } = &inflow.stage {
+        } else if let InflowStage::Restore { point: crate::RestorePoint::Stored(point), .. } =
+            &inflow.stage
+        {
             volume.backups.copied = self.marks_inflows().then(|| point.clone().into());
         }
         volume.ensure_engine();

@@ -20,7 +20,7 @@ pub(super) use schedules::KEEP_MAX;
 pub use snapshots::BACKUP_LABEL;
 
 use super::{BackupTarget, Catalogue, IndexKey, Protection, TargetName, Volume};
-use crate::{CommandOutcome, Incarnation, Rejected};
+use crate::{CommandOutcome, Creation, Incarnation, Rejected, VolumeSource};
 use holdfast_types::VolumeId;
 use standbys::Promoted;
 
@@ -138,8 +138,9 @@ impl Catalogue {
                 self.update(*volume, |it| it.backups.protection.iter_mut().for_each(set)).map(drop)
             }
             BackupChange::CreateFrom { volume, rules, wrapped, inflow, source } => {
-                self.create_degraded(volume, rules, wrapped.clone())?;
-                self.begin_copy(volume.id, inflow, source)
+                let source = VolumeSource::of(crate::Inflow::clone(inflow), source.clone());
+                let new = Creation::of_summary(volume, rules, source);
+                self.create(&Creation { wrapped_key: wrapped.clone(), ..new }).map(drop)
             }
             BackupChange::Demote { volume, target, repository } => {
                 self.demote(*volume, target, *repository)
@@ -281,7 +282,8 @@ impl Volume {
     /// avoids waiting for the repair controller, which moves the engine if that node is down.
     pub(super) fn ensure_engine(&mut self) {
         if self.attached.is_none() && self.maintenance_node.is_none() {
-            self.maintenance_node = self.set.members.first().map(|member| member.node);
+            self.maintenance_node =
+                self.lowest_stripe().set.members.first().map(|member| member.node);
         }
     }
 }

@@ -28,7 +28,7 @@ impl Catalogue {
         add: impl FnOnce(&mut ViewJobs),
     ) -> Result<(), Rejected> {
         if self.snapshot_view_of(new.snapshot).is_none() {
-            self.create_clone(new)?;
+            self.create(&new.creation())?;
         }
         let view = self.snapshot_view_of(new.snapshot).cloned();
         let mut view = view.ok_or(SnapshotRejection::NoSnapshot(new.snapshot))?;

@@ -119,7 +119,7 @@ pub enum InflowStage {
     /// One point in time is being restored. Clients may already use the volume.
     Restore {
         /// The restore point.
-        point: String,
+        point: RestorePoint,
         /// All slots below this one are copied.
         cursor: u64,
         /// The bytes of data below the cursor.
@@ -132,4 +132,30 @@ pub enum InflowStage {
         /// Whether its promotion was requested.
         promote: bool,
     },
+}
+
+/// The state that a restore copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum RestorePoint {
+    /// A point in a backup target, as a JSON object that only the backup code interprets.
+    Stored(String),
+    /// A snapshot in this cluster, for a clone with other stripes than its source.
+    Snapshot(holdfast_types::SnapshotId),
+}
+
+/// Released entries, records and markers hold both kinds in one string.
+impl From<String> for RestorePoint {
+    fn from(text: String) -> Self {
+        text.parse().map_or(Self::Stored(text), Self::Snapshot)
+    }
+}
+
+impl From<RestorePoint> for String {
+    fn from(point: RestorePoint) -> Self {
+        match point {
+            RestorePoint::Stored(text) => text,
+            RestorePoint::Snapshot(id) => id.to_string(),
+        }
+    }
 }

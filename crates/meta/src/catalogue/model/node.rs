@@ -1,7 +1,7 @@
-//! Nodes and their disks.
+//! The record of a node.
 
-use crate::{FillLimits, Fullness, SchedulingState, Tags, record::fields};
-use holdfast_types::{DiskId, NodeId};
+use crate::{SchedulingState, Tags, record::fields};
+use holdfast_types::NodeId;
 
 /// A machine that runs the daemon. The addresses are those that it advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,44 +42,5 @@ fields!(Node {
         8 => configured_tags,
         9 => added_tags,
         10 => is_compute,
-    }
-});
-
-/// A directory or raw block device that a node gives to Holdfast.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Disk {
-    /// The id, which is stored on the disk.
-    pub id: DiskId,
-    /// The node that owns the disk.
-    pub node: NodeId,
-    /// The path on that node.
-    pub path: String,
-    /// The usable capacity.
-    pub capacity_bytes: u64,
-    /// The tags from the node's configuration.
-    pub configured_tags: Tags,
-    /// The tags that operators have added.
-    pub added_tags: Tags,
-    /// The disk's own limits, if it overrides the configured ones.
-    pub fill_limits: Option<FillLimits>,
-    /// The limit that the disk had reached when it was last measured.
-    pub fullness: Fullness,
-    /// Whether an operator asked to empty the disk.
-    pub draining: bool,
-}
-
-fields!(Disk {
-    required: {
-        1 => id,
-        2 => node,
-        3 => path,
-        4 => capacity_bytes,
-    }
-    optional: {
-        5 => configured_tags,
-        6 => added_tags,
-        7 => fill_limits,
-        8 => fullness,
-        9 => draining,
     }
 });

@@ -90,7 +90,7 @@ impl Volume {
                 Trashed(entry.clone(), Box::new(VolumeRole::with(inflow, InflowGuard::Marked)))
             }
             (Trashed(..), _) => {
-                return Err(SnapshotRejection::InTrash(name, self.id.whole()).into());
+                return Err(SnapshotRejection::InTrash(name, self.id).into());
             }
             // Accept this as a retry by an engine that missed the first response.
             (Primary | SnapshotView | Retained, EndInflow) => return Ok(()),
@@ -147,7 +147,7 @@ impl Volume {
     /// Whether lists of the user's volumes include this one.
     #[must_use]
     pub fn is_listed(&self) -> bool {
-        self.id.is_whole() && !self.is_retained() && !self.is_internal()
+        !self.is_retained() && !self.is_internal()
     }
 
     /// The source and the progress of a restore or a standby.

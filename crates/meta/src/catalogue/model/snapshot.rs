@@ -1,7 +1,11 @@
 //! Snapshots, their schedules, and the origins of clones.
 
-use crate::{SnapshotName, VolumeName, record::fields};
-use holdfast_types::{Epoch, Lsn, SnapshotId, VolumeId, codec};
+use crate::{
+    SnapshotName, VolumeName,
+    raft::snapshot::DecodeError,
+    record::{self, Records, Stored, value, write_value},
+};
+use holdfast_types::{Epoch, Lsn, SnapshotId, StripeId, VolumeId, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -27,21 +31,63 @@ pub struct Snapshot {
     pub size_bytes: u64,
     /// The progress of its creation or deletion.
     pub stage: SnapshotStage,
+    /// The LSNs of a ready snapshot on the stripes after the first, by index.
+    pub further_lsns: BTreeMap<u8, Lsn>,
 }
 
-fields!(Snapshot {
-    required: {
-        1 => id,
-        2 => volume,
-        3 => volume_name,
-        4 => label,
-        5 => size_bytes,
-        6 => stage,
+impl Stored for Snapshot {
+    fn write_records(&self, out: &mut Vec<u8>, tag: u16) {
+        for id in self.id.stripes().skip_while(|id| *id != self.id).take(self.record_count()) {
+            let stripe = self.volume.first_stripe().on(id.place());
+            record::write(out, tag, |out| {
+                write_value(out, 1, &id);
+                write_value(out, 2, &stripe);
+                write_value(out, 3, &self.volume_name);
+                write_value(out, 4, &self.label);
+                write_value(out, 5, &self.size_bytes);
+                write_value(out, 6, &self.lsn_on(stripe).map_or(self.stage, SnapshotStage::Ready));
+            });
+        }
     }
-    optional: {}
-});
+
+    fn record_count(&self) -> usize {
+        if self.is_fragment() { 1 } else { self.id.stripes().len() }
+    }
+}
 
 impl Snapshot {
+    /// Reads the record of one stripe.
+    pub(crate) fn read(payload: &[u8]) -> Result<Self, DecodeError> {
+        let mut records = Records::parse(payload)?;
+        let snapshot = Self {
+            id: value(records.one(1)?)?,
+            volume: value::<StripeId>(records.one(2)?)?.volume(),
+            volume_name: value(records.one(3)?)?,
+            label: value(records.one(4)?)?,
+            size_bytes: value(records.one(5)?)?,
+            stage: value(records.one(6)?)?,
+            further_lsns: BTreeMap::new(),
+        };
+        records.finish("Snapshot").map(|()| snapshot)
+    }
+
+    /// Whether this describes only a further stripe. A snapshot check reports those before the first.
+    pub(crate) fn is_fragment(&self) -> bool {
+        self.id != self.id.whole()
+    }
+
+    /// The snapshot's position in the log of `stripe`, if it is ready.
+    #[must_use]
+    pub fn lsn_on(&self, stripe: StripeId) -> Option<Lsn> {
+        let further = self.further_lsns.get(&stripe.place().index).copied().unwrap_or(Lsn::ZERO);
+        self.lsn().map(|own| if stripe.place() == self.id.place() { own } else { further })
+    }
+
+    /// The [position](holdfast_types::StripePlace::position) of a ready snapshot in its volume's backups.
+    #[must_use]
+    pub fn position(&self) -> Option<u64> {
+        self.volume.stripes().map(|id| Some(id.place().position(self.lsn_on(id)?))).sum()
+    }
     /// `VOLUME@NAME`, unless the snapshot is hidden.
     #[must_use]
     pub fn full_name(&self) -> Option<VolumeName> {
@@ -54,7 +100,7 @@ impl Snapshot {
         self.label.name.is_some() && self.stage != SnapshotStage::Deleting
     }
 
-    /// The snapshot's position in the log, if it is ready.
+    /// The snapshot's position in the log of the first stripe, if it is ready.
     #[must_use]
     pub fn lsn(&self) -> Option<Lsn> {
         match self.stage {
@@ -146,13 +192,13 @@ impl Schedule {
 
 /// The snapshot that a clone was made from. It and its volume may have been deleted since.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CloneOrigin {
+pub struct CloneOrigin<Id = VolumeId> {
     /// The snapshot's id.
     pub snapshot: SnapshotId,
     /// The snapshot's name, unless it was hidden.
     pub name: Option<SnapshotName>,
-    /// The snapshot's volume.
-    pub volume: VolumeId,
+    /// The snapshot's volume, or one stripe of it.
+    pub volume: Id,
     /// The name of that volume.
     pub volume_name: VolumeName,
     /// The size with which all first replicas of the clone are created.
@@ -163,7 +209,7 @@ pub struct CloneOrigin {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// See [`Volume::origin`](crate::Volume::origin).
-    pub origin: Option<CloneOrigin>,
+    pub origin: Option<CloneOrigin<StripeId>>,
     /// See [`Volume::key_owner`](crate::Volume::key_owner).
     pub key_owner: Option<VolumeId>,
     /// See [`VolumeRole::Retained`](crate::VolumeRole::Retained).

@@ -17,13 +17,6 @@ pub struct TrashEntry {
     pub protection: Option<Protection>,
 }
 
-impl TrashEntry {
-    /// The entry of a further stripe. The settings stay with the first stripe alone.
-    pub(crate) fn of_stripe(&self) -> Self {
-        Self { schedules: Schedules::default(), protection: None, ..*self }
-    }
-}
-
 /// The time for which a deleted volume can be undeleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrashTerm {

@@ -2,12 +2,11 @@
 
 use super::{BackupState, ViewJobs, VolumeRole};
 use crate::{
-    AttachmentGeneration, CloneOrigin, PlacementRules, Schedules, UnconfirmedVolume, VolumeName,
+    AttachmentGeneration, CloneOrigin, PlacementRules, Schedules, Stripe, VolumeName,
     VolumeReservations, VolumeSummary,
 };
 use holdfast_types::{
-    AttachmentNo, DiskId, Epoch, Generation, HistoryId, NodeId, Qos, ReplicaId, SnapshotId,
-    VolumeId,
+    AttachmentNo, DiskId, Epoch, Generation, NodeId, Qos, ReplicaId, SnapshotId, VolumeId,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,19 +22,16 @@ pub struct Volume {
     pub size_bytes: u64,
     /// The sector size, 512 or 4096.
     pub logical_block_bytes: u32,
-    /// The history id, which changes only when data is declared lost.
-    pub history: HistoryId,
     /// The epoch that was granted last.
     pub epoch: Epoch,
     /// The node that runs the engine for clients, if the volume is attached.
     pub attached: Option<Attachment>,
-    /// The voting replicas and the learners.
-    pub set: ReplicaSet,
+    /// The stripes, in order, and at least one. An adoption adds them one by one, and those of a
+    /// deleted volume disappear with their last replicas.
+    pub stripes: Vec<Stripe>,
     /// The desired number of replicas.
     pub replicas: u8,
-    /// The number of voters that must hold a write before it is acknowledged.
-    pub min_replicas: u8,
-    /// Whether `min_replicas` follows the [default](crate::default_minimum), because the user has
+    /// Whether the minimum follows the [default](crate::default_minimum), because the user has
     /// not set it.
     pub has_default_minimum: bool,
     /// Whether the volume is active or being deleted.
@@ -48,17 +44,8 @@ pub struct Volume {
     pub engine_move: Option<NodeId>,
     /// The persistent reservations, once an initiator has changed them.
     pub reservations: Option<VolumeReservations>,
-    /// Present after a cluster recovery, until the replicas have confirmed the replica set.
-    pub unconfirmed: Option<UnconfirmedVolume>,
-    /// The [rank](crate::ReplicaLabel::rank) of the set that the replicas last confirmed, if the history
-    /// has not changed since.
-    pub confirmed_rank: Option<(crate::Incarnation, holdfast_types::Generation)>,
-    /// The replicas that were rolled back, or have another history.
-    pub doubts: BTreeMap<ReplicaId, crate::Doubt>,
     /// The constraints on the disks that hold the replicas.
     pub rules: PlacementRules,
-    /// The target disk of each replica that is marked to move.
-    pub replica_moves: BTreeMap<ReplicaId, DiskId>,
     /// The current or, if the volume is detached, the latest numbered attachment.
     pub attachment_generation: Option<AttachmentGeneration>,
     /// The nodes that share the volume, with their attachment numbers. Empty unless it is shared.
@@ -110,33 +97,31 @@ pub struct Volume {
     pub nvme_ids_from: Option<(AttachmentNo, bool)>,
 }
 
-/// The fields that a summary lacks get their defaults. If the summary comes from a command's
-/// outcome, read the real values of those fields from the catalogue.
+/// The volume has only the summary's stripe, and the fields that a summary lacks get their defaults.
 impl From<VolumeSummary> for Volume {
     fn from(summary: VolumeSummary) -> Self {
         Self {
-            id: summary.id,
+            id: summary.id.volume(),
             role: VolumeRole::initial(&summary.name),
             name: summary.name,
             size_bytes: summary.size_bytes,
             logical_block_bytes: summary.logical_block_bytes,
-            history: summary.history,
             epoch: summary.epoch,
             attached: summary.attached,
-            set: summary.set,
+            stripes: vec![Stripe::new(
+                summary.id,
+                summary.history,
+                summary.set,
+                summary.min_replicas,
+            )],
             replicas: summary.replicas,
-            min_replicas: summary.min_replicas,
             has_default_minimum: false,
             phase: summary.phase,
             maintenance_node: None,
             relays: BTreeSet::new(),
             engine_move: None,
             reservations: None,
-            unconfirmed: None,
-            confirmed_rank: None,
-            doubts: BTreeMap::new(),
             rules: PlacementRules::default(),
-            replica_moves: BTreeMap::new(),
             attachment_generation: None,
             shared_attachments: BTreeMap::new(),
             keep_local: false,

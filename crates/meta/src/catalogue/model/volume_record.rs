@@ -1,45 +1,92 @@
-//! The stored form of a [`Volume`]: one flat list of tagged fields (`docs/format/meta.md`).
+//! The stored form of a [`Volume`]: for each stripe, one flat list of tagged fields
+//! (`docs/format/meta.md`).
 //!
 //! The rules of [`fields!`](crate::record::fields) apply. That macro does not fit here, because a
 //! volume groups its fields differently from their stored form.
 
 use super::{BackupState, TargetRecord, ViewJobs, Volume, VolumeRole};
 use crate::{
-    Inflow, Schedules, TargetName, VolumeName,
+    CloneOrigin, Inflow, Schedules, Stripe, StripeRef, TargetName, VolumeName,
     raft::snapshot::DecodeError,
-    record::{Fields, Records, value, write_optional, write_value},
+    record::{self, Records, Stored, value, write_optional, write_value},
 };
 use std::collections::BTreeMap;
 
 type ByTarget<T> = BTreeMap<TargetName, T>;
 
-impl Fields for Volume {
-    fn write(&self, out: &mut Vec<u8>) {
+impl Stored for Volume {
+    fn write_records(&self, out: &mut Vec<u8>, tag: u16) {
+        let mut repeated = None;
+        for stripe in self.stripes() {
+            let volume = match stripe.id == self.lowest_stripe().id {
+                true => self,
+                false => repeated.get_or_insert_with(|| self.repeated_fields()),
+            };
+            record::write(out, tag, |out| volume.write(stripe, out));
+        }
+    }
+
+    fn record_count(&self) -> usize {
+        self.stripes.len()
+    }
+}
+
+impl Volume {
+    /// The fields that release 0.7 expects in the record of every stripe. The others are stored only
+    /// with the lowest.
+    fn repeated_fields(&self) -> Self {
+        Self {
+            role: if self.is_retained() {
+                VolumeRole::Retained
+            } else {
+                VolumeRole::initial(&self.name)
+            },
+            qos: self.qos,
+            attachment_generation: self.attachment_generation,
+            maintenance_node: self.maintenance_node,
+            engine_move: self.engine_move,
+            shared_attachments: self.shared_attachments.clone(),
+            rules: self.rules.clone(),
+            wrapped_key: self.wrapped_key.clone(),
+            keep_local: self.keep_local,
+            has_default_minimum: self.has_default_minimum,
+            trash_version: self.trash_version,
+            ..self.summary().into()
+        }
+    }
+
+    /// Appends the fields of the lowest stripe's record.
+    #[cfg(test)]
+    pub(crate) fn write_lowest(&self, out: &mut Vec<u8>) {
+        self.write(self.lowest_stripe(), out);
+    }
+
+    fn write(&self, stripe: StripeRef<'_>, out: &mut Vec<u8>) {
         let targets = &self.backups.targets;
-        write_value(out, 1, &self.id);
+        write_value(out, 1, &stripe.id);
         write_value(out, 2, &self.name);
         write_value(out, 3, &self.size_bytes);
         write_value(out, 4, &self.logical_block_bytes);
-        write_value(out, 5, &self.history);
+        write_value(out, 5, &stripe.history);
         write_value(out, 6, &self.epoch);
         write_value(out, 7, &self.attached);
-        write_value(out, 8, &self.set);
+        write_value(out, 8, &stripe.set);
         write_value(out, 9, &self.replicas);
-        write_value(out, 10, &self.min_replicas);
+        write_value(out, 10, &stripe.min_replicas);
         write_value(out, 11, &self.phase);
         write_optional(out, 12, &self.maintenance_node);
         write_optional(out, 13, &self.relays);
         write_optional(out, 14, &self.engine_move);
         write_optional(out, 15, &self.reservations);
-        write_optional(out, 16, &self.unconfirmed);
+        write_optional(out, 16, &stripe.unconfirmed);
         write_optional(out, 17, &self.rules);
-        write_optional(out, 18, &self.replica_moves);
+        write_optional(out, 18, &stripe.replica_moves);
         write_optional(out, 19, &self.attachment_generation);
         write_optional(out, 20, &self.shared_attachments);
         write_optional(out, 21, &self.keep_local);
         write_optional(out, 22, &self.wrapped_key);
         write_optional(out, 23, &self.readers);
-        write_optional(out, 24, &self.origin);
+        write_optional(out, 24, &stripe.origin());
         write_optional(out, 25, &self.key_owner);
         write_optional(out, 27, &self.revert);
         write_optional(out, 28, &self.reverted_to);
@@ -55,8 +102,8 @@ impl Fields for Volume {
         write_optional(out, 39, &self.qos);
         write_optional(out, 40, &self.inflow_guard());
         write_optional(out, 41, &self.backups.copied);
-        write_optional(out, 42, &self.doubts);
-        write_optional(out, 43, &self.confirmed_rank);
+        write_optional(out, 42, &stripe.doubts);
+        write_optional(out, 43, &stripe.confirmed_rank);
         write_optional(out, 44, &column(targets, |it| it.check.as_ref()));
         write_optional(out, 48, &self.schedules.options);
         write_optional(out, 49, &self.schedules.drills);
@@ -79,37 +126,42 @@ impl Fields for Volume {
         write_optional(out, 36, &self.unfinished_inflow());
     }
 
-    fn read(payload: &[u8]) -> Result<Self, DecodeError> {
+    /// Reads one record, as a volume with only that stripe.
+    pub(crate) fn read(payload: &[u8]) -> Result<Self, DecodeError> {
         let mut records = Records::parse(payload)?;
         let name = value(records.one(2)?)?;
-        let volume = Self {
+        let stripe = Stripe {
             id: value(records.one(1)?)?,
+            history: value(records.one(5)?)?,
+            set: value(records.one(8)?)?,
+            min_replicas: value(records.one(10)?)?,
+            unconfirmed: records.optional(16)?,
+            replica_moves: records.optional(18)?,
+            doubts: records.optional(42)?,
+            confirmed_rank: records.optional(43)?,
+        };
+        let volume = Self {
+            id: stripe.id.volume(),
+            stripes: vec![stripe],
             role: read_role(&name, &mut records)?,
             name,
             size_bytes: value(records.one(3)?)?,
             logical_block_bytes: value(records.one(4)?)?,
-            history: value(records.one(5)?)?,
             epoch: value(records.one(6)?)?,
             attached: value(records.one(7)?)?,
-            set: value(records.one(8)?)?,
             replicas: value(records.one(9)?)?,
-            min_replicas: value(records.one(10)?)?,
             phase: value(records.one(11)?)?,
             maintenance_node: records.optional(12)?,
             relays: records.optional(13)?,
             engine_move: records.optional(14)?,
             reservations: records.optional(15)?,
-            unconfirmed: records.optional(16)?,
-            doubts: records.optional(42)?,
-            confirmed_rank: records.optional(43)?,
             rules: records.optional(17)?,
-            replica_moves: records.optional(18)?,
             attachment_generation: records.optional(19)?,
             shared_attachments: records.optional(20)?,
             keep_local: records.optional(21)?,
             wrapped_key: records.optional(22)?,
             readers: records.optional(23)?,
-            origin: records.optional(24)?,
+            origin: records.optional::<Option<_>>(24)?.map(CloneOrigin::whole),
             key_owner: records.optional(25)?,
             revert: records.optional(27)?,
             reverted_to: records.optional(28)?,

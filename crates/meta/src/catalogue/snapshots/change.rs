@@ -4,7 +4,7 @@ use crate::{
     Lineage, PlacementRules, ReplicaMember, Schedule, SnapshotLabel, SnapshotName, VolumeName,
     VolumeSummary,
 };
-use holdfast_types::{Epoch, Generation, Lsn, NodeId, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Generation, Lsn, NodeId, SnapshotId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// A change of snapshots, clones or schedules. A command that names several snapshots is atomic.
@@ -43,7 +43,7 @@ pub enum SnapshotChange {
         /// Whether the revert is committed. Otherwise the replicas lacked free space for it.
         succeeded: bool,
     },
-    /// Creates a clone, or the view of a snapshot. A hidden snapshot is deleted with this step.
+    /// The released form of a [`Creation`](crate::Creation) of a clone or of a snapshot's view.
     Clone(Box<NewClone>),
     /// Adds, replaces or removes a schedule.
     SetSchedule {
@@ -58,8 +58,8 @@ pub enum SnapshotChange {
     RequestCheck(VolumeId),
     /// Reports differences that such a comparison has found.
     Checked {
-        /// The volume whose snapshots were compared.
-        volume: VolumeId,
+        /// The stripe whose snapshots were compared. The first stripe reports last.
+        stripe: StripeId,
         /// The epoch of the engine that reports.
         epoch: Epoch,
         /// Snapshots that only the replicas have.
@@ -71,18 +71,18 @@ pub enum SnapshotChange {
     },
     /// Completes the record of an unconfirmed volume from a replica label.
     RestoreLineage {
-        /// The unconfirmed volume.
-        volume: VolumeId,
+        /// The replica's stripe.
+        stripe: StripeId,
         /// The name in the label.
         name: VolumeName,
         /// The lineage in the label.
         lineage: Box<Lineage>,
     },
-    /// Replaces all replicas of a clone that [cannot start](crate::Volume::awaits_first_members).
+    /// Replaces all replicas of a clone that [cannot start](crate::StripeRef::awaits_first_members).
     /// This needs feature level 6.
     RestartClone {
-        /// The clone that cannot start.
-        volume: VolumeId,
+        /// The stripe that cannot start.
+        stripe: StripeId,
         /// The expected generation of the clone's replica set.
         generation: Generation,
         /// The clone's only member from now on, on a disk that has the origin.

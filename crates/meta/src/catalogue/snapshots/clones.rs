@@ -2,10 +2,11 @@
 
 use super::{NewClone, SnapshotRejection};
 use crate::{
-    Catalogue, CloneOrigin, Lineage, Rejected, ReplicaMember, Volume, VolumeName, VolumeSummary,
+    Catalogue, CloneOrigin, CommandOutcome, Creation, Lineage, Rejected, ReplicaMember, Stripe,
+    StripeRef, Volume, VolumeName, VolumeSource,
     catalogue::{IndexKey, repair_state::check_generation},
 };
-use holdfast_types::{Epoch, Generation, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, Generation, SnapshotId, StripeId, VolumeId};
 
 /// The epoch in which the log of a clone starts. No engine is granted it.
 pub const CLONE_EPOCH: Epoch = Epoch::new(1);
@@ -21,16 +22,7 @@ impl Volume {
     /// in that state, because a learner must exist before it votes.
     #[must_use]
     pub fn pinned_origin(&self) -> Option<&CloneOrigin> {
-        self.origin.as_ref().filter(|_| self.set.members.iter().any(|member| !member.ready))
-    }
-
-    /// Whether this is a clone that has never had an engine, and too few of its members exist to
-    /// start an engine. Nodes acquire no epoch in this state, which proves that every replica
-    /// equals the origin.
-    #[must_use]
-    pub fn awaits_first_members(&self) -> bool {
-        let ready = self.set.members.iter().filter(|member| member.ready).count();
-        self.origin.is_some() && self.epoch == CLONE_EPOCH && 2 * ready <= self.set.members.len()
+        self.origin.as_ref().filter(|_| self.voters().any(|member| !member.ready))
     }
 
     /// The origin, if this is the view of a snapshot.
@@ -38,13 +30,34 @@ impl Volume {
     pub fn view_origin(&self) -> Option<&CloneOrigin> {
         self.origin.as_ref().filter(|_| self.name.is_snapshot_view())
     }
+}
+
+impl NewClone {
+    /// The creation that these parameters describe.
+    #[must_use]
+    pub fn creation(&self) -> Creation {
+        Creation::of_summary(&self.volume, &self.rules, VolumeSource::Clone(self.snapshot))
+    }
+}
+
+impl StripeRef<'_> {
+    /// Whether this is a clone that has never had an engine, and too few of its members exist to
+    /// start an engine. Nodes acquire no epoch in this state, which proves that every replica
+    /// equals the origin.
+    #[must_use]
+    pub fn awaits_first_members(&self) -> bool {
+        let ready = self.set.members.iter().filter(|member| member.ready).count();
+        self.volume.origin.is_some()
+            && self.volume.epoch == CLONE_EPOCH
+            && 2 * ready <= self.set.members.len()
+    }
 
     pub(crate) fn lineage(&self) -> Lineage {
         Lineage {
-            origin: self.origin.clone(),
-            key_owner: self.key_owner,
-            retained: self.keeps_only_snapshots(),
-            trash_version: self.trash_version,
+            origin: self.origin(),
+            key_owner: self.volume.key_owner.filter(|_| self.id.is_first()),
+            retained: self.volume.keeps_only_snapshots(),
+            trash_version: self.volume.trash_version,
         }
     }
 }
@@ -54,9 +67,11 @@ impl Catalogue {
     /// up by id.
     #[must_use]
     pub fn find_volume(&self, text: &str) -> Option<&Volume> {
-        let retained =
-            || self.volume(text.parse().ok()?).filter(|it| it.is_retained() && it.id.is_whole());
-        VolumeName::parse_with_snapshot(text).and_then(|name| self.by_name(&name)).or_else(retained)
+        let retained = || self.volume(text.parse().ok()?).filter(|it| it.is_retained());
+        let named = |name| {
+            self.by_name(&name).or_else(|| self.volumes.find(IndexKey::Name(name.into())).next())
+        };
+        VolumeName::parse_with_snapshot(text).and_then(named).or_else(retained)
     }
 
     /// The volumes that were cloned from a snapshot and have not been deleted.
@@ -67,8 +82,7 @@ impl Catalogue {
     /// The volume that is the view of a snapshot.
     #[must_use]
     pub fn snapshot_view_of(&self, snapshot: SnapshotId) -> Option<&Volume> {
-        let view = self
-            .volume(self.by_name(&self.snapshot(snapshot)?.full_name()?)?.id.on(snapshot.stripe()));
+        let view = self.by_name(&self.snapshot(snapshot)?.full_name()?);
         view.filter(|it| it.view_origin().is_some_and(|origin| origin.snapshot == snapshot))
     }
 
@@ -85,59 +99,78 @@ impl Catalogue {
     /// Whether the replicas must keep a snapshot because a clone has yet to be made from it.
     #[must_use]
     pub fn is_pinned(&self, snapshot: SnapshotId) -> bool {
-        snapshot.stripes().any(|id| self.volumes.find(IndexKey::Pins(id)).next().is_some())
+        self.volumes.find(IndexKey::Pins(snapshot)).next().is_some()
     }
 
     pub(super) fn restart_clone(
         &mut self,
-        volume: VolumeId,
+        stripe: StripeId,
         generation: Generation,
         member: ReplicaMember,
     ) -> Result<(), Rejected> {
         self.check_location(&member)?;
-        self.require_confirmed(volume)?;
-        let mut held = self.active(volume)?;
+        self.require_confirmed(stripe.volume())?;
+        let (volume, mut held) = self.active_stripe(stripe)?;
         check_generation(&held.set, generation)?;
         let is_new = !self.is_listed(member.replica) && self.dropped.get(member.replica).is_none();
-        if !held.awaits_first_members() || !is_new {
+        if !volume.stripe(stripe).is_some_and(|it| it.awaits_first_members()) || !is_new {
             return Err(Rejected::Members(
                 "only a clone that has not started can be given a new first member".to_owned(),
             ));
         }
-        self.mark_dropped(volume, held.set.members.drain(..).chain(held.set.learners.drain(..)));
+        self.mark_dropped(stripe, held.set.members.drain(..).chain(held.set.learners.drain(..)));
         held.set.members.push(ReplicaMember { ready: false, ..member });
         held.set.generation = generation.next();
         held.replica_moves.clear();
-        self.store(held);
+        self.store_stripe(volume, held);
         Ok(())
     }
 
-    pub(in crate::catalogue) fn create_clone(&mut self, new: &NewClone) -> Result<(), Rejected> {
-        let (snapshot, source) = self.usable_snapshot(new.snapshot)?;
-        let logical_block_bytes = source.logical_block_bytes;
-        let wanted = VolumeSummary { logical_block_bytes, ..new.volume.clone() };
-        if wanted.size_bytes < snapshot.size_bytes {
+    pub(in crate::catalogue) fn create_clone(
+        &mut self,
+        id: SnapshotId,
+        mut new: Creation,
+    ) -> Result<CommandOutcome, Rejected> {
+        let (snapshot, source) = self.usable_snapshot(id)?;
+        if new.volume.size_bytes < snapshot.size_bytes {
             return Err(SnapshotRejection::TooSmall(snapshot.size_bytes).into());
         }
-        let has_origin =
-            |new: &ReplicaMember| source.set.members.iter().any(|it| it.disk == new.disk);
-        if !wanted.set.members.iter().all(has_origin) {
+        let (first, holders) = (&new.volume.members, &source.lowest_stripe().get().set.members);
+        if !first.iter().all(|new| holders.iter().any(|it| it.disk == new.disk)) {
             return Err(SnapshotRejection::SourceMoved(source.name).into());
         }
-        self.create_degraded(&wanted, &new.rules, source.wrapped_key.clone())?;
+        if new.volume.id.stripe_count() != source.id.stripe_count() {
+            return Err(Rejected::Geometry("a clone has the stripes of its source".to_owned()));
+        }
+        new.further = source.stripes[1..].iter().map(|it| members_beside(it, first)).collect();
+        new.volume.logical_block_bytes = source.logical_block_bytes;
+        new.wrapped_key.clone_from(&source.wrapped_key);
+        self.add_volume(&new)?;
         let origin = CloneOrigin {
-            snapshot: snapshot.id,
+            snapshot: id,
             name: snapshot.label.name,
             volume: source.id,
             volume_name: snapshot.volume_name,
-            size_bytes: wanted.size_bytes,
+            size_bytes: new.volume.size_bytes,
         };
-        self.clone_stripes(&wanted, &origin)?;
-        self.update(wanted.id, |clone| {
+        let created = self.update(new.volume.id, |clone| {
             clone.epoch = CLONE_EPOCH;
             clone.key_owner = source.wrapped_key.as_ref().map(|_| source.key_id());
             clone.origin = Some(origin);
         })?;
-        self.delete_snapshots(&[new.snapshot], crate::Snapshot::is_provisional)
+        self.delete_snapshots(&[id], crate::Snapshot::is_provisional).map(|()| created)
     }
+}
+
+/// The members for a clone of a further stripe, on that stripe's disks. The nodes of the clone's `first`
+/// stripe are preferred, because the proposer has found that they answer.
+fn members_beside(origin: &Stripe, first: &[ReplicaMember]) -> Vec<ReplicaMember> {
+    let mut holders = origin.set.members.clone();
+    holders.sort_by_key(|it| first.iter().all(|own| own.node != it.node));
+    let members = holders.into_iter().zip(first).map(|(holder, own)| ReplicaMember {
+        replica: own.replica.on(origin.id.place()),
+        ready: false,
+        ..holder
+    });
+    members.collect()
 }

@@ -20,9 +20,7 @@ impl Volume {
     pub(crate) fn check_writable(&self) -> Result<(), SnapshotRejection> {
         match self.role {
             VolumeRole::Retained => Err(SnapshotRejection::Retained(self.name.clone())),
-            VolumeRole::Trashed(..) => {
-                Err(SnapshotRejection::InTrash(self.name.clone(), self.id.whole()))
-            }
+            VolumeRole::Trashed(..) => Err(SnapshotRejection::InTrash(self.name.clone(), self.id)),
             VolumeRole::SnapshotView => Err(SnapshotRejection::ReadOnly(self.name.clone())),
             VolumeRole::Primary | VolumeRole::Restoring(..) | VolumeRole::Standby(..) => Ok(()),
         }
@@ -76,7 +74,7 @@ impl Catalogue {
                 "volume {} has reached the limit of {SNAPSHOTS_PER_VOLUME_MAX} snapshots",
                 volume.name
             ))
-        } else if self.snapshot_count() >= SNAPSHOTS_MAX {
+        } else if self.snapshots.by_id().record_count() >= SNAPSHOTS_MAX {
             SnapshotRejection::Limit(format!(
                 "the cluster has reached the limit of {SNAPSHOTS_MAX} snapshots"
             ))
@@ -115,6 +113,7 @@ impl Catalogue {
                 label: label.clone(),
                 size_bytes: held.size_bytes,
                 stage: SnapshotStage::Creating(epoch),
+                further_lsns: Default::default(),
             });
             self.volumes.put(held);
         }
@@ -131,7 +130,7 @@ impl Catalogue {
     }
 
     pub(super) fn finish_snapshots(&mut self, parts: &[(SnapshotId, Lsn)]) -> Result<(), Rejected> {
-        for &(id, lsn) in parts {
+        for &(id, lsn) in parts.iter().filter(|(id, _)| *id == id.whole()) {
             let snapshot = self.snapshot(id).filter(|it| it.stage != SnapshotStage::Deleting);
             let snapshot = snapshot.ok_or(SnapshotRejection::NoSnapshot(id))?.clone();
             if snapshot.lsn().is_none() {
@@ -139,11 +138,16 @@ impl Catalogue {
                 // snapshot.
                 let size_bytes = self.active(snapshot.volume)?.size_bytes;
                 let stage = SnapshotStage::Ready(lsn);
-                self.snapshots.put(Snapshot { size_bytes, stage, ..snapshot.clone() });
-                if id.is_whole() {
-                    self.advance_schedule(&snapshot)?;
-                    self.settle_retained(snapshot.volume);
-                }
+                let further = parts.iter().filter(|(part, _)| *part != id && part.whole() == id);
+                let further_lsns = further.map(|(part, lsn)| (part.place().index, *lsn)).collect();
+                self.snapshots.put(Snapshot {
+                    size_bytes,
+                    stage,
+                    further_lsns,
+                    ..snapshot.clone()
+                });
+                self.advance_schedule(&snapshot)?;
+                self.settle_retained(snapshot.volume);
             }
         }
         Ok(())

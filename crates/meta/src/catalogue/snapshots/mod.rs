@@ -33,7 +33,7 @@ impl Catalogue {
     /// The snapshot with this id, in any stage.
     #[must_use]
     pub fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
-        self.snapshots.by_id().get(id)
+        self.snapshots.by_id().get(id).filter(|it| !it.is_fragment())
     }
 
     /// The number of snapshots, including those that are being deleted.
@@ -98,10 +98,13 @@ impl Catalogue {
     /// Whether the volume needs an engine for its snapshots or its backups.
     #[must_use]
     pub fn has_snapshot_work(&self, volume: &Volume) -> bool {
-        volume.unconfirmed.is_none()
-            && (self.has_pending_snapshot(volume)
-                || volume.has_backup_work()
-                || self.deletable_snapshots(volume.id).next().is_some())
+        !volume.is_unconfirmed() && self.has_engine_work(volume)
+    }
+
+    pub(super) fn has_engine_work(&self, volume: &Volume) -> bool {
+        self.has_pending_snapshot(volume)
+            || volume.has_backup_work()
+            || self.deletable_snapshots(volume.id).next().is_some()
     }
 
     /// Whether a snapshot is bound to an epoch of the volume that has not been granted yet.
@@ -148,21 +151,23 @@ impl Catalogue {
             SnapshotChange::EndRevert { volume, epoch, snapshot, succeeded } => {
                 self.end_revert(*volume, *epoch, *snapshot, *succeeded)
             }
-            SnapshotChange::Clone(new) => self.create_clone(new),
-            SnapshotChange::RestartClone { volume, generation, member } => {
-                self.restart_clone(*volume, *generation, *member)
+            SnapshotChange::Clone(new) => self.create(&new.creation()).map(drop),
+            SnapshotChange::RestartClone { stripe, generation, member } => {
+                self.restart_clone(*stripe, *generation, *member)
             }
             SnapshotChange::SetSchedule { volume, name, schedule } => {
                 self.set_schedule(*volume, name, *schedule)
             }
             SnapshotChange::RequestCheck(volume) => {
-                self.update(*volume, |it| it.snapshots_unchecked = true).map(drop)
+                // Release 0.7 names the stripe whose replicas differ.
+                let volume = volume.first_stripe().volume();
+                self.update(volume, |it| it.snapshots_unchecked = true).map(drop)
             }
-            SnapshotChange::Checked { volume, epoch, found, lost, complete } => {
-                self.correct_snapshots(*volume, *epoch, found, lost, *complete)
+            SnapshotChange::Checked { stripe, epoch, found, lost, complete } => {
+                self.correct_snapshots(*stripe, *epoch, found, lost, *complete)
             }
-            SnapshotChange::RestoreLineage { volume, name, lineage } => {
-                self.restore_lineage(*volume, name, lineage)
+            SnapshotChange::RestoreLineage { stripe, name, lineage } => {
+                self.restore_lineage(*stripe, name, lineage)
             }
         }?;
         Ok(CommandOutcome::Done)

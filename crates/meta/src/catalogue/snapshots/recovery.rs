@@ -2,56 +2,66 @@
 
 use super::{FoundSnapshot, SnapshotChange};
 use crate::{
-    Catalogue, Command, LabelReport, Lineage, Rejected, Snapshot, SnapshotName, SnapshotStage,
-    TrashChange, Volume, VolumeName,
+    Catalogue, CloneOrigin, Command, LabelReport, Lineage, Rejected, Snapshot, SnapshotName,
+    SnapshotStage, TrashChange, Volume, VolumeName,
 };
-use holdfast_types::{Epoch, SnapshotId, VolumeId};
+use holdfast_types::{Epoch, SnapshotId, StripeId};
 
 impl Catalogue {
     /// Returns a command that restores an unconfirmed volume's clone origin, key owner and deletion
     /// state from a replica's label, if the catalogue lacks the origin or the deletion.
     #[must_use]
     pub fn lineage_to_restore(&self, report: &LabelReport) -> Option<Command> {
-        let volume = self.volume(report.volume).filter(|it| it.unconfirmed.is_some())?;
+        let stripe = report.volume;
+        let volume = self.stripe(stripe).filter(|it| it.unconfirmed.is_some())?.volume;
         let label = report.replica_label.as_ref()?;
         let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
         let version = lineage.trash_version;
-        if version > volume.trash_version && !lineage.retained && !volume.keeps_only_snapshots() {
-            let recover = TrashChange::Recover { volume: volume.id, name, lineage, version };
+        let is_later = version > volume.trash_version;
+        if is_later && !lineage.retained && !volume.keeps_only_snapshots() {
+            let recover = TrashChange::Recover { stripe, name, lineage, version };
             return Some(Command::Trash(recover));
         }
-        let is_missing = label.lineage.retained && !volume.keeps_only_snapshots()
-            || label.lineage.origin.is_some() && volume.origin.is_none();
-        let restore = SnapshotChange::RestoreLineage { volume: volume.id, name, lineage };
+        let is_missing =
+            label.lineage.retained && stripe.is_first() && !volume.keeps_only_snapshots()
+                || label.lineage.origin.is_some() && volume.origin.is_none()
+                || label.lineage.key_owner.is_some() && volume.key_owner.is_none();
+        let restore = SnapshotChange::RestoreLineage { stripe, name, lineage };
         is_missing.then_some(Command::Snapshot(restore))
     }
 
     pub(in crate::catalogue) fn restore_lineage(
         &mut self,
-        id: VolumeId,
+        stripe: StripeId,
         name: &VolumeName,
         lineage: &Lineage,
     ) -> Result<(), Rejected> {
-        let mut volume = self.active(id)?;
+        let (mut volume, held) = self.active_stripe(stripe)?;
         // Ignore the label once the volume is confirmed, because clients may have written new data.
         // Marking the volume as deleted would revert it to its newest snapshot.
-        if volume.unconfirmed.is_none() {
+        if held.unconfirmed.is_none() {
             return Ok(());
         }
-        (volume.origin, volume.key_owner) = (lineage.origin.clone(), lineage.key_owner);
+        volume.origin = lineage.origin.clone().map(CloneOrigin::whole);
+        // Only the labels of the first stripe name the key's owner.
+        if !stripe.is_first() {
+            self.volumes.put(volume);
+            return Ok(());
+        }
+        volume.key_owner = lineage.key_owner;
         if let Some(owner) = lineage.key_owner.filter(|_| volume.wrapped_key.is_none()) {
             let mut encrypted = self.encrypted().filter_map(|id| self.volume(id));
             let relative = encrypted.find(|other| other.key_id() == owner);
             volume.wrapped_key = relative.and_then(|other| other.wrapped_key.clone());
         }
-        if !lineage.retained || !id.is_whole() {
+        if !lineage.retained {
             self.volumes.put(volume);
             return Ok(());
         }
         // Restore the original name, which adoption changes if it is taken. A retained volume
         // cannot conflict, because it is not indexed by name.
         self.volumes.put(Volume { name: name.clone(), snapshots_unchecked: true, ..volume });
-        self.retain_volume(id).map(drop)
+        self.retain_volume(stripe.volume()).map(drop)
     }
 
     /// Cancels a recovered volume's pending revert and snapshot creations, which may already have
@@ -69,30 +79,31 @@ impl Catalogue {
 
     pub(super) fn correct_snapshots(
         &mut self,
-        id: VolumeId,
+        stripe: StripeId,
         epoch: Epoch,
         found: &[FoundSnapshot],
         lost: &[SnapshotId],
         complete: bool,
     ) -> Result<(), Rejected> {
+        let id = stripe.volume();
         let mut volume = self.active(id)?;
         volume.check_epoch(epoch)?;
-        if !self.active(id.whole())?.snapshots_unchecked {
+        if !volume.snapshots_unchecked {
             return Ok(());
         }
         for &lost in lost {
-            if self.snapshot(lost).is_some_and(|it| it.volume == id) {
+            if self.snapshots.by_id().get(lost).is_some_and(|it| it.volume == id) {
                 self.snapshots.remove(lost);
             }
             volume.revert.take_if(|target| *target == lost);
         }
         for found in found {
-            if self.snapshot(found.id).is_none() {
-                self.snapshots.put(self.restored_snapshot(&volume, found));
+            if self.snapshot(found.id.whole()).is_none() {
+                self.snapshots.merge(self.restored_snapshot(&volume, found));
             }
         }
         // The report about the first stripe comes last, and ends the check.
-        if !id.is_whole() {
+        if !stripe.is_first() {
             return Ok(());
         }
         self.volumes.put(Volume { snapshots_unchecked: !complete, ..volume });
@@ -118,6 +129,7 @@ impl Catalogue {
             None => SnapshotStage::Deleting,
         };
         let (id, size_bytes, volume_name) = (found.id, found.size_bytes, volume.name.clone());
-        Snapshot { id, volume: volume.id, volume_name, label, size_bytes, stage }
+        let further_lsns = Default::default();
+        Snapshot { id, volume: volume.id, volume_name, label, size_bytes, stage, further_lsns }
     }
 }

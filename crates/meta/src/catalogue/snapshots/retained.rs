@@ -35,7 +35,10 @@ impl Catalogue {
     pub fn is_forgettable(&self, volume: &Volume) -> bool {
         self.feature_level() >= crate::FeatureLevel::V6
             && volume.keeps_only_snapshots()
-            && volume.unconfirmed.is_some()
+            && match self.feature_level() >= crate::FeatureLevel::V8 {
+                true => volume.is_unconfirmed(),
+                false => volume.lowest_stripe().unconfirmed.is_some(),
+            }
             && !self.snapshots_of(volume.id).any(Snapshot::is_listed)
     }
 

@@ -5,7 +5,7 @@ use crate::catalogue::{
     range::keys_between,
     table::{CHUNK_ENTRIES, Table},
 };
-use holdfast_types::{SnapshotId, VolumeId};
+use holdfast_types::{Lsn, SnapshotId, VolumeId};
 use immutable_chunkmap::map::Map;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -13,6 +13,8 @@ use std::{collections::BTreeSet, sync::Arc};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Volume(VolumeId),
+    /// A [fragment](Snapshot::is_fragment) waits for its snapshot, and has no other key.
+    Fragment(VolumeId),
     Creating(VolumeId),
     Deleting(VolumeId),
     Provisional,
@@ -24,11 +26,10 @@ pub(super) enum Key {
 }
 
 fn keys(snapshot: &Snapshot) -> BTreeSet<Key> {
-    let mut keys = BTreeSet::from([Key::Volume(snapshot.volume)]);
-    // The record on the first stripe has the name and the intents of all.
-    if !snapshot.id.is_whole() {
-        return keys;
+    if snapshot.is_fragment() {
+        return BTreeSet::from([Key::Fragment(snapshot.volume)]);
     }
+    let mut keys = BTreeSet::from([Key::Volume(snapshot.volume)]);
     keys.extend(match snapshot.stage {
         SnapshotStage::Creating(_) => Some(Key::Creating(snapshot.volume)),
         SnapshotStage::Ready(_) => None,
@@ -56,8 +57,32 @@ impl SnapshotTable {
         &self.by_id
     }
 
+    /// Adds what one stripe has of a snapshot. The stripes may come in any order.
+    pub(crate) fn merge(&mut self, record: Snapshot) {
+        let id = record.id.whole();
+        self.put(record);
+        let Some(mut whole) = self.by_id.get(id).cloned() else { return };
+        for part in id.stripes().skip(1) {
+            let lsn = self.by_id.get(part).and_then(Snapshot::lsn);
+            whole.further_lsns.extend(lsn.map(|lsn| (part.place().index, lsn)));
+            self.remove(part);
+        }
+        self.put(whole);
+    }
+
+    /// Removes everything of a volume.
+    pub(crate) fn remove_all(&mut self, volume: VolumeId) {
+        let all = self.find(Key::Volume(volume)).chain(self.find(Key::Fragment(volume)));
+        for id in all.map(|it| it.id).collect::<Vec<_>>() {
+            self.remove(id);
+        }
+    }
+
     /// Inserts or replaces a snapshot.
-    pub(crate) fn put(&mut self, snapshot: Snapshot) {
+    pub(crate) fn put(&mut self, mut snapshot: Snapshot) {
+        // The stored form has no other LSNs, and a reloaded catalogue must be equal.
+        let is_ready = snapshot.lsn().is_some();
+        snapshot.further_lsns.retain(|_, lsn| is_ready && *lsn != Lsn::ZERO);
         self.reindex(snapshot.id, keys(&snapshot));
         self.by_id.put(snapshot.id, snapshot);
     }

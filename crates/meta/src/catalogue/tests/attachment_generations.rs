@@ -97,7 +97,7 @@ fn volume_recovery_fences_existing_clients() {
     catalogue.apply(&grant(1, 0)).unwrap();
     let before = number(&catalogue);
     let recover = Command::RecoverVolume {
-        volume: VOLUME,
+        stripe: STRIPE,
         epoch: Epoch::new(1),
         generation: Generation::new(1),
         replica: replica(2),

@@ -4,20 +4,20 @@ use super::*;
 use crate::{FeatureLevel, TagOwner};
 
 fn divided(n: u128) -> DiskSpec {
-    DiskSpec { id: disk_id(n << 64).divided_into(3), ..disk(n) }
+    DiskSpec { id: disk_id(n << 64).drive().divided_into(3).first_part(), ..disk(n) }
 }
 
 #[test]
 fn further_parts_appear_at_level_7_and_then_follow_every_command() {
     let (mut catalogue, spec) = (sample(), divided(4));
-    let (disk, tags) = (spec.id, crate::Tags::from(["fast".parse().unwrap()]));
+    let (disk, tags) = (spec.id.drive(), crate::Tags::from(["fast".parse().unwrap()]));
     let mut after = |level, command| {
         catalogue.cluster_mut().stored_level = level;
         catalogue.apply(&command).unwrap();
         Vec::from_iter(
             disk.parts()
-                .filter_map(|part| catalogue.disk(part))
-                .map(|it| (it.node, it.draining, it.configured_tags.len())),
+                .filter_map(|part| catalogue.part(part))
+                .map(|it| (it.drive.node, it.drive.draining, it.drive.configured_tags.len())),
         )
     };
     after(FeatureLevel::V6, Command::PutDisk(spec.clone()));

@@ -8,7 +8,7 @@ fn ids<'a>(volumes: impl Iterator<Item = &'a Volume>) -> Vec<VolumeId> {
 }
 
 fn involves(volume: &Volume, node: NodeId) -> bool {
-    volume.set.all().any(|copy| copy.node == node)
+    volume.copies().any(|copy| copy.node == node)
         || volume.attached.is_some_and(|attached| attached.node == node)
         || [volume.engine_move, volume.maintenance_node].contains(&Some(node))
         || volume.relays.contains(&node)
@@ -23,9 +23,9 @@ fn check_indexes(catalogue: &Catalogue) {
         let engine = |it: &Volume| it.engine_move.or(it.attached.map(|at| at.node)) == Some(node);
         assert_eq!(catalogue.volumes.totals(&IndexKey::Engine(node)).volumes, scan(&engine).len());
     }
-    for disk in catalogue.disks().map(|disk| disk.id) {
-        let on_disk = catalogue.select(|it| it.set.all().any(|copy| copy.disk == disk));
-        assert_eq!(ids(catalogue.volumes_on_disk(disk)), ids(on_disk.iter()));
+    for disk in catalogue.parts().map(|disk| disk.id) {
+        let on_disk = catalogue.select(|it| it.copies().any(|copy| copy.disk == disk));
+        assert_eq!(ids(catalogue.volumes_on_drive(disk.drive())), ids(on_disk.iter()));
         let size_bytes = on_disk.iter().map(|it| u128::from(it.size_bytes)).sum();
         assert_eq!(
             catalogue.disk_totals(disk),
@@ -38,16 +38,17 @@ fn check_indexes(catalogue: &Catalogue) {
             it.name == volume.name && it.phase == LifecyclePhase::Active && !it.is_retained()
         });
         assert_eq!(ids(catalogue.by_name(&volume.name).into_iter()), named);
-        assert!(volume.set.all().all(|copy| catalogue.is_listed(copy.replica)));
+        assert!(volume.copies().all(|copy| catalogue.is_listed(copy.replica)));
         for reader in &volume.readers {
             assert!(
                 volume.relays.contains(reader) || catalogue.engine_node(volume) == Some(*reader)
             );
             assert!(!catalogue.users(volume).contains_key(reader));
         }
-        let marked = volume.replica_moves.iter();
-        moves
-            .extend(marked.map(|(&replica, &to)| (replica, ReplicaMove { volume: volume.id, to })));
+        let marked = volume.stripes[0].replica_moves.iter();
+        moves.extend(marked.map(|(&replica, &to)| {
+            (replica, ReplicaMove { stripe: volume.id.first_stripe(), to })
+        }));
     }
     moves.sort_by_key(|(replica, _)| *replica);
     assert_eq!(Vec::from_iter(catalogue.replica_moves()), moves);
@@ -62,11 +63,11 @@ fn check_indexes(catalogue: &Catalogue) {
 
 fn check_changes(now: &Catalogue, earlier: &Catalogue) {
     let known = |it: &Catalogue| {
-        let dropped = it.dropped().map(|dropped| dropped.volume);
+        let dropped = it.dropped().map(|dropped| dropped.stripe.volume());
         Vec::from_iter(it.volumes().map(|volume| volume.id).chain(dropped))
     };
     let state = |it: &Catalogue, id: VolumeId| {
-        let dropped = it.dropped().filter(|dropped| dropped.volume == id);
+        let dropped = it.dropped().filter(|dropped| dropped.stripe.volume() == id);
         (it.volume(id).cloned(), Vec::from_iter(dropped.copied()))
     };
     let mut changed = BTreeSet::from_iter(known(now).into_iter().chain(known(earlier)));
@@ -74,7 +75,7 @@ fn check_changes(now: &Catalogue, earlier: &Catalogue) {
     assert_eq!(Vec::from_iter(now.changed_volumes(earlier)), Vec::from_iter(changed));
     let same = *now.cluster == *earlier.cluster
         && now.nodes().eq(earlier.nodes())
-        && now.disks().eq(earlier.disks());
+        && now.drives().eq(earlier.drives());
     assert_eq!(now.changed_beyond_volumes(earlier), !same);
 }
 

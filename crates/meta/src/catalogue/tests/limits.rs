@@ -8,7 +8,8 @@ use crate::FeatureLevel;
 fn add_volume(catalogue: &mut Catalogue, n: usize, wrapped_key: Option<String>) {
     let (id, set) = (VolumeId::from_u128(1000 + n as u128), ReplicaSet::first(Vec::new()));
     let phase = LifecyclePhase::Deleting;
-    let volume = Volume { id, set, phase, wrapped_key, ..catalogue.active(VOLUME).unwrap() };
+    let stripes = vec![Stripe::new(id.first_stripe(), HistoryId::from_u128(9), set, 1)];
+    let volume = Volume { id, stripes, phase, wrapped_key, ..catalogue.active(VOLUME).unwrap() };
     catalogue.volumes.put(volume);
 }
 
@@ -19,7 +20,7 @@ fn the_node_disk_and_volume_limits_are_named_in_their_refusals() {
         catalogue.nodes.put(node_id(n), node(n).into());
     }
     for n in 5..=DISKS_MAX as u128 {
-        catalogue.disks.put(disk_id(n), DiskSpec { id: disk_id(n), ..disk(1) }.into());
+        catalogue.drives.put(disk_id(n).drive(), DiskSpec { id: disk_id(n), ..disk(1) }.into());
     }
     (1..VOLUMES_MAX).for_each(|n| add_volume(&mut catalogue, n, None));
     for (command, limit) in [
@@ -46,7 +47,10 @@ fn a_catalogue_at_its_size_limit_refuses_growth_but_still_fails_over() {
     for command in [attach(1), grant(1, 0), Command::PutDisk(disk(1))] {
         catalogue.apply(&command).unwrap();
     }
-    let gone = Command::ReplicaGone { volume: VolumeId::from_u128(1000), replica: replica(9) };
+    let gone = Command::ReplicaGone {
+        stripe: VolumeId::from_u128(1000).first_stripe(),
+        replica: replica(9),
+    };
     catalogue.apply(&gone).unwrap();
     catalogue.apply(&more).unwrap();
 }

@@ -6,7 +6,7 @@ use holdfast_types::{ClusterId, Epoch, Generation, HistoryId};
 
 fn minimum_after(catalogue: &mut Catalogue, command: &Command) -> u8 {
     catalogue.apply(command).unwrap();
-    catalogue.volume(VOLUME).unwrap().min_replicas
+    catalogue.volume(VOLUME).unwrap().stripes[0].min_replicas
 }
 
 fn by_default(replicas: u8) -> Command {
@@ -50,7 +50,7 @@ fn an_explicit_minimum_stays() {
 fn a_recovery_from_one_replica_lowers_only_a_default_minimum() {
     let explicit = Command::SetReplicas { volume: VOLUME, replicas: 3, min_replicas: 2 };
     let recover = Command::RecoverVolume {
-        volume: VOLUME,
+        stripe: super::STRIPE,
         epoch: Epoch::new(1),
         generation: Generation::new(1),
         replica: replica(1),

@@ -1,7 +1,7 @@
 //! Tests of tags, placement rules, fill limits and replica moves.
 
 use super::*;
-use crate::Tags;
+use crate::{Creation, Tags, VolumeSource};
 
 fn tags(words: &[&str]) -> Tags {
     words.iter().map(|word| word.parse().unwrap()).collect()
@@ -13,12 +13,12 @@ fn give(owner: TagOwner, add: &[&str], remove: &[&str]) -> Command {
 
 fn move_replica(generation: u64, n: u128, to: u128) -> Command {
     let generation = Generation::new(generation);
-    Command::MoveReplica { volume: VOLUME, generation, replica: replica(n), to: disk_id(to) }
+    Command::MoveReplica { stripe: STRIPE, generation, replica: replica(n), to: disk_id(to) }
 }
 
 fn assert_no_placement_state(catalogue: &Catalogue) {
     assert!(catalogue.nodes().all(|it| it.configured_tags.is_empty() && it.added_tags.is_empty()));
-    assert!(catalogue.disks().all(|disk| *disk == Disk::from(disk.spec())));
+    assert!(catalogue.drives().all(|disk| *disk == Drive::from(disk.spec())));
     assert!(catalogue.volumes().all(|volume| volume.rules == PlacementRules::default()));
     assert_eq!(catalogue.replica_moves().count(), 0);
     assert_eq!(*catalogue.rebalance(), RebalanceRequest::default());
@@ -27,7 +27,7 @@ fn assert_no_placement_state(catalogue: &Catalogue) {
 #[test]
 fn a_disk_has_its_tags_and_those_of_its_node() {
     let mut catalogue = sample();
-    let (node, disk) = (TagOwner::Node(node_id(1)), TagOwner::Disk(disk_id(1)));
+    let (node, disk) = (TagOwner::Node(node_id(1)), TagOwner::Disk(disk_id(1).drive()));
     catalogue.apply(&Command::DeclareTags { owner: node, tags: tags(&["rack-1", "old"]) }).unwrap();
     catalogue.apply(&give(disk, &["ssd", "fast"], &[])).unwrap();
     catalogue.apply(&give(disk, &[], &["fast", "never-there"])).unwrap();
@@ -55,13 +55,17 @@ fn placement_rules_are_set_at_creation_or_later_and_deleted_with_the_volume() {
     (volume.id, volume.name) = (id, "placed".parse().unwrap());
     (volume.replicas, volume.epoch, volume.attached) =
         (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
-    volume.set = ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };
-    let create = Command::CreateVolume {
+    volume.stripes[0].set =
+        ReplicaSet { generation: Generation::new(9), members, learners: vec![member(1)] };
+    let create = Command::CreateVolume(Box::new(Creation {
         volume: volume.summary().into(),
         rules: rules.clone(),
         wrapped_key: None,
         degraded: false,
-    };
+        further: Vec::new(),
+        source: VolumeSource::Empty,
+        settings: Vec::new(),
+    }));
     let Ok(CommandOutcome::Volume(created)) = catalogue.apply(&create) else {
         panic!("the volume was not created")
     };
@@ -86,8 +90,11 @@ fn a_replica_move_is_recorded_until_it_completes_or_is_cancelled() {
     let mut catalogue = sample();
     let leaves = |catalogue: &Catalogue, n| catalogue.is_leaving(&member(n));
     assert!(matches!(reject(&mut catalogue, &move_replica(1, 1, 2)), Rejected::Members(_)));
-    assert_eq!(reject(&mut catalogue, &move_replica(1, 1, 9)), Rejected::NoDisk(disk_id(9)));
-    assert_eq!(volume(catalogue.apply(&move_replica(1, 1, 4))).set.generation.get(), 2);
+    assert_eq!(
+        reject(&mut catalogue, &move_replica(1, 1, 9)),
+        Rejected::NoDisk(disk_id(9).drive())
+    );
+    assert_eq!(volume(catalogue.apply(&move_replica(1, 1, 4))).stripes[0].set.generation.get(), 2);
     assert!(leaves(&catalogue, 1) && !leaves(&catalogue, 2));
     // Of two controllers that act on the same generation, only one succeeds.
     let late = reject(&mut catalogue, &move_replica(1, 2, 4));
@@ -99,7 +106,7 @@ fn a_replica_move_is_recorded_until_it_completes_or_is_cancelled() {
     catalogue.apply(&grant(1, 0)).unwrap();
     catalogue.apply(&change(1, 4, &[2, 3])).unwrap();
     let (generation, replica) = (Generation::new(5), replica(1));
-    catalogue.apply(&Command::DropReplica { volume: VOLUME, generation, replica }).unwrap();
+    catalogue.apply(&Command::DropReplica { stripe: STRIPE, generation, replica }).unwrap();
     assert_no_placement_state(&catalogue);
 }
 
@@ -112,7 +119,7 @@ fn the_worst_placed_surplus_replicas_leave() {
     }
     let fewer = Command::SetReplicas { volume: VOLUME, replicas: 2, min_replicas: 1 };
     let leaving = |catalogue: &Catalogue| {
-        placement::leaving(catalogue, catalogue.volume(VOLUME).unwrap())
+        placement::leaving(catalogue, catalogue.volume(VOLUME).unwrap().lowest_stripe())
             .into_iter()
             .collect::<Vec<_>>()
     };
@@ -121,8 +128,8 @@ fn the_worst_placed_surplus_replicas_leave() {
     assert_eq!(leaving(&catalogue), [replica(3)], "one of the two replicas in zone b must leave");
     catalogue.apply(&Command::NoteFullness { disk: disk_id(2), fullness: Fullness::Full }).unwrap();
     assert_eq!(leaving(&catalogue), [replica(2)]);
-    catalogue.apply(&give(TagOwner::Disk(disk_id(2)), &["ssd"], &[])).unwrap();
-    catalogue.apply(&give(TagOwner::Disk(disk_id(3)), &["ssd"], &[])).unwrap();
+    catalogue.apply(&give(TagOwner::Disk(disk_id(2).drive()), &["ssd"], &[])).unwrap();
+    catalogue.apply(&give(TagOwner::Disk(disk_id(3).drive()), &["ssd"], &[])).unwrap();
     let rules = PlacementRules { tags: tags(&["ssd"]), zones: ZonePolicy::Soft };
     catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules }).unwrap();
     assert_eq!(
@@ -136,11 +143,11 @@ fn the_worst_placed_surplus_replicas_leave() {
 fn removing_a_disk_removes_its_placement_state() {
     let mut catalogue = sample();
     let disk = disk_id(4);
-    catalogue.apply(&give(TagOwner::Disk(disk), &["ssd"], &[])).unwrap();
+    catalogue.apply(&give(TagOwner::Disk(disk.drive()), &["ssd"], &[])).unwrap();
     catalogue.apply(&give(TagOwner::Node(node_id(4)), &["x"], &[])).unwrap();
     let limits = |nearly_full, full| {
         let limits = Some(FillLimits { nearly_full, full });
-        Command::SetFillLimits { disk, limits }
+        Command::SetFillLimits { disk: disk.drive(), limits }
     };
     for bad in [limits(0, 50), limits(60, 50), limits(50, 101)] {
         assert!(matches!(reject(&mut catalogue, &bad), Rejected::Text(_)), "{bad:?}");
@@ -149,7 +156,7 @@ fn removing_a_disk_removes_its_placement_state() {
     catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Full }).unwrap();
     catalogue.apply(&move_replica(1, 1, 4)).unwrap();
     assert_eq!(
-        (catalogue.fullness(disk), catalogue.fill_limits(disk).unwrap().full),
+        (catalogue.fullness(disk), catalogue.fill_limits(disk.drive()).unwrap().full),
         (Fullness::Full, 60)
     );
     catalogue.apply(&Command::RemoveNode { node: node_id(4), force: false }).unwrap();
@@ -177,7 +184,7 @@ fn placement_obeys_tags_and_hard_zones_or_suggests_a_remedy() {
         catalogue.apply(&Command::PutNode(zoned)).unwrap();
     }
     for n in [1, 2, 3] {
-        catalogue.apply(&give(TagOwner::Disk(disk_id(n)), &["ssd"], &[])).unwrap();
+        catalogue.apply(&give(TagOwner::Disk(disk_id(n).drive()), &["ssd"], &[])).unwrap();
     }
     let place = |catalogue: &Catalogue, replicas, rules: &PlacementRules| {
         let request = placement::PlacementRequest { replicas, size_bytes: 1 << 30, rules };
@@ -199,8 +206,9 @@ fn placement_obeys_tags_and_hard_zones_or_suggests_a_remedy() {
     );
     // The existing volume violates the rules, and has an obstacle until a suitable disk exists.
     catalogue.apply(&Command::SetPlacementRules { volume: VOLUME, rules: both }).unwrap();
-    let obstacle =
-        |catalogue: &Catalogue| placement::obstacle(catalogue, catalogue.volume(VOLUME).unwrap());
+    let obstacle = |catalogue: &Catalogue| {
+        placement::obstacle(catalogue, catalogue.volume(VOLUME).unwrap().lowest_stripe())
+    };
     assert!(obstacle(&catalogue).unwrap().contains("--zone"));
     catalogue.apply(&give(TagOwner::Node(node_id(4)), &["ssd"], &[])).unwrap();
     assert_eq!(obstacle(&catalogue), None);

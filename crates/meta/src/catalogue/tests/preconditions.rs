@@ -88,7 +88,7 @@ fn an_epoch_precondition_detects_a_later_engine() {
     catalogue.apply(&delete(epoch(1))).unwrap();
     accept_idly(&mut catalogue, &delete(epoch(1)));
     for n in 1..=3 {
-        catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(n) }).unwrap();
+        catalogue.apply(&Command::ReplicaGone { stripe: STRIPE, replica: replica(n) }).unwrap();
     }
     accept_idly(&mut catalogue, &delete(ANY));
     assert_eq!(reject(&mut catalogue, &attach_if(ANY, 1)), Rejected::NoVolume(VOLUME));

@@ -2,7 +2,9 @@
 //! most are accepted, and from a few ids, so that they interact.
 
 use super::*;
-use crate::{Incarnation, LabelReport, ReplicaLabel, Tags, TrashChange};
+use crate::{
+    Creation, Incarnation, LabelReport, PartRef, ReplicaLabel, Tags, TrashChange, VolumeSource,
+};
 use holdfast_types::reservations::{InitiatorNexus, ReservationChange};
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
@@ -24,7 +26,7 @@ impl RandomCommands {
 
     /// A new replica, on a known disk if there is one.
     fn member(&mut self, catalogue: &Catalogue) -> ReplicaMember {
-        let disk = catalogue.disks().choose(&mut self.0).map_or(disk(0), Disk::spec);
+        let disk = catalogue.parts().choose(&mut self.0).map_or(disk(0), PartRef::spec);
         let replica = ReplicaId::from_u128(self.0.random());
         ReplicaMember { replica, node: disk.node, disk: disk.id, ready: self.0.random_bool(0.8) }
     }
@@ -32,7 +34,7 @@ impl RandomCommands {
     fn new_volume(&mut self, catalogue: &Catalogue) -> crate::VolumeSummary {
         let replicas = self.0.random_range(1..=3);
         crate::VolumeSummary {
-            id: VolumeId::from_u128(self.0.random()),
+            id: VolumeId::from_u128(self.0.random()).first_stripe(),
             name: format!("v{}", self.0.random_range(0..VOLUMES)).parse().unwrap(),
             size_bytes: 4096 * self.0.random_range(1..100),
             logical_block_bytes: 512,
@@ -50,15 +52,17 @@ impl RandomCommands {
     pub(crate) fn next_for_trash(&mut self, catalogue: &Catalogue) -> Command {
         let new = self.new_volume(catalogue);
         let rng = &mut self.0;
-        let any = catalogue.volumes().choose(rng).map_or(new.id, |it| it.id);
-        let (volume, version) =
-            catalogue.trash().choose(rng).map_or((any, 0), |it| (it.id, it.trash_version));
+        let any = catalogue.volumes().choose(rng).map_or(new.id, |it| it.id.first_stripe());
+        let (volume, version) = catalogue
+            .trash()
+            .choose(rng)
+            .map_or((any, 0), |it| (it.id.first_stripe(), it.trash_version));
         Command::Trash(match rng.random_range(0..8) {
-            0 => TrashChange::Undelete { volume, name: new.name },
-            1 => TrashChange::Purge { volume, version, snapshots: Vec::new() },
-            2 => TrashChange::Age(vec![(volume, version, rng.random())]),
+            0 => TrashChange::Undelete { volume: volume.volume(), name: new.name },
+            1 => TrashChange::Purge { volume: volume.volume(), version, snapshots: Vec::new() },
+            2 => TrashChange::Age(vec![(volume.volume(), version, rng.random())]),
             3 => TrashChange::SetDefault(60),
-            _ => TrashChange::Put { volume: any, now_s: rng.random(), keep_s: 60 },
+            _ => TrashChange::Put { volume: any.volume(), now_s: rng.random(), keep_s: 60 },
         })
     }
 
@@ -68,24 +72,24 @@ impl RandomCommands {
         let (tags, remove) = (self.tags(), self.tags());
         let rng = &mut self.0;
         let held = catalogue.volumes().choose(rng).cloned().unwrap_or_else(|| new.clone().into());
-        let (volume, epoch, generation) = (held.id, held.epoch, held.set.generation);
-        let copy = held.set.all().choose(rng).copied().unwrap_or(member);
+        let (volume, epoch, generation) = (held.id, held.epoch, held.stripes[0].set.generation);
+        let copy = held.stripes[0].set.all().choose(rng).copied().unwrap_or(member);
         let (replica, disk) = (copy.replica, if rng.random() { copy.disk } else { member.disk });
-        let spec = |id| catalogue.disk(id).map_or(super::disk(0), Disk::spec);
+        let spec = |id| catalogue.part(id).map_or(super::disk(0), PartRef::spec);
         let (n, flag) = (rng.random_range(0..NODES), rng.random());
         let involved = held.relays.iter().chain(held.shared_attachments.keys()).choose(rng);
         let node = involved.filter(|_| rng.random()).copied().unwrap_or(member.node);
-        let owner = if flag { TagOwner::Node(node) } else { TagOwner::Disk(disk) };
+        let owner = if flag { TagOwner::Node(node) } else { TagOwner::Disk(disk.drive()) };
         let rules = PlacementRules { tags: tags.clone(), zones: ZonePolicy::Soft };
         let change = |command: Command| command.only_if(volume, Precondition::default());
         let attach = |access| Command::Attach { volume, node, access };
         let report = |held: &Volume| LabelReport {
-            volume: held.id,
+            volume: held.id.first_stripe(),
             replica,
-            history: held.history,
+            history: held.stripes[0].history,
             promised: held.epoch,
             blocks: 50,
-            replica_label: ReplicaLabel::of(catalogue, held, Incarnation(n as u64)),
+            replica_label: ReplicaLabel::of(catalogue, held.lowest_stripe(), Incarnation(n as u64)),
         };
         match rng.random_range(0..56) {
             0 => Command::InitCluster { cluster: ClusterId::from_u128(1) },
@@ -95,11 +99,19 @@ impl RandomCommands {
                 id: disk_id(n + u128::from(flag) * NODES),
                 ..super::disk(n)
             }),
-            4 => Command::RemoveDisk { disk },
+            4 => Command::RemoveDisk { disk: disk.drive() },
             5 => create(new.name.as_str(), rng.random(), new.set.members),
             kind @ 6..=8 => {
                 let wrapped_key = (kind == 8).then(|| "a".to_owned());
-                Command::CreateVolume { volume: new.into(), rules, wrapped_key, degraded: false }
+                Command::CreateVolume(Box::new(Creation {
+                    volume: new.into(),
+                    rules,
+                    wrapped_key,
+                    degraded: false,
+                    further: Vec::new(),
+                    source: VolumeSource::Empty,
+                    settings: Vec::new(),
+                }))
             }
             9 => {
                 let (old, new) = ("a".to_owned(), "b".to_owned());
@@ -107,10 +119,10 @@ impl RandomCommands {
             }
             10 => Command::DeleteVolume { volume },
             11 => change(Command::DeleteVolume { volume }),
-            12 | 13 => Command::ReplicaReady { volume, replica },
-            14 | 15 => Command::ReplicaGone { volume, replica },
+            12 | 13 => Command::ReplicaReady { stripe: volume.first_stripe(), replica },
+            14 | 15 => Command::ReplicaGone { stripe: volume.first_stripe(), replica },
             16 => match catalogue.dropped().choose(rng) {
-                Some(it) => Command::ReplicaGone { volume: it.volume, replica: it.copy.replica },
+                Some(it) => Command::ReplicaGone { stripe: it.stripe, replica: it.copy.replica },
                 None => Command::Detach { volume },
             },
             17 => attach(Access::Unnumbered { read_only: flag }),
@@ -125,15 +137,20 @@ impl RandomCommands {
             }
             26 | 27 => {
                 let mut members: BTreeSet<_> =
-                    held.set.members.iter().map(|it| it.replica).collect();
+                    held.stripes[0].set.members.iter().map(|it| it.replica).collect();
                 if !members.remove(&replica) {
                     members.insert(replica);
                 }
-                Command::ChangeSet { volume, epoch, generation, members: Vec::from_iter(members) }
+                Command::ChangeSet {
+                    stripe: volume.first_stripe(),
+                    epoch,
+                    generation,
+                    members: Vec::from_iter(members),
+                }
             }
             28 => Command::Resize { volume, size_bytes: new.size_bytes },
-            29 => Command::AddReplica { volume, generation, member },
-            30 => Command::DropReplica { volume, generation, replica },
+            29 => Command::AddReplica { stripe: volume.first_stripe(), generation, member },
+            30 => Command::DropReplica { stripe: volume.first_stripe(), generation, replica },
             31 => Command::MaintenanceAttach { volume, epoch, node: flag.then_some(node) },
             32 => {
                 let state = if flag { SchedulingState::Cordoned } else { SchedulingState::Full };
@@ -143,9 +160,13 @@ impl RandomCommands {
             34 => Command::MoveEngine { volume, to: node },
             35 => Command::HandOver { volume, epoch, to: held.engine_move.unwrap_or(node) },
             36 => Command::Relay { volume, node, relays: flag },
-            37 => {
-                Command::RecoverVolume { volume, epoch, generation, replica, history: new.history }
-            }
+            37 => Command::RecoverVolume {
+                stripe: volume.first_stripe(),
+                epoch,
+                generation,
+                replica,
+                history: new.history,
+            },
             38 => {
                 Command::MoveDisk { disk: DiskSpec { node, ..spec(disk) }, from: spec(disk).node }
             }
@@ -158,23 +179,31 @@ impl RandomCommands {
             40 => Command::Enforce { volume, epoch, fence: 1 },
             41 => {
                 let mut later = held.clone();
-                later.set.learners = vec![ReplicaMember { node, ..member }];
+                later.stripes[0].set.learners = vec![ReplicaMember { node, ..member }];
                 Command::ReportReplicas { disk: spec(copy.disk), replicas: vec![report(&later)] }
             }
             42 => Command::Adopt { report: Box::new(report(&new.into())), member, floor: epoch },
             43 => Command::DeclareTags { owner, tags },
             44 => Command::ChangeTags { owner, add: tags, remove },
             45 => Command::SetPlacementRules { volume, rules },
-            46 => Command::MoveReplica { volume, generation, replica, to: disk },
-            47 => Command::SetFillLimits { disk, limits: flag.then(FillLimits::default) },
+            46 => Command::MoveReplica {
+                stripe: volume.first_stripe(),
+                generation,
+                replica,
+                to: disk,
+            },
+            47 => Command::SetFillLimits {
+                disk: disk.drive(),
+                limits: flag.then(FillLimits::default),
+            },
             48 => {
                 let fullness = if flag { Fullness::Full } else { Fullness::Normal };
                 Command::NoteFullness { disk, fullness }
             }
             49 => Command::Rebalance { volume: (n > 2).then_some(volume), wanted: flag },
             50 => Command::KeepLocal { volume, local: flag },
-            51 => Command::DrainDisk { disk, draining: flag },
-            52 => Command::MoveWithinNode { volume, generation, member },
+            51 => Command::DrainDisk { disk: disk.drive(), draining: flag },
+            52 => Command::MoveWithinNode { stripe: volume.first_stripe(), generation, member },
             53 | 54 => {
                 let expected = Precondition::attachment(catalogue.attachment_no(volume));
                 attach(Access::Reader).only_if(volume, expected)

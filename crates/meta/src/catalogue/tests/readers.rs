@@ -42,8 +42,13 @@ fn a_reader_stays_restricted_through_engine_moves_and_recovery() {
         assert_eq!(readers(&catalogue), [node_id(4)]);
     }
     let (generation, history) = (Generation::new(1), HistoryId::from_u128(77));
-    let recover =
-        Command::RecoverVolume { volume, epoch, generation, replica: replica(1), history };
+    let recover = Command::RecoverVolume {
+        stripe: volume.first_stripe(),
+        epoch,
+        generation,
+        replica: replica(1),
+        history,
+    };
     catalogue.apply(&recover).unwrap();
     assert_eq!(readers(&catalogue), [node_id(4)]);
     assert!(catalogue.relays(VOLUME).eq([node_id(4)]));

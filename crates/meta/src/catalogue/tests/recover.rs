@@ -4,7 +4,7 @@ use super::*;
 
 fn recover(epoch: u64, generation: u64, n: u128, history: u128) -> Command {
     Command::RecoverVolume {
-        volume: VOLUME,
+        stripe: STRIPE,
         epoch: Epoch::new(epoch),
         generation: Generation::new(generation),
         replica: replica(n),
@@ -25,9 +25,12 @@ fn recovery_keeps_one_replica_and_drops_the_others() {
     for kept in [2, 3] {
         let mut catalogue = shrunk();
         let held = volume(catalogue.apply(&recover(1, 2, kept, 10)));
-        assert_eq!((held.history, held.epoch.get()), (HistoryId::from_u128(10), 2));
-        assert_eq!(held.set.generation.get(), 3);
-        assert_eq!((held.set.members, held.set.learners), (vec![member(kept)], vec![]));
+        assert_eq!((held.stripes[0].history, held.epoch.get()), (HistoryId::from_u128(10), 2));
+        assert_eq!(held.stripes[0].set.generation.get(), 3);
+        assert_eq!(
+            (held.stripes[0].set.members.clone(), held.stripes[0].set.learners.clone()),
+            (vec![member(kept)], vec![])
+        );
         assert_eq!(
             held.attached.map(|at| at.node),
             Some(node_id(1)),
@@ -46,12 +49,12 @@ fn recovery_keeps_one_replica_and_drops_the_others() {
         }
         // The ids of dropped replicas cannot be reused, and their nodes confirm the deletion.
         let again = Command::AddReplica {
-            volume: VOLUME,
+            stripe: STRIPE,
             generation: Generation::new(3),
             member: ReplicaMember { replica: replica(1), ..member(4) },
         };
         assert!(matches!(reject(&mut catalogue, &again), Rejected::Members(_)));
-        let gone = Command::ReplicaGone { volume: VOLUME, replica: replica(1) };
+        let gone = Command::ReplicaGone { stripe: STRIPE, replica: replica(1) };
         assert_eq!(catalogue.apply(&gone), Ok(CommandOutcome::Gone));
         assert_eq!(catalogue.dropped().count(), 1);
     }
@@ -85,14 +88,14 @@ fn recovery_needs_a_ready_replica() {
     let mut catalogue = shrunk();
     let new = ReplicaMember { ready: false, ..member(4) };
     let generation = Generation::new(2);
-    catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member: new }).unwrap();
+    catalogue.apply(&Command::AddReplica { stripe: STRIPE, generation, member: new }).unwrap();
     assert!(matches!(reject(&mut catalogue, &recover(1, 3, 4, 10)), Rejected::Members(_)));
-    let (volume, replica) = (VOLUME, replica(9));
+    let (volume, replica) = (STRIPE, replica(9));
     let rejected = reject(&mut catalogue, &recover(1, 3, 9, 10));
-    assert_eq!(rejected, Rejected::NoReplica { volume, replica });
-    catalogue.apply(&Command::Detach { volume }).unwrap();
-    catalogue.apply(&Command::DeleteVolume { volume }).unwrap();
-    assert_eq!(reject(&mut catalogue, &recover(1, 3, 2, 10)), Rejected::Deleting(volume));
+    assert_eq!(rejected, Rejected::NoReplica { volume: volume.volume(), replica });
+    catalogue.apply(&Command::Detach { volume: volume.volume() }).unwrap();
+    catalogue.apply(&Command::DeleteVolume { volume: volume.volume() }).unwrap();
+    assert_eq!(reject(&mut catalogue, &recover(1, 3, 2, 10)), Rejected::Deleting(volume.volume()));
 }
 
 #[test]

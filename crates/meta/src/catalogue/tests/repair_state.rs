@@ -1,15 +1,16 @@
 //! Tests of adding and dropping replicas, and of maintenance attachments.
 
 use super::*;
+use crate::{Creation, VolumeSource};
 
 fn add(generation: u64, n: u128) -> Command {
     let member = ReplicaMember { ready: false, ..member(n) };
-    Command::AddReplica { volume: VOLUME, generation: Generation::new(generation), member }
+    Command::AddReplica { stripe: STRIPE, generation: Generation::new(generation), member }
 }
 
 fn drop_replica(generation: u64, n: u128) -> Command {
     let generation = Generation::new(generation);
-    Command::DropReplica { volume: VOLUME, generation, replica: replica(n) }
+    Command::DropReplica { stripe: STRIPE, generation, replica: replica(n) }
 }
 
 fn maintenance_attach(epoch: u64, node: Option<u128>) -> Command {
@@ -20,8 +21,8 @@ fn maintenance_attach(epoch: u64, node: Option<u128>) -> Command {
 fn a_replica_is_added_as_a_learner_and_only_a_learner_is_dropped() {
     let mut catalogue = sample();
     let held = volume(catalogue.apply(&add(1, 4)));
-    assert_eq!(held.set.learners, [ReplicaMember { ready: false, ..member(4) }]);
-    assert_eq!(held.set.members.len(), 3, "a learner is not a voter");
+    assert_eq!(held.stripes[0].set.learners, [ReplicaMember { ready: false, ..member(4) }]);
+    assert_eq!(held.stripes[0].set.members.len(), 3, "a learner is not a voter");
     // Proposals of controllers and engines for the old generation are rejected.
     let moved = |held, expected| Rejected::GenerationMoved {
         held: Generation::new(held),
@@ -33,12 +34,12 @@ fn a_replica_is_added_as_a_learner_and_only_a_learner_is_dropped() {
     assert_eq!(reject(&mut catalogue, &drop_replica(1, 4)), moved(2, 1));
     assert!(matches!(reject(&mut catalogue, &drop_replica(2, 1)), Rejected::Members(_)));
     assert_eq!(
-        volume(catalogue.apply(&add(1, 4))).set.generation.get(),
+        volume(catalogue.apply(&add(1, 4))).stripes[0].set.generation.get(),
         2,
         "adding must be idempotent"
     );
     let held = volume(catalogue.apply(&drop_replica(2, 4)));
-    assert_eq!((held.set.learners.len(), held.set.generation.get()), (0, 3));
+    assert_eq!((held.stripes[0].set.learners.len(), held.stripes[0].set.generation.get()), (0, 3));
     assert_eq!(volume(catalogue.apply(&drop_replica(2, 4))), held, "dropping must be idempotent");
     assert_eq!(
         catalogue.dropped().map(|dropped| dropped.copy.replica).collect::<Vec<_>>(),
@@ -46,7 +47,7 @@ fn a_replica_is_added_as_a_learner_and_only_a_learner_is_dropped() {
     );
     // The id cannot be reused, and is remembered until its node confirms the deletion.
     assert!(matches!(reject(&mut catalogue, &add(3, 4)), Rejected::Members(_)));
-    let gone = Command::ReplicaGone { volume: VOLUME, replica: replica(4) };
+    let gone = Command::ReplicaGone { stripe: STRIPE, replica: replica(4) };
     assert_eq!(catalogue.apply(&gone), Ok(CommandOutcome::Gone));
     assert_eq!(catalogue.dropped().count(), 0);
     assert_eq!(
@@ -60,7 +61,7 @@ fn a_replica_is_added_as_a_learner_and_only_a_learner_is_dropped() {
 fn adding_a_replica_needs_an_unused_node_its_own_disk_and_a_new_id() {
     let mut catalogue = sample();
     let on = |node: u128, disk: u128| Command::AddReplica {
-        volume: VOLUME,
+        stripe: STRIPE,
         generation: Generation::new(1),
         member: ReplicaMember {
             replica: replica(9),
@@ -73,7 +74,7 @@ fn adding_a_replica_needs_an_unused_node_its_own_disk_and_a_new_id() {
     assert!(matches!(reject(&mut catalogue, &on(4, 3)), Rejected::DiskElsewhere { .. }));
     assert!(matches!(reject(&mut catalogue, &on(4, 7)), Rejected::NoDisk(_)));
     let taken = Command::AddReplica {
-        volume: VOLUME,
+        stripe: STRIPE,
         generation: Generation::new(1),
         member: ReplicaMember { replica: replica(1), ..member(4) },
     };
@@ -137,14 +138,17 @@ fn how_many_replicas_are_wanted_changes_within_bounds() {
         assert!(matches!(reject(&mut catalogue, &bad), Rejected::Members(_)), "{bad:?}");
     }
     let held = volume(catalogue.apply(&want(2, 2)));
-    assert_eq!((held.replicas, held.min_replicas, held.set.members.len()), (2, 2, 3));
+    assert_eq!(
+        (held.replicas, held.stripes[0].min_replicas, held.stripes[0].set.members.len()),
+        (2, 2, 3)
+    );
 }
 
 #[test]
 fn a_reappeared_replica_is_deleted_again_if_it_is_suspect_or_blocks_a_new_one() {
     let mut catalogue = sample();
     let again = |catalogue: &Catalogue, n, suspect| {
-        let found = catalogue.reappeared_replica(member(n).disk, (VOLUME, replica(n)), suspect);
+        let found = catalogue.reappeared_replica(member(n).disk, (STRIPE, replica(n)), suspect);
         found.map(|dropped| dropped.copy.replica)
     };
     assert_eq!(again(&catalogue, 1, true), None, "a voter must not be deleted");
@@ -152,26 +156,34 @@ fn a_reappeared_replica_is_deleted_again_if_it_is_suspect_or_blocks_a_new_one() 
     assert_eq!(again(&catalogue, 4, true), None, "a learner must not be deleted");
     catalogue.apply(&drop_replica(2, 4)).unwrap();
     assert_eq!(again(&catalogue, 4, true), None, "the first deletion is not confirmed yet");
-    catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(4) }).unwrap();
+    catalogue.apply(&Command::ReplicaGone { stripe: STRIPE, replica: replica(4) }).unwrap();
     assert_eq!(again(&catalogue, 4, true), Some(replica(4)));
     assert_eq!(again(&catalogue, 4, false), None);
     let member = ReplicaMember { replica: replica(9), ready: false, ..member(4) };
     let generation = Generation::new(3);
-    catalogue.apply(&Command::AddReplica { volume: VOLUME, generation, member }).unwrap();
+    catalogue.apply(&Command::AddReplica { stripe: STRIPE, generation, member }).unwrap();
     assert_eq!(again(&catalogue, 4, false), Some(replica(4)));
     let unknown = (VolumeId::from_u128(77), replica(4));
-    assert_eq!(catalogue.reappeared_replica(member.disk, unknown, true), None);
+    assert_eq!(
+        catalogue.reappeared_replica(member.disk, (unknown.0.first_stripe(), unknown.1), true),
+        None
+    );
 }
 
 #[test]
 fn a_degraded_volume_gets_its_full_count_in_one_command_or_is_not_created() {
     let outcome = sample().apply(&create("new", 2, vec![member(4)]));
     let Ok(CommandOutcome::Volume(one)) = outcome else { panic!("{outcome:?}") };
-    let degraded = |replicas, min_replicas| Command::CreateVolume {
-        volume: crate::NewVolume { replicas, min_replicas, ..one.clone().into() },
-        rules: crate::PlacementRules::default(),
-        wrapped_key: None,
-        degraded: true,
+    let degraded = |replicas, min_replicas| {
+        Command::CreateVolume(Box::new(Creation {
+            volume: crate::NewVolume { replicas, min_replicas, ..one.clone().into() },
+            rules: crate::PlacementRules::default(),
+            wrapped_key: None,
+            degraded: true,
+            further: Vec::new(),
+            source: VolumeSource::Empty,
+            settings: Vec::new(),
+        }))
     };
     let mut catalogue = sample();
     for (replicas, min_replicas) in [(0, 1), (8, 1), (3, 4)] {
@@ -179,5 +191,8 @@ fn a_degraded_volume_gets_its_full_count_in_one_command_or_is_not_created() {
         assert!(matches!(rejected, Rejected::Members(_)), "{rejected:?}");
     }
     let held = volume(catalogue.apply(&degraded(3, 2)));
-    assert_eq!((held.set.members.len(), held.replicas, held.min_replicas), (1, 3, 2));
+    assert_eq!(
+        (held.stripes[0].set.members.len(), held.replicas, held.stripes[0].min_replicas),
+        (1, 3, 2)
+    );
 }

@@ -72,10 +72,10 @@ fn rejections_keep_reservations_and_deletion_removes_them() {
     assert_eq!(catalogue, before);
 
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
-    let held: Vec<_> = catalogue.volume(VOLUME).unwrap().set.all().copied().collect();
+    let held: Vec<_> = catalogue.volume(VOLUME).unwrap().stripes[0].set.all().copied().collect();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     for copy in held {
-        let gone = Command::ReplicaGone { volume: VOLUME, replica: copy.replica };
+        let gone = Command::ReplicaGone { stripe: STRIPE, replica: copy.replica };
         catalogue.apply(&gone).unwrap();
     }
     assert_eq!(*catalogue.reservations(VOLUME), Default::default());

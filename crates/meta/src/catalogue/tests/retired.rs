@@ -9,7 +9,7 @@ const NEW: HistoryId = HistoryId::from_u128(10);
 fn superseded() -> Catalogue {
     let mut catalogue = sample();
     let generation = Generation::new(2);
-    let drop = Command::DropReplica { volume: VOLUME, generation, replica: replica(3) };
+    let drop = Command::DropReplica { stripe: STRIPE, generation, replica: replica(3) };
     for command in [attach(1), grant(1, 0), change(1, 1, &[1, 2]), drop] {
         catalogue.apply(&command).unwrap();
     }
@@ -32,20 +32,20 @@ fn state(n: u128, lsn: u64) -> ReplicaState {
 fn a_retired_replica_is_deleted_only_while_a_majority_of_the_members_is_intact() {
     let mut catalogue = superseded();
     let (one, two, old) = (state(1, 8), state(2, 8), state(3, 5));
-    assert!(catalogue.retired(disk_id(3), (VOLUME, old.replica), false).is_some());
-    assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, two]), Ok(()));
+    assert!(catalogue.retired(disk_id(3), (VOLUME.first_stripe(), old.replica), false).is_some());
+    assert_eq!(catalogue.may_delete(STRIPE, &old, &[one, two]), Ok(()));
     let damaged = ReplicaState { intact: false, ..two };
     for no_proof in [one, old, damaged, ReplicaState { history: NEW, ..two }] {
         let kept = RetainReason::NoQuorum { intact: 1, members: 2 };
-        assert_eq!(catalogue.may_delete(VOLUME, &old, &[one, no_proof]), Err(kept));
+        assert_eq!(catalogue.may_delete(STRIPE, &old, &[one, no_proof]), Err(kept));
     }
-    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 9), &[one, two]), Err(RetainReason::Ahead));
-    assert_eq!(catalogue.may_delete(VOLUME, &two, &[one, two]), Err(RetainReason::Listed));
+    assert_eq!(catalogue.may_delete(STRIPE, &state(3, 9), &[one, two]), Err(RetainReason::Ahead));
+    assert_eq!(catalogue.may_delete(STRIPE, &two, &[one, two]), Err(RetainReason::Listed));
     let restored = catalogue.restored(Incarnation::FIRST, Incarnation(100));
-    assert_eq!(restored.may_delete(VOLUME, &old, &[one, two]), Err(RetainReason::Unconfirmed));
+    assert_eq!(restored.may_delete(STRIPE, &old, &[one, two]), Err(RetainReason::Unconfirmed));
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
-    assert_eq!(catalogue.may_delete(VOLUME, &old, &[]), Ok(()));
+    assert_eq!(catalogue.may_delete(STRIPE, &old, &[]), Ok(()));
 }
 
 #[test]
@@ -56,12 +56,15 @@ fn a_volume_is_recovered_from_a_dropped_or_unknown_replica() {
     {
         before.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
         let mut catalogue = before.clone();
-        for step in before.recovery_steps(VOLUME, member(kept), NEW).unwrap() {
+        for step in before.recovery_steps(STRIPE, member(kept), NEW).unwrap() {
             catalogue.apply(&step).unwrap();
         }
         let now = catalogue.volume(VOLUME).unwrap();
-        assert_eq!((now.history, &now.set.members), (NEW, &vec![member(kept)]));
-        assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
+        assert_eq!(
+            (now.stripes[0].history, &now.stripes[0].set.members),
+            (NEW, &vec![member(kept)])
+        );
+        assert!(catalogue.unconfirmed_stripe(STRIPE).is_none());
         assert!(catalogue.dropped().all(|dropped| dropped.copy.replica != replica(kept)));
     }
 }
@@ -76,12 +79,16 @@ fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_fo
         catalogue.apply(&command).unwrap();
     }
     let (first, later, voters) = (Incarnation::FIRST, Incarnation(100), [state(1, 8), state(2, 8)]);
-    let label =
-        crate::ReplicaLabel::of(&catalogue, catalogue.volume(VOLUME).unwrap(), first).unwrap();
+    let label = crate::ReplicaLabel::of(
+        &catalogue,
+        catalogue.volume(VOLUME).unwrap().lowest_stripe(),
+        first,
+    )
+    .unwrap();
     let found = |n| FoundReplica {
         node: node_id(n),
         disk: disk_id(n),
-        volume: VOLUME,
+        stripe: VOLUME.first_stripe(),
         state: state(n, 5),
         label: Some(label.clone()),
         has_local_origin: false,
@@ -101,7 +108,7 @@ fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_fo
             Some(RetainReason::Foreign)
         );
     }
-    let unknown = FoundReplica { volume: VolumeId::from_u128(2), ..found(4) };
+    let unknown = FoundReplica { stripe: VolumeId::from_u128(2).first_stripe(), ..found(4) };
     assert_eq!(verdict(first, Delete, unknown.clone()), Some(RetainReason::Unknown));
     let unknown =
         FoundReplica { state: ReplicaState { intact: false, ..unknown.state }, ..unknown };
@@ -115,7 +122,7 @@ fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() 
     let mut catalogue = superseded();
     catalogue.apply(&grant(1, 1)).unwrap();
     let report = ProgressReport {
-        volume: VOLUME,
+        volume: VOLUME.first_stripe(),
         history: HistoryId::from_u128(9),
         generation: Generation::new(3),
         span: EpochSpan { epoch: Epoch::new(2), first: Lsn::new(5) },
@@ -128,15 +135,15 @@ fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() 
     catalogue.apply(&Command::Progress(record.clone())).unwrap();
     assert!(!catalogue.is_news(&report), "an idle volume must cause no log entries");
     let members = [state(1, 8), state(2, 8)];
-    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 4), &members), Ok(()));
-    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 5), &members), Err(RetainReason::Ahead));
+    assert_eq!(catalogue.may_delete(STRIPE, &state(3, 4), &members), Ok(()));
+    assert_eq!(catalogue.may_delete(STRIPE, &state(3, 5), &members), Err(RetainReason::Ahead));
 
     // A member that was rolled back proves nothing, and a report from before that does not clear it.
-    for change in [ProgressChange::RolledBack(vec![(VOLUME, replica(1))]), record] {
+    for change in [ProgressChange::RolledBack(vec![(STRIPE, replica(1))]), record] {
         catalogue.apply(&Command::Progress(change)).unwrap();
     }
     let kept = RetainReason::NoQuorum { intact: 1, members: 2 };
-    assert_eq!(catalogue.may_delete(VOLUME, &state(3, 4), &members), Err(kept));
+    assert_eq!(catalogue.may_delete(STRIPE, &state(3, 4), &members), Err(kept));
 }
 
 #[test]
@@ -147,12 +154,12 @@ fn a_replica_of_a_deleted_volume_is_kept_if_its_label_is_newer_than_the_record()
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     for (ahead, expected) in [(0, None), (1, Some(RetainReason::NewerLabel))] {
         let volume = catalogue.volume(VOLUME).unwrap();
-        let mut label = crate::ReplicaLabel::of(&catalogue, volume, first).unwrap();
+        let mut label = crate::ReplicaLabel::of(&catalogue, volume.lowest_stripe(), first).unwrap();
         label.lineage.trash_version += ahead;
         let found = FoundReplica {
             node: node_id(1),
             disk: disk_id(1),
-            volume: VOLUME,
+            stripe: VOLUME.first_stripe(),
             state: state(1, 5),
             label: Some(label),
             has_local_origin: false,

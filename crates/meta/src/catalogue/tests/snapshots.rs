@@ -270,12 +270,12 @@ fn a_replica_with_a_forgotten_epoch_cancels_a_pending_revert() {
     apply(&mut catalogue, SnapshotChange::Revert { snapshot: id(1), engine: node_id(1) });
     let (volume, incarnation) = (demo(&catalogue), crate::Incarnation::FIRST);
     let held = crate::LabelReport {
-        volume: VOLUME,
-        replica: volume.set.members[0].replica,
-        history: volume.history,
+        volume: VOLUME.first_stripe(),
+        replica: volume.stripes[0].set.members[0].replica,
+        history: volume.stripes[0].history,
         promised: volume.epoch.next(),
         blocks: 1,
-        replica_label: crate::ReplicaLabel::of(&catalogue, volume, incarnation),
+        replica_label: crate::ReplicaLabel::of(&catalogue, volume.lowest_stripe(), incarnation),
     };
     let newer = catalogue.newer_replica(incarnation, &held).unwrap();
     catalogue.mark_outdated(incarnation, 1, &[newer]);

@@ -7,12 +7,12 @@ use crate::{Incarnation, LabelReport, ReplicaLabel};
 fn label_report(catalogue: &Catalogue, n: u128) -> LabelReport {
     let volume = catalogue.volume(VOLUME).unwrap();
     LabelReport {
-        volume: VOLUME,
+        volume: VOLUME.first_stripe(),
         replica: replica(n),
-        history: volume.history,
+        history: volume.stripes[0].history,
         promised: volume.epoch,
         blocks: volume.size_bytes / 4096,
-        replica_label: ReplicaLabel::of(catalogue, volume, Incarnation::FIRST),
+        replica_label: ReplicaLabel::of(catalogue, volume.lowest_stripe(), Incarnation::FIRST),
     }
 }
 
@@ -51,13 +51,13 @@ fn no_epoch_is_granted_before_a_majority_reports_its_labels() {
         Rejected::VolumeUnconfirmed { heard: 1, of: 3 }
     );
     let add = Command::AddReplica {
-        volume: VOLUME,
+        stripe: STRIPE,
         generation: Generation::new(1),
         member: ReplicaMember { ready: false, ..member(4) },
     };
     assert!(matches!(reject(&mut catalogue, &add), Rejected::VolumeUnconfirmed { .. }));
     catalogue.apply(&remind(3, label_report(&old, 3))).unwrap();
-    assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
+    assert!(catalogue.unconfirmed_stripe(STRIPE).is_none());
     catalogue.apply(&grant(1, 100)).unwrap();
 }
 
@@ -69,12 +69,16 @@ fn a_newer_label_corrects_the_replica_set() {
     later.apply(&change(1, 1, &[2, 3])).unwrap();
     let new = ReplicaMember { ready: false, ..member(4) };
     let (volume, generation) = (VOLUME, Generation::new(2));
-    later.apply(&Command::AddReplica { volume, generation, member: new }).unwrap();
-    later.apply(&Command::ReplicaReady { volume, replica: replica(4) }).unwrap();
+    later
+        .apply(&Command::AddReplica { stripe: volume.first_stripe(), generation, member: new })
+        .unwrap();
+    later
+        .apply(&Command::ReplicaReady { stripe: volume.first_stripe(), replica: replica(4) })
+        .unwrap();
     later.apply(&change(1, 3, &[2, 3, 4])).unwrap();
     later
         .apply(&Command::DropReplica {
-            volume,
+            stripe: volume.first_stripe(),
             generation: Generation::new(4),
             replica: replica(1),
         })
@@ -84,9 +88,9 @@ fn a_newer_label_corrects_the_replica_set() {
     catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
     catalogue.apply(&remind(2, label_report(&later, 2))).unwrap();
     let held = catalogue.volume(VOLUME).unwrap();
-    assert_eq!(held.set.members, later.volume(VOLUME).unwrap().set.members);
+    assert_eq!(held.stripes[0].set.members, later.volume(VOLUME).unwrap().stripes[0].set.members);
     assert_eq!(
-        held.set.learners,
+        held.stripes[0].set.learners,
         [member(1)],
         "the replica remains a learner until the volume is healthy"
     );
@@ -124,17 +128,23 @@ fn the_survivor_of_a_recovery_may_still_report_the_old_history() {
     let (epoch, generation) = (Epoch::new(1), Generation::new(1));
     let (volume, history) = (VOLUME, HistoryId::from_u128(10));
     later
-        .apply(&Command::RecoverVolume { volume, epoch, generation, replica: replica(2), history })
+        .apply(&Command::RecoverVolume {
+            stripe: volume.first_stripe(),
+            epoch,
+            generation,
+            replica: replica(2),
+            history,
+        })
         .unwrap();
     let mut catalogue = brought_back(&later);
     catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
     assert!(
-        catalogue.unconfirmed_volume(VOLUME).is_some(),
+        catalogue.unconfirmed_stripe(STRIPE).is_some(),
         "a replica of an abandoned history does not confirm the volume"
     );
     catalogue.apply(&remind(2, label_report(&old, 2))).unwrap();
-    assert!(catalogue.unconfirmed_volume(VOLUME).is_none());
-    assert_eq!(catalogue.volume(VOLUME).unwrap().history, history);
+    assert!(catalogue.unconfirmed_stripe(STRIPE).is_none());
+    assert_eq!(catalogue.volume(VOLUME).unwrap().stripes[0].history, history);
 }
 
 #[test]
@@ -147,15 +157,15 @@ fn a_node_that_lost_its_metadata_reclaims_its_disk_under_a_new_id() {
         disk: disk.clone(),
         replicas: vec![label_report(&old, 2)],
     };
-    let held = Rejected::DiskElsewhere { disk: disk_id(2), node: node_id(2) };
+    let held = Rejected::DiskElsewhere { disk: disk_id(2).drive(), node: node_id(2) };
     assert_eq!(reject(&mut catalogue, &by(&stranger)), held);
     // The same address and name, under another id.
     let again = NodeSpec { id: node_id(6), ..node(2) };
     catalogue.apply(&Command::PutNode(again)).unwrap();
     catalogue.apply(&by(&DiskSpec { node: node_id(6), ..disk(2) })).unwrap();
     let held = catalogue.volume(VOLUME).unwrap();
-    assert_eq!(held.set.members[1], ReplicaMember { node: node_id(6), ..member(2) });
-    assert_eq!(catalogue.unconfirmed_volume(VOLUME).unwrap().reported.len(), 1);
+    assert_eq!(held.stripes[0].set.members[1], ReplicaMember { node: node_id(6), ..member(2) });
+    assert_eq!(catalogue.unconfirmed_stripe(STRIPE).unwrap().reported.len(), 1);
 }
 
 #[test]
@@ -165,7 +175,7 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(8) }).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     for n in 1..=3 {
-        catalogue.apply(&Command::ReplicaGone { volume: VOLUME, replica: replica(n) }).unwrap();
+        catalogue.apply(&Command::ReplicaGone { stripe: STRIPE, replica: replica(n) }).unwrap();
     }
     catalogue.apply(&remind(1, label_report(&old, 1))).unwrap();
     assert!(catalogue.volume(VOLUME).is_none(), "a report alone must not adopt the volume");
@@ -176,19 +186,19 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     };
     let held = volume(catalogue.apply(&adopt(label_report(&old, 1))));
     assert_eq!((held.name.as_str(), held.epoch.get(), held.attached), ("demo", 100, None));
-    assert_eq!(held.set.members.len(), 3);
-    assert!(catalogue.unconfirmed_volume(VOLUME).is_some());
+    assert_eq!(held.stripes[0].set.members.len(), 3);
+    assert!(catalogue.unconfirmed_stripe(STRIPE).is_some());
     // A disk that the catalogue did not know is on a node that has another id by now.
     let back = DiskSpec { id: disk_id(9), ..disk(4) };
     let elsewhere = ReplicaMember { disk: back.id, node: node_id(9), ..member(3) };
-    catalogue.update(VOLUME, |volume| volume.set.members[2] = elsewhere).unwrap();
+    catalogue.update(VOLUME, |volume| volume.stripes[0].set.members[2] = elsewhere).unwrap();
     catalogue.apply(&Command::PutDisk(back)).unwrap();
-    assert_eq!(catalogue.volume(VOLUME).unwrap().set.members[2].node, node_id(4));
+    assert_eq!(catalogue.volume(VOLUME).unwrap().stripes[0].set.members[2].node, node_id(4));
     // Without labels, the volume's name is unknown and an operator must choose the replica to
     // recover from.
     let id = VolumeId::from_u128(2);
     let bare = |n| LabelReport {
-        volume: id,
+        volume: id.first_stripe(),
         replica: replica(10 + n),
         replica_label: None,
         ..label_report(&old, n)
@@ -200,16 +210,16 @@ fn a_volume_that_only_its_replicas_know_can_be_adopted() {
     for n in 1..=3 {
         catalogue.apply(&remind(n, bare(n))).unwrap();
     }
-    assert!(catalogue.unconfirmed_volume(id).unwrap().is_open);
+    assert!(catalogue.unconfirmed_stripe(id.first_stripe()).unwrap().is_open);
     let held = catalogue.volume(id).unwrap().clone();
-    assert_eq!((held.set.members.len(), held.replicas), (3, 3));
+    assert_eq!((held.stripes[0].set.members.len(), held.replicas), (3, 3));
     let recover = Command::RecoverVolume {
-        volume: id,
+        stripe: id.first_stripe(),
         epoch: held.epoch,
-        generation: held.set.generation,
+        generation: held.stripes[0].set.generation,
         replica: replica(12),
         history: HistoryId::from_u128(10),
     };
     catalogue.apply(&recover).unwrap();
-    assert!(catalogue.unconfirmed_volume(id).is_none());
+    assert!(catalogue.unconfirmed_stripe(id.first_stripe()).is_none());
 }

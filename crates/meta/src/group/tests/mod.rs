@@ -318,7 +318,7 @@ fn first_volume() -> Command {
 
 fn marks(group: &MetaGroup) -> Vec<u128> {
     let catalogue = group.catalogue().borrow().clone();
-    catalogue.disks().map(|disk| u128::from_be_bytes(disk.id.to_bytes())).collect()
+    catalogue.parts().map(|disk| u128::from_be_bytes(disk.id.to_bytes())).collect()
 }
 
 async fn propose(host: &Host, command: Command) -> Result<CommandOutcome, ProposeError> {

@@ -8,12 +8,12 @@ use super::DecodeError;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
 use crate::raft::state::{CachedResponse, ReplicatedState};
 use crate::{
-    AttachmentGeneration, Catalogue, Disk, DiskSpec, DroppedReplica, FeatureLevel, FillLimits,
+    AttachmentGeneration, Catalogue, DiskSpec, Drive, DroppedReplica, FeatureLevel, FillLimits,
     Fullness, Node, NodeSpec, PlacementRules, RebalanceRequest, ReplicaMove, SchedulingState,
     TagOwner, Tags, UnconfirmedVolume, Volume, VolumeReservations, VolumeSummary, record,
 };
 use holdfast_trust::{Grants, TrustStore};
-use holdfast_types::{AttachmentNo, ClusterId, DiskId, NodeId, ReplicaId, VolumeId, codec};
+use holdfast_types::{AttachmentNo, ClusterId, DiskId, NodeId, ReplicaId, StripeId, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ struct Base {
     cluster: Option<ClusterId>,
     nodes: BTreeMap<NodeId, NodeSpec>,
     disks: BTreeMap<DiskId, DiskSpec>,
-    volumes: BTreeMap<VolumeId, VolumeSummary>,
+    volumes: BTreeMap<StripeId, VolumeSummary>,
     removed: VecDeque<NodeId>,
     answers: VecDeque<CachedResponse>,
 }
@@ -38,33 +38,33 @@ struct Base {
 struct Sections {
     // Version 3.
     dropped: BTreeMap<ReplicaId, DroppedReplica>,
-    maintenance_nodes: BTreeMap<VolumeId, NodeId>,
+    maintenance_nodes: BTreeMap<StripeId, NodeId>,
     scheduling_states: BTreeMap<NodeId, SchedulingState>,
     // Version 4.
-    relays: BTreeMap<VolumeId, BTreeSet<NodeId>>,
-    engine_moves: BTreeMap<VolumeId, NodeId>,
+    relays: BTreeMap<StripeId, BTreeSet<NodeId>>,
+    engine_moves: BTreeMap<StripeId, NodeId>,
     // Version 5.
-    reservations: BTreeMap<VolumeId, VolumeReservations>,
+    reservations: BTreeMap<StripeId, VolumeReservations>,
     // Version 6.
-    unconfirmed: BTreeMap<VolumeId, UnconfirmedVolume>,
+    unconfirmed: BTreeMap<StripeId, UnconfirmedVolume>,
     // Version 7.
     configured_tags: BTreeMap<TagOwner, Tags>,
     added_tags: BTreeMap<TagOwner, Tags>,
-    rules: BTreeMap<VolumeId, PlacementRules>,
+    rules: BTreeMap<StripeId, PlacementRules>,
     replica_moves: BTreeMap<ReplicaId, ReplicaMove>,
     fill_limits: BTreeMap<DiskId, FillLimits>,
     fullness: BTreeMap<DiskId, Fullness>,
     rebalance: RebalanceRequest,
     // Version 8.
     last_attachment_no: AttachmentNo,
-    attachments: BTreeMap<VolumeId, AttachmentGeneration>,
+    attachments: BTreeMap<StripeId, AttachmentGeneration>,
     // Version 9.
-    shared_attachments: BTreeMap<VolumeId, BTreeMap<NodeId, AttachmentNo>>,
-    keep_local: BTreeSet<VolumeId>,
+    shared_attachments: BTreeMap<StripeId, BTreeMap<NodeId, AttachmentNo>>,
+    keep_local: BTreeSet<StripeId>,
     // Version 10.
     trust_store: TrustStore,
     grants: Grants,
-    wrapped_keys: BTreeMap<VolumeId, String>,
+    wrapped_keys: BTreeMap<StripeId, String>,
     // Version 11, which is only read: its features imply level 3.
     uses_disk_moves: bool,
     draining: BTreeSet<DiskId>,
@@ -89,38 +89,38 @@ impl Sections {
     }
 
     fn of(catalogue: &Catalogue) -> Self {
-        let (nodes, disks) = (|| catalogue.nodes(), || catalogue.disks());
-        let volumes = || catalogue.volumes();
+        let (nodes, disks) = (|| catalogue.nodes(), || catalogue.parts());
+        let stripes = || catalogue.stripes();
         let owners = || {
-            let disks = disks().map(|it| TagOwner::Disk(it.id));
+            let disks = disks().map(|it| TagOwner::Disk(it.drive.id));
             nodes().map(|it| TagOwner::Node(it.id)).chain(disks)
         };
         Self {
             dropped: catalogue.dropped().map(|it| (it.copy.replica, *it)).collect(),
-            maintenance_nodes: present(volumes().map(|it| (it.id, it.maintenance_node))),
+            maintenance_nodes: present(stripes().map(|it| (it.id, it.volume.maintenance_node))),
             scheduling_states: non_default(nodes().map(|it| (it.id, it.scheduling_state))),
-            relays: non_default(volumes().map(|it| (it.id, it.relays.clone()))),
-            engine_moves: present(volumes().map(|it| (it.id, it.engine_move))),
-            reservations: present(volumes().map(|it| (it.id, it.reservations.clone()))),
-            unconfirmed: present(volumes().map(|it| (it.id, it.unconfirmed.clone()))),
+            relays: non_default(stripes().map(|it| (it.id, it.volume.relays.clone()))),
+            engine_moves: present(stripes().map(|it| (it.id, it.volume.engine_move))),
+            reservations: present(stripes().map(|it| (it.id, it.volume.reservations.clone()))),
+            unconfirmed: present(stripes().map(|it| (it.id, it.unconfirmed.clone()))),
             configured_tags: non_default(owners().map(|it| (it, catalogue.tags(it).0))),
             added_tags: non_default(owners().map(|it| (it, catalogue.tags(it).1))),
-            rules: non_default(volumes().map(|it| (it.id, it.rules.clone()))),
+            rules: non_default(stripes().map(|it| (it.id, it.volume.rules.clone()))),
             replica_moves: catalogue.replica_moves().collect(),
-            fill_limits: present(disks().map(|it| (it.id, it.fill_limits))),
+            fill_limits: present(disks().map(|it| (it.id, it.drive.fill_limits))),
             fullness: non_default(disks().map(|it| (it.id, it.fullness))),
             rebalance: catalogue.rebalance().clone(),
             last_attachment_no: catalogue.last_attachment_no(),
-            attachments: present(volumes().map(|it| (it.id, it.attachment_generation))),
+            attachments: present(stripes().map(|it| (it.id, it.volume.attachment_generation))),
             shared_attachments: non_default(
-                volumes().map(|it| (it.id, it.shared_attachments.clone())),
+                stripes().map(|it| (it.id, it.volume.shared_attachments.clone())),
             ),
-            keep_local: volumes().filter(|it| it.keep_local).map(|it| it.id).collect(),
+            keep_local: stripes().filter(|it| it.volume.keep_local).map(|it| it.id).collect(),
             trust_store: catalogue.trust_store().clone(),
             grants: catalogue.grants().clone(),
-            wrapped_keys: present(volumes().map(|it| (it.id, it.wrapped_key.clone()))),
+            wrapped_keys: present(stripes().map(|it| (it.id, it.volume.wrapped_key.clone()))),
             uses_disk_moves: catalogue.uses_disk_moves(),
-            draining: disks().filter(|it| it.draining).map(|it| it.id).collect(),
+            draining: disks().filter(|it| it.drive.draining).map(|it| it.id).collect(),
         }
     }
 }
@@ -142,8 +142,8 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) -> u32 {
         membership: (&state.membership).into(),
         cluster: catalogue.cluster(),
         nodes: catalogue.nodes().map(|node| (node.id, node.spec())).collect(),
-        disks: catalogue.disks().map(|disk| (disk.id, disk.spec())).collect(),
-        volumes: catalogue.volumes().map(|volume| (volume.id, volume.summary())).collect(),
+        disks: catalogue.parts().map(|disk| (disk.id, disk.spec())).collect(),
+        volumes: catalogue.stripes().map(|volume| (volume.id, volume.summary())).collect(),
         removed: catalogue.cluster.removed.clone(),
         answers: state.answers.clone(),
     };
@@ -175,17 +175,18 @@ pub(super) fn decode(version: u32, body: &[u8]) -> Result<ReplicatedState, Decod
         catalogue.nodes.put(node.id, node);
     }
     for (id, spec) in base.disks {
-        let mut disk = Disk::from(spec);
-        disk.configured_tags = rest.configured_tags.remove(&TagOwner::Disk(id)).unwrap_or_default();
-        disk.added_tags = rest.added_tags.remove(&TagOwner::Disk(id)).unwrap_or_default();
+        let mut disk = Drive::from(spec);
+        disk.configured_tags =
+            rest.configured_tags.remove(&TagOwner::Disk(disk.id)).unwrap_or_default();
+        disk.added_tags = rest.added_tags.remove(&TagOwner::Disk(disk.id)).unwrap_or_default();
         disk.fill_limits = rest.fill_limits.remove(&id);
-        disk.fullness = rest.fullness.remove(&id).unwrap_or_default();
+        disk.parts[0].fullness = rest.fullness.remove(&id).unwrap_or_default();
         disk.draining = rest.draining.contains(&id);
-        catalogue.disks.put(disk.id, disk);
+        catalogue.merge_drive(disk);
     }
     let mut replica_moves: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-    for (replica, ReplicaMove { volume, to }) in rest.replica_moves {
-        replica_moves.entry(volume).or_default().insert(replica, to);
+    for (replica, ReplicaMove { stripe, to }) in rest.replica_moves {
+        replica_moves.entry(stripe).or_default().insert(replica, to);
     }
     for (id, summary) in base.volumes {
         let mut volume = Volume::from(summary);
@@ -193,14 +194,14 @@ pub(super) fn decode(version: u32, body: &[u8]) -> Result<ReplicatedState, Decod
         volume.relays = rest.relays.remove(&id).unwrap_or_default();
         volume.engine_move = rest.engine_moves.remove(&id);
         volume.reservations = rest.reservations.remove(&id);
-        volume.unconfirmed = rest.unconfirmed.remove(&id);
+        volume.stripes[0].unconfirmed = rest.unconfirmed.remove(&id);
         volume.rules = rest.rules.remove(&id).unwrap_or_default();
-        volume.replica_moves = replica_moves.remove(&id).unwrap_or_default();
+        volume.stripes[0].replica_moves = replica_moves.remove(&id).unwrap_or_default();
         volume.attachment_generation = rest.attachments.remove(&id);
         volume.shared_attachments = rest.shared_attachments.remove(&id).unwrap_or_default();
         volume.keep_local = rest.keep_local.contains(&id);
         volume.wrapped_key = rest.wrapped_keys.remove(&id);
-        catalogue.volumes.put(volume);
+        catalogue.volumes.merge(volume);
     }
     for dropped in rest.dropped.into_values() {
         catalogue.dropped.put(dropped.copy.replica, dropped);

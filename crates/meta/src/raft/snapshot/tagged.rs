@@ -4,8 +4,8 @@ use super::{DecodeError, Position};
 use crate::catalogue::{Cluster, NodeProgress, VolumeProgress};
 use crate::raft::ReplicatedState;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
-use crate::record::{self, Fields, Records};
-use crate::{Catalogue, Disk, DroppedReplica, Node, Snapshot, Volume};
+use crate::record::{self, Fields, Records, Stored};
+use crate::{Catalogue, Drive, DroppedReplica, Node, Snapshot, Volume};
 use std::sync::Arc;
 
 const LAST_LOG_ID: u16 = 1;
@@ -27,7 +27,7 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
         cluster,
         last_attachment_no,
         nodes,
-        disks,
+        drives,
         volumes: _,
         dropped,
         snapshots,
@@ -41,7 +41,7 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     record::write(out, CLUSTER, |out| cluster.write(out));
     record::write_optional(out, LAST_ATTACHMENT_NO, last_attachment_no);
     write_all(out, NODE, nodes.values());
-    write_all(out, DISK, disks.values());
+    write_all(out, DISK, drives.values());
     write_all(out, VOLUME, state.catalogue.volumes());
     write_all(out, DROPPED_REPLICA, dropped.values());
     write_all(out, SNAPSHOT, snapshots.by_id().values());
@@ -50,8 +50,8 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     record::write_optional(out, DELETED_REPLICAS, deleted_replicas.as_ref());
 }
 
-fn write_all<'a, T: Fields + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
-    all.for_each(|one| record::write(out, tag, |out| one.write(out)));
+fn write_all<'a, T: Stored + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
+    all.for_each(|one| one.write_records(out, tag));
 }
 
 pub(super) fn position(records: &mut Records<'_>) -> Result<Position, DecodeError> {
@@ -72,22 +72,21 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
         catalogue.nodes.put(node.id, node);
     }
     for payload in records.all(DISK) {
-        let disk = Disk::read(payload)?;
-        catalogue.disks.put(disk.id, disk);
+        catalogue.merge_drive(Drive::read(payload)?);
     }
     for payload in records.all(VOLUME) {
-        catalogue.volumes.put(Volume::read(payload)?);
+        catalogue.volumes.merge(Volume::read(payload)?);
     }
     for payload in records.all(DROPPED_REPLICA) {
         let dropped = DroppedReplica::read(payload)?;
         catalogue.dropped.put(dropped.copy.replica, dropped);
     }
     for payload in records.all(SNAPSHOT) {
-        catalogue.snapshots.put(Snapshot::read(payload)?);
+        catalogue.snapshots.merge(Snapshot::read(payload)?);
     }
     for payload in records.all(VOLUME_PROGRESS) {
         let progress = VolumeProgress::read(payload)?;
-        catalogue.volume_progress.put(progress.volume, progress);
+        catalogue.volume_progress.put(progress.stripe, progress);
     }
     for payload in records.all(NODE_PROGRESS) {
         let progress = NodeProgress::read(payload)?;

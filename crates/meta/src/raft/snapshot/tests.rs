@@ -5,8 +5,8 @@ mod tagged;
 use super::*;
 use crate::raft::{Entry, LogId, Membership, Proposal, RaftId, RequestId, repr::EntryRepr};
 use crate::{
-    Access, Command, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules, Precondition,
-    ReplicaMember, ReplicaSet, TagOwner, VolumeSummary, ZonePolicy,
+    Access, Command, Creation, DiskSpec, FillLimits, Fullness, NodeSpec, PlacementRules,
+    Precondition, ReplicaMember, ReplicaSet, TagOwner, VolumeSource, VolumeSummary, ZonePolicy,
 };
 use holdfast_types::{
     AttachmentNo, ClusterId, DiskId, Epoch, Generation, HistoryId, NodeId, ReplicaId, VolumeId,
@@ -59,19 +59,22 @@ fn commands() -> Vec<Command> {
         create(volume, "demo", vec![member, second]),
         create(VolumeId::from_u128(0x12), "gone", vec![other]),
         Command::DeleteVolume { volume: VolumeId::from_u128(0x12) },
-        Command::ReplicaGone { volume: VolumeId::from_u128(0x12), replica: other.replica },
-        Command::ReplicaReady { volume, replica },
+        Command::ReplicaGone {
+            stripe: VolumeId::from_u128(0x12).first_stripe(),
+            replica: other.replica,
+        },
+        Command::ReplicaReady { stripe: volume.first_stripe(), replica },
         Command::Attach { volume, node, access: Access::Unnumbered { read_only: true } },
         Command::GrantEpoch { volume, node, expected: Epoch::ZERO },
         Command::ChangeSet {
-            volume,
+            stripe: volume.first_stripe(),
             epoch: Epoch::new(1),
             generation: Generation::new(1),
             members: vec![replica],
         },
         Command::Resize { volume, size_bytes: 2 << 30 },
         Command::Resize { volume, size_bytes: 4096 },
-        Command::RemoveDisk { disk: second.disk },
+        Command::RemoveDisk { disk: second.disk.drive() },
         Command::RemoveNode { node: second.node, force: true },
         Command::RemoveNode { node, force: false },
         Command::Detach { volume: VolumeId::from_u128(0x12) },
@@ -158,7 +161,7 @@ fn caring() -> Vec<Command> {
     let volume = VolumeId::from_u128(0x11);
     let (node, disk) = (NodeId::from_u128(0x47), DiskId::from_u128(0x58));
     let add = |replica: u128, generation: u64| Command::AddReplica {
-        volume,
+        stripe: volume.first_stripe(),
         generation: Generation::new(generation),
         member: ReplicaMember { replica: ReplicaId::from_u128(replica), node, disk, ready: false },
     };
@@ -167,7 +170,11 @@ fn caring() -> Vec<Command> {
         put_third(node),
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         add(0x70, 2),
-        Command::DropReplica { volume, generation, replica: ReplicaId::from_u128(0x70) },
+        Command::DropReplica {
+            stripe: volume.first_stripe(),
+            generation,
+            replica: ReplicaId::from_u128(0x70),
+        },
         add(0x71, 4),
         Command::Detach { volume },
         Command::MaintenanceAttach { volume, epoch: Epoch::new(1), node: Some(node) },
@@ -220,26 +227,37 @@ fn placing() -> Vec<Command> {
     let copy = ReplicaMember { replica: ReplicaId::from_u128(0x70), node, disk, ready: false };
     let set = ReplicaSet { members: vec![copy], ..new.set.clone() };
     let (id, named) = (VolumeId::from_u128(0x13), "placed".parse().unwrap());
-    let new = VolumeSummary { id, name: named, set, replicas: 1, ..new }.into();
+    let new = VolumeSummary { id: id.first_stripe(), name: named, set, replicas: 1, ..new }.into();
     let replica = ReplicaId::from_u128(0x33);
     vec![
         put_third(node),
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         Command::DeclareTags { owner: TagOwner::Node(node), tags: tags(&["rack"]) },
         Command::ChangeTags {
-            owner: TagOwner::Disk(disk),
+            owner: TagOwner::Disk(disk.drive()),
             add: tags(&["ssd", "fast"]),
             remove: tags(&["fast"]),
         },
-        Command::CreateVolume {
+        Command::CreateVolume(Box::new(Creation {
             volume: new,
             rules: rules.clone(),
             wrapped_key: None,
             degraded: false,
-        },
+            further: Vec::new(),
+            source: VolumeSource::Empty,
+            settings: Vec::new(),
+        })),
         Command::SetPlacementRules { volume, rules },
-        Command::MoveReplica { volume, generation: Generation::new(2), replica, to: disk },
-        Command::SetFillLimits { disk, limits: Some(FillLimits { nearly_full: 70, full: 80 }) },
+        Command::MoveReplica {
+            stripe: volume.first_stripe(),
+            generation: Generation::new(2),
+            replica,
+            to: disk,
+        },
+        Command::SetFillLimits {
+            disk: disk.drive(),
+            limits: Some(FillLimits { nearly_full: 70, full: 80 }),
+        },
         Command::NoteFullness { disk, fullness: Fullness::Nearly },
         Command::Rebalance { volume: Some(volume), wanted: true },
     ]
@@ -306,7 +324,7 @@ fn security_state_is_stored_in_version_10() {
     let mut state = sample();
     let catalogue = Arc::make_mut(&mut state.catalogue);
     let mut new = catalogue.volumes().next().unwrap().summary();
-    (new.id, new.name, new.replicas) = (volume, "sealed".parse().unwrap(), 1);
+    (new.id, new.name, new.replicas) = (volume.first_stripe(), "sealed".parse().unwrap(), 1);
     new.set.members[0].replica = ReplicaId::from_u128(0x70);
     let joins = NodeSpec {
         id: NodeId::from_u128(0x47),
@@ -328,7 +346,15 @@ fn security_state_is_stored_in_version_10() {
     let mut commands: Vec<_> = changes.into_iter().map(Command::Security).collect();
     let (rules, wrapped_key) = (PlacementRules::default(), Some("a".to_owned()));
     commands.extend([
-        Command::CreateVolume { volume: new.into(), rules, wrapped_key, degraded: false },
+        Command::CreateVolume(Box::new(Creation {
+            volume: new.into(),
+            rules,
+            wrapped_key,
+            degraded: false,
+            further: Vec::new(),
+            source: VolumeSource::Empty,
+            settings: Vec::new(),
+        })),
         Command::Security(Change::Rewrap { volume, old: "a".to_owned(), new: "b".to_owned() }),
     ]);
     for command in &commands {
@@ -392,7 +418,7 @@ fn reservations_are_stored_in_version_5() {
 #[test]
 fn the_encoding_of_recovery_commands_is_pinned() {
     let recover = Command::RecoverVolume {
-        volume: VolumeId::from_u128(0x11),
+        stripe: VolumeId::from_u128(0x11).first_stripe(),
         epoch: Epoch::new(2),
         generation: Generation::new(3),
         replica: ReplicaId::from_u128(0x70),
@@ -410,12 +436,13 @@ fn unconfirmed_volumes_are_stored_in_version_6() {
     let mut state = sample();
     Arc::make_mut(&mut state.catalogue).mark_all_unconfirmed(crate::Incarnation(7));
     let volume = state.catalogue.volume(VolumeId::from_u128(0x11)).unwrap().clone();
-    let replica_label = crate::ReplicaLabel::of(&state.catalogue, &volume, crate::Incarnation(6));
+    let replica_label =
+        crate::ReplicaLabel::of(&state.catalogue, volume.lowest_stripe(), crate::Incarnation(6));
     let replica = ReplicaId::from_u128(0x33);
     let reminder = crate::LabelReport {
-        volume: volume.id,
+        volume: volume.id.first_stripe(),
         replica,
-        history: volume.history,
+        history: volume.stripes[0].history,
         promised: Epoch::new(5),
         blocks: 8,
         replica_label,
@@ -438,8 +465,8 @@ fn draining_disks_are_stored_last() {
     let (volume, generation) = (VolumeId::from_u128(0x11), Generation::new(2));
     let commands = [
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
-        Command::DrainDisk { disk: DiskId::from_u128(0x55), draining: true },
-        Command::MoveWithinNode { volume, generation, member },
+        Command::DrainDisk { disk: DiskId::from_u128(0x55).drive(), draining: true },
+        Command::MoveWithinNode { stripe: volume.first_stripe(), generation, member },
     ];
     let state = after(&commands);
     // A drain implies level 3, so version 11 is read but no longer written.

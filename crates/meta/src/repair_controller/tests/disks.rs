@@ -19,7 +19,7 @@ fn three_nodes(rng: &mut ChaCha8Rng) -> RepairFixture {
 }
 
 fn replicas_on(world: &RepairFixture, disk: DiskId) -> usize {
-    let copies = world.catalogue.volumes().flat_map(|volume| volume.set.all());
+    let copies = world.catalogue.volumes().flat_map(|volume| volume.stripes[0].set.all());
     copies.filter(|copy| copy.disk == disk).count()
 }
 
@@ -30,7 +30,7 @@ fn a_second_disk_takes_replicas_for_every_reason_to_move() {
         let mut world = three_nodes(rng);
         let Drive { id: old, node, .. } = world.drives[1];
         let new = world.add_drive(node, 100 * GIB);
-        let drain = Command::DrainDisk { disk: old, draining: true };
+        let drain = Command::DrainDisk { disk: old.drive(), draining: true };
         let mut commands = Vec::new();
         match reason {
             "drain" => commands.push(drain),
@@ -44,7 +44,7 @@ fn a_second_disk_takes_replicas_for_every_reason_to_move() {
             "tags" => {
                 let tags: Tags = ["ssd".parse().unwrap()].into();
                 commands.extend([world.drives[0].id, world.drives[2].id, new].map(|disk| {
-                    Command::DeclareTags { owner: TagOwner::Disk(disk), tags: tags.clone() }
+                    Command::DeclareTags { owner: TagOwner::Disk(disk.drive()), tags: tags.clone() }
                 }));
                 commands.extend(world.volumes().iter().map(|volume| {
                     let rules = PlacementRules { tags: tags.clone(), ..PlacementRules::default() };
@@ -73,8 +73,8 @@ fn a_lagging_replica_leaves_its_full_disk_once_all_nodes_support_that() {
     world.add_drive(node, 100 * GIB);
     let mut observed = world.look();
     for volume in world.volumes() {
-        let others = volume.set.all().filter(|copy| copy.disk != disk);
-        observed.served.insert(volume.id, others.map(|copy| copy.replica).collect());
+        let others = volume.stripes[0].set.all().filter(|copy| copy.disk != disk);
+        observed.served.insert(volume.id.first_stripe(), others.map(|copy| copy.replica).collect());
     }
     let planned =
         |observed: &ObservedState| plan(&world.catalogue, observed, RULES, ReplicaId::random);
@@ -88,25 +88,32 @@ fn a_drain_is_stuck_without_a_disk_and_a_cancelled_one_keeps_the_replicas() {
     let mut world = three_nodes(rng);
     let Drive { id: disk, node, .. } = world.drives[1];
     let preview = |world: &RepairFixture| {
-        let plan = preview::drain(&world.catalogue, &world.look(), RULES, TagOwner::Disk(disk));
+        let plan =
+            preview::drain(&world.catalogue, &world.look(), RULES, TagOwner::Disk(disk.drive()));
         (plan.moves.len(), plan.stuck.len())
     };
     assert_eq!(preview(&world), (0, 4));
     let new = world.add_drive(node, 100 * GIB);
-    world.apply(&Command::DrainDisk { disk, draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: true }).unwrap();
     while replicas_on(&world, new) == 0 {
         world.tick(rng);
     }
     assert_eq!(preview(&world), (4, 0), "moves in progress must not count as blocked");
-    let volume = world.volumes().into_iter().find(|held| !held.set.learners.is_empty()).unwrap();
+    let volume =
+        world.volumes().into_iter().find(|held| !held.stripes[0].set.learners.is_empty()).unwrap();
     world.reconcile();
-    let (epoch, generation) = (volume.epoch, volume.set.generation);
-    let members = volume.set.all().map(|copy| copy.replica).collect();
-    let both = world.apply(&Command::ChangeSet { volume: volume.id, epoch, generation, members });
+    let (epoch, generation) = (volume.epoch, volume.stripes[0].set.generation);
+    let members = volume.stripes[0].set.all().map(|copy| copy.replica).collect();
+    let both = world.apply(&Command::ChangeSet {
+        stripe: volume.id.first_stripe(),
+        epoch,
+        generation,
+        members,
+    });
     assert!(matches!(both, Err(Rejected::Members(_))), "a node has two voters: {both:?}");
-    world.apply(&Command::DrainDisk { disk, draining: false }).unwrap();
+    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: false }).unwrap();
     // Keeps balancing from starting new moves.
-    world.apply(&Command::DrainDisk { disk: new, draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { disk: new.drive(), draining: true }).unwrap();
     rest(&mut world, rng, 0);
     assert_eq!((replicas_on(&world, disk), replicas_on(&world, new)), (4, 0));
 }

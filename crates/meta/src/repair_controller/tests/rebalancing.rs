@@ -28,7 +28,7 @@ fn drawn(rng: &mut ChaCha8Rng) -> RepairFixture {
         for _ in 0..rng.random_range(1..3) {
             let disk = world.add_drive(id, rng.random_range(50..200) * GIB);
             if rng.random_bool(0.6) {
-                let (owner, remove) = (TagOwner::Disk(disk), Tags::new());
+                let (owner, remove) = (TagOwner::Disk(disk.drive()), Tags::new());
                 world.apply(&Command::ChangeTags { owner, add: tags(&["ssd"]), remove }).unwrap();
             }
         }
@@ -96,11 +96,13 @@ fn replica_placement_converges(seeds: u64) {
         if world.late == 0 {
             check_no_return(&mut world, seed);
         }
-        let copies: usize = world.volumes().iter().map(|volume| volume.set.members.len()).sum();
+        let copies: usize =
+            world.volumes().iter().map(|volume| volume.stripes[0].set.members.len()).sum();
         assert!(moves <= 2 * copies, "seed {seed}: {moves} moves");
         moved += moves;
         let observed = world.look();
-        let fits = |volume: &Volume| placement::satisfies_rules(&world.catalogue, volume);
+        let fits =
+            |volume: &Volume| placement::satisfies_rules(&world.catalogue, volume.lowest_stripe());
         // A rule may stay violated only if no single move fixes it.
         for volume in world.volumes().iter().filter(|volume| !fits(volume)) {
             let moves = preview::rebalance(&world.catalogue, &observed, RULES, Some(volume.id));
@@ -170,10 +172,11 @@ fn disks_are_balanced_only_when_enabled_or_requested() {
     assert!(all.len() > 10 && all.iter().all(|step| step.bytes == 3 * GIB), "{all:?}");
     let one = VolumeId::from_u128(1);
     let few = preview::rebalance(&world.catalogue, &observed, rules, Some(one));
-    assert!(few.len() <= 1 && few.iter().all(|step| step.volume == one), "{few:?}");
+    assert!(few.len() <= 1 && few.iter().all(|step| step.stripe.volume() == one), "{few:?}");
     let node = *world.up.keys().next().unwrap();
     let drained = preview::drain(&world.catalogue, &observed, rules, TagOwner::Node(node));
-    let here = |volume: &&Volume| volume.set.members.iter().any(|copy| copy.node == node);
+    let here =
+        |volume: &&Volume| volume.stripes[0].set.members.iter().any(|copy| copy.node == node);
     assert_eq!(drained.moves.len(), world.volumes().iter().filter(here).count());
     assert!(drained.stuck.is_empty());
     let everywhere = Command::SetReplicas { volume: one, replicas: 5, min_replicas: 1 };
@@ -192,7 +195,7 @@ fn local_replicas_follow_their_users_and_converge() {
         rest(&mut world, rng, seed);
         let near = |world: &RepairFixture| {
             let is_near = |volume: &&Volume| {
-                volume
+                volume.stripes[0]
                     .set
                     .all()
                     .any(|copy| Some(copy.node) == world.catalogue.attached_node(volume))

@@ -2,6 +2,7 @@
 
 use super::{rebalancing::GIB, *};
 use crate::{catalogue::tests::create, planner::tests::scaling::check_growth};
+use holdfast_types::VolumeId;
 
 #[test]
 fn proofs() {
@@ -14,12 +15,12 @@ fn proofs() {
                 let Drive { id: disk, node, .. } = world.drives[(number + nth) % nodes];
                 let replica = ReplicaId::from_u128((3 * number + nth) as u128);
                 observed.held_bytes.insert(replica, GIB / 2);
-                observed.change_space(disk, |space| space.with(GIB / 2));
+                observed.change_space(disk.drive(), |space| space.with(GIB / 2));
                 ReplicaMember { replica, node, disk, ready: false }
             };
             let members: Vec<_> = (0..3).map(member).collect();
             let in_sync = members.iter().map(|it| it.replica).collect();
-            observed.served.insert(VolumeId::from_u128(number as u128), in_sync);
+            observed.served.insert(VolumeId::from_u128(number as u128).first_stripe(), in_sync);
             world.apply(&create(&format!("v{number}"), number as u128, members)).unwrap();
         }
         world.reconcile();

@@ -5,7 +5,7 @@ use super::{
     *,
 };
 use crate::TagOwner;
-use holdfast_types::SnapshotId;
+use holdfast_types::{DiskId, SnapshotId};
 
 /// Volumes of 1 GiB on the first of three nodes. That node's disk holds 40 of its 100 GiB.
 fn crowded(volumes: usize) -> (RepairFixture, ObservedState, DiskId) {
@@ -42,13 +42,14 @@ fn clones_are_not_separated_for_balance_and_a_drain_copies_their_origin_once() {
     for volume in world.volumes() {
         let footprint =
             Footprint { own_bytes: GIB, layers: vec![(SnapshotId::from_u128(1), 5 * GIB)] };
-        observed.sharing.insert(disk, volume.set.members[0].replica, footprint);
+        observed.sharing.insert(disk, volume.stripes[0].set.members[0].replica, footprint);
     }
     assert_eq!(preview::rebalance(&world.catalogue, &observed, RULES, None), []);
-    let moves = preview::drain(&world.catalogue, &observed, RULES, TagOwner::Disk(disk)).moves;
+    let moves =
+        preview::drain(&world.catalogue, &observed, RULES, TagOwner::Disk(disk.drive())).moves;
     let sizes: Vec<_> = moves.iter().map(|it| (it.bytes / GIB, it.freed_bytes / GIB)).collect();
     assert_eq!(sizes, [(6, 1), (1, 1), (1, 1), (1, 6)]);
-    world.apply(&Command::DrainDisk { disk, draining: true }).unwrap();
+    world.apply(&Command::DrainDisk { disk: disk.drive(), draining: true }).unwrap();
     let commands = plan(&world.catalogue, &observed, RULES, ReplicaId::random);
     assert!(matches!(commands[..], [Command::AddReplica { .. }]), "{commands:?}");
 }

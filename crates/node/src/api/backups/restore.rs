@@ -20,8 +20,8 @@ use holdfast_api::types::{
 };
 use holdfast_backup::{Point, Timeline, is_future};
 use holdfast_meta::{
-    BackupChange, Command, CopiedState, Inflow, InflowGuard, InflowStage, Rejected, SnapshotLabel,
-    Volume,
+    BackupChange, CopiedState, InflowGuard, InflowStage, InitialSetting, Rejected, SnapshotLabel,
+    Volume, VolumeSource,
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -77,7 +77,7 @@ pub(super) async fn restore(
     let follows =
         |it: &Volume| it.is_standby() && it.inflow().is_some_and(|it| it.repository == repository);
     let notice = match existing {
-        Some(held) if request.stripes.is_some_and(|count| count != held.id.stripe().count) => {
+        Some(held) if request.stripes.is_some_and(|count| count != held.id.stripe_count()) => {
             let message =
                 format!("a volume named {name} exists, and has another number of stripes");
             return Err(ErrorBody::new(
@@ -91,14 +91,20 @@ pub(super) async fn restore(
         Some(held) if is_repeated(&held, &request, &source, &point) => {
             let notice =
                 format!("volume {name} was already restored from there, and is left as it is");
-            // An earlier attempt may have created the volume and failed before applying its
-            // settings.
-            if held.inflow().is_some() {
-                apply_settings(opened, &held, &settings, &request).await?;
-            }
+
             return Ok((name, Some(notice)));
         }
-        Some(held) if *overwrite => Some(demote(opened, &stored, &held, &settings).await?),
+        Some(held) if *overwrite => {
+            let (cluster, inherited) =
+                (&context.cluster, inherited_settings(opened, &name, &settings, &request)?);
+            let notice = demote(opened, &stored, &held, &settings).await?;
+            for setting in inherited {
+                let command =
+                    setting.command(held.id, held.replicas).for_level(cluster.meta.feature_level());
+                cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+            }
+            Some(notice)
+        }
         Some(_) => {
             let remedy = if *standby {
                 "choose another name with --as, or give --overwrite"
@@ -111,15 +117,15 @@ pub(super) async fn restore(
             );
         }
         None => {
-            let stage = match standby {
-                true => InflowStage::Standby { position: String::new(), promote: false },
-                false => InflowStage::Restore {
-                    point: serde_json::json!(point).to_string(),
-                    cursor: 0,
-                    done_bytes: 0,
-                },
+            let (target, from) = (opened.name.clone(), source);
+            let source = match standby {
+                true => VolumeSource::Standby(target, repository, from),
+                false => {
+                    let point = serde_json::json!(point).to_string();
+                    VolumeSource::Restore { target, repository, point, from }
+                }
             };
-            let inflow = Inflow { target: opened.name.clone(), repository, stage };
+            let inherited = inherited_settings(opened, &name, &settings, &request)?;
             let new = build_create_request(
                 &context.cluster.catalogue(),
                 &name,
@@ -127,7 +133,7 @@ pub(super) async fn restore(
                 &point,
                 &request,
             )?;
-            let created = volumes::create_from(context, new, Some((inflow, source))).await?;
+            let created = volumes::create_from(context, new, source, inherited).await?;
             wait_for_marker(opened, &name).await;
             let state = format!("{} ({repository}) in {}", settings.name, opened.name);
             let what = match standby {
@@ -144,7 +150,7 @@ pub(super) async fn restore(
             volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
         }
     };
-    apply_settings(opened, &errors::volume(&context.cluster, &name)?, &settings, &request).await?;
+
     let damage = stored
         .timeline
         .uncertainty()
@@ -174,7 +180,7 @@ async fn record_succession(opened: &Opened<'_>, stored: &Stored, name: &str) -> 
 /// the newest state changes over time and the name of a deleted backup can be reused.
 fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Point) -> bool {
     let running = held.inflow().and_then(|it| match &it.stage {
-        InflowStage::Restore { point, .. } => Some(CopiedState::from(point.clone())),
+        InflowStage::Restore { point, .. } => Some(CopiedState::from(String::from(point.clone()))),
         InflowStage::Standby { .. } => None,
     });
     let has_same_data = match running.as_ref().or(held.backups.copied.as_ref()) {
@@ -396,46 +402,30 @@ async fn demote(
     Ok(format!("volume {name} {notice}"))
 }
 
-/// Applies the settings that the creation does not take. Schedules and protection begin when the
-/// volume's data has arrived.
-async fn apply_settings(
+/// The stored settings that the volume `name` takes over.
+fn inherited_settings(
     opened: &Opened<'_>,
-    volume: &Volume,
-    settings: &VolumeSettings,
+    name: &str,
+    stored: &VolumeSettings,
     request: &RestoreVolume,
-) -> Result<(), ErrorBody> {
-    let (context, id, name) = (opened.context, volume.id, volume.name.to_string());
-    let labels = settings.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
-    let labels = Command::LabelVolume { volume: id, changes: labels.collect() };
-    let local = settings.local.then_some(Command::KeepLocal { volume: id, local: true });
-    let qos = settings.qos.map(crate::api::qos::from_api).filter(|qos| *qos != volume.qos);
-    let qos = qos.map(|qos| Command::SetQos { volume: id, qos });
-    let allowed = settings.qos.is_some_and(|qos| qos.cross_zone_reads)
-        && context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8;
-    let cross_zone = allowed.then_some(Command::SetCrossZoneReads { volume: id, allowed });
-    for command in local
-        .into_iter()
-        .chain(qos)
-        .chain(cross_zone)
-        .chain(request.with_schedules.then_some(labels))
-    {
-        context
-            .cluster
-            .propose(command)
-            .await
-            .map_err(|error| errors::refused(&context.cluster, error))?;
+) -> Result<Vec<InitialSetting>, ErrorBody> {
+    let mut all = Vec::from_iter(stored.local.then_some(InitialSetting::KeepLocal));
+    all.extend(stored.qos.map(crate::api::qos::from_api).map(InitialSetting::Qos));
+    let crosses_zones = stored.qos.is_some_and(|qos| qos.cross_zone_reads)
+        && opened.context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8;
+    all.extend(crosses_zones.then_some(InitialSetting::CrossZoneReads));
+    if request.with_schedules {
+        all.push(InitialSetting::Labels(stored.labels.clone()));
+        all.extend(crate::api::schedules::restored::settings(
+            &opened.context.cluster,
+            name,
+            &opened.name,
+            stored,
+        )?);
+        // A standby takes the protection over when it is promoted.
+        let keep_s =
+            stored.protection_keep_s.filter(|_| !request.standby && opened.writable().is_ok());
+        all.extend(keep_s.map(|keep_s| InitialSetting::Protection(opened.name.clone(), keep_s)));
     }
-    if !request.with_schedules {
-        return Ok(());
-    }
-    crate::api::schedules::restored::apply(&context.cluster, &name, &opened.name, settings).await?;
-    if opened.writable().is_err() {
-        return Ok(());
-    }
-    // Skip a standby, which inherits its source's protection setting when it is promoted.
-    if let Some(keep_s) = settings.protection_keep_s.filter(|_| !request.standby) {
-        let protection = Some((opened.name.clone(), keep_s));
-        propose(context, BackupChange::Protect { volume: id, protection }).await?;
-    }
-    Ok(())
+    Ok(all)
 }

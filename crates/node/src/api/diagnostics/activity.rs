@@ -13,7 +13,7 @@ use holdfast_api::types::{
     Activity, ActivityFilter, ActivitySort, DiskActivity, IoRates, NodeActivity, RebuildActivity,
     ShardActivity, VolumeActivity,
 };
-use holdfast_meta::{Catalogue, Disk, Node};
+use holdfast_meta::{Catalogue, Drive, Node};
 use holdfast_types::{NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,7 +92,7 @@ impl ClusterLoad {
         let mut active = BTreeMap::<VolumeId, RateSum>::new();
         for sample in nodes.values().flatten() {
             for volume in &sample.volumes {
-                active.entry(volume.volume.whole()).or_default().add(volume, sample.interval_us);
+                active.entry(volume.volume.volume()).or_default().add(volume, sample.interval_us);
             }
         }
         Self { at_ms: clock::now().as_millis() as u64, nodes, active }
@@ -161,10 +161,9 @@ impl ClusterLoad {
         id: VolumeId,
     ) -> Option<VolumeActivity> {
         let volume = catalogue.volume(id)?;
-        let nodes: BTreeSet<NodeId> =
-            catalogue.stripes(id).flat_map(|it| it.set.all()).map(|replica| replica.node).collect();
+        let nodes: BTreeSet<NodeId> = volume.copies().map(|replica| replica.node).collect();
         let rebuilds = nodes.into_iter().filter_map(|node| {
-            let rebuild = self.sample(node)?.rebuilds.iter().find(|it| it.volume.whole() == id)?;
+            let rebuild = self.sample(node)?.rebuilds.iter().find(|it| it.volume.volume() == id)?;
             Some(RebuildActivity {
                 node: name_of(&context.cluster, node),
                 source: rebuild.source.map(|source| name_of(&context.cluster, source)),
@@ -193,7 +192,7 @@ impl ClusterLoad {
             engines: shard.engines,
             disks: shard.disks,
         });
-        let disks = catalogue.disks().filter(|disk| disk.node == node.id);
+        let disks = catalogue.drives().filter(|disk| disk.node == node.id);
         NodeActivity {
             name: node.name.clone(),
             zone: node.zone.clone(),
@@ -203,12 +202,12 @@ impl ClusterLoad {
             cpu_wait_percent: cpu.map(|cpu| percent(cpu.wait_us)),
             shards: shards.collect(),
             engines: catalogue.engine_count(node.id) as u64,
-            replicas: disks.map(|disk| catalogue.disk_totals(disk.id).volumes as u64).sum(),
+            replicas: disks.map(|disk| catalogue.drive_replicas(disk.id) as u64).sum(),
             io: RateSum::of(sample).rates(),
         }
     }
 
-    fn disk(&self, context: &NodeContext, disk: &Disk) -> DiskActivity {
+    fn disk(&self, context: &NodeContext, disk: &Drive) -> DiskActivity {
         let known = DiskActivity {
             id: disk.id.to_string(),
             node: name_of(&context.cluster, disk.node),

@@ -142,8 +142,8 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
     }));
     evidence.neighbours.extend(sample.volumes.iter().filter_map(|volume| {
         Some(Neighbour {
-            volume: volume.volume,
-            name: name(volume.volume)?,
+            volume: volume.volume.volume(),
+            name: name(volume.volume.volume())?,
             engine: node,
             shard: volume.shard,
             iops: rate(volume.io.requests()),

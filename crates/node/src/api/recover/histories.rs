@@ -38,9 +38,9 @@ impl<'a> Choice<'a> {
         let wanted = history_of(shown, named);
         let (mut kept, mut chosen, mut other, mut unknown) = (vec![], vec![], vec![], vec![]);
         for stripe in stripes {
-            let from = if stripe.volume.id == shown.volume.id {
+            let from = if stripe.record.id == shown.record.id {
                 Some(named)
-            } else if stripe.has_diverged() || stripe.volume.has_doubt(Doubt::Diverged) {
+            } else if stripe.has_diverged() || stripe.record.has_doubt(Doubt::Diverged) {
                 let mut preferred = wanted.into_iter().chain([History::Current, History::Diverged]);
                 preferred.find_map(|history| best_with(stripe, history))
             } else {
@@ -53,7 +53,7 @@ impl<'a> Choice<'a> {
                 None if wanted == Some(History::Current) && !stripe.has_diverged() => &mut chosen,
                 _ => &mut other,
             };
-            group.push(u32::from(stripe.volume.id.stripe().index));
+            group.push(u32::from(stripe.record.id.place().index));
         }
         Self { kept, named, chosen, other, unknown }
     }
@@ -90,7 +90,7 @@ pub(super) fn list(stripes: &[u32]) -> String {
 
 /// Returns `None` for a replica that is unreachable, or that an earlier recovery has abandoned.
 fn history_of(stripe: &StripeSurvey, copy: &SurvivingReplica) -> Option<History> {
-    let is_comparable = copy.found.as_ref().is_ok_and(|it| it.history == stripe.volume.history);
+    let is_comparable = copy.found.as_ref().is_ok_and(|it| it.history == stripe.record.history);
     (is_comparable || copy.has_diverged() && copy.found.is_ok()).then_some(if copy.has_diverged() {
         History::Diverged
     } else {

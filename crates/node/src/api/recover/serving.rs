@@ -22,7 +22,9 @@ pub(super) async fn stop(
 ) -> Result<bool, ErrorBody> {
     let cluster = &context.cluster;
     let volume = errors::volume(cluster, name)?;
-    let EngineActivity::Serves(node) = engine(cluster, &volume).await else { return Ok(false) };
+    let EngineActivity::Serves(node) = engine(cluster, volume.lowest_stripe()).await else {
+        return Ok(false);
+    };
     let stripes = survey_stripes(context, name).await?;
     let shown = shown_stripe(&stripes);
     let is_current = data_loss::named(&shown.copies, &recover.from)
@@ -34,14 +36,14 @@ pub(super) async fn stop(
     preconditions::compare(cluster, &volume, expect)?;
     choose_history(cluster, &stripes, recover)?;
     // The marks keep further engines from starting, and the later epoch ends the running one.
-    let (mut steps, last) = (divergence_marks(&stripes), shown.volume.epoch.next());
+    let (mut steps, last) = (divergence_marks(&stripes), shown.epoch.next());
     steps.push(Command::Progress(ProgressChange::SkipEpochs { volume: volume.id, node, last }));
     propose_all(cluster, steps).await.map_err(|error| errors::refused(cluster, error))?;
     let deadline = Instant::now() + BEGIN_MAX;
     loop {
         let report = cluster.volume_report(node, volume.id).await;
         if report.is_ok_and(|report| {
-            report.waiting.iter().any(|(id, _)| *id == volume.id)
+            report.waiting.iter().any(|(id, _)| id.volume() == volume.id)
                 && volume.id.stripes().all(|id| report.engine(id).is_none_or(|it| !it.serving))
         }) {
             break;

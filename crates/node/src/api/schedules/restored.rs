@@ -3,30 +3,35 @@
 use crate::{api::errors, cluster::Cluster, controllers::schedules::earlier_cron};
 use holdfast_api::types::{ErrorBody, PutSchedule, StoredSchedule, VolumeSettings};
 use holdfast_meta::{
+    InitialSetting,
     ScheduleAction::{Backup, Drill, Snapshot},
-    TargetName,
+    ScheduleKey, TargetName,
 };
 
-/// Sets the schedules of a volume that already has its labels.
+/// The schedules for `volume`, which gets the stored labels too.
 ///
 /// A restore must not affect other volumes, so a schedule that had a selector is set on this volume
 /// only. That schedule is skipped if the volume already has one of the same name.
-pub(in crate::api) async fn apply(
+pub(in crate::api) fn settings(
     cluster: &Cluster,
     volume: &str,
     target: &TargetName,
     settings: &VolumeSettings,
-) -> Result<(), ErrorBody> {
-    let held = errors::volume(cluster, volume)?;
+) -> Result<Vec<InitialSetting>, ErrorBody> {
+    let (catalogue, mut found) = (cluster.catalogue(), Vec::new());
+    let has_schedule = |key: &ScheduleKey| {
+        let mut namesakes = catalogue.selecting_schedules().filter(|(it, _)| *it == key);
+        namesakes.any(|(_, it)| {
+            it.options.selector.iter().all(|(key, value)| settings.labels.get(key) == Some(value))
+        }) || catalogue.find_volume(volume).is_some_and(|it| it.schedule(key).is_some())
+    };
     let mut all = vec![(Snapshot, &settings.snapshot_schedules)];
-    if cluster.catalogue().writable_target(target).is_ok() {
+    if catalogue.writable_target(target).is_ok() {
         all.extend([(Backup, &settings.backup_schedules), (Drill, &settings.drill_schedules)]);
     }
     for (action, stored) in all {
         for StoredSchedule { name, interval_s, keep, options } in stored.clone() {
-            if !options.selector.is_empty()
-                && held.schedule(&(action, errors::parse(&name)?)).is_some()
-            {
+            if !options.selector.is_empty() && has_schedule(&(action, errors::parse(&name)?)) {
                 continue;
             }
             let earlier =
@@ -44,8 +49,9 @@ pub(in crate::api) async fn apply(
                 keep_weekly: options.keep_weekly,
                 keep_monthly: options.keep_monthly,
             };
-            super::set(cluster, action, &holdfast_api::types::Expect::default(), put).await?;
+            let (key, spec) = super::parse(cluster, action, &put)?;
+            found.push(InitialSetting::Schedule(key, Box::new(spec)));
         }
     }
-    Ok(())
+    Ok(found)
 }

@@ -3,7 +3,7 @@
 
 use super::{failed, find, propose, rejected};
 use crate::{
-    api::{default_minimum, errors, placement_rules, stripes, volumes},
+    api::{creation, errors, placement_rules, stripes, volumes},
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
@@ -13,9 +13,8 @@ use crate::{
 };
 use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Reason, VolumeSource, ZoneRule};
 use holdfast_meta::{
-    COPY_LABEL, Catalogue, FeatureLevel, Inflow, NewClone, PlacementRules, Snapshot,
-    SnapshotChange, SnapshotLabel, SnapshotRejection, Volume, VolumeName, VolumeSummary,
-    ZonePolicy, placement,
+    COPY_LABEL, Catalogue, FeatureLevel, NewClone, PlacementRules, Snapshot, SnapshotChange,
+    SnapshotLabel, SnapshotRejection, Volume, VolumeName, VolumeSummary, ZonePolicy, placement,
 };
 use holdfast_types::{NodeId, SnapshotId};
 
@@ -55,7 +54,7 @@ async fn create_new(
     };
     let source_bytes = snapshot.as_ref().map_or(volume.size_bytes, |it| it.size_bytes);
     let (mut wanted, rules) = build_spec(&context.cluster, name, create, &volume, source_bytes)?;
-    if create.stripes.is_some_and(|count| count != volume.id.stripe().count) {
+    if create.stripes.is_some_and(|count| count != volume.id.stripe_count()) {
         let create = CreateVolume {
             size_bytes: wanted.size_bytes,
             logical_block_bytes: Some(wanted.logical_block_bytes),
@@ -77,8 +76,7 @@ async fn create_new(
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
     let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
-    let (id, has_default_minimum) =
-        (wanted.id, create.min_replicas.is_none() && volume.has_default_minimum);
+    let has_default_minimum = create.min_replicas.is_none() && volume.has_default_minimum;
     let created = async {
         let members =
             choose_members(&context.cluster, &snapshot, &volume, &rules, near, replicas).await;
@@ -88,7 +86,12 @@ async fn create_new(
             wanted.min_replicas = holdfast_meta::default_minimum(replicas, count);
         }
         let new = NewClone { snapshot: snapshot.id, volume: with_members(wanted, members), rules };
-        propose(context, SnapshotChange::Clone(Box::new(new))).await.map(|()| count)
+        let mut new = new.creation();
+        new.settings
+            .extend(has_default_minimum.then_some(holdfast_meta::InitialSetting::DefaultMinimum));
+        new.settings.extend(crate::api::qos::initial(create.qos));
+        let created = creation::propose(&context.cluster, new).await;
+        created.map(|()| count).map_err(|error| errors::refused(&context.cluster, error))
     };
     let created = created.await;
     if created.is_err() && is_hidden {
@@ -96,9 +99,7 @@ async fn create_new(
         let _ = propose(context, SnapshotChange::Abandon(vec![snapshot.id])).await;
     }
     let count = created?;
-    if has_default_minimum {
-        default_minimum::mark(&context.cluster, id, replicas).await?;
-    }
+
     let from = snapshot.full_name().unwrap_or(volume.name);
     context.cluster.events.record(format!("volume {name}: cloned from {from}"));
     Ok((count < usize::from(replicas)).then(|| {
@@ -126,8 +127,8 @@ async fn create_copy(
         Some(snapshot) => snapshot,
         None => take_snapshot(cluster, source, &label).await?,
     };
-    let inflow = (Inflow::of_snapshot(&snapshot), from.to_string());
-    let created = volumes::create_from(context, create, Some(inflow)).await;
+    let source = holdfast_meta::VolumeSource::Copy(snapshot.volume, snapshot.id, from.to_string());
+    let created = volumes::create_from(context, create, source, Vec::new()).await;
     if is_own {
         // The catalogue refuses this if the clone has been created and still needs the snapshot.
         let _ = propose(context, SnapshotChange::Delete(vec![snapshot.id])).await;
@@ -164,7 +165,7 @@ fn build_spec(
         return invalid("a clone of an unencrypted volume cannot be encrypted".to_owned());
     }
     let replicas = create.replicas.unwrap_or(source.replicas);
-    let mut min_replicas = create.min_replicas.unwrap_or(source.min_replicas.min(replicas));
+    let mut min_replicas = create.min_replicas.unwrap_or(source.min_replicas().min(replicas));
     // Cap the minimum at the number of nodes, or writes would block until the cluster grows.
     if create.allow_degraded && min_replicas <= replicas {
         let nodes = u8::try_from(cluster.catalogue().storage_nodes().count()).unwrap_or(u8::MAX);
@@ -179,7 +180,7 @@ fn build_spec(
         let catalogue = cluster.catalogue();
         let request = placement::PlacementRequest { replicas, size_bytes, rules: &rules };
         let checked = placement::check(&catalogue, request, &|disk| {
-            placement::is_open(&catalogue, source, disk)
+            source.stripes().any(|it| placement::is_open(&catalogue, it, disk))
         });
         checked.map_err(|rejected| errors::refused(cluster, rejected.into()))?;
     }
@@ -234,7 +235,8 @@ pub(super) async fn create_view(
     let new = snapshot_view_of(&context.cluster, snapshot, source, near)
         .await
         .map_err(|error| failed(&context.cluster, error))?;
-    match propose(context, SnapshotChange::Clone(Box::new(new))).await {
+    let created = creation::propose(&context.cluster, new.creation()).await;
+    match created.map_err(|error| errors::refused(&context.cluster, error)) {
         Err(error) if error.reason != Reason::Exists => Err(error),
         _ => volumes::wait_ready(
             &context.cluster,

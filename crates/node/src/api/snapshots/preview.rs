@@ -7,9 +7,9 @@ use crate::{
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};
-use holdfast_meta::{Catalogue, Snapshot, SnapshotStage, Volume};
+use holdfast_meta::{Catalogue, Snapshot, SnapshotStage, StripeRef, Volume};
 use holdfast_replica::Deletion;
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DiskId, NodeId, StripeId, StripePlace, VolumeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,18 +31,18 @@ pub(super) async fn preview(
     let catalogue = latest(context).await;
     let selected = select(&catalogue, names)?;
     let mut found = DeletionPreview::default();
-    let mut families: BTreeMap<VolumeId, Vec<&Snapshot>> = BTreeMap::new();
+    let mut families: BTreeMap<StripeId, Vec<&Snapshot>> = BTreeMap::new();
     for snapshot in &selected {
         found.snapshots.push(status::full_name(snapshot));
         found.clones.extend(catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()));
         found.blocked.extend(catalogue.check_deletable(snapshot).err().map(|it| it.to_string()));
-        for part in snapshot.id.stripes().filter_map(|id| catalogue.snapshot(id)) {
-            families.entry(root_ancestor(&catalogue, part.volume)).or_default().push(part);
+        for stripe in root_ancestor(&catalogue, snapshot.volume).stripes() {
+            families.entry(stripe).or_default().push(snapshot);
         }
     }
     let mut disks = BTreeMap::new();
-    for snapshots in families.values() {
-        let answers = measure(&context.cluster, &catalogue, snapshots).await;
+    for (stripe, snapshots) in &families {
+        let answers = measure(&context.cluster, &catalogue, snapshots, stripe.place()).await;
         found.freed_bytes += answers.iter().filter_map(|it| it.1).max().ok_or_else(|| {
             let message = format!("no replica of {} could measure its snapshots", snapshots[0].volume_name);
             let remedy = "a node with a replica must be online and run release 0.6 or later; see `holdfast status`";
@@ -55,7 +55,7 @@ pub(super) async fn preview(
     }
     found.total_freed_bytes = disks.values().flatten().sum();
     found.disks.extend(disks.into_iter().filter_map(|(id, freed_bytes)| {
-        let disk = catalogue.disk(id)?;
+        let disk = catalogue.drive(id)?;
         let (node, path) = (name_of(&context.cluster, disk.node), disk.path.clone());
         Some(FreedOnDisk { node, disk: id.to_string(), path, freed_bytes })
     }));
@@ -72,11 +72,8 @@ pub(super) async fn usage(
     volume: &Volume,
 ) -> (Option<u64>, Option<u64>) {
     let (mut exclusive, mut written) = (Some(0), Some(0));
-    for stripe in catalogue.stripes(volume.id) {
-        let Some(part) = catalogue.snapshot(snapshot.id.on(stripe.id.stripe())) else {
-            return (None, None);
-        };
-        let found = usage_of_stripe(cluster, catalogue, part, stripe).await;
+    for stripe in volume.stripes() {
+        let found = usage_of_stripe(cluster, catalogue, snapshot, stripe).await;
         (exclusive, written) =
             ([exclusive, found.0].into_iter().sum(), [written, found.1].into_iter().sum());
     }
@@ -87,22 +84,33 @@ async fn usage_of_stripe(
     cluster: &Cluster,
     catalogue: &Catalogue,
     snapshot: &Snapshot,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
 ) -> (Option<u64>, Option<u64>) {
-    let mut members = volume.set.members.clone();
+    let mut members = stripe.set.members.clone();
     members.sort_by_key(|it| it.node != cluster.me.id);
     for copy in members {
-        let query = SpaceQuery::Freed(copy.disk, deletion(catalogue, &[snapshot], copy.disk));
+        let query = SpaceQuery::Freed(
+            copy.disk,
+            deletion(catalogue, &[snapshot], stripe.id.place(), copy.disk),
+        );
         if let freed @ Some(_) = ask(cluster, copy.node, query).await {
             return (
                 freed,
-                ask(cluster, copy.node, SpaceQuery::Written(copy.disk, snapshot.id)).await,
+                ask(
+                    cluster,
+                    copy.node,
+                    SpaceQuery::Written(copy.disk, snapshot.id.on(stripe.id.place())),
+                )
+                .await,
             );
         }
     }
     // Release 0.5 understands only this request.
     match cluster
-        .snapshot_request_any(volume, &SnapshotRequest::Usage { snapshot: snapshot.id })
+        .snapshot_request_any(
+            stripe,
+            &SnapshotRequest::Usage { snapshot: snapshot.id.on(stripe.id.place()) },
+        )
         .await
     {
         Ok(SnapshotReply::Usage(bytes)) => (Some(bytes), None),
@@ -148,16 +156,17 @@ async fn measure(
     cluster: &Cluster,
     catalogue: &Catalogue,
     snapshots: &[&Snapshot],
+    place: StripePlace,
 ) -> Vec<(DiskId, Option<u64>)> {
     let mut disks = BTreeSet::new();
     for snapshot in snapshots {
         for volume in catalogue.clones_of(snapshot.id).chain(catalogue.volume(snapshot.volume)) {
-            disks.extend(volume.set.all().map(|copy| (copy.node, copy.disk)));
+            disks.extend(copies_at(volume, place).map(|copy| (copy.node, copy.disk)));
         }
     }
     let mut asked = JoinSet::new();
     for (node, disk) in disks {
-        let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, disk));
+        let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, place, disk));
         asked.spawn(
             async move { (disk, ask(&cluster, node, SpaceQuery::Freed(disk, deletion)).await) },
         );
@@ -166,24 +175,32 @@ async fn measure(
 }
 
 /// Describes everything that the deletion of `snapshots` causes on a disk.
-fn deletion(catalogue: &Catalogue, snapshots: &[&Snapshot], disk: DiskId) -> Deletion {
+fn deletion(
+    catalogue: &Catalogue,
+    snapshots: &[&Snapshot],
+    place: StripePlace,
+    disk: DiskId,
+) -> Deletion {
     let ids: BTreeSet<_> = snapshots.iter().map(|it| it.id).collect();
     let volumes: BTreeSet<_> = snapshots.iter().map(|it| it.volume).collect();
+    let stripe_of = |volume: &Volume| volume.id.first_stripe().on(place);
     let mut deletion = Deletion::default();
     for volume in volumes.into_iter().filter_map(|id| catalogue.volume(id)) {
         let all = || catalogue.snapshots_of(volume.id);
         // A deleted volume is reverted to its newest snapshot, and removed with its last one.
-        deletion.heads.extend(volume.keeps_only_snapshots().then_some(volume.id));
-        let stays = volume.set.all().any(|copy| copy.disk == disk)
+        deletion.heads.extend(volume.keeps_only_snapshots().then_some(stripe_of(volume)));
+        let stays = copies_at(volume, place).any(|copy| copy.disk == disk)
             && (!volume.keeps_only_snapshots()
                 || all().any(|it| it.is_listed() && !ids.contains(&it.id)));
         for &Snapshot { id, stage, .. } in all() {
             if ids.contains(&id) {
-                deletion.snapshots.push((volume.id, id));
-                deletion.heads.extend(catalogue.snapshot_view_of(id).map(|view| view.id));
-                deletion.origins.extend((!stays && catalogue.has_several_clones(id)).then_some(id));
+                deletion.snapshots.push((stripe_of(volume), id.on(place)));
+                deletion.heads.extend(catalogue.snapshot_view_of(id).map(stripe_of));
+                deletion
+                    .origins
+                    .extend((!stays && catalogue.has_several_clones(id)).then_some(id.on(place)));
             } else if stage == SnapshotStage::Deleting {
-                deletion.earlier.push(id);
+                deletion.earlier.push(id.on(place));
             }
         }
     }
@@ -206,4 +223,11 @@ async fn ask(cluster: &Cluster, node: NodeId, query: SpaceQuery) -> Option<u64> 
         },
         () = unreachable => None,
     }
+}
+
+fn copies_at(
+    volume: &Volume,
+    place: StripePlace,
+) -> impl Iterator<Item = &holdfast_meta::ReplicaMember> {
+    volume.stripes.iter().filter(move |it| it.id.place() == place).flat_map(|it| it.set.all())
 }

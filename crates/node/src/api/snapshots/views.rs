@@ -44,7 +44,7 @@ pub(in crate::api) fn placeholder(catalogue: &Catalogue, name: &str) -> Option<V
         attached: None,
         role: holdfast_meta::VolumeRole::SnapshotView,
         origin: Some(origin),
-        ..source.summary().into()
+        ..source.reduced()
     })
 }
 

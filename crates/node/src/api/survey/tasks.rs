@@ -11,7 +11,7 @@ use crate::{
     cluster::name_of,
     context::NodeContext,
     diagnostics::{
-        diagnosis::{Evidence, ReplicaEvidence, VolumeEvidence},
+        diagnosis::{Evidence, ReplicaEvidence, StripeEvidence},
         history::Tasks,
     },
     peer::{Subject, Task, TaskKind, Vitals},
@@ -88,8 +88,12 @@ impl Finder<'_> {
     }
 
     fn waits_for(&self, nodes: impl IntoIterator<Item = NodeId>) -> String {
-        let names: Vec<_> =
-            nodes.into_iter().map(|node| name_of(&self.context.cluster, node)).collect();
+        let mut seen = std::collections::BTreeSet::new();
+        let names: Vec<_> = nodes
+            .into_iter()
+            .filter(|node| seen.insert(*node))
+            .map(|node| name_of(&self.context.cluster, node))
+            .collect();
         format!("it waits for {}", names.join(", "))
     }
 
@@ -101,7 +105,7 @@ impl Finder<'_> {
         let copied = nodes.map(|it| it.vitals.as_ref().map_or(evidence.now_ms, Vitals::queue_mark));
         // A small rebuild can start and finish between two surveys, so a new set generation also
         // counts as progress.
-        let sets = catalogue.volumes().map(|it| it.set.generation.get().saturating_sub(1));
+        let sets = catalogue.stripes().map(|it| it.set.generation.get().saturating_sub(1));
         let queue = copied.chain(sets).fold(0, u64::wrapping_add);
         for (subject, drain) in &evidence.drains {
             let mark = mark((queue, drain.replicas, drain.engines));
@@ -109,36 +113,37 @@ impl Finder<'_> {
             self.tasks.insert((subject.clone(), TaskKind::Drain), task);
         }
         evidence.volumes.iter().filter(|it| it.is_shown).for_each(|it| self.rebuild(it));
-        for volume in
-            catalogue.volumes().filter(|it| has_health(it)).flat_map(|it| catalogue.stripes(it.id))
-        {
-            let has_rules = volume.rules != PlacementRules::default();
-            let obstacle = has_rules.then(|| placement::obstacle(catalogue, volume)).flatten();
-            let moves = !volume.replica_moves.is_empty()
-                || volume.set.members.len() > volume.replicas.into();
+        for stripe in catalogue.stripes().filter(|it| has_health(it.volume)) {
+            let has_rules = stripe.volume.rules != PlacementRules::default();
+            let obstacle = has_rules.then(|| placement::obstacle(catalogue, stripe)).flatten();
+            let moves = !stripe.replica_moves.is_empty()
+                || stripe.set.members.len() > stripe.volume.replicas.into();
             if let Some(state) =
                 obstacle.or_else(|| moves.then(|| "a replica has to leave".to_owned()))
             {
-                self.add(Subject::Volume(volume.id), TaskKind::Placement, state, queue);
+                self.add(Subject::Volume(stripe.volume.id), TaskKind::Placement, state, queue);
             }
         }
     }
 
     /// Adds one task for the replicas of a volume that are being brought in sync. A replica is
     /// `down` between two attempts, which must not restart the task.
-    fn rebuild(&mut self, volume: &VolumeEvidence) {
+    fn rebuild(&mut self, stripe: &StripeEvidence) {
         let evidence = self.evidence;
         let is_retried =
             |it: &ReplicaEvidence| it.state == ReplicaState::Down && evidence.is_up(it.node);
-        let pending = || volume.replicas.iter().filter(|it| it.is_rebuilding() || is_retried(it));
+        let pending = || stripe.replicas.iter().filter(|it| it.is_rebuilding() || is_retried(it));
         let progress = pending().map(|replica| {
             let vitals = evidence.nodes.get(&replica.node).and_then(|it| it.vitals.as_ref());
-            (replica.last, vitals.map_or(evidence.now_ms, |it| it.rebuild_mark(volume.id)))
+            (replica.last, vitals.map_or(evidence.now_ms, |it| it.rebuild_mark(stripe.id)))
         });
         let progress: Vec<_> = progress.collect();
         if !progress.is_empty() {
             let state = self.waits_for(pending().map(|it| it.node));
-            self.add(Subject::Volume(volume.id), TaskKind::Rebuild, state, progress);
+            let subject = Subject::Volume(stripe.id.volume());
+            let other_stripes =
+                self.tasks.get(&(subject.clone(), TaskKind::Rebuild)).map(|it| it.mark);
+            self.add(subject, TaskKind::Rebuild, state, (other_stripes, progress));
         }
     }
 
@@ -231,10 +236,10 @@ impl Finder<'_> {
 
     /// The other steps that the catalogue records as pending.
     fn steps(&mut self, volume: &Volume) {
-        let (subject, nodes) = (Subject::Volume(volume.id), volume.set.all().map(|it| it.node));
+        let (subject, nodes) = (Subject::Volume(volume.id), volume.copies().map(|it| it.node));
         if volume.phase == LifecyclePhase::Deleting {
             return self.add(subject, TaskKind::Deletion, self.waits_for(nodes), ());
-        } else if volume.unconfirmed.is_some() {
+        } else if volume.is_unconfirmed() {
             self.add(subject, TaskKind::Confirmation, self.waits_for(nodes), ());
         } else if let Some(node) = volume.engine_move {
             self.add(subject, TaskKind::EngineMove, self.waits_for([node]), (node, volume.epoch));

@@ -2,7 +2,7 @@
 
 use crate::{context::NodeContext, controllers::repair::RepairController, peer::Room};
 use holdfast_meta::{
-    Catalogue, Disk, Fullness, MEMBERS_MAX, VolumeName,
+    Catalogue, Fullness, MEMBERS_MAX, PartRef, VolumeName,
     placement::{self, PlacementRequest},
     repair_controller::trash::{Estimate, emptied},
 };
@@ -31,18 +31,18 @@ pub(in crate::api) async fn for_volume(
     let (mut awaited, mut chosen) = (0, Vec::new());
     loop {
         let catalogue = cluster.catalogue();
-        let is_open = |disk: &Disk| placement::accepts(&catalogue, disk, false);
+        let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
         if awaited == 0 && catalogue.trash().next().is_none()
             || usize::from(request.replicas) > MEMBERS_MAX
-            || catalogue.disks().all(|it| it.fullness == Fullness::Normal)
+            || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
             || placement::check(&catalogue, request, &is_open).is_ok()
             || began.elapsed() > WAIT_MAX
         {
             return catalogue;
         }
         let observed = RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
-        let most = |usable: &dyn Fn(&Disk) -> bool| {
-            let works = |disk: &Disk| observed.disks.contains_key(&disk.id) && usable(disk);
+        let most = |usable: &dyn Fn(PartRef<'_>) -> bool| {
+            let works = |disk: PartRef<'_>| observed.disks.contains_key(&disk.id) && usable(disk);
             let fits = |&replicas: &u8| {
                 placement::check(&catalogue, PlacementRequest { replicas, ..request }, &works)
                     .is_ok()
@@ -51,11 +51,11 @@ pub(in crate::api) async fn for_volume(
         };
         let opened = |estimate| -> Vec<_> {
             let after = emptied(&catalogue, &observed, context.rules, estimate).0;
-            let opens = |disk: &&Disk| {
-                !is_open(disk)
-                    && after.disk(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
+            let opens = |disk: &PartRef<'_>| {
+                !is_open(*disk)
+                    && after.part(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
             };
-            catalogue.disks().filter(opens).map(|disk| disk.id).collect()
+            catalogue.parts().filter(opens).map(|disk| disk.id).collect()
         };
         let most_with = |disks: &[_]| most(&|disk| is_open(disk) || disks.contains(&disk.id));
         let mut needed = opened(Estimate::Measured);

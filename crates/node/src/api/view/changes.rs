@@ -18,8 +18,8 @@ impl ClusterView {
                 all.push(ChangeEvidence { id: volume.id, name: shown_name(volume), change })
             };
             if self.catalogue.has_ambiguous_minimum(volume) {
-                let copies = self.catalogue.minimum_in_force(volume);
-                let (minimum, replicas) = (volume.min_replicas, volume.replicas);
+                let copies = self.catalogue.minimum_in_force(volume.lowest_stripe());
+                let (minimum, replicas) = (volume.min_replicas(), volume.replicas);
                 add(UpgradeChange::Minimum { copies, minimum, replicas });
             }
             if has_nvme && volume.attachment_generation.is_some() && volume.nvme_ids_from.is_none()

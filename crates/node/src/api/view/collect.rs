@@ -10,7 +10,7 @@
 //! | `volume`, `some_volumes` | The volumes' nodes | Those volumes |
 //! | `without_volumes` | Every node, about its disks | Nothing |
 
-use super::{ClusterView, drains, has_health, stripes::with_stripes, suspects};
+use super::{ClusterView, drains, has_health, suspects};
 use crate::{
     api::{backups::transfers, errors, snapshots},
     cluster::{Cluster, SCOPE_VOLUMES_MAX, Scope},
@@ -99,8 +99,7 @@ impl ClusterView {
         volumes: &[&Volume],
         portal_nodes: Vec<NodeId>,
     ) -> Self {
-        let (focus, volumes) =
-            (Focus::Cluster(volumes.len() as u64), &with_stripes(catalogue, volumes)[..]);
+        let focus = Focus::Cluster(volumes.len() as u64);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
         let (view, transfers, long_waits) = tokio::join!(
@@ -120,7 +119,7 @@ impl ClusterView {
         volumes: &[&Volume],
         focus: Focus,
     ) -> Self {
-        let (cluster, volumes) = (&context.cluster, &with_stripes(catalogue, volumes)[..]);
+        let cluster = &context.cluster;
         let scope = scope_of_cluster(cluster, catalogue, Some(volumes));
         let (only, with_backups) = match focus {
             Focus::Volume => (Some(volumes), volumes.to_vec()),
@@ -164,7 +163,10 @@ fn scope_of_cluster(
     match volumes {
         None => Scope::disks(nodes),
         // Naming that many volumes would cost more than asking for all.
-        Some(all) if all.len() > SCOPE_VOLUMES_MAX || all.len() == catalogue.volume_count() => {
+        Some(all)
+            if all.iter().map(|it| it.stripes.len()).sum::<usize>() > SCOPE_VOLUMES_MAX
+                || all.len() == catalogue.volume_count() =>
+        {
             Scope::everything(nodes)
         }
         Some(some) => with_volumes(Scope::disks(nodes), catalogue, some),
@@ -172,5 +174,6 @@ fn scope_of_cluster(
 }
 
 fn with_volumes(scope: Scope, catalogue: &Catalogue, volumes: &[&Volume]) -> Scope {
-    volumes.iter().fold(scope, |scope, volume| scope.with_volume(catalogue, volume))
+    let stripes = volumes.iter().flat_map(|it| it.stripes());
+    stripes.fold(scope, |scope, stripe| scope.with_stripe(catalogue, stripe))
 }

@@ -44,7 +44,7 @@ fn remaining(catalogue: &Catalogue) -> BTreeMap<TagOwner, DrainEvidence> {
     for disk in catalogue.drives() {
         let replicas = catalogue.drive_replicas(disk.id) as u64;
         left.entry(TagOwner::Node(disk.node)).and_modify(|drain| drain.replicas += replicas);
-        if catalogue.is_draining(disk.id) {
+        if disk.draining {
             left.entry(TagOwner::Disk(disk.id)).or_default().replicas = replicas;
         }
     }

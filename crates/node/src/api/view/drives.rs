@@ -1,16 +1,16 @@
 //! Combines the reports of a drive's parts (ADR 0099).
 
 use crate::peer::{DiskReport, NodeReport};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 
 impl NodeReport {
     /// The failure that an open part of a drive reports. It explains why another part is missing.
-    pub(super) fn failure_of_open_part(&self, id: DiskId) -> Option<String> {
+    pub(super) fn failure_of_open_part(&self, id: DriveId) -> Option<String> {
         self.disks.iter().filter(|it| it.disk.drive() == id).find_map(|it| it.failure.clone())
     }
 
     /// The report of a drive, if all its parts are open.
-    pub(super) fn drive(&self, id: DiskId) -> Option<DiskReport> {
+    pub(super) fn drive(&self, id: DriveId) -> Option<DiskReport> {
         let mut parts = id.parts().map(|part| self.disks.iter().find(|it| it.disk == part));
         let mut drive = parts.next()??.clone();
         for part in parts {

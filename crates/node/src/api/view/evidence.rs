@@ -6,13 +6,13 @@ use crate::{
     clock::now_ms,
     context::NodeContext,
     diagnostics::diagnosis::{
-        BackupEvidence, DiskEvidence, Evidence, NodeEvidence, ReplicaEvidence, VolumeEvidence,
+        BackupEvidence, DiskEvidence, Evidence, NodeEvidence, ReplicaEvidence, StripeEvidence,
     },
     peer::Subject,
 };
 use holdfast_api::types::{DiskFullness, DiskStatus, SHARE_STATE_LABEL, Transfer, VolumeState};
-use holdfast_meta::{LifecyclePhase, Node, Volume, placement};
-use holdfast_types::{DiskId, VolumeId, waits::Dependency};
+use holdfast_meta::{LifecyclePhase, Node, StripeRef, Volume, placement};
+use holdfast_types::{DriveId, VolumeId, waits::Dependency};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl ClusterView {
@@ -25,7 +25,8 @@ impl ClusterView {
         mut transfers: BTreeMap<VolumeId, Vec<Transfer>>,
     ) -> Evidence {
         let active = examined.iter().filter(|it| it.phase == LifecyclePhase::Active);
-        let mut volumes: Vec<_> = active.map(|it| self.volume_evidence(it)).collect();
+        let mut volumes: Vec<_> =
+            active.flat_map(|it| it.stripes()).map(|it| self.stripe_evidence(it)).collect();
         volumes.sort_by(|a, b| a.name.cmp(&b.name));
         let with_backups: BTreeSet<_> = match only {
             Some(volumes) => volumes.iter().map(|it| it.id).collect(),
@@ -113,7 +114,7 @@ impl ClusterView {
         }
     }
 
-    fn disk_evidence(&self, disk: DiskStatus) -> Option<(DiskId, DiskEvidence)> {
+    fn disk_evidence(&self, disk: DiskStatus) -> Option<(DriveId, DiskEvidence)> {
         let id = disk.id.parse().ok()?;
         // Check the live usage too, because the catalogue's fullness lags by some seconds.
         let fullness = match (disk.fullness, disk.used_percent.zip(disk.limits)) {
@@ -123,7 +124,7 @@ impl ClusterView {
             (known, _) => known,
         };
         let evidence = DiskEvidence {
-            node: self.catalogue.disk(id).map_or(self.me.id, |disk| disk.node),
+            node: self.catalogue.drive(id).map_or(self.me.id, |disk| disk.node),
             path: disk.path,
             failure: disk.failure,
             used_percent: disk.used_percent,
@@ -135,33 +136,34 @@ impl ClusterView {
         Some((id, evidence))
     }
 
-    fn volume_evidence(&self, volume: &Volume) -> VolumeEvidence {
-        let replicas = volume.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
+    fn stripe_evidence(&self, stripe: StripeRef<'_>) -> StripeEvidence {
+        let replicas = stripe.set.all().enumerate().map(|(at, replica)| ReplicaEvidence {
             node: replica.node,
             disk: replica.disk.drive(),
-            voter: at < volume.set.members.len(),
-            state: self.replica_state(volume, replica),
+            voter: at < stripe.set.members.len(),
+            state: self.replica_state(stripe, replica),
             last: self.replica(replica.node, replica.replica).map(|held| held.last),
-            doubt: volume.doubts.get(&replica.replica).copied(),
+            doubt: stripe.doubts.get(&replica.replica).copied(),
         });
-        let is_short = volume.set.all().count() < volume.replicas.into();
-        VolumeEvidence {
-            id: volume.id,
-            name: shown_name(volume),
-            engine: volume.attached.map(|attached| attached.node),
-            relays: volume.relays.iter().copied().collect(),
-            is_shown: !volume.is_internal() && !volume.is_in_trash(),
-            is_writable: volume.attached.is_some_and(|attached| !attached.read_only),
-            awaits_revert: volume.revert.is_some(),
-            not_serving: self.why_not_serving(volume),
-            share_error: self.share_error(volume),
-            replicas_wanted: volume.replicas.into(),
-            min_replicas: self.catalogue.minimum_in_force(volume).into(),
+        let is_short = stripe.set.all().count() < stripe.volume.replicas.into();
+        StripeEvidence {
+            id: stripe.id,
+            name: shown_name(stripe.volume),
+            engine: stripe.volume.attached.map(|attached| attached.node),
+            relays: stripe.volume.relays.iter().copied().collect(),
+            is_shown: !stripe.volume.is_internal() && !stripe.volume.is_in_trash(),
+            is_writable: stripe.volume.attached.is_some_and(|attached| !attached.read_only),
+            awaits_revert: stripe.volume.revert.is_some(),
+            missing_stripes: stripe.volume.missing_stripes().map(|it| it.place().index).collect(),
+            not_serving: self.why_not_serving(stripe),
+            share_error: self.share_error(stripe.volume),
+            replicas_wanted: stripe.volume.replicas.into(),
+            min_replicas: self.catalogue.minimum_in_force(stripe).into(),
             replicas: replicas.collect(),
             placement_problem: is_short
-                .then(|| placement::obstacle(&self.catalogue, volume))
+                .then(|| placement::obstacle(&self.catalogue, stripe))
                 .flatten(),
-            qos: qos::to_api(volume),
+            qos: qos::to_api(stripe.volume),
             keys: Vec::new(),
         }
     }
@@ -169,13 +171,13 @@ impl ClusterView {
     /// Why an attached volume cannot serve I/O. This also checks the node's list of waiting
     /// volumes, because an engine stays in the state `serving` while it waits for leases or a
     /// quorum.
-    fn why_not_serving(&self, volume: &Volume) -> Option<String> {
-        let node = volume.attached?.node;
-        let state = self.state(volume, self.engine(volume));
+    fn why_not_serving(&self, stripe: StripeRef<'_>) -> Option<String> {
+        let node = stripe.volume.attached?.node;
+        let state = self.state(stripe, self.engine(stripe));
         if state != VolumeState::Serving {
             return Some(state.to_string());
         }
-        let (_, reason) = self.report(node)?.waiting.iter().find(|(id, _)| *id == volume.id)?;
+        let (_, reason) = self.report(node)?.waiting.iter().find(|(id, _)| *id == stripe.id)?;
         Some(format!("it {reason}"))
     }
 
@@ -190,7 +192,7 @@ impl ClusterView {
         }
         let holder = self.catalogue.attached_node(volume)?;
         let is_current = attachment == self.catalogue.attachment_no(volume.id).get().to_string();
-        let is_gone = self.engine(volume).is_none_or(|engine| engine.sessions == 0)
+        let is_gone = volume.stripes().filter_map(|it| self.engine(it)).all(|it| it.sessions == 0)
             || self.reports.get(&holder).is_some_and(Result::is_err);
         (is_current && is_gone)
             .then(|| format!("its server on {} is not connected", self.name(holder)))

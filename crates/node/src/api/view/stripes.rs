@@ -1,44 +1,58 @@
-//! Describes the stripes of a volume as one volume.
+//! Adds up the stripes of a volume, which users see as one.
 
 use super::ClusterView;
-use holdfast_api::types::{VolumeState, VolumeStatus};
-use holdfast_meta::{Catalogue, Volume};
-use std::collections::BTreeMap;
+use crate::peer::IoCounters;
+use holdfast_api::types::{ReplicaStatus, VolumeState};
+use holdfast_meta::{StripeRef, Volume};
 
-impl ClusterView {
-    pub(super) fn status(&self, volume: &Volume) -> VolumeStatus {
-        let mut whole = self.status_of_stripe(volume);
-        for stripe in self.catalogue.stripes(volume.id).skip(1).map(|it| self.status_of_stripe(it))
-        {
-            if whole.state == VolumeState::Serving {
-                whole.state = stripe.state;
-            }
-            whole.replicas.extend(stripe.replicas);
-            whole.min_replicas = whole.min_replicas.min(stripe.min_replicas);
-            whole.generation += stripe.generation.saturating_sub(1);
-            whole.commit_lsn += stripe.commit_lsn;
-            whole.applied_lsn += stripe.applied_lsn;
-            whole.sessions = whole.sessions.max(stripe.sessions);
-            whole.in_flight += stripe.in_flight;
-            let (sum, more) = (&mut whole.counters, stripe.counters);
-            sum.reads += more.reads;
-            sum.read_bytes += more.read_bytes;
-            sum.writes += more.writes;
-            sum.write_bytes += more.write_bytes;
-            sum.discards += more.discards;
-            sum.flushes += more.flushes;
-            sum.errors += more.errors;
-        }
-        whole
-    }
+/// The fields of a volume's status that its stripes determine.
+pub(super) struct StripeSum {
+    pub(super) state: VolumeState,
+    pub(super) replicas: Vec<ReplicaStatus>,
+    pub(super) generation: u64,
+    pub(super) commit_lsn: u64,
+    pub(super) applied_lsn: u64,
+    pub(super) sessions: u64,
+    pub(super) in_flight: u64,
+    pub(super) counters: IoCounters,
 }
 
-/// Adds the other stripes of each volume. The first stripe of a volume comes first.
-pub(super) fn with_stripes<'a>(
-    catalogue: &'a Catalogue,
-    volumes: &[&'a Volume],
-) -> Vec<&'a Volume> {
-    // The given records come last and so win, because one may be the placeholder of a snapshot.
-    let all = volumes.iter().flat_map(|it| catalogue.stripes(it.id)).chain(volumes.iter().copied());
-    all.map(|it| (it.id, it)).collect::<BTreeMap<_, _>>().into_values().collect()
+impl ClusterView {
+    pub(super) fn sum_stripes(&self, volume: &Volume) -> StripeSum {
+        let engines = || volume.stripes().filter_map(|it| self.engine(it));
+        let count = |field: fn(IoCounters) -> u64| engines().map(|it| field(it.counters)).sum();
+        let mut states = volume.stripes().map(|it| self.state(it, self.engine(it)));
+        let replicas = volume.stripes().flat_map(|stripe| {
+            let (all, voters) = (stripe.get().set.all().enumerate(), stripe.set.members.len());
+            all.map(move |(at, copy)| self.copy(stripe, copy, at < voters, self.engine(stripe)))
+        });
+        let set_changes = volume.stripes().map(|it| it.set.generation.get().saturating_sub(1));
+        StripeSum {
+            state: states.find(|it| *it != VolumeState::Serving).unwrap_or(VolumeState::Serving),
+            replicas: replicas.collect(),
+            generation: 1 + set_changes.sum::<u64>(),
+            commit_lsn: engines().map(|it| it.commit.get()).sum(),
+            applied_lsn: volume.stripes().map(|it| self.applied_lsn(it)).sum(),
+            sessions: engines().map(|it| it.sessions).max().unwrap_or(0),
+            in_flight: engines().map(|it| it.in_flight).sum(),
+            counters: IoCounters {
+                reads: count(|it| it.reads),
+                read_bytes: count(|it| it.read_bytes),
+                writes: count(|it| it.writes),
+                write_bytes: count(|it| it.write_bytes),
+                discards: count(|it| it.discards),
+                flushes: count(|it| it.flushes),
+                errors: count(|it| it.errors),
+            },
+        }
+    }
+
+    /// The applied LSN of the replica beside the engine, or else the highest.
+    fn applied_lsn(&self, stripe: StripeRef<'_>) -> u64 {
+        let engine = stripe.volume.attached.map(|it| it.node);
+        let held = stripe.set.all().filter_map(|it| {
+            Some((Some(it.node) == engine, self.replica(it.node, it.replica)?.applied))
+        });
+        held.max().map_or(0, |(_, applied)| applied.get())
+    }
 }

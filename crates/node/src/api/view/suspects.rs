@@ -9,8 +9,8 @@ use crate::{
 };
 use futures_util::future::join_all;
 use holdfast_api::types::SHARE_STATE_LABEL;
-use holdfast_meta::Volume;
-use holdfast_types::VolumeId;
+use holdfast_meta::{StripeRef, Volume};
+use holdfast_types::{StripeId, VolumeId};
 use std::collections::BTreeSet;
 
 pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
@@ -29,19 +29,23 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
         good_disks.extend(found.disks.iter().filter(|(_, failed)| !failed).map(|(disk, _)| *disk));
         replicas.extend(found.absent.into_iter().chain(found.suspect));
         replicas.extend(found.lagging.into_iter().map(|(replica, _)| replica));
-        suspects.extend(found.not_serving);
+        suspects.extend(found.not_serving.into_iter().map(StripeId::volume));
     }
     for full in spaces.iter().filter(|space| space.free_bytes < FULL_BELOW_BYTES) {
         good_disks.remove(&full.disk);
     }
-    let is_suspect = |volume: &&Volume| {
-        volume.set.members.len() < volume.replicas.into()
-            || !volume.set.learners.is_empty()
-            || !volume.doubts.is_empty()
-            || volume
+    let is_unhealthy = |stripe: StripeRef<'_>| {
+        stripe.set.members.len() < stripe.volume.replicas.into()
+            || !stripe.set.learners.is_empty()
+            || !stripe.doubts.is_empty()
+            || stripe
                 .set
                 .all()
                 .any(|it| !good_disks.contains(&it.disk) || replicas.contains(&it.replica))
+    };
+    let is_suspect = |volume: &&Volume| {
+        volume.stripes().any(is_unhealthy)
+            || volume.missing_stripes().next().is_some()
             || volume.attached.is_some_and(|attached| !answered.contains(&attached.node))
             || volume.revert.is_some()
             || volume.labels.contains_key(SHARE_STATE_LABEL)

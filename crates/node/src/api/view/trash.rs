@@ -3,17 +3,17 @@
 use super::ClusterView;
 use crate::cluster::{Cluster, Scope};
 use holdfast_meta::ReplicaMember;
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use std::collections::BTreeMap;
 
 impl ClusterView {
     /// Asks only the nodes of such drives, so it normally sends no query.
-    pub(super) async fn measure_trash(&self, cluster: &Cluster) -> BTreeMap<DiskId, u64> {
+    pub(super) async fn measure_trash(&self, cluster: &Cluster) -> BTreeMap<DriveId, u64> {
         let copies = self.trash_on_short_drives();
         let scope = Scope::everything(copies.iter().map(|it| it.node));
         let spaces = cluster.disk_space(&scope).await;
         let held: BTreeMap<_, _> = spaces.into_iter().flat_map(|it| it.replicas).collect();
-        let mut drives = BTreeMap::<DiskId, u64>::new();
+        let mut drives = BTreeMap::<DriveId, u64>::new();
         for copy in copies {
             if let Some(bytes) = held.get(&copy.replica).filter(|it| **it > 0) {
                 *drives.entry(copy.disk.drive()).or_default() += bytes;
@@ -23,8 +23,7 @@ impl ClusterView {
     }
 
     fn trash_on_short_drives(&self) -> Vec<ReplicaMember> {
-        let stripes = self.catalogue.trash().flat_map(|it| self.catalogue.stripes(it.id));
-        let copies = stripes.flat_map(|it| it.set.all());
+        let copies = self.catalogue.trash().flat_map(|it| it.copies());
         copies.filter(|it| self.is_short(it.disk.drive())).copied().collect()
     }
 }

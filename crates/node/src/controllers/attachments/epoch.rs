@@ -26,7 +26,7 @@ pub(super) async fn revoked(
     mut touched: watch::Receiver<()>,
 ) {
     let is_revoked = |catalogue: &Catalogue| {
-        catalogue.stripes(volume).any(|it| it.epoch > epoch && it.has_doubt(Doubt::Diverged))
+        catalogue.volume(volume).is_some_and(|it| it.epoch > epoch && has_diverged(it))
     };
     while !is_revoked(&cluster.catalogue()) {
         if touched.changed().await.is_err() {
@@ -44,9 +44,8 @@ impl AttachmentTask {
             self.cluster.record_progress().await?;
             self.has_findings = false;
         }
-        match self.cluster.catalogue().stripes(self.volume).find(|it| it.has_doubt(Doubt::Diverged))
-        {
-            Some(stripe) => Err(AttachFailure::Diverged(stripe.name.clone())),
+        match self.cluster.catalogue().volume(self.volume).filter(|it| has_diverged(it)) {
+            Some(volume) => Err(AttachFailure::Diverged(volume.name.clone())),
             None => Ok(()),
         }
     }
@@ -64,7 +63,7 @@ impl AttachmentTask {
     async fn skip_epochs(&self, volume: &Volume) -> Result<(), AttachFailure> {
         let cluster = &self.cluster;
         let catalogue = cluster.catalogue();
-        let holders = catalogue.stripes(volume.id).flat_map(|it| it.set.all()).map(|it| it.node);
+        let holders = volume.copies().map(|it| it.node);
         let mut unheard: Vec<_> =
             holders.filter(|it| cluster.meta.was_silent_at_start(*it)).collect();
         if !unheard.is_empty() {
@@ -85,11 +84,13 @@ impl AttachmentTask {
     }
 
     /// Acquires a new epoch. Returns `None` if the volume is not currently attached to this node.
-    pub(super) async fn acquire_epoch(&mut self) -> Result<Option<Volume>, AttachFailure> {
+    pub(super) async fn acquire_epoch(&mut self) -> Result<Option<Epoch>, AttachFailure> {
         // Wait for a clone's first replicas before acquiring an epoch, because the repair
         // controller can restart a failed clone only before its first epoch.
         let (id, mut catalogues) = (self.volume, self.cluster.meta.catalogue());
-        let may_start = |it: &Arc<Catalogue>| !it.stripes(id).any(Volume::awaits_first_members);
+        let may_start = |it: &Arc<Catalogue>| {
+            !it.volume(id).is_some_and(|it| it.stripes().any(|it| it.awaits_first_members()))
+        };
         tokio::select! {
             biased;
             _ = catalogues.wait_for(may_start) => {}
@@ -103,7 +104,7 @@ impl AttachmentTask {
             let node = self.cluster.me.id;
             let grant = Command::GrantEpoch { volume: self.volume, node, expected };
             match self.cluster.propose(grant).await {
-                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted.into())),
+                Ok(CommandOutcome::Volume(granted)) => return Ok(Some(granted.epoch)),
                 Ok(other) => {
                     return Err(AttachFailure::UnexpectedGrant(Box::new(other)));
                 }
@@ -121,4 +122,8 @@ impl AttachmentTask {
             }
         }
     }
+}
+
+fn has_diverged(volume: &Volume) -> bool {
+    volume.stripes().any(|it| it.has_doubt(Doubt::Diverged))
 }

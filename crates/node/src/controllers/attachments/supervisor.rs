@@ -85,10 +85,9 @@ impl AttachmentSupervisor {
                 }
             };
             // The volume of a task that has ended may have been attached again meanwhile.
-            volumes.extend(ended.take().into_iter().flat_map(VolumeId::stripes));
+            volumes.extend(ended.take());
             for &volume in &volumes {
-                let is_served =
-                    self.volumes.get(&volume.whole()).is_some_and(|it| !it.desired.is_closed());
+                let is_served = self.volumes.get(&volume).is_some_and(|it| !it.desired.is_closed());
                 has_new_peers |=
                     self.lease_peers.follow(&catalogue, cluster.me.id, volume, is_served);
             }
@@ -96,7 +95,7 @@ impl AttachmentSupervisor {
             if has_new_peers {
                 self.update_peers(&catalogue).await?;
             }
-            for volume in BTreeSet::from_iter(volumes.into_iter().map(VolumeId::whole)) {
+            for volume in volumes {
                 self.follow(&catalogue, volume);
             }
             tokio::select! {

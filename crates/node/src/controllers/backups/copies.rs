@@ -47,17 +47,19 @@ impl Backups {
 
     /// Estimates a volume's data from a replica of its first stripe.
     async fn data_bytes(&self, volume: VolumeId) -> u64 {
-        for member in self.cluster.volume(volume).into_iter().flat_map(|it| it.set.members) {
+        let sample = volume.first_stripe();
+        let members = self.cluster.catalogue().stripe(sample).map(|it| it.set.members.clone());
+        for member in members.unwrap_or_default() {
             let asked = self.cluster.query(
                 member.node,
-                PeerQuery::SpaceOf { volumes: vec![volume] },
+                PeerQuery::SpaceOf { volumes: vec![sample] },
                 crate::cluster::REPORT_MAX,
             );
             if let Ok(PeerResponse::Space(disks)) = asked.await
                 && let Some((_, bytes)) =
                     disks.iter().flat_map(|it| &it.replicas).find(|it| it.0 == member.replica)
             {
-                return bytes.saturating_mul(volume.stripe().count.into());
+                return bytes.saturating_mul(volume.stripe_count().into());
             }
         }
         0

@@ -63,7 +63,7 @@ fn startable(
     for volume in catalogue.volumes_with_drills() {
         if local.contains(&volume.id) || catalogue.drill_view(volume.id).is_some() {
             begun += 1;
-        } else if volume.unconfirmed.is_none() && !volume.snapshots_unchecked {
+        } else if !volume.is_unconfirmed() && !volume.snapshots_unchecked {
             let requests = volume
                 .drills()
                 .filter_map(|(target, it)| Some((it.requested_ms?, volume.id, target.clone())));

@@ -10,7 +10,7 @@ use super::{Engine, RETRY_FIRST, RETRY_MAX, registry::Transfer};
 use crate::peer::TransferRole;
 use holdfast_backup::{Repository, Result};
 use holdfast_meta::{BackupChange, Inflow, InflowStage, Volume};
-use holdfast_types::{Backoff, SnapshotId};
+use holdfast_types::{Backoff, SnapshotId, StripePlace};
 use parking_lot::Mutex;
 use std::{collections::VecDeque, sync::atomic::Ordering::SeqCst};
 use tokio::{sync::watch, time::timeout};
@@ -34,6 +34,7 @@ pub(super) async fn follow(
             is_marked,
             markers,
             advanced: Mutex::default(),
+            finished: Mutex::default(),
         };
         let run = async {
             match (&inflow.stage, demands) {
@@ -71,6 +72,8 @@ struct Task<'a> {
     is_marked: bool,
     /// The markers that the replicas may hold, oldest first.
     markers: Mutex<VecDeque<SnapshotId>>,
+    /// The stripes whose restore had ended before another stripe was recovered from an older replica.
+    finished: Mutex<Vec<StripePlace>>,
     /// When a standby last gave its position to the catalogue.
     advanced: Mutex<Option<tokio::time::Instant>>,
 }

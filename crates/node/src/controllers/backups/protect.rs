@@ -127,7 +127,7 @@ pub(super) async fn follow(
             feed = None;
         }
         let found = |it: &Volume| {
-            let history = backups.cluster.catalogue().history(it);
+            let history = it.backup_history();
             Some((
                 destination(it)?,
                 history,
@@ -263,7 +263,8 @@ impl Shipper {
     fn running_base(&self, catalogue: &Catalogue, lsn: u64) -> Option<u64> {
         let jobs = catalogue.backup_jobs(self.engine.volume, &self.target).into_iter();
         let is_enough = |view: &Volume| {
-            view.origin.as_ref().and_then(|it| catalogue.position(it.snapshot)) >= Some(lsn)
+            view.origin.as_ref().and_then(|it| catalogue.snapshot(it.snapshot)?.position())
+                >= Some(lsn)
         };
         jobs.filter(|(view, job)| job.kind == BackupKind::Base && is_enough(view))
             .map(|(_, job)| job.id)

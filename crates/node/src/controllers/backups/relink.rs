@@ -85,8 +85,7 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
         let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
         let candidates = candidates.into_iter().flatten();
-        let chosen = candidates
-            .max_by(|a, b| compare(backups.cluster.catalogue().history(&volume), current, a, b));
+        let chosen = candidates.max_by(|a, b| compare(volume.backup_history(), current, a, b));
         let Some((repository, root)) = chosen else { continue };
         let keep_s = stored_settings(&root).protection_keep_s;
         let is_known =

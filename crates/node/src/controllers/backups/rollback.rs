@@ -33,7 +33,7 @@ pub(super) async fn check_log(
     }
     let catalogue = latest(engine).await?;
     let Some(volume) = rolled_back(&catalogue) else { return Ok(()) };
-    if catalogue.history(&volume) == history {
+    if volume.backup_history() == history {
         branch(engine, &volume, reached.epoch).await?;
     }
     Err(Error::Superseded)
@@ -86,11 +86,11 @@ pub(super) async fn check_backup(
         && stored > known_position(&catalogue, new)
         && present_position(engine, &catalogue, volume.id).await.is_some_and(|it| stored > it);
     if is_ahead {
-        if catalogue.history(&volume) == new.backup.history {
+        if volume.backup_history() == new.backup.history {
             branch(engine, &volume, 0).await?;
             catalogue = latest(engine).await?;
         }
-        new.backup.history = catalogue.history(catalogue.volume(volume.id).unwrap_or(&volume));
+        new.backup.history = catalogue.volume(volume.id).unwrap_or(&volume).backup_history();
     }
     Ok(())
 }
@@ -116,21 +116,18 @@ async fn stored_position(
 
 /// A lower bound of the volume's position. It can lag, so it only rules a rollback out.
 fn known_position(catalogue: &Catalogue, new: &NewBackup) -> u64 {
-    let stripes = catalogue.stripes(new.owner.volume);
+    let stripes = catalogue.volume(new.owner.volume).into_iter().flat_map(Volume::stripes);
     let recorded: u64 =
-        stripes.map(|it| it.id.stripe().position(catalogue.bounds(it).commit.1)).sum();
+        stripes.map(|it| it.id.place().position(catalogue.bounds(it).commit.1)).sum();
     let snapshots = catalogue.snapshots_of(new.owner.volume);
-    snapshots
-        .filter_map(|it| catalogue.position(it.id))
-        .fold(recorded.max(new.backup.lsn), u64::max)
+    snapshots.filter_map(|it| it.position()).fold(recorded.max(new.backup.lsn), u64::max)
 }
 
 /// An upper bound of every position that the volume had committed before the call. It needs the
 /// intact logs of a majority of each stripe's voters.
 async fn present_position(engine: &Engine, catalogue: &Catalogue, id: VolumeId) -> Option<u64> {
     let (cluster, mut position) = (&engine.backups.cluster, 0);
-    let stripes: Vec<_> = catalogue.stripes(id).collect();
-    for stripe in stripes {
+    for stripe in &catalogue.volume(id)?.stripes {
         let voters = &stripe.set.members;
         let asked: Vec<_> = voters
             .iter()
@@ -141,7 +138,7 @@ async fn present_position(engine: &Engine, catalogue: &Catalogue, id: VolumeId) 
         if states.len() <= voters.len() / 2 {
             return None;
         }
-        position += stripe.id.stripe().position(states.iter().map(|it| it.last.lsn).max()?);
+        position += stripe.id.place().position(states.iter().map(|it| it.last.lsn).max()?);
     }
     Some(position)
 }

@@ -228,9 +228,9 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
     serde_json::json!(VolumeSettings {
         name: volume.name.to_string(),
         logical_block_bytes: volume.logical_block_bytes,
-        stripes: volume.id.is_striped().then(|| volume.id.stripe().count),
+        stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),
         replicas: volume.replicas,
-        min_replicas: volume.min_replicas,
+        min_replicas: volume.min_replicas(),
         encrypted: volume.wrapped_key.is_some(),
         tags: volume.rules.tags.iter().map(ToString::to_string).collect(),
         zones: match volume.rules.zones {

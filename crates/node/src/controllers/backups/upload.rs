@@ -122,10 +122,8 @@ impl Upload<'_> {
         let (volume, snapshot) = {
             let catalogue = backups.cluster.catalogue();
             (
-                catalogue.volume(self.origin.volume).map(|it| (it.clone(), catalogue.history(it))),
-                catalogue
-                    .snapshot(self.origin.snapshot)
-                    .map(|it| (it.clone(), catalogue.position(it.id))),
+                catalogue.volume(self.origin.volume).map(|it| (it.clone(), it.backup_history())),
+                catalogue.snapshot(self.origin.snapshot).map(|it| (it.clone(), it.position())),
             )
         };
         let (Some((volume, history)), Some((snapshot, position))) = (volume, snapshot) else {

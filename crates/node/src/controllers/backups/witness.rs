@@ -113,7 +113,7 @@ impl Witness for TargetWitness {
         let Some(volume) = writer_of(&catalogue, &self.target, id) else { return };
         let cluster = self.cluster.meta.cluster().unwrap_or_default();
         let listing = listings::derive(
-            catalogue.history(volume),
+            volume.backup_history(),
             Owner { cluster, volume: volume.id },
             id,
             number,

@@ -11,7 +11,7 @@ use holdfast_meta::{
     Destruction, FoundReplica, LifecyclePhase, ProposeError, ReplicaLabel, ReplicaMember,
     ReplicaState, RetainReason,
 };
-use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, StripeId};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
@@ -22,7 +22,7 @@ const EVIDENCE_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate {
     pub(super) disk: DiskId,
-    pub(super) volume: VolumeId,
+    pub(super) stripe: StripeId,
     pub(super) replica: ReplicaId,
 }
 
@@ -64,14 +64,15 @@ pub(super) async fn permit(
     candidate: Candidate,
     is_reachable: impl Fn(NodeId) -> bool,
 ) -> Result<Permit<'_>, Refusal> {
-    let (Candidate { disk, volume, replica }, asked) = (candidate, Instant::now());
-    let active = cluster.volume(volume).filter(|it| it.phase == LifecyclePhase::Active);
-    let mut voters = active.map(|it| it.set.members).unwrap_or_default();
+    let (Candidate { disk, stripe, replica }, asked) = (candidate, Instant::now());
+    let catalogue = cluster.catalogue();
+    let active = catalogue.stripe(stripe).filter(|it| it.volume.phase == LifecyclePhase::Active);
+    let mut voters = active.map(|it| it.set.members.clone()).unwrap_or_default();
     voters.retain(|voter| is_reachable(voter.node));
-    let voters = ask(cluster, volume, voters).await;
+    let voters = ask(cluster, stripe, voters).await;
     // The local catalogue may be stale, and the volume may have been recovered from this very replica.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
-    let status = cluster.shard.status_of(vec![volume]).await?;
+    let status = cluster.shard.status_of(vec![stripe]).await?;
     let open = status.disks.iter().find(|it| it.disk == disk && it.failure.is_none());
     let held = open.ok_or(Refusal::NoDisk)?.replicas.iter().find(|it| it.replica == replica);
     let held = held.ok_or(Refusal::Absent)?;
@@ -81,7 +82,7 @@ pub(super) async fn permit(
         None => false,
     };
     let state = state(replica, &SurvivingState::of(held));
-    let found = FoundReplica { node: cluster.me.id, disk, volume, state, label, has_local_origin };
+    let found = FoundReplica { node: cluster.me.id, disk, stripe, state, label, has_local_origin };
     cluster.catalogue().may_destroy(cluster.meta.status().incarnation, what, &found, &voters)?;
     Ok(Permit { cluster, candidate, what, is_suspect: held.suspect, asked })
 }
@@ -98,17 +99,17 @@ pub(super) async fn delete(
 impl Permit<'_> {
     /// This fails while an engine on this node still uses the replica.
     async fn delete(self) -> Result<(), Refusal> {
-        let Candidate { disk, volume, replica } = self.check(Destruction::Delete)?;
+        let Candidate { disk, stripe, replica } = self.check(Destruction::Delete)?;
         Ok(match self.is_suspect {
-            true => self.cluster.shard.discard_replica(disk, volume, replica).await,
-            false => self.cluster.shard.delete_replica(disk, volume, replica).await,
+            true => self.cluster.shard.discard_replica(disk, stripe, replica).await,
+            false => self.cluster.shard.delete_replica(disk, stripe, replica).await,
         }?)
     }
 
     /// Discards the replica's damaged log. The engine of `epoch` must have fenced it.
     pub(super) async fn reset(self, epoch: Epoch) -> Result<(), Refusal> {
-        let Candidate { disk, volume, replica } = self.check(Destruction::Reset)?;
-        Ok(self.cluster.shard.reset_replica(disk, volume, replica, epoch).await?)
+        let Candidate { disk, stripe, replica } = self.check(Destruction::Reset)?;
+        Ok(self.cluster.shard.reset_replica(disk, stripe, replica, epoch).await?)
     }
 
     fn check(&self, what: Destruction) -> Result<Candidate, Refusal> {
@@ -117,11 +118,11 @@ impl Permit<'_> {
     }
 }
 
-async fn ask(cluster: &Cluster, volume: VolumeId, voters: Vec<ReplicaMember>) -> Vec<ReplicaState> {
+async fn ask(cluster: &Cluster, stripe: StripeId, voters: Vec<ReplicaMember>) -> Vec<ReplicaState> {
     let ask = |voter: ReplicaMember| {
         let cluster = cluster.clone();
         async move {
-            let remains = cluster.surviving_state(voter.node, volume, voter.replica).await;
+            let remains = cluster.surviving_state(voter.node, stripe, voter.replica).await;
             Some(state(voter.replica, &remains.ok()?))
         }
     };
@@ -129,10 +130,10 @@ async fn ask(cluster: &Cluster, volume: VolumeId, voters: Vec<ReplicaMember>) ->
     asked.join_all().await.into_iter().flatten().collect()
 }
 
-async fn holds(cluster: &Cluster, volume: VolumeId) -> Result<bool, ShardGone> {
-    let status = cluster.shard.status_of(vec![volume]).await?;
+async fn holds(cluster: &Cluster, stripe: StripeId) -> Result<bool, ShardGone> {
+    let status = cluster.shard.status_of(vec![stripe]).await?;
     let working = status.disks.iter().filter(|disk| disk.failure.is_none());
-    Ok(working.flat_map(|it| &it.replicas).any(|it| it.volume == volume && !it.map_lost))
+    Ok(working.flat_map(|it| &it.replicas).any(|it| it.volume == stripe && !it.map_lost))
 }
 
 fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {

@@ -25,16 +25,15 @@ impl Reconciler {
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
             let mut label_reports = Vec::new();
             for held in &disk.replicas {
-                let Some(volume) = catalogue.volume(held.volume) else {
+                let Some(stripe) = catalogue.stripe(held.volume) else {
                     self.delete_forgotten_view(disk.disk, held);
                     continue;
                 };
-                match label_action(catalogue, volume, held, incarnation) {
+                match label_action(catalogue, stripe, held, incarnation) {
                     Some(LabelAction::Report(report)) => {
-                        let owner = catalogue.disk(disk.disk).map(|known| known.node);
-                        let restored =
-                            catalogue.unconfirmed_volume(volume.id).map(|it| it.incarnation);
-                        let state = (restored, volume.set.generation, volume.history, owner);
+                        let owner = catalogue.part(disk.disk).map(|known| known.drive.node);
+                        let restored = stripe.unconfirmed.as_ref().map(|it| it.incarnation);
+                        let state = (restored, stripe.set.generation, stripe.history, owner);
                         if self.reported_labels.get(&held.replica) != Some(&state) {
                             // Correct the catalogue before reporting the label. The report may
                             // confirm the volume, and the catalogue then ignores such corrections.
@@ -43,7 +42,7 @@ impl Reconciler {
                                 || !self
                                     .search_for_snapshots(
                                         catalogue,
-                                        volume,
+                                        stripe,
                                         disk.disk,
                                         held.replica,
                                     )
@@ -82,7 +81,7 @@ impl Reconciler {
             path: disk.label.clone(),
             capacity_bytes: self
                 .disks
-                .capacity_and_open_time(disk.disk)
+                .capacity_and_open_time(disk.disk.drive())
                 .map_or(0, |(capacity, _)| capacity),
         };
         let reported = label_reports

@@ -13,7 +13,7 @@ use crate::{
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{Catalogue, LifecyclePhase, ReplicaMember};
 use holdfast_replica::VolumeReport;
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DiskId, NodeId, StripeId, VolumeId};
 use std::{
     collections::BTreeSet,
     time::{Duration, Instant},
@@ -58,10 +58,10 @@ impl Reconciler {
                 self.searched.clear();
                 tracker.invalidate();
             }
-            let mut volumes = match tracker.next(&catalogue, now) {
+            let mut stripes = match tracker.next(&catalogue, now) {
                 Pass::Full => {
                     self.cluster.close_departed();
-                    let all = self.local_volumes(&catalogue).await?;
+                    let all = self.local_stripes(&catalogue).await?;
                     self.release_origins(&catalogue).await.map_err(|_| NodeError::shard_gone())?;
                     tracker.resynced(all.len(), now);
                     self.cluster.work.add(Work::Resync, all.len());
@@ -69,15 +69,15 @@ impl Reconciler {
                 }
                 Pass::Changed(changed) => {
                     self.cluster.work.add(Work::Reconcile, changed.len());
-                    changed
+                    changed.into_iter().flat_map(VolumeId::stripes).collect()
                 }
             };
             if now >= retry_at {
                 self.cluster.work.add(Work::Reconcile, unfinished.len());
-                volumes.append(&mut unfinished);
+                stripes.append(&mut unfinished);
                 retry_at = now + RETRY_INTERVAL;
             }
-            self.run_pass(&catalogue, &Vec::from_iter(volumes), &mut unfinished).await?;
+            self.run_pass(&catalogue, &Vec::from_iter(stripes), &mut unfinished).await?;
             declare_tags(&self.cluster, &self.placement).await;
             tokio::select! {
                 changed = catalogues.changed() => if changed.is_err() { return Ok(()) },
@@ -91,10 +91,10 @@ impl Reconciler {
     async fn run_pass(
         &mut self,
         catalogue: &Catalogue,
-        volumes: &[VolumeId],
-        unfinished: &mut BTreeSet<VolumeId>,
+        stripes: &[StripeId],
+        unfinished: &mut BTreeSet<StripeId>,
     ) -> Result<(), NodeError> {
-        let mut rest = volumes;
+        let mut rest = stripes;
         // An empty batch runs too, because leases and dropped replicas do not depend on it.
         loop {
             let (batch, later) = rest.split_at(rest.len().min(BATCH_VOLUMES));
@@ -103,15 +103,15 @@ impl Reconciler {
                 unfinished.extend(rest);
                 return Ok(());
             }
-            for &volume in batch {
+            for &stripe in batch {
                 match is_at_rest(
                     catalogue,
                     self.cluster.me.id,
-                    volume,
-                    &local_replicas(&status, volume),
+                    stripe,
+                    &local_replicas(&status, stripe),
                 ) {
-                    true => unfinished.remove(&volume),
-                    false => unfinished.insert(volume),
+                    true => unfinished.remove(&stripe),
+                    false => unfinished.insert(stripe),
                 };
             }
             rest = later;
@@ -122,21 +122,21 @@ impl Reconciler {
     }
 
     /// The volumes that the catalogue places on this node, and those of which a disk holds a replica.
-    async fn local_volumes(&self, catalogue: &Catalogue) -> Result<BTreeSet<VolumeId>, NodeError> {
+    async fn local_stripes(&self, catalogue: &Catalogue) -> Result<BTreeSet<StripeId>, NodeError> {
         let status = self.cluster.shard.status().await.map_err(|_| NodeError::shard_gone())?;
         let held = status.disks.iter().flat_map(|disk| &disk.replicas).map(|held| held.volume);
-        Ok(catalogue.volumes_on(self.cluster.me.id).map(|volume| volume.id).chain(held).collect())
+        Ok(catalogue.stripes_on(self.cluster.me.id).map(|stripe| stripe.id).chain(held).collect())
     }
 
-    async fn status_of(&self, volumes: &[VolumeId]) -> Result<ShardStatus, NodeError> {
-        self.cluster.shard.status_of(volumes.to_vec()).await.map_err(|_| NodeError::shard_gone())
+    async fn status_of(&self, stripes: &[StripeId]) -> Result<ShardStatus, NodeError> {
+        self.cluster.shard.status_of(stripes.to_vec()).await.map_err(|_| NodeError::shard_gone())
     }
 }
 
-fn local_replicas(status: &ShardStatus, volume: VolumeId) -> Vec<(DiskId, &VolumeReport)> {
+fn local_replicas(status: &ShardStatus, stripe: StripeId) -> Vec<(DiskId, &VolumeReport)> {
     let all =
         status.disks.iter().flat_map(|disk| disk.replicas.iter().map(|held| (disk.disk, held)));
-    all.filter(|(_, held)| held.volume == volume).collect()
+    all.filter(|(_, held)| held.volume == stripe).collect()
 }
 
 /// Whether this node holds exactly the volume's replicas that the catalogue lists for it, and all are
@@ -144,14 +144,14 @@ fn local_replicas(status: &ShardStatus, volume: VolumeId) -> Vec<(DiskId, &Volum
 fn is_at_rest(
     catalogue: &Catalogue,
     me: NodeId,
-    id: VolumeId,
+    id: StripeId,
     held: &[(DiskId, &VolumeReport)],
 ) -> bool {
-    let Some(volume) = catalogue.volume(id) else { return held.is_empty() };
-    let listed: Vec<_> = volume.set.all().filter(|copy| copy.node == me).collect();
+    let Some(stripe) = catalogue.stripe(id) else { return held.is_empty() };
+    let listed: Vec<_> = stripe.set.all().filter(|copy| copy.node == me).collect();
     let is_intact = |copy: &&ReplicaMember| {
         held.iter().any(|(disk, held)| {
-            (*disk, held.replica, held.history) == (copy.disk, copy.replica, volume.history)
+            (*disk, held.replica, held.history) == (copy.disk, copy.replica, stripe.history)
                 && copy.ready
                 && held.floored
                 && !held.suspect
@@ -159,6 +159,6 @@ fn is_at_rest(
         })
     };
     let is_active =
-        volume.phase == LifecyclePhase::Active && catalogue.unconfirmed_volume(id).is_none();
+        stripe.volume.phase == LifecyclePhase::Active && catalogue.unconfirmed_stripe(id).is_none();
     listed.len() == held.len() && listed.iter().all(is_intact) && (is_active || held.is_empty())
 }

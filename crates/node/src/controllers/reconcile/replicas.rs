@@ -7,7 +7,7 @@ use super::{
 use crate::cluster::{Cluster, PROPOSE_MAX};
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, RetainReason, Volume,
+    Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, RetainReason, StripeRef,
 };
 use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
@@ -19,31 +19,31 @@ impl Reconciler {
     pub(super) async fn reconcile_replica(
         &mut self,
         catalogue: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         member: &ReplicaMember,
         status: &ShardStatus,
     ) -> bool {
         let disk = status.disks.iter().find(|disk| disk.disk == member.disk);
         let disk = disk.map_or(LocalDisk::Absent, |disk| LocalDisk::Open {
             failed: disk.failure.is_some(),
-            held: disk.replicas.iter().find(|held| held.volume == volume.id),
+            held: disk.replicas.iter().find(|held| held.volume == stripe.id),
         });
-        self.report_fault(volume, member, replica_fault(volume, member, disk));
+        self.report_fault(stripe, member, replica_fault(stripe, member, disk));
         if self.healing.contains_key(&member.replica) {
             return true;
         }
-        let mut action = replica_action(catalogue, volume, member, disk);
+        let mut action = replica_action(catalogue, stripe, member, disk);
         if action.as_ref().is_some_and(ReplicaAction::needs_read_barrier) {
             if self.cluster.meta.read_barrier(PROPOSE_MAX).await.is_err() {
                 return false;
             }
             let latest = self.cluster.catalogue();
-            let listed = latest.volume(volume.id).filter(|it| it.set.all().any(|it| it == member));
-            action = listed.and_then(|volume| replica_action(&latest, volume, member, disk));
+            let listed = latest.stripe(stripe.id).filter(|it| it.set.all().any(|it| it == member));
+            action = listed.and_then(|stripe| replica_action(&latest, stripe, member, disk));
         }
         match action {
             Some(action) => {
-                self.carry_out(action, volume, member, disk.report(member.replica)).await
+                self.carry_out(action, stripe, member, disk.report(member.replica)).await
             }
             None => true,
         }
@@ -52,19 +52,19 @@ impl Reconciler {
     async fn carry_out(
         &mut self,
         action: ReplicaAction,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         member: &ReplicaMember,
         held: Option<&VolumeReport>,
     ) -> bool {
         let (id, name, replica, disk) =
-            (volume.id, volume.name.clone(), member.replica, member.disk);
+            (stripe.id, stripe.volume.name.clone(), member.replica, member.disk);
         let shard = self.cluster.shard.clone();
-        let candidate = Candidate { disk, volume: id, replica };
+        let candidate = Candidate { disk, stripe: id, replica };
         match action {
             ReplicaAction::Create(new) => match shard.create_replica(disk, new).await {
                 Ok(()) => {
                     tracing::info!(volume = %id, %name, %replica, %disk, "replica created");
-                    return self.propose(Command::ReplicaReady { volume: id, replica }).await;
+                    return self.propose(Command::ReplicaReady { stripe: id, replica }).await;
                 }
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot create a replica"),
             },
@@ -74,12 +74,12 @@ impl Reconciler {
             ReplicaAction::Delete => match gate::delete(&self.cluster, candidate, |_| true).await {
                 Ok(()) => {
                     tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");
-                    return self.propose(Command::ReplicaGone { volume: id, replica }).await;
+                    return self.propose(Command::ReplicaGone { stripe: id, replica }).await;
                 }
                 // The deletion rests on an outdated record, so the replica becomes an orphan.
                 Err(Refusal::Retained(RetainReason::NewerLabel)) => {
                     return self.cluster.check_catalogue(&ShardStatus::default(), true).await.is_ok()
-                        && self.propose(Command::ReplicaGone { volume: id, replica }).await;
+                        && self.propose(Command::ReplicaGone { stripe: id, replica }).await;
                 }
                 Err(Refusal::Propose(_)) => return false,
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
@@ -110,11 +110,12 @@ impl Reconciler {
     /// Logs a replica's fault once.
     fn report_fault(
         &mut self,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         member: &ReplicaMember,
         fault: Option<ReplicaFault>,
     ) {
-        let (id, name, replica, disk) = (volume.id, &volume.name, member.replica, member.disk);
+        let (id, name, replica, disk) =
+            (stripe.id, &stripe.volume.name, member.replica, member.disk);
         let Some(fault) = fault else {
             self.faults.remove(&replica);
             return;
@@ -122,7 +123,7 @@ impl Reconciler {
         if self.faults.insert(replica, fault) == Some(fault) {
             return;
         }
-        let is_alone = volume.set.all().count() == 1;
+        let is_alone = stripe.set.all().count() == 1;
         match fault {
             ReplicaFault::Missing => tracing::error!(
                 volume = %id, %name, %replica, %disk,
@@ -134,9 +135,12 @@ impl Reconciler {
                     false => "a replacement is built from the other replicas",
                 };
                 tracing::error!(volume = %id, %name, %replica, %disk, "a page of the replica's map is damaged; {next}");
-                self.cluster.events.record(format!(
-                    "volume {name}: a page of the map of this node's replica is damaged; {next}"
-                ));
+                self.cluster.events.record_for(
+                    id,
+                    format!(
+                        "volume {name}: a page of the map of this node's replica is damaged; {next}"
+                    ),
+                );
             }
             ReplicaFault::DamagedLog => {
                 tracing::error!(

@@ -35,13 +35,13 @@ impl Reconciler {
 /// because the catalogue still needs the confirmation.
 fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> Vec<Candidate> {
     let (disk, me) = (status.disk, cluster.me.id);
-    let is_mine = catalogue.disk(disk).is_some_and(|it| it.node == me);
+    let is_mine = catalogue.part(disk).is_some_and(|it| it.drive.node == me);
     let is_left_behind = |held: &VolumeReport| {
         ReplicaLabel::from_bytes(&held.replica_label).is_some_and(|label| {
             // An unknown volume may be the only sign that the catalogue is outdated, so it stays as an
             // orphan. After a gap, another history may be newer than the catalogue too.
             catalogue.is_left_behind(disk, &label)
-                && catalogue.volume(held.volume).is_some_and(|it| {
+                && catalogue.stripe(held.volume).is_some_and(|it| {
                     it.history == held.history || cluster.last_gap() == Incarnation::FIRST
                 })
         })
@@ -55,29 +55,32 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
                 || catalogue.has_returned(held.replica))
     });
     let dropped = catalogue.dropped().filter(|it| (it.copy.disk, it.copy.node) == (disk, me));
-    let dropped = dropped.map(|it| (it.volume, it.copy.replica));
+    let dropped = dropped.map(|it| (it.stripe, it.copy.replica));
     let all = dropped.chain(unlisted.map(|held| (held.volume, held.replica)));
-    all.map(|(volume, replica)| Candidate { disk, volume, replica }).collect()
+    all.map(|(stripe, replica)| Candidate { disk, stripe, replica }).collect()
 }
 
 async fn retire_all(cluster: Cluster, retired: Vec<Candidate>, reported: ReportedReplicas) {
     // Checking reachability first makes a failed node cost one timeout, not one for each replica.
     let reachable: BTreeSet<NodeId> = cluster.summaries().await.into_keys().collect();
-    for retired @ Candidate { volume, replica, .. } in retired {
+    for retired @ Candidate { stripe, replica, .. } in retired {
         let outcome = retire(&cluster, retired, &reachable).await;
         let mut reported = reported.lock();
         match outcome {
             Ok(()) => drop(reported.remove(&replica)),
             Err(Refusal::Retained(reason)) if reported.insert(replica) => {
-                let name =
-                    cluster.volume(volume).map_or(volume.to_string(), |it| it.name.to_string());
-                tracing::info!(%volume, name, %replica, %reason, "superseded replica kept");
-                cluster.events.record(format!(
+                let name = cluster
+                    .volume(stripe.volume())
+                    .map_or(stripe.volume().to_string(), |it| it.name.to_string());
+                tracing::info!(volume = %stripe, name, %replica, %reason, "superseded replica kept");
+                cluster.events.record_for(stripe, format!(
                     "volume {name}: the superseded replica on {} is kept for now, because {reason}",
                     cluster.me.name
                 ));
             }
-            Err(error) => tracing::debug!(%volume, %replica, %error, "cannot delete a replica yet"),
+            Err(error) => {
+                tracing::debug!(volume = %stripe, %replica, %error, "cannot delete a replica yet")
+            }
         }
     }
 }
@@ -88,15 +91,15 @@ async fn retire(
     retired: Candidate,
     reachable: &BTreeSet<NodeId>,
 ) -> Result<(), Refusal> {
-    let Candidate { disk, volume, replica } = retired;
+    let Candidate { disk, stripe, replica } = retired;
     match gate::delete(cluster, retired, |node| reachable.contains(&node)).await {
-        Ok(()) => tracing::info!(%volume, %replica, %disk, "superseded replica deleted"),
+        Ok(()) => tracing::info!(volume = %stripe, %replica, %disk, "superseded replica deleted"),
         // Only the replica's entry among the dropped replicas is left to remove.
         Err(Refusal::Absent | Refusal::Retained(RetainReason::Listed)) => {}
         Err(refusal) => return Err(refusal),
     }
     if cluster.catalogue().dropped().any(|dropped| dropped.copy.replica == replica) {
-        cluster.propose(Command::ReplicaGone { volume, replica }).await?;
+        cluster.propose(Command::ReplicaGone { stripe, replica }).await?;
     }
     Ok(())
 }

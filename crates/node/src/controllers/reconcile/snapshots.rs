@@ -5,7 +5,7 @@ use crate::cluster::PROPOSE_MAX;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
     Catalogue, Command, FeatureLevel, LabelReport, ProposeError, ReplicaLabel, SnapshotChange,
-    Volume,
+    StripeRef,
 };
 use holdfast_replica::NewVolume;
 use holdfast_replica::VolumeReport;
@@ -28,25 +28,25 @@ impl Reconciler {
         origin: SnapshotId,
         read_only: bool,
     ) {
-        let (cluster, volume, replica) = (self.cluster.clone(), new.volume, new.replica);
+        let (cluster, stripe, replica) = (self.cluster.clone(), new.volume, new.replica);
         // The replica is created with its label, which a cluster recovery needs to tell a snapshot
         // view from a clone.
         let (catalogue, incarnation) = (cluster.catalogue(), cluster.meta.status().incarnation);
         let label =
-            catalogue.volume(volume).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
+            catalogue.stripe(stripe).and_then(|it| ReplicaLabel::of(&catalogue, it, incarnation));
         let label = label.map(|it| it.to_bytes()).unwrap_or_default();
         self.heal(replica, async move {
             let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
             while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only, label[..].into()).await {
                 if began.elapsed() > ORIGIN_WAIT {
-                    tracing::warn!(%volume, %origin, %disk, %error, "cannot create the replica of a clone yet");
+                    tracing::warn!(volume = %stripe, %origin, %disk, %error, "cannot create the replica of a clone yet");
                     return;
                 }
                 sleep(backoff.next_delay()).await;
             }
-            tracing::info!(%volume, %replica, %origin, %disk, "replica cloned");
+            tracing::info!(volume = %stripe, %replica, %origin, %disk, "replica cloned");
             // If this fails, the next pass finds the replica and reports it.
-            let _ = cluster.propose(Command::ReplicaReady { volume, replica }).await;
+            let _ = cluster.propose(Command::ReplicaReady { stripe, replica }).await;
         });
     }
 
@@ -65,10 +65,10 @@ impl Reconciler {
     pub(super) async fn release_origins(&self, catalogue: &Catalogue) -> Result<(), ShardGone> {
         for (disk, mut origins) in self.cluster.shard.read_disks(|it| it.origins()).await? {
             origins.retain(|it| {
-                catalogue.snapshot(*it).is_none() && !catalogue.has_several_clones(*it)
+                catalogue.snapshot(it.whole()).is_none() && !catalogue.has_several_clones(*it)
             });
             if origins.is_empty()
-                || catalogue.disk(disk).is_some_and(|it| catalogue.has_clones_in_transit(it))
+                || catalogue.part(disk).is_some_and(|it| catalogue.has_clones_in_transit(it))
             {
                 continue;
             }
@@ -97,21 +97,22 @@ impl Reconciler {
     pub(super) async fn search_for_snapshots(
         &mut self,
         catalogue: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         disk: DiskId,
         replica: ReplicaId,
     ) -> bool {
         if catalogue.feature_level() < FeatureLevel::V4 || self.searched.contains(&replica) {
             return true;
         }
-        if !volume.snapshots_unchecked {
-            let Ok(held) = self.cluster.shard.snapshots(disk, volume.id).await else {
+        if !stripe.volume.snapshots_unchecked {
+            let Ok(held) = self.cluster.shard.snapshots(disk, stripe.id).await else {
                 return true;
             };
-            let request = Command::Snapshot(SnapshotChange::RequestCheck(volume.id));
+            let request = Command::Snapshot(SnapshotChange::RequestCheck(stripe.volume.id));
             let has_forgotten = |catalogue: &Catalogue| {
-                let mut unknown = held.iter().filter(|it| catalogue.snapshot(it.id).is_none());
-                unknown.any(|it| self.cluster.may_have_forgotten(volume.id, it.id, it.lsn))
+                let mut unknown =
+                    held.iter().filter(|it| catalogue.snapshot(it.id.whole()).is_none());
+                unknown.any(|it| self.cluster.may_have_forgotten(stripe.id, it.id, it.lsn))
             };
             // A replica can receive a new snapshot before its node's catalogue does.
             if has_forgotten(catalogue)
@@ -120,9 +121,9 @@ impl Reconciler {
             {
                 return false;
             }
-            if catalogue.snapshots_of(volume.id).next().is_some()
-                && let Some(voter) = volume.set.members.iter().find(|it| it.replica == replica)
-                && self.cluster.check_listed_snapshots(volume, voter).await.is_none()
+            if catalogue.snapshots_of(stripe.volume.id).next().is_some()
+                && let Some(voter) = stripe.set.members.iter().find(|it| it.replica == replica)
+                && self.cluster.check_listed_snapshots(stripe, voter).await.is_none()
             {
                 // A later pass searches again.
                 return true;

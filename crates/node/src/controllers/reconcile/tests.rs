@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_meta::{DiskSpec, NodeSpec, ReplicaMember as Copy};
+use holdfast_types::VolumeId;
 use holdfast_types::{HistoryId, NodeId};
 
 pub(crate) const VOLUME: VolumeId = VolumeId::from_u128(1);
@@ -54,10 +55,10 @@ fn a_replica_on_no_open_disk_at_startup_counts_as_missing() {
         let held = held.iter().map(|n| copy(*n).replica).collect();
         crate::storage::disks::volumes_with_missing_replicas(&catalogue, node, &held)
     };
-    assert_eq!(away(copy(2).node, &[]), [VOLUME]);
+    assert_eq!(away(copy(2).node, &[]), [VOLUME.first_stripe()]);
     assert_eq!(
         away(copy(2).node, &[1, 3]),
-        [VOLUME],
+        [VOLUME.first_stripe()],
         "other nodes' replicas do not replace this node's"
     );
     assert_eq!(away(copy(2).node, &[2]), []);

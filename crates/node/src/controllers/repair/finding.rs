@@ -2,7 +2,7 @@
 
 use crate::peer::{MemberReport, NodeReport, ReplicaReport, Vitals};
 use holdfast_api::types::{ReplicaState, VolumeState};
-use holdfast_meta::{Catalogue, ReplicaMember, Volume};
+use holdfast_meta::{Catalogue, ReplicaMember, StripeRef};
 use holdfast_types::{Lsn, NodeId};
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl Answers {
     pub(super) fn classify(
         &self,
         catalogue: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         copy: &ReplicaMember,
     ) -> Finding {
         let Some(report) = self.reports.get(&copy.node) else { return Finding::Unreachable };
@@ -67,13 +67,13 @@ impl Answers {
             Some(_) => {}
         }
         let rebuilding = || {
-            let mark = self.vitals.get(&copy.node).map(|it| it.rebuild_mark(volume.id));
+            let mark = self.vitals.get(&copy.node).map(|it| it.rebuild_mark(stripe.id));
             Finding::Rebuilding(mark.map(|mark| (held.map(|it| it.last), mark)))
         };
-        let Some((member, commit)) = self.seen_by_engine(catalogue, volume, copy) else {
+        let Some((member, commit)) = self.seen_by_engine(catalogue, stripe, copy) else {
             return match held.filter(|_| copy.ready) {
                 None => rebuilding(),
-                Some(held) if self.is_outdated(volume, held) => Finding::Outdated,
+                Some(held) if self.is_outdated(stripe, held) => Finding::Outdated,
                 Some(_) => Finding::Idle,
             };
         };
@@ -100,17 +100,17 @@ impl Answers {
     fn seen_by_engine(
         &self,
         catalogue: &Catalogue,
-        volume: &Volume,
+        stripe: StripeRef<'_>,
         copy: &ReplicaMember,
     ) -> Option<(&MemberReport, Lsn)> {
-        let engine = self.reports.get(&catalogue.engine_node(volume)?)?.engine(volume.id)?;
+        let engine = self.reports.get(&catalogue.engine_node(stripe.volume)?)?.engine(stripe.id)?;
         let member = engine.members.iter().find(|it| it.replica == copy.replica)?;
-        (engine.state == VolumeState::Serving && engine.epoch >= volume.epoch)
+        (engine.state == VolumeState::Serving && engine.epoch >= stripe.volume.epoch)
             .then_some((member, engine.commit))
     }
 
-    fn is_outdated(&self, volume: &Volume, held: &ReplicaReport) -> bool {
-        let voters = volume.set.members.iter();
+    fn is_outdated(&self, stripe: StripeRef<'_>, held: &ReplicaReport) -> bool {
+        let voters = stripe.set.members.iter();
         let mut voters = voters.filter_map(|it| self.reports.get(&it.node)?.replica(it.replica));
         held.suspect || held.fetched > held.last || voters.any(|other| other.commit > held.last)
     }

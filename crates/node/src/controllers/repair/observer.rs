@@ -8,10 +8,10 @@ use super::finding::{Answers, Finding, ProgressMark, is_in_sync};
 use crate::storage::space::{SpaceReport, utilizations};
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
-    Catalogue, ReplicaMember, Volume,
+    Catalogue, ReplicaMember, StripeRef,
     repair_controller::{ObservedState, RepairPolicy},
 };
-use holdfast_types::{NodeId, ReplicaId, VolumeId};
+use holdfast_types::{NodeId, ReplicaId, StripeId};
 use std::{collections::BTreeMap, time::Instant};
 
 /// A rebuild may pause for this long whatever `--replace-after` is, because it waits for
@@ -23,9 +23,9 @@ const PAUSE_MS: u64 = 15_000;
 pub(super) struct Observer {
     troubled: BTreeMap<ReplicaId, Trouble>,
     silent: BTreeMap<NodeId, Instant>,
-    unstarted: BTreeMap<VolumeId, Instant>,
+    unstarted: BTreeMap<StripeId, Instant>,
     /// The replicas that the last observation was the first to find slow.
-    pub(super) newly_slow: Vec<(VolumeId, NodeId)>,
+    pub(super) newly_slow: Vec<(StripeId, NodeId)>,
 }
 
 /// A replica that is not in sync. Only progress restarts its timer, so a replica that alternates
@@ -55,7 +55,7 @@ impl Observer {
     /// Derives the observed state of `volumes`, which must include all that are not settled.
     pub(super) fn observe(
         &mut self,
-        (catalogue, volumes): (&Catalogue, &[&Volume]),
+        (catalogue, stripes): (&Catalogue, &[StripeRef<'_>]),
         (answers, spaces): (&Answers, &[SpaceReport]),
         rules: RepairPolicy,
         now: Instant,
@@ -72,20 +72,22 @@ impl Observer {
             let since = *self.silent.entry(node.id).or_insert(now);
             observed.silent_ms.insert(node.id, elapsed_ms(since));
         }
-        for volume in volumes.iter().filter(|volume| volume.awaits_first_members()) {
-            let since = *self.unstarted.entry(volume.id).or_insert(now);
-            observed.unstarted_ms.insert(volume.id, elapsed_ms(since));
+        for stripe in stripes.iter().filter(|stripe| stripe.awaits_first_members()) {
+            let since = *self.unstarted.entry(stripe.id).or_insert(now);
+            observed.unstarted_ms.insert(stripe.id, elapsed_ms(since));
         }
-        self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
+        self.unstarted.retain(|stripe, _| observed.unstarted_ms.contains_key(stripe));
 
         let earlier = std::mem::take(&mut self.troubled);
         self.newly_slow.clear();
-        for (volume, copy) in volumes.iter().flat_map(|it| it.set.all().map(move |c| (*it, c))) {
-            let finding = answers.classify(catalogue, volume, copy);
+        for (stripe, copy) in
+            stripes.iter().flat_map(|it| it.get().set.all().map(move |c| (*it, c)))
+        {
+            let finding = answers.classify(catalogue, stripe, copy);
             let before = earlier.get(&copy.replica).copied();
             let Some(trouble) = Trouble::next(before, finding, now) else { continue };
             if finding == Finding::Slow && before.is_none_or(|it| it.finding != finding) {
-                self.newly_slow.push((volume.id, copy.node));
+                self.newly_slow.push((stripe.id, copy.node));
             }
             self.troubled.insert(copy.replica, trouble);
             request_repair(&mut observed, rules, copy, finding, elapsed_ms(trouble.since));
@@ -128,7 +130,7 @@ fn request_repair(
         Finding::Rebuilding(_) | Finding::Unreachable => false,
         Finding::Slow => {
             // No new replica should be placed on the slow disk.
-            observed.disks.extend(copy.disk.parts().map(|part| (part, 0)));
+            observed.disks.extend(copy.disk.drive().parts().map(|part| (part, 0)));
             false
         }
         // A disk that a running node has lacked for this long is assumed to have been replaced.

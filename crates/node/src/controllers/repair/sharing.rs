@@ -46,16 +46,16 @@ pub(super) fn extra_cost(
     observed: &ObservedState,
     command: &Command,
 ) -> Option<String> {
-    let (Command::AddReplica { volume, member, .. }
-    | Command::MoveWithinNode { volume, member, .. }) = command
+    let (Command::AddReplica { stripe, member, .. }
+    | Command::MoveWithinNode { stripe, member, .. }) = command
     else {
         return None;
     };
-    let volume = catalogue.volume(*volume)?;
+    let stripe = catalogue.stripe(*stripe)?;
     let old =
-        volume.set.members.iter().find(|it| it.node == member.node || catalogue.is_leaving(it))?;
-    let needed = observed.needed_bytes(catalogue, volume, member.disk);
-    cost_warning(needed, observed.freed_bytes(volume, old))
+        stripe.set.members.iter().find(|it| it.node == member.node || catalogue.is_leaving(it))?;
+    let needed = observed.needed_bytes(catalogue, stripe, member.disk);
+    cost_warning(needed, observed.freed_bytes(stripe, old))
 }
 
 /// Returns a warning if moving needs more space than it frees.

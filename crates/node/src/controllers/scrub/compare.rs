@@ -12,9 +12,9 @@ use crate::{
 use holdfast_engine::scrub::{
     self, HOLD_MS, ReplicaPosition, SnapshotSlots, Walk, WalkRequest, WalkResult, WalkStep,
 };
-use holdfast_meta::Volume;
+use holdfast_meta::StripeRef;
 use holdfast_replica::SlotDigest;
-use holdfast_types::{DiskId, Lsn, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Lsn, NodeId, ReplicaId, StripeId};
 use std::{
     ops::Range,
     time::{Duration, Instant},
@@ -31,7 +31,7 @@ const READ_MAX: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub(crate) struct ComparedReplica {
     cluster: Cluster,
-    volume: VolumeId,
+    stripe: StripeId,
     pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
     disk: DiskId,
@@ -49,13 +49,13 @@ impl ComparedReplica {
         if !self.ready {
             return scrub::WalkResponse::Failed("it is not created yet".to_owned());
         }
-        let (volume, replica) = (self.volume, self.replica);
+        let (stripe, replica) = (self.stripe, self.replica);
         let (ask, within) = match question {
             WalkRequest::Hold => {
-                (PeerQuery::Hold { volume, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
+                (PeerQuery::Hold { volume: stripe, replica, elapsed_ms: HOLD_MS }, QUERY_TIMEOUT)
             }
             WalkRequest::Digest { at, from, count } => {
-                (PeerQuery::Digest { volume, replica, at, from, count }, READ_MAX)
+                (PeerQuery::Digest { volume: stripe, replica, at, from, count }, READ_MAX)
             }
             WalkRequest::SnapshotDigest {
                 of: SnapshotSlots { id: snapshot, above },
@@ -63,7 +63,7 @@ impl ComparedReplica {
                 count,
             } => {
                 let query = SnapshotQuery::Digest { replica, snapshot, above, from, count };
-                (PeerQuery::Snapshot { volume, query }, READ_MAX)
+                (PeerQuery::Snapshot { volume: stripe, query }, READ_MAX)
             }
         };
         // A query to this node has no timeout of its own, and its disk may hang.
@@ -98,9 +98,9 @@ impl ComparedReplica {
     }
 
     async fn release(self) {
-        let (volume, replica) = (self.volume, self.replica);
+        let (stripe, replica) = (self.stripe, self.replica);
         // If the node is unreachable, the hold expires on its own.
-        let _ = self.ask(PeerQuery::Release { volume, replica }, QUERY_TIMEOUT).await;
+        let _ = self.ask(PeerQuery::Release { volume: stripe, replica }, QUERY_TIMEOUT).await;
     }
 }
 
@@ -112,17 +112,17 @@ fn digest(sum: &SlotChecksums) -> SlotDigest {
 /// Compares these slots of the head or a snapshot on the voters. Errors name their nodes.
 pub(crate) async fn compare_part(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     snapshot: Option<SnapshotSlots>,
     slots: Range<u64>,
 ) -> WalkResult {
-    let mut copies = copies(cluster, volume);
+    let mut copies = copies(cluster, stripe);
     copies.retain(|copy| copy.voter);
     let walk = match snapshot {
         Some(snapshot) => Walk::of_snapshot(copies.len(), snapshot, slots),
         None => Walk::new(copies.len(), slots),
     };
-    let mut walked = drive(cluster, volume, &copies, walk).await;
+    let mut walked = drive(cluster, stripe, &copies, walk).await;
     for (copy, error) in copies.iter().zip(&mut walked.errors) {
         if let Some(why) = error {
             *why = format!("the replica on {} cannot be read: {why}", name_of(cluster, copy.node));
@@ -133,16 +133,16 @@ pub(crate) async fn compare_part(
 
 pub(crate) async fn compare(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
     slots: Range<u64>,
 ) -> WalkResult {
-    drive(cluster, volume, copies, Walk::new(copies.len(), slots)).await
+    drive(cluster, stripe, copies, Walk::new(copies.len(), slots)).await
 }
 
 async fn drive(
     cluster: &Cluster,
-    volume: &Volume,
+    stripe: StripeRef<'_>,
     copies: &[ComparedReplica],
     mut walk: Walk,
 ) -> WalkResult {
@@ -165,7 +165,7 @@ async fn drive(
                     walk.answered(index, answer);
                 }
             }
-            WalkStep::AskEngine => walk.committed(committed(cluster, volume).await, now_ms()),
+            WalkStep::AskEngine => walk.committed(committed(cluster, stripe).await, now_ms()),
             WalkStep::Pause(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
             WalkStep::Done(walked) => break walked,
         }
@@ -176,24 +176,25 @@ async fn drive(
     walked
 }
 
-pub(crate) fn copies(cluster: &Cluster, volume: &Volume) -> Vec<ComparedReplica> {
+pub(crate) fn copies(cluster: &Cluster, stripe: StripeRef<'_>) -> Vec<ComparedReplica> {
     let copy = |copy: &holdfast_meta::ReplicaMember, voter| ComparedReplica {
         cluster: cluster.clone(),
-        volume: volume.id,
+        stripe: stripe.id,
         replica: copy.replica,
         node: copy.node,
         disk: copy.disk,
         voter,
         ready: copy.ready,
     };
-    let voters = volume.set.members.iter().map(|member| copy(member, true));
-    let learners = volume.set.learners.iter().map(|member| copy(member, false));
+    let voters = stripe.set.members.iter().map(|member| copy(member, true));
+    let learners = stripe.set.learners.iter().map(|member| copy(member, false));
     voters.chain(learners).collect()
 }
 
 /// The commit LSN of the engine, if one serves.
-async fn committed(cluster: &Cluster, volume: &Volume) -> Option<Lsn> {
-    let report = cluster.volume_report(volume.attached?.node, volume.id).await.ok()?;
-    let engine = report.engine(volume.id)?;
+async fn committed(cluster: &Cluster, stripe: StripeRef<'_>) -> Option<Lsn> {
+    let report =
+        cluster.volume_report(stripe.volume.attached?.node, stripe.volume.id).await.ok()?;
+    let engine = report.engine(stripe.id)?;
     engine.serving.then_some(engine.commit)
 }

@@ -6,7 +6,7 @@ use crate::{
     cluster::{Cluster, SILENT_MS},
     peer::QueryError,
 };
-use holdfast_types::{Backoff, DiskId, NodeId};
+use holdfast_types::{Backoff, DiskId, DriveId, NodeId};
 use std::time::Duration;
 
 /// The first check is early enough that a known hang does not shrink the scrub's parts.
@@ -27,7 +27,7 @@ pub(super) async fn unless_hung<T, E: From<QueryError>>(
     }
 }
 
-async fn until_hung(cluster: &Cluster, node: NodeId, drive: DiskId) -> QueryError {
+async fn until_hung(cluster: &Cluster, node: NodeId, drive: DriveId) -> QueryError {
     let mut backoff = Backoff::new(CHECK_FIRST, CHECK_MAX);
     loop {
         tokio::time::sleep(backoff.next_delay()).await;

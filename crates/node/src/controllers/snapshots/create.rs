@@ -146,7 +146,7 @@ async fn begin(
     for volume in volumes {
         let engine = engine_node(cluster, volume).await;
         parts.push(SnapshotPart {
-            id: SnapshotId::random().on(volume.id.stripe()),
+            id: SnapshotId::random().on(volume.id.first_stripe().place()),
             volume: volume.id,
             engine,
         });
@@ -237,7 +237,7 @@ impl Part {
     ) -> Vec<impl Future<Output = Result<(SnapshotId, Lsn), CreateError>> + use<>> {
         let ask = |id: SnapshotId| {
             let mut part = self.clone();
-            (part.snapshot.id, part.snapshot.volume) = (id, self.snapshot.volume.on(id.stripe()));
+            part.snapshot.id = id;
             part.call(SnapshotAction::Create { id, label: Vec::new(), paused: true }, COMMIT_MAX)
         };
         self.snapshot.id.stripes().skip(1).map(ask).collect()
@@ -253,7 +253,9 @@ impl Part {
         async move {
             let mut catalogues = part.cluster.meta.catalogue();
             let void = async {
-                let _ = catalogues.wait_for(|it| is_void(it, part.snapshot.id, part.epoch)).await;
+                let _ = catalogues
+                    .wait_for(|it| is_void(it, part.snapshot.id.whole(), part.epoch))
+                    .await;
             };
             let name = part.snapshot.volume_name.clone();
             tokio::select! {
@@ -281,7 +283,15 @@ impl Part {
             let left = deadline.saturating_duration_since(Instant::now());
             let result = match node {
                 Some(node) => {
-                    cluster.snapshot_action(node, volume, self.epoch, action.clone(), left).await
+                    cluster
+                        .snapshot_action(
+                            node,
+                            volume.first_stripe().on(self.snapshot.id.place()),
+                            self.epoch,
+                            action.clone(),
+                            left,
+                        )
+                        .await
                 }
                 None => Err(SnapshotError::NoEngine.into()),
             };

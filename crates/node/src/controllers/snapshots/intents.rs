@@ -145,11 +145,14 @@ impl Worker<'_> {
 
     async fn check(&self, catalogue: &Catalogue, volume: &Volume) -> Result<(), StepError> {
         let held = self.engine.snapshots().await?;
-        self.engine.cluster.report_forgotten_snapshots(catalogue, volume, held.whole()).await?;
+        self.engine
+            .cluster
+            .report_forgotten_snapshots(catalogue, volume.lowest_stripe(), held.whole())
+            .await?;
         self.engine.reconcile_markers(volume, &held).await?;
         for partial in &held.partial {
             // A running inflow may be creating this marker, and deletes its own.
-            if volume.inflow().is_none() || Inflow::from_marker(&partial.label).is_none() {
+            if Inflow::from_marker(&partial.label).is_none() {
                 self.engine.delete(partial.id).await?;
             }
         }
@@ -158,7 +161,9 @@ impl Worker<'_> {
                 self.engine.cluster.propose(command).await?;
             }
         }
-        for command in check_commands(catalogue, volume.id, self.engine.epoch, held.whole()) {
+        for command in
+            check_commands(catalogue, volume.id.first_stripe(), self.engine.epoch, held.whole())
+        {
             self.engine.cluster.propose(command.clone()).await?;
             let Command::Snapshot(SnapshotChange::Checked { found, lost, .. }) = command else {
                 continue;

@@ -77,9 +77,9 @@ fn is_hidden_in_deleted_volume(catalogue: &Catalogue, snapshot: &Snapshot) -> bo
 /// is confirmed and checked. A view that was detached after the export has no replicas, so it would
 /// block its snapshot for ever. A view holds no data, and the next attach creates a new one.
 fn unconfirmed_views(catalogue: &Catalogue) -> impl Iterator<Item = VolumeId> {
-    let is_checked = |source: &Volume| source.unconfirmed.is_none() && !source.snapshots_unchecked;
+    let is_checked = |source: &Volume| !source.is_unconfirmed() && !source.snapshots_unchecked;
     catalogue.unconfirmed_snapshot_views().filter_map(move |view| {
-        is_checked(catalogue.volume(view.view_origin()?.volume)?).then_some(view.id.whole())
+        is_checked(catalogue.volume(view.view_origin()?.volume)?).then_some(view.id)
     })
 }
 
@@ -176,7 +176,8 @@ mod tests {
         let mut catalogue = one_volume();
         take(&mut catalogue, 1, Some("a"));
         let mut volume = catalogue.volume(VOLUME).unwrap().summary();
-        (volume.id, volume.name) = (VIEW, VolumeName::parse_with_snapshot("demo@a").unwrap());
+        (volume.id, volume.name) =
+            (VIEW.first_stripe(), VolumeName::parse_with_snapshot("demo@a").unwrap());
         volume.set.members = vec![ReplicaMember { replica: ReplicaId::from_u128(9), ..copy(1) }];
         let new = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
         apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));

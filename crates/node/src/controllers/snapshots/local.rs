@@ -5,8 +5,11 @@ use holdfast_engine::{
     revert::{self, RevertStep},
     runtime::{ShardGone, SnapshotAction, SnapshotError},
 };
-use holdfast_meta::{BackupChange, Command, Inflow, ProposeError, ReplicaMember, Volume};
-use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
+use holdfast_meta::{
+    BackupChange, Command, Inflow, InflowGuard, InflowStage, ProposeError, ReplicaMember,
+    StripeRef, Volume,
+};
+use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,18 +53,21 @@ pub(crate) struct HeldSnapshots {
     pub(crate) stripes: Vec<Vec<SnapshotReport>>,
     /// The snapshots that a crash or a recovery has left on only some stripes. They are unusable.
     pub(crate) partial: Vec<SnapshotReport>,
+    /// For each stripe, whether it holds the marker of an inflow.
+    pub(crate) are_marked: Vec<bool>,
 }
 
 impl HeldSnapshots {
     fn of(mut stripes: Vec<Vec<SnapshotReport>>) -> Self {
         let held: BTreeSet<_> = stripes.iter().flatten().map(|it| it.id).collect();
+        let are_marked = stripes.iter().map(|it| !markers(it).is_empty()).collect();
         let mut partial = BTreeMap::new();
         for list in &mut stripes {
             for part in list.extract_if(.., |it| !it.id.stripes().all(|id| held.contains(&id))) {
                 partial.insert(part.id.whole(), SnapshotReport { id: part.id.whole(), ..part });
             }
         }
-        Self { stripes, partial: partial.into_values().collect() }
+        Self { stripes, are_marked, partial: partial.into_values().collect() }
     }
 
     pub(crate) fn whole(&self) -> &[SnapshotReport] {
@@ -137,29 +143,30 @@ impl LocalEngine<'_> {
 
     async fn snapshots_by_stripe(&self) -> Result<Vec<Vec<SnapshotReport>>, StepError> {
         let mut stripes = Vec::new();
-        for volume in self.volume.stripes() {
-            stripes.push(Self { volume, ..*self }.snapshots_of_stripe().await?);
+        for id in self.volume.stripes() {
+            stripes.push(self.snapshots_of_stripe(id).await?);
         }
         Ok(stripes)
     }
 
     /// Lists the snapshots of a voter that knows every record that the engine has committed so far,
     /// oldest first.
-    async fn snapshots_of_stripe(&self) -> Result<Vec<SnapshotReport>, StepError> {
-        let status = self.cluster.shard.status_of(vec![self.volume]).await?;
-        let engine =
-            status.volumes.iter().find(|it| (it.volume, it.epoch) == (self.volume, self.epoch));
+    async fn snapshots_of_stripe(&self, id: StripeId) -> Result<Vec<SnapshotReport>, StepError> {
+        let status = self.cluster.shard.status_of(vec![id]).await?;
+        let engine = status.volumes.iter().find(|it| (it.volume, it.epoch) == (id, self.epoch));
         let commit = engine.ok_or(SnapshotError::NoEngine)?.commit_lsn;
         let (began, mut backoff) = (Instant::now(), Backoff::new(POLL_FIRST, POLL_MAX));
         while began.elapsed() < COMMIT_KNOWN_MAX {
-            let mut volume = self.record()?;
-            volume.set.members.sort_by_key(|member| member.node != self.cluster.me.id);
-            for member in &volume.set.members {
+            let volume = self.record()?;
+            let stripe = volume.stripe(id).ok_or(SnapshotError::NoEngine)?;
+            let mut members = stripe.set.members.clone();
+            members.sort_by_key(|member| member.node != self.cluster.me.id);
+            for member in &members {
                 // The replica is checked twice: if it were reset or rebuilt meanwhile, the
                 // snapshots missing from its list would count as lost.
-                if self.holds(&volume, member, commit).await
-                    && let Ok(held) = self.cluster.replica_snapshots(volume.id, member).await
-                    && self.holds(&volume, member, commit).await
+                if self.holds(stripe, member, commit).await
+                    && let Ok(held) = self.cluster.replica_snapshots(id, member).await
+                    && self.holds(stripe, member, commit).await
                 {
                     return Ok(held);
                 }
@@ -169,9 +176,9 @@ impl LocalEngine<'_> {
         Err(StepError::NoCurrentReplica)
     }
 
-    async fn holds(&self, volume: &Volume, member: &ReplicaMember, commit: Lsn) -> bool {
-        let state = self.cluster.surviving_state(member.node, volume.id, member.replica).await;
-        state.is_ok_and(|it| it.holds(volume.history, commit))
+    async fn holds(&self, stripe: StripeRef<'_>, member: &ReplicaMember, commit: Lsn) -> bool {
+        let state = self.cluster.surviving_state(member.node, stripe.id, member.replica).await;
+        state.is_ok_and(|it| it.holds(stripe.history, commit))
     }
 
     /// Reports an inflow that has a marker in `snapshots` but is unknown to the catalogue, and
@@ -182,7 +189,12 @@ impl LocalEngine<'_> {
         volume: &Volume,
         snapshots: &HeldSnapshots,
     ) -> Result<bool, StepError> {
-        let mut markers = markers(snapshots.whole());
+        let (mut markers, partial) = (markers(snapshots.whole()), markers(&snapshots.partial));
+        // A stripe that was recovered from an older replica may be the only one with a marker.
+        let is_partial = markers.is_empty();
+        if volume.unfinished_inflow().is_none() {
+            markers.splice(..0, partial);
+        }
         if volume.keeps_only_snapshots() {
             for (id, _) in markers.drain(..) {
                 self.delete(id).await?;
@@ -197,10 +209,19 @@ impl LocalEngine<'_> {
             "volume {}: its replicas were still copying from backup target {}, so the copy continues",
             volume.name, inflow.target
         );
+        // A standby would overwrite the newer data of the other stripes, so the operator decides.
+        let is_doubtful = is_partial && matches!(inflow.stage, InflowStage::Standby { .. });
         let (volume, epoch, inflow) = (self.volume, self.epoch, Box::new(inflow));
         let found = BackupChange::FindInflow { volume, epoch, inflow };
         self.cluster.propose(Command::Backup(found)).await?;
-        self.cluster.events.record(event);
+        if is_doubtful {
+            let (from, to) = (InflowGuard::Marked, InflowGuard::Doubtful);
+            self.cluster
+                .propose(Command::Backup(BackupChange::SetGuard { volume, from, to }))
+                .await?;
+        } else {
+            self.cluster.events.record(event);
+        }
         Ok(true)
     }
 }

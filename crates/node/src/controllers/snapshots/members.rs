@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use futures_util::future::try_join_all;
 use holdfast_meta::{
     Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
-    SnapshotRejection, Volume, VolumeName, VolumeSummary,
+    SnapshotRejection, StripeRef, Volume, VolumeName, VolumeSummary,
 };
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
 use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -51,7 +51,7 @@ pub(crate) async fn snapshot_view_of(
 /// A new volume with the settings of `source`.
 pub(crate) fn fresh(name: VolumeName, source: &Volume) -> VolumeSummary {
     VolumeSummary {
-        id: VolumeId::random().on(source.id.stripe()),
+        id: VolumeId::random().with_stripes(source.id.stripe_count()).first_stripe(),
         name,
         history: HistoryId::random(),
         ..source.summary()
@@ -74,13 +74,10 @@ pub(crate) async fn choose_members(
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     check_space(cluster.clone(), source.clone()).await?;
-    let (catalogue, mut asked) = (cluster.catalogue(), Vec::new());
-    for id in snapshot.id.stripes() {
-        let found = catalogue.snapshot(id).and_then(|it| Some((it, catalogue.volume(it.volume)?)));
-        let (part, stripe) =
-            found.ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;
-        asked.push(holders(cluster, part, stripe));
-    }
+    let catalogue = cluster.catalogue();
+    let found = catalogue.snapshot(snapshot.id).zip(catalogue.volume(snapshot.volume));
+    let (now, volume) = found.ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;
+    let asked: Vec<_> = volume.stripes().map(|stripe| holders(cluster, now, stripe)).collect();
     // The catalogue chooses the members of the further stripes.
     let mut holders = try_join_all(asked).await?.swap_remove(0);
     let catalogue = cluster.catalogue();
@@ -101,10 +98,13 @@ pub(crate) async fn choose_members(
 async fn holders(
     cluster: &Cluster,
     snapshot: &Snapshot,
-    source: &Volume,
+    source: StripeRef<'_>,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
-    let busy = || Rejected::from(SnapshotRejection::Busy(source.name.clone()));
-    let lsn = snapshot.lsn().filter(|_| !source.snapshots_unchecked).ok_or_else(busy)?;
+    let busy = || Rejected::from(SnapshotRejection::Busy(source.volume.name.clone()));
+    let lsn = snapshot
+        .lsn_on(source.id)
+        .filter(|_| !source.volume.snapshots_unchecked)
+        .ok_or_else(busy)?;
     let (began, mut asked) = (Instant::now(), source.set.members.clone());
     let (mut holders, mut limit) = (Vec::new(), LAG_MAX);
     loop {
@@ -126,8 +126,9 @@ async fn holders(
         }
         // A replica of a detached volume may have the snapshot's record without knowing that it is
         // committed. Start a maintenance engine to propagate the commit LSN.
-        let idle =
-            cluster.volume(source.id).filter(|it| cluster.catalogue().engine_node(it).is_none());
+        let idle = cluster
+            .volume(source.volume.id)
+            .filter(|it| cluster.catalogue().engine_node(it).is_none());
         if let Some(idle) = idle.filter(|_| needs_engine && limit == LAG_MAX) {
             let node = Some(engine_node(cluster, &idle).await);
             let _ = cluster
@@ -143,10 +144,11 @@ async fn holders(
         sleep(POLL_INTERVAL).await;
     }
     // The engine may have demoted a slow replica meanwhile, and the catalogue accepts only voters.
-    let voters = cluster.volume(source.id).map(|it| it.set.members).unwrap_or_default();
+    let voters =
+        cluster.catalogue().stripe(source.id).map(|it| it.set.members.clone()).unwrap_or_default();
     holders.retain(|holder| voters.iter().any(|voter| voter.replica == holder.replica));
     if holders.is_empty() {
-        return Err(CreateError::NoHolder(source.name.clone()));
+        return Err(CreateError::NoHolder(source.volume.name.clone()));
     }
     if cluster.check_listed_snapshots(source, &holders[0]).await == Some(true) {
         return Err(busy().into());

@@ -9,7 +9,7 @@ use holdfast_meta::{
     },
 };
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
-use holdfast_types::{STRIPES_MAX, VolumeId};
+use holdfast_types::{DriveId, STRIPES_MAX, StripeId, VolumeId};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -28,7 +28,7 @@ const FULL_PERCENT_MAX: u8 = 98;
 
 /// The state of a drive, summed over its parts.
 pub(super) struct Measurement {
-    pub(super) space: SpaceReport,
+    pub(super) space: SpaceReport<DriveId>,
     pub(super) limits: FillLimits,
     /// See [`holdfast_replica::DiskStore::shortages`].
     pub(super) shortages: u64,
@@ -72,8 +72,13 @@ impl DriveTrash {
     }
 
     /// The volumes whose space can still become free.
-    pub(super) fn deleted(&self) -> Vec<VolumeId> {
-        self.volumes.iter().map(|(id, _)| *id).chain(self.leaving.keys().copied()).collect()
+    pub(super) fn deleted(&self) -> Vec<StripeId> {
+        self.volumes
+            .iter()
+            .map(|(id, _)| *id)
+            .chain(self.leaving.keys().copied())
+            .flat_map(VolumeId::stripes)
+            .collect()
     }
 
     /// Replaces the volumes that can give way.
@@ -116,9 +121,9 @@ impl DriveTrash {
         }
         let is_crowded = |part| {
             catalogue.disk_totals(part).volumes + usize::from(STRIPES_MAX) > REPLICAS_PER_DISK_MAX
-                && catalogue
-                    .volumes_on_disk(part)
-                    .any(|it| it.trash_term().is_some() && !may_free_nothing(catalogue, it.id))
+                && catalogue.stripes_on_disk(part).any(|it| {
+                    it.volume.trash_term().is_some() && !may_free_nothing(catalogue, it.volume.id)
+                })
         };
         if drive.parts().any(is_crowded) {
             return Some(Need {
@@ -147,11 +152,11 @@ impl DriveTrash {
     fn settle(&mut self, catalogue: &Catalogue, measured: &Measurement, now: Instant) {
         let drive = measured.space.disk;
         let is_pending = |it: &Volume| match it.phase {
-            LifecyclePhase::Deleting => it.set.all().any(|copy| copy.disk.drive() == drive),
+            LifecyclePhase::Deleting => it.copies().any(|copy| copy.disk.drive() == drive),
             LifecyclePhase::Active => it.keeps_only_snapshots() && catalogue.has_snapshot_work(it),
         };
         if measured.is_freeing
-            || self.leaving.keys().flat_map(|id| catalogue.stripes(*id)).any(is_pending)
+            || self.leaving.keys().filter_map(|id| catalogue.volume(*id)).any(is_pending)
         {
             self.freeing_at = Some(now);
         }
@@ -166,7 +171,7 @@ impl DriveTrash {
     pub(super) fn choose(
         &self,
         catalogue: &Catalogue,
-        space: &SpaceReport,
+        space: &SpaceReport<DriveId>,
         need: &Need,
         now: Instant,
     ) -> Vec<VolumeId> {
@@ -177,7 +182,7 @@ impl DriveTrash {
         volumes.sort_by_cached_key(|(id, _)| may_free_nothing(catalogue, *id));
         for (id, since) in volumes {
             chosen.push(id);
-            let replicas = catalogue.stripes(id).flat_map(|it| it.set.all());
+            let replicas = catalogue.volume(id).into_iter().flat_map(Volume::copies);
             chosen_bytes += replicas.filter_map(|it| held.get(&it.replica)).sum::<u64>();
             if share(space.used_bytes, chosen_bytes, all_bytes) >= need.bytes
                 || now - since < MEASURED_AFTER

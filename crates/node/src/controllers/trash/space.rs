@@ -12,7 +12,7 @@ use crate::{
 };
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{BackupChange, BackupKind, Catalogue, Command, FillLimits, Volume};
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DriveId, VolumeId};
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -46,7 +46,7 @@ pub(crate) async fn run(cluster: Cluster, limits: FillLimits) {
 struct Watcher {
     cluster: Cluster,
     limits: FillLimits,
-    drives: BTreeMap<DiskId, DriveTrash>,
+    drives: BTreeMap<DriveId, DriveTrash>,
 }
 
 impl Watcher {
@@ -55,14 +55,14 @@ impl Watcher {
             self.drives.keys().map(|it| (*it, Vec::new())).collect();
         for stripe in catalogue.expendable_stripes() {
             for copy in stripe.set.all().filter(|it| it.node == self.cluster.me.id) {
-                found.entry(copy.disk.drive()).or_default().push(stripe.id.whole());
+                found.entry(copy.disk.drive()).or_default().push(stripe.id.volume());
             }
         }
         for (drive, mut volumes) in found {
             volumes.dedup();
             self.drives.entry(drive).or_default().set_volumes(volumes, Instant::now());
         }
-        self.drives.retain(|drive, _| catalogue.disk(*drive).is_some());
+        self.drives.retain(|drive, _| catalogue.drive(*drive).is_some());
     }
 
     async fn check(&mut self, catalogue: &Catalogue) -> Result<(), ShardGone> {
@@ -120,12 +120,12 @@ async fn open_requests(cluster: &Cluster) -> RoomRequests {
 async fn give_way(
     cluster: &Cluster,
     catalogue: &Catalogue,
-    drive: DiskId,
+    drive: DriveId,
     trash: &DriveTrash,
     need: Need,
 ) -> Result<(), ShardGone> {
     let spaces = space::by_drive(space::of_disks(&cluster.shard, None).await?);
-    let Some((space, disk)) = spaces.iter().find(|it| it.disk == drive).zip(catalogue.disk(drive))
+    let Some((space, disk)) = spaces.iter().find(|it| it.disk == drive).zip(catalogue.drive(drive))
     else {
         return Ok(());
     };

@@ -1,12 +1,12 @@
 //! Rules for nodes and disks that are down, failed, full or missing.
 
 use super::{
-    Component, Draft, Evidence, Report, VolumeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
+    Component, Draft, Evidence, Report, StripeEvidence, conditions::VOLUMES_NAMED_MAX, measurement,
     measurements::time, paths, replicas::in_sync,
 };
 use crate::peer::{ProbeReport, Vitals};
 use holdfast_api::types::{Cause, DiskFullness, Severity};
-use holdfast_types::{DiskId, NodeId, size};
+use holdfast_types::{DriveId, NodeId, size};
 use std::collections::BTreeSet;
 
 /// A disk with less available space refuses writes of ordinary size.
@@ -256,8 +256,8 @@ pub(super) fn common_ends(
 
 /// A failed disk may still serve, and the evidence may cover only some of its volumes. The advice is
 /// therefore never to give it up before the cluster has let go of it (ADR 0101).
-fn failed_disk_remedy(evidence: &Evidence, disk: DiskId, node: &str) -> String {
-    let has_no_other_copy = |volume: &&VolumeEvidence| {
+fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String {
+    let has_no_other_copy = |volume: &&StripeEvidence| {
         volume.replicas.iter().any(|it| it.disk == disk && it.voter)
             && !volume.replicas.iter().any(|it| it.disk != disk && it.is_in_sync())
     };

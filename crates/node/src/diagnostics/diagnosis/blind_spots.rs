@@ -1,6 +1,6 @@
 //! Finds the volumes that the reporting node cannot judge, because it is the sick part itself.
 
-use super::{Component, Report, VolumeEvidence};
+use super::{Component, Report, StripeEvidence};
 use holdfast_api::types::Cause;
 
 /// Why the catalogue of a node with a hung store may be out of date.
@@ -9,7 +9,7 @@ pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
 const CUT_OFF: &str = "this node is cut off from running nodes";
 
 /// Why the health of `volume` is unknown, if it is.
-pub(super) fn reason(report: &Report<'_>, volume: &VolumeEvidence) -> Option<&'static str> {
+pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'static str> {
     let evidence = report.evidence;
     // A serving engine and a waiting client are current evidence on any node.
     let is_served = volume.engine.is_some() && volume.not_serving.is_none();

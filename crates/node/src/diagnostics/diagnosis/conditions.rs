@@ -42,8 +42,11 @@ impl Conditions {
     pub(crate) fn of(evidence: &Evidence) -> Self {
         let mut report = Report::new(evidence);
         apply_rules(&mut report);
-        let internal =
-            evidence.volumes.iter().filter(|it| !it.is_shown).map(|it| Subject::Volume(it.id));
+        let internal = evidence
+            .volumes
+            .iter()
+            .filter(|it| !it.is_shown)
+            .map(|it| Subject::Volume(it.id.volume()));
         let hung = evidence.is_store_hung.then_some(blind_spots::STORE_HANGS);
         let blind_spot = hung.or_else(|| report.unknown.values().next().copied());
         let mut all = Self {
@@ -67,11 +70,8 @@ impl Conditions {
         });
         // A volume reports each condition once, for the stripe on which it is most severe.
         let mut reported = BTreeSet::new();
-        all.entries.retain_mut(|entry| match &mut entry.subject {
-            Subject::Volume(id) if id.is_striped() => {
-                *id = id.whole();
-                reported.insert((*id, entry.key.clone()))
-            }
+        all.entries.retain(|entry| match entry.subject {
+            Subject::Volume(id) if id.is_striped() => reported.insert((id, entry.key.clone())),
             _ => true,
         });
         for (at, entry) in all.entries.iter().enumerate() {

@@ -8,7 +8,7 @@ use crate::peer::{
 use holdfast_api::types::{
     DiskFullness, FillStatus, ReplicaState, Transfer, VolumeBackups, VolumeQos,
 };
-use holdfast_types::{DiskId, Lsn, NodeId, VolumeId};
+use holdfast_types::{DriveId, Lsn, NodeId, StripeId, VolumeId};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The subject of a diagnosis.
@@ -35,13 +35,13 @@ pub(crate) struct Evidence {
     /// Whether that node's metadata store hangs, while other voters can change the catalogue.
     pub(crate) is_store_hung: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
-    pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
+    pub(crate) disks: BTreeMap<DriveId, DiskEvidence>,
     /// The number of nodes that have joined but are not in `nodes`: removed ones and idle compute nodes.
     pub(crate) omitted_nodes: usize,
     /// The metadata group has lost changes since it was formed or last recovered.
     pub(crate) is_catalogue_outdated: bool,
     /// The volumes that were examined, by name. The replicas of all others are in sync.
-    pub(crate) volumes: Vec<VolumeEvidence>,
+    pub(crate) volumes: Vec<StripeEvidence>,
     pub(crate) long_waits: LongWaits,
     /// The volumes that use a backup target.
     pub(crate) backups: Vec<BackupEvidence>,
@@ -94,8 +94,8 @@ pub(crate) struct DiskEvidence {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct VolumeEvidence {
-    pub(crate) id: VolumeId,
+pub(crate) struct StripeEvidence {
+    pub(crate) id: StripeId,
     pub(crate) name: String,
     /// The node that the volume is attached to.
     pub(crate) engine: Option<NodeId>,
@@ -105,6 +105,8 @@ pub(crate) struct VolumeEvidence {
     /// Whether the volume is attached for writing.
     pub(crate) is_writable: bool,
     pub(crate) awaits_revert: bool,
+    /// The indexes of the volume's stripes of which no replica has been found.
+    pub(crate) missing_stripes: Vec<u8>,
     /// The volume's state, if it is attached and its engine does not answer requests.
     pub(crate) not_serving: Option<String>,
     /// Why the volume's NFS share has no server, if it should have one.
@@ -121,7 +123,7 @@ pub(crate) struct VolumeEvidence {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReplicaEvidence {
     pub(crate) node: NodeId,
-    pub(crate) disk: DiskId,
+    pub(crate) disk: DriveId,
     pub(crate) voter: bool,
     pub(crate) state: ReplicaState,
     /// The last LSN in its log.
@@ -131,7 +133,7 @@ pub(crate) struct ReplicaEvidence {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RebuildEvidence {
-    pub(crate) volume: VolumeId,
+    pub(crate) volume: StripeId,
     pub(crate) node: NodeId,
     pub(crate) source: Option<NodeId>,
     pub(crate) progress: FillStatus,
@@ -166,7 +168,7 @@ pub(crate) struct Neighbour {
     pub(crate) bytes_per_s: u64,
 }
 
-impl VolumeEvidence {
+impl StripeEvidence {
     /// The nodes that the volume's I/O passes through, with repetitions.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let replicas = self.replicas.iter().map(|replica| replica.node);
@@ -187,7 +189,7 @@ impl Evidence {
         self.nodes.get(&node).is_some_and(|node| node.down.is_none())
     }
 
-    pub(super) fn subject_volume(&self) -> Option<&VolumeEvidence> {
+    pub(super) fn subject_volume(&self) -> Option<&StripeEvidence> {
         self.volumes.first().filter(|_| matches!(self.focus, Focus::Volume))
     }
 
@@ -210,7 +212,7 @@ impl Evidence {
     }
 
     /// A disk as people know it, such as `/srv/disk on node2`.
-    pub(super) fn disk_name(&self, id: DiskId) -> String {
+    pub(super) fn disk_name(&self, id: DriveId) -> String {
         let name = |disk: &DiskEvidence| format!("{} on {}", disk.path, self.name(disk.node));
         self.disks.get(&id).map_or_else(|| id.to_string(), name)
     }
@@ -226,7 +228,7 @@ impl Evidence {
         nodes.into_iter().filter_map(|(id, node)| Some((*id, node.probe.as_ref()?)))
     }
 
-    pub(super) fn trace(&self, volume: &VolumeEvidence) -> Option<&VolumeTrace> {
-        self.probe(volume.engine?)?.volumes.iter().find(|trace| trace.volume == volume.id)
+    pub(super) fn trace(&self, volume: &StripeEvidence) -> Option<&VolumeTrace> {
+        self.probe(volume.engine?)?.volumes.iter().find(|trace| trace.volume == volume.id.volume())
     }
 }

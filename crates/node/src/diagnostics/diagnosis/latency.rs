@@ -1,13 +1,13 @@
 //! Rules for the CPU, the disk or the network link in which requests spend their time.
 
 use super::{
-    Component, Draft, Evidence, Report, VolumeEvidence,
+    Component, Draft, Evidence, Report, StripeEvidence,
     availability::common_ends,
     measurements::{self, time},
 };
 use crate::peer::{DiskWork, MemberTrace, ProbeReport};
 use holdfast_api::types::{Cause, Measurement, Severity};
-use holdfast_types::{DiskId, NodeId};
+use holdfast_types::{DriveId, NodeId};
 
 /// A component stands out if it is this many times slower than its peers.
 const OUTLIER_FACTOR: u64 = 4;
@@ -154,7 +154,7 @@ impl DiskTiming {
 }
 
 /// The disks that were in use, each with the probe of its node.
-pub(super) fn disk_timings(evidence: &Evidence) -> Vec<(DiskId, DiskTiming, &ProbeReport)> {
+pub(super) fn disk_timings(evidence: &Evidence) -> Vec<(DriveId, DiskTiming, &ProbeReport)> {
     let timings = evidence.probes().flat_map(|(_, probe)| {
         let disks = probe.disks.iter();
         disks.filter_map(move |(id, it)| Some((*id, DiskTiming::of(it, probe.window_us)?, probe)))
@@ -295,7 +295,7 @@ pub(super) fn round_trips(report: &mut Report<'_>) {
 }
 
 /// Finds connections that cannot carry a volume's writes although the receiver is not overloaded.
-pub(super) fn bandwidth(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn bandwidth(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
     let remotes = || trace.members.iter().filter(|member| member.node != engine);

@@ -1,7 +1,7 @@
 //! Rules for full logs, limits, competing work and the client's own behaviour.
 
 use super::{
-    Component, Draft, Report, VolumeEvidence,
+    Component, Draft, Report, StripeEvidence,
     latency::{CpuFractions, SATURATED, disk_timings},
     measurement,
     measurements::{self, mean_depth},
@@ -29,7 +29,7 @@ const MISSES_MIN: u64 = 100;
 const WARM_PERCENT_MIN: u64 = 90;
 
 /// Finds why the requests of a volume wait inside its engine.
-pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
     let blocking = || trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
@@ -67,7 +67,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
             .fact("requests in flight", trace.in_flight_min)
             .remedy("Run `holdfast explain` again. If this persists, read `holdfast events`.");
         report.add_for(volume, draft);
-    } else if trace.in_flight_min >= (OPS_MAX * volume.id.stripes().len()) as u64 && !is_stuck {
+    } else if trace.in_flight_min >= (OPS_MAX * volume.id.volume().stripes().len()) as u64
+        && !is_stuck
+    {
         let summary =
             format!("Volume {name} has reached its limit of {OPS_MAX} requests in flight.");
         let draft = Draft::new(Cause::Limit, Severity::Warning, component, summary)
@@ -84,7 +86,7 @@ pub(super) fn connections(report: &mut Report<'_>) {
         let probed = state.probe.as_ref().map(|it| &it.connection_limit);
         let reported = state.vitals.as_ref().map(|it| &it.connection_limit);
         let Some(Some((limit, remedy))) = probed.or(reported) else { continue };
-        let serves = |it: &VolumeEvidence| it.engine == Some(node) || it.relays.contains(&node);
+        let serves = |it: &StripeEvidence| it.engine == Some(node) || it.relays.contains(&node);
         if evidence.subject_volume().is_none_or(serves) {
             let name = evidence.name(node);
             let summary =
@@ -127,14 +129,14 @@ pub(super) fn map_caches(report: &mut Report<'_>) {
 }
 
 /// Finds other volumes and their rebuilds that compete with `volume` for its nodes.
-pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume).filter(|it| it.io.requests() > 0) else { return };
-    let mut others = evidence.rebuilds.iter().filter(|it| it.volume.whole() != volume.id);
+    let mut others = evidence.rebuilds.iter().filter(|it| it.volume.volume() != volume.id.volume());
     if let Some(rebuild) = others.find(|it| volume.uses(Component::Node(it.node))) {
         let node = evidence.name(rebuild.node);
         let summary = format!("A replica of another volume is being rebuilt on {node}.");
-        let remedy = match has_paused(evidence, rebuild.volume, TaskKind::Rebuild) {
+        let remedy = match has_paused(evidence, rebuild.volume.volume(), TaskKind::Rebuild) {
             true => "That rebuild makes no progress. `holdfast status` shows what to do about it.",
             false => "No action is needed. Latency may be higher until the rebuild ends.",
         };
@@ -157,7 +159,7 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
         });
         // The volumes of other shards use neither the volume's thread nor its disk.
         let here = || {
-            let others = evidence.neighbours.iter().filter(|it| it.volume.whole() != volume.id);
+            let others = evidence.neighbours.iter().filter(|it| it.volume != volume.id.volume());
             others.filter(|it| it.engine == node && probe.shard.is_none_or(|own| own == it.shard))
         };
         let iops = here().map(|it| it.iops).fold(0, u64::saturating_add);
@@ -192,7 +194,7 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &VolumeEvidence) {
 }
 
 /// Describes how the client limits the volume, if nothing in the cluster does.
-pub(super) fn client(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn client(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let Some(trace) = evidence.trace(volume) else { return };
     let is_throttled = report.entries.iter().any(|it| it.condition.cause == Cause::Throttled);

@@ -1,7 +1,7 @@
 //! Formats the figures that findings cite and that every explanation lists.
 
 use super::{
-    Component, Conditions, Evidence, Focus, VolumeEvidence,
+    Component, Conditions, Evidence, Focus, StripeEvidence,
     latency::{CpuFractions, disk_timings},
     measurement,
 };
@@ -35,7 +35,7 @@ pub(super) fn all(evidence: &Evidence, conditions: &Conditions) -> Vec<Measureme
         all.push(measurement("volumes", counts));
     }
     if let Some(volume) = evidence.subject_volume() {
-        all.push(measurement("health", conditions.state(volume.id).as_str()));
+        all.push(measurement("health", conditions.state(volume.id.volume()).as_str()));
         all.extend(volume.engine.map(|node| measurement("engine", evidence.name(node))));
         all.extend(evidence.trace(volume).map(|it| measurement("client connections", it.sessions)));
         all.extend(requests(evidence, volume));
@@ -50,14 +50,14 @@ pub(super) fn all(evidence: &Evidence, conditions: &Conditions) -> Vec<Measureme
 }
 
 /// The mean number of reads and writes in flight, by Little's law.
-pub(super) fn mean_depth(evidence: &Evidence, volume: &VolumeEvidence) -> f64 {
+pub(super) fn mean_depth(evidence: &Evidence, volume: &StripeEvidence) -> f64 {
     let window_us = volume.engine.and_then(|node| evidence.probe(node)).map(|it| it.window_us);
     let busy_us = evidence.trace(volume).map(|it| it.io.read_us.saturating_add(it.io.write_us));
     busy_us.unwrap_or(0) as f64 / window_us.unwrap_or(0).max(1) as f64
 }
 
 /// The rates and latencies of a volume's requests, as its engine sees them.
-pub(super) fn requests(evidence: &Evidence, volume: &VolumeEvidence) -> Vec<Measurement> {
+pub(super) fn requests(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
     let probe = volume.engine.and_then(|node| evidence.probe(node));
     let (Some(probe), Some(trace)) = (probe, evidence.trace(volume)) else { return Vec::new() };
     let rate = |count: u64| count.saturating_mul(1_000_000).div_ceil(probe.window_us.max(1));
@@ -77,7 +77,7 @@ pub(super) fn requests(evidence: &Evidence, volume: &VolumeEvidence) -> Vec<Meas
     kinds.chain([measurement("requests in flight", format!("{depth:.1}"))]).collect()
 }
 
-pub(super) fn acknowledgements(evidence: &Evidence, volume: &VolumeEvidence) -> Vec<Measurement> {
+pub(super) fn acknowledgements(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
     let members = evidence.trace(volume).into_iter().flat_map(|trace| &trace.members);
     worst(members.filter_map(|member| {
         let label = format!("acknowledgement from {}", evidence.name(member.node));

@@ -1,7 +1,7 @@
 //! Rules for a volume's availability and redundancy, from which its health follows.
 
 use super::{
-    Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, VolumeEvidence,
+    Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, StripeEvidence,
     measurement,
     measurements::time,
     tasks::{SEE_VOLUME, has_paused},
@@ -14,14 +14,14 @@ use holdfast_types::{NodeId, size};
 /// The state of a volume whose engine cannot start without its key contains these words.
 const WAITING_FOR_KEY: &str = "waiting for its key";
 
-pub(super) fn in_sync(volume: &VolumeEvidence) -> Measurement {
+pub(super) fn in_sync(volume: &StripeEvidence) -> Measurement {
     measurement(
         "replicas in sync",
         format!("{} ({} desired)", volume.in_sync(), volume.replicas_wanted),
     )
 }
 
-impl VolumeEvidence {
+impl StripeEvidence {
     fn in_sync(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.is_in_sync()).count()
     }
@@ -85,8 +85,11 @@ impl ReplicaEvidence {
 }
 
 /// Finds why a volume is not served, or lacks replicas.
-pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
+    if !volume.missing_stripes.is_empty() {
+        return missing_stripes(report, volume);
+    }
     let lacks_key = key(report, volume);
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
     let diverged = || volume.replicas.iter().filter(|it| it.doubt == Some(Doubt::Diverged));
@@ -148,10 +151,14 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         let draft = Draft::new(Cause::Snapshot, Severity::Info, Component::Cluster, summary)
             .category("volumes that are being reverted")
             .facts([in_sync(volume)])
-            .remedy(match lacks_quorum || has_paused(evidence, volume.id, TaskKind::Snapshot) {
-                true => SEE_VOLUME.replace("{}", name),
-                false => "Wait for the revert to finish; `holdfast events` reports it.".to_owned(),
-            });
+            .remedy(
+                match lacks_quorum || has_paused(evidence, volume.id.volume(), TaskKind::Snapshot) {
+                    true => SEE_VOLUME.replace("{}", name),
+                    false => {
+                        "Wait for the revert to finish; `holdfast events` reports it.".to_owned()
+                    }
+                },
+            );
         report.add_for(volume, draft);
     }
     if volume.in_sync() < volume.replicas_wanted {
@@ -162,8 +169,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
 }
 
 /// Reports a volume that has fewer replicas in sync than its minimum, or only one.
-fn copies(report: &mut Report<'_>, volume: &VolumeEvidence) {
-    let VolumeEvidence { name, replicas_wanted: wanted, min_replicas: minimum, .. } = volume;
+fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
+    let StripeEvidence { name, replicas_wanted: wanted, min_replicas: minimum, .. } = volume;
     let restore = "Bring back the other replicas, free space on their disks, or add a node for a \
                    new one.";
     let (cause, summary, remedy) = if volume.is_below_minimum() {
@@ -193,7 +200,7 @@ fn copies(report: &mut Report<'_>, volume: &VolumeEvidence) {
 }
 
 /// Reports a volume whose writes cannot reach a majority of its voters for lack of space.
-fn space(report: &mut Report<'_>, volume: &VolumeEvidence) {
+fn space(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
     let full = || voters().filter(|replica| replica.lacks_space(evidence));
@@ -220,7 +227,7 @@ fn replica_state(evidence: &Evidence, replica: &ReplicaEvidence) -> Measurement 
 }
 
 /// Returns whether a missing key keeps the volume from being served.
-fn key(report: &mut Report<'_>, volume: &VolumeEvidence) -> bool {
+fn key(report: &mut Report<'_>, volume: &StripeEvidence) -> bool {
     let (evidence, name) = (report.evidence, &volume.name);
     let failed = volume.keys.iter().filter_map(|(node, error)| Some((*node, error.as_ref()?)));
     let mut failed: Vec<(NodeId, &String)> = failed.collect();
@@ -248,7 +255,7 @@ fn key(report: &mut Report<'_>, volume: &VolumeEvidence) -> bool {
 }
 
 /// Reports a replica that is not in sync, as a symptom if the cause has already been found.
-fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &ReplicaEvidence) {
+fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &ReplicaEvidence) {
     let (evidence, name, node) =
         (report.evidence, &volume.name, report.evidence.name(replica.node));
     let component = Component::Node(replica.node);
@@ -316,14 +323,14 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
 /// What stops the rebuild of a replica, if anything does, and the remedy.
 fn stoppage(
     evidence: &Evidence,
-    volume: &VolumeEvidence,
+    volume: &StripeEvidence,
     replica: &ReplicaEvidence,
 ) -> Option<(&'static str, String)> {
     if !replica.voter && (volume.lacks_quorum() || volume.not_serving.is_some()) {
         let remedy = "Make the volume available again. The rebuild then continues by itself.";
         return Some(("waits until an engine serves the volume", remedy.to_owned()));
     }
-    if !has_paused(evidence, volume.id, TaskKind::Rebuild) {
+    if !has_paused(evidence, volume.id.volume(), TaskKind::Rebuild) {
         return None;
     }
     let node = evidence.name(replica.node);
@@ -387,7 +394,7 @@ fn obstacle(evidence: &Evidence, replica: &ReplicaEvidence, node: &str) -> (&'st
 }
 
 /// Reports a replica that the volume should have and that no disk has taken.
-fn placement(report: &mut Report<'_>, volume: &VolumeEvidence) {
+fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
     if volume.replicas.len() >= volume.replicas_wanted {
         return;
     }
@@ -409,4 +416,17 @@ fn placement(report: &mut Report<'_>, volume: &VolumeEvidence) {
              placement rules. `holdfast volume show {name}` lists them."
     ));
     report.add_for(volume, draft);
+}
+
+fn missing_stripes(report: &mut Report<'_>, volume: &StripeEvidence) {
+    let name = &volume.name;
+    let indexes: Vec<_> = volume.missing_stripes.iter().map(u8::to_string).collect();
+    let summary = format!("Volume {name} cannot be served, because a part of its data is missing.");
+    let remedy = "Start the nodes or add the disks that held those stripes, and run `holdfast volume \
+                  adopt`. If they are permanently lost, delete the volume and restore a backup.";
+    let draft = Draft::new(Cause::ReplicaQuorum, Severity::Critical, Component::Cluster, summary);
+    report.add_for(
+        volume,
+        draft.fact("stripes without any replica", indexes.join(", ")).remedy(remedy),
+    );
 }

@@ -1,7 +1,7 @@
 //! Collects the conditions that the rules find.
 
 use super::{
-    Evidence, VolumeEvidence,
+    Evidence, StripeEvidence,
     conditions::{Entry, VOLUMES_NAMED_MAX},
 };
 use crate::peer::Subject;
@@ -9,7 +9,7 @@ use holdfast_api::types::{
     Cause, Condition, ConditionSource, ConditionSubject, DrainProgress, Measurement, Severity,
     SubjectKind,
 };
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The component in which a cause lies.
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) enum Component {
     Cluster,
     Node(NodeId),
-    Disk(DiskId),
+    Disk(DriveId),
 }
 
 /// A builder for a condition.
@@ -136,8 +136,8 @@ impl<'a> Report<'a> {
         self.add_about(subject, &name, draft);
     }
 
-    pub(super) fn add_for(&mut self, volume: &VolumeEvidence, draft: Draft) {
-        self.add_about(Subject::Volume(volume.id), &volume.name, draft);
+    pub(super) fn add_for(&mut self, volume: &StripeEvidence, draft: Draft) {
+        self.add_about(Subject::Volume(volume.id.volume()), &volume.name, draft);
     }
 
     pub(super) fn add_about(&mut self, subject: Subject, name: &str, draft: Draft) {

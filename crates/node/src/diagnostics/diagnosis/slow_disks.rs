@@ -3,7 +3,7 @@
 use super::{Component, Draft, Report, measurements::time};
 use crate::peer::DiskPace;
 use holdfast_api::types::{Cause, Severity};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 
 /// A slow disk takes this many times as long as the disks that it is compared with.
 const PEER_FACTOR: u64 = 10;
@@ -16,7 +16,7 @@ const VERY_SLOW_US: u64 = 100_000;
 pub(super) fn disks(report: &mut Report<'_>) {
     let evidence = report.evidence;
     let vitals = evidence.nodes.values().filter_map(|node| node.vitals.as_ref());
-    let all: Vec<(DiskId, DiskPace)> = vitals.flat_map(|it| &it.disk_paces).copied().collect();
+    let all: Vec<(DriveId, DiskPace)> = vitals.flat_map(|it| &it.disk_paces).copied().collect();
     for &(id, pace) in all.iter().filter(|(_, pace)| pace.stays_slow) {
         let (Some(disk), Some(recent_us)) = (evidence.disks.get(&id), pace.recent_us) else {
             continue;
@@ -28,7 +28,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
         let usual_us = pace.usual_us.or_else(|| peers().filter_map(|it| it.usual_us).max());
         // The disks of one node may share a device, so they count only if no other is in use.
         let is_remote =
-            |peer: DiskId| evidence.disks.get(&peer.drive()).is_none_or(|it| it.node != disk.node);
+            |peer: DriveId| evidence.disks.get(&peer).is_none_or(|it| it.node != disk.node);
         let remote = || all.iter().filter(|it| is_remote(it.0)).map(|it| it.1);
         let sound_us = remote().filter(|it| !it.stays_slow).filter_map(|it| it.recent_us).max();
         let reference_us = sound_us
@@ -52,7 +52,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
     }
 }
 
-pub(super) fn remedy(node: &str, disk: DiskId) -> String {
+pub(super) fn remedy(node: &str, disk: DriveId) -> String {
     format!(
         "Check the device on {node} with `iostat -x`, `smartctl` and the kernel log, and look for \
          other programs that use it. To move its replicas away, run `holdfast disk drain {disk}`."

@@ -1,6 +1,6 @@
 //! Rules for work that was requested and makes no progress.
 
-use super::{Component, Draft, Evidence, Report, VolumeEvidence, measurement};
+use super::{Component, Draft, Evidence, Report, StripeEvidence, measurement};
 use crate::peer::{Subject, Task, TaskKind};
 use holdfast_api::types::{Cause, DrainProgress, Severity};
 use holdfast_types::VolumeId;
@@ -259,7 +259,7 @@ pub(super) fn drains(report: &mut Report<'_>) {
 }
 
 /// Reports a share whose server has failed or is gone.
-pub(super) fn share(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn share(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (name, Some(error)) = (&volume.name, &volume.share_error) else { return };
     let summary = format!("The share of volume {name} has no working NFS server.");
     let draft = Draft::new(Cause::Share, Severity::Warning, Component::Cluster, summary)

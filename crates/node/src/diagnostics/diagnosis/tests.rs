@@ -10,7 +10,7 @@ use crate::peer::{
 };
 use Cause::*;
 use holdfast_api::types::{FillStatus, HealthState, ReplicaState, Severity};
-use holdfast_types::{DiskId, NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, VolumeId};
 
 const SECOND_US: u64 = 1_000_000;
 const DB: VolumeId = VolumeId::from_u128(1);
@@ -19,8 +19,8 @@ fn node(number: u128) -> NodeId {
     NodeId::from_u128(number)
 }
 
-fn disk(number: u128) -> DiskId {
-    DiskId::from_u128(number)
+fn disk(number: u128) -> DriveId {
+    DriveId::from_u128(number)
 }
 
 fn work(operations: u64, each_us: u64) -> Vec<DiskWork> {
@@ -30,14 +30,14 @@ fn work(operations: u64, each_us: u64) -> Vec<DiskWork> {
 /// The volume `db` has its engine on node1, and does 8000 writes of 1 ms per second.
 fn healthy() -> Evidence {
     let mut evidence = Evidence { me: node(1), ..Evidence::default() };
-    let mut volume = VolumeEvidence {
-        id: DB,
+    let mut volume = StripeEvidence {
+        id: DB.first_stripe(),
         name: "db".to_owned(),
         engine: Some(node(1)),
         is_shown: true,
         is_writable: true,
         replicas_wanted: 3,
-        ..VolumeEvidence::default()
+        ..StripeEvidence::default()
     };
     let io = IoSample {
         writes: 8000,
@@ -372,9 +372,14 @@ fn the_cluster_has_one_finding_for_all_rebuilds_on_a_node() {
     let mut evidence = healthy();
     set_replica(&mut evidence, 3, "catching-up");
     let progress = FillStatus { percent: 25, bytes_per_s: 3 << 19, ..FillStatus::default() };
-    evidence.rebuilds.push(RebuildEvidence { volume: DB, node: node(3), source: None, progress });
-    let other = VolumeEvidence {
-        id: VolumeId::from_u128(2),
+    evidence.rebuilds.push(RebuildEvidence {
+        volume: DB.first_stripe(),
+        node: node(3),
+        source: None,
+        progress,
+    });
+    let other = StripeEvidence {
+        id: VolumeId::from_u128(2).first_stripe(),
         name: "web".into(),
         ..evidence.volumes[0].clone()
     };

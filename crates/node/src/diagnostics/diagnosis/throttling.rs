@@ -1,7 +1,7 @@
 //! Rules for volumes that wait for their limits, their share of a disk or the disks of one zone.
 
 use super::latency::DiskTiming;
-use super::{Component, Draft, Report, VolumeEvidence, measurement, measurements};
+use super::{Component, Draft, Report, StripeEvidence, measurement, measurements};
 use holdfast_api::types::{Cause, ReplicaState, Severity, VolumeQos};
 use holdfast_engine::core::{LIGHT_READ_DEPTH, OVERFLOW_GAIN_MS};
 use holdfast_types::size;
@@ -9,7 +9,7 @@ use holdfast_types::size;
 /// Throttling for less than this percentage of the time does not explain a volume's performance.
 const THROTTLED_PERCENT_MIN: u64 = 25;
 
-pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let probe = volume.engine.and_then(|node| evidence.probe(node));
     let (Some(probe), Some(trace)) = (probe, evidence.trace(volume)) else { return };
@@ -54,7 +54,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
 }
 
 /// Notes reads that queue at the disks of their zone, and would overflow if they could leave it.
-pub(super) fn zones(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn zones(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
     let Some(window_us) = evidence.probe(engine).map(|it| it.window_us) else { return };

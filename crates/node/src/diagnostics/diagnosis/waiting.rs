@@ -1,9 +1,9 @@
 //! The rule that a volume whose clients have long been waiting is not healthy (ADR 0107).
 
-use super::{Component, Draft, Report, VolumeEvidence, measurement, measurements::time};
+use super::{Component, Draft, Report, StripeEvidence, measurement, measurements::time};
 use holdfast_api::types::{Cause, Severity};
 
-pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
+pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     // A volume that is not being served has a critical condition already.
     let waits = evidence.long_waits.get(&volume.id).filter(|_| volume.not_serving.is_none());

@@ -2,7 +2,7 @@
 
 use super::prepare::PreparedDrive;
 use crate::DiskConfig;
-use holdfast_types::DiskId;
+use holdfast_types::{DiskId, DriveId};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -15,7 +15,7 @@ use std::{
 /// share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct DiskInventory {
-    disks: Arc<Mutex<BTreeMap<DiskId, InventoryEntry>>>,
+    disks: Arc<Mutex<BTreeMap<DriveId, InventoryEntry>>>,
     unopened: Arc<Mutex<Vec<UnopenedDisk>>>,
     /// The number of disks that the node started with.
     expected: usize,
@@ -52,13 +52,13 @@ impl DiskInventory {
     }
 
     /// Returns a disk's data capacity in bytes, and the time that it took to open.
-    pub(crate) fn capacity_and_open_time(&self, disk: DiskId) -> Option<(u64, Duration)> {
-        self.disks.lock().get(&disk.drive()).map(|held| (held.capacity_bytes, held.open_took))
+    pub(crate) fn capacity_and_open_time(&self, disk: DriveId) -> Option<(u64, Duration)> {
+        self.disks.lock().get(&disk).map(|held| (held.capacity_bytes, held.open_took))
     }
 
     /// Sets or clears the reason why the cluster rejected a disk, and returns whether it changed.
-    pub(crate) fn set_unregistered(&self, disk: DiskId, why: Option<String>) -> bool {
-        match self.disks.lock().get_mut(&disk.drive()) {
+    pub(crate) fn set_unregistered(&self, disk: DriveId, why: Option<String>) -> bool {
+        match self.disks.lock().get_mut(&disk) {
             Some(held) if held.unregistered != why => {
                 held.unregistered = why;
                 true
@@ -68,53 +68,53 @@ impl DiskInventory {
     }
 
     /// Why the cluster rejected a disk, if it did.
-    pub(crate) fn unregistered(&self, disk: DiskId) -> Option<String> {
-        self.disks.lock().get(&disk.drive()).and_then(|held| held.unregistered.clone())
+    pub(crate) fn unregistered(&self, disk: DriveId) -> Option<String> {
+        self.disks.lock().get(&disk).and_then(|held| held.unregistered.clone())
     }
 
     /// Marks or unmarks a disk as being removed.
-    pub(crate) fn set_leaving(&self, disk: DiskId, leaving: bool) {
-        if let Some(held) = self.disks.lock().get_mut(&disk.drive()) {
+    pub(crate) fn set_leaving(&self, disk: DriveId, leaving: bool) {
+        if let Some(held) = self.disks.lock().get_mut(&disk) {
             held.leaving = leaving;
         }
     }
 
     /// Whether a disk is being removed or is already closed. A caller with a slightly stale status
     /// may ask about a closed disk.
-    pub(crate) fn is_leaving(&self, disk: DiskId) -> bool {
-        self.disks.lock().get(&disk.drive()).is_none_or(|held| held.leaving)
+    pub(crate) fn is_leaving(&self, disk: DriveId) -> bool {
+        self.disks.lock().get(&disk).is_none_or(|held| held.leaving)
     }
 
     /// Forgets a closed disk, and releases its directory lock.
-    pub(crate) fn remove(&self, disk: DiskId) {
-        self.disks.lock().remove(&disk.drive());
+    pub(crate) fn remove(&self, disk: DriveId) {
+        self.disks.lock().remove(&disk);
     }
 
     /// Why the next start could not open a disk that is open now.
-    pub(crate) fn fault(&self, disk: DiskId) -> Option<String> {
-        self.disks.lock().get(&disk.drive()).and_then(|held| held.fault.clone())
+    pub(crate) fn fault(&self, disk: DriveId) -> Option<String> {
+        self.disks.lock().get(&disk).and_then(|held| held.fault.clone())
     }
 
-    pub(crate) fn set_fault(&self, disk: DiskId, fault: Option<String>) {
-        self.disks.lock().entry(disk.drive()).and_modify(|held| held.fault = fault);
+    pub(crate) fn set_fault(&self, disk: DriveId, fault: Option<String>) {
+        self.disks.lock().entry(disk).and_modify(|held| held.fault = fault);
     }
 
-    pub(crate) fn set_check_began(&self, disk: DiskId, began: Option<Instant>) {
-        self.disks.lock().entry(disk.drive()).and_modify(|held| held.check_began = began);
+    pub(crate) fn set_check_began(&self, disk: DriveId, began: Option<Instant>) {
+        self.disks.lock().entry(disk).and_modify(|held| held.check_began = began);
     }
 
     /// Whether the monitor's read is overdue, which is the only sign that an idle disk hangs.
-    pub(crate) fn is_check_overdue(&self, disk: DiskId) -> bool {
+    pub(crate) fn is_check_overdue(&self, disk: DriveId) -> bool {
         const CHECK_MAX: Duration = Duration::from_secs(10);
-        let began = self.disks.lock().get(&disk.drive()).and_then(|held| held.check_began);
+        let began = self.disks.lock().get(&disk).and_then(|held| held.check_began);
         began.is_some_and(|began| began.elapsed() >= CHECK_MAX)
     }
 
-    pub(crate) fn set_capacity(&self, disk: DiskId, bytes: u64) {
-        self.disks.lock().entry(disk.drive()).and_modify(|held| held.capacity_bytes = bytes);
+    pub(crate) fn set_capacity(&self, disk: DriveId, bytes: u64) {
+        self.disks.lock().entry(disk).and_modify(|held| held.capacity_bytes = bytes);
     }
 
-    pub(crate) fn open_disks(&self) -> Vec<(DiskId, DiskConfig)> {
+    pub(crate) fn open_disks(&self) -> Vec<(DriveId, DiskConfig)> {
         self.disks
             .lock()
             .iter()
@@ -139,9 +139,9 @@ impl DiskInventory {
     }
 
     /// Why a disk that serves must not be relied on.
-    pub(crate) fn failure(&self, disk: DiskId) -> Option<String> {
+    pub(crate) fn failure(&self, disk: DriveId) -> Option<String> {
         let of_another_part = || {
-            let path = self.disks.lock().get(&disk.drive())?.drive.disk.config.path.clone();
+            let path = self.disks.lock().get(&disk)?.drive.disk.config.path.clone();
             self.unopened.lock().iter().find(|it| it.config.path == path).map(|it| {
                 format!(
                     "{}; keep the disk until the replicas on its other parts have moved",
@@ -157,18 +157,15 @@ impl DiskInventory {
         self.open_disks().iter().any(|(disk, it)| it.path == path && !self.has_all_parts(*disk))
     }
 
-    pub(crate) fn has_all_parts(&self, disk: DiskId) -> bool {
-        self.disks
-            .lock()
-            .get(&disk.drive())
-            .is_some_and(|held| held.open_parts == disk.parts().len())
+    pub(crate) fn has_all_parts(&self, disk: DriveId) -> bool {
+        self.disks.lock().get(&disk).is_some_and(|held| held.open_parts == disk.parts().len())
     }
 
     /// See [`holdfast_replica::Drive::set_underlying_bytes`].
-    pub(crate) fn set_underlying_bytes(&self, disk: DiskId, bytes: u64) {
+    pub(crate) fn set_underlying_bytes(&self, disk: DriveId, bytes: u64) {
         self.disks
             .lock()
-            .get(&disk.drive())
+            .get(&disk)
             .into_iter()
             .for_each(|held| held.drive.parts.set_underlying_bytes(bytes));
     }
@@ -181,8 +178,8 @@ impl DiskInventory {
     }
 
     /// Whether a disk with this id is open at another path than that of `drive`.
-    pub(super) fn has_original(&self, disk: DiskId, drive: &Arc<PreparedDrive>) -> bool {
-        self.disks.lock().get(&disk.drive()).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
+    pub(super) fn has_original(&self, disk: DriveId, drive: &Arc<PreparedDrive>) -> bool {
+        self.disks.lock().get(&disk).is_some_and(|held| !Arc::ptr_eq(&held.drive, drive))
     }
 
     pub(super) fn add(
@@ -206,7 +203,7 @@ impl DiskInventory {
             (held.open_parts, held.open_took) = (held.open_parts + 1, held.open_took.max(open_took))
         };
         self.disks.lock().entry(part.drive()).and_modify(add_part).or_insert(new);
-        if self.has_all_parts(part) {
+        if self.has_all_parts(part.drive()) {
             self.forget_unopened(&drive.disk.config.path);
         }
     }
@@ -220,10 +217,10 @@ mod tests {
     #[test]
     fn a_closed_disk_is_not_registered_from_a_stale_status() {
         let (inventory, disk, dir) =
-            (DiskInventory::default(), DiskId::from_u128(1), tempfile::tempdir().unwrap());
+            (DiskInventory::default(), DriveId::from_u128(1), tempfile::tempdir().unwrap());
         let prepared =
             prepare(DiskConfig { path: dir.path().into(), capacity_bytes: None }).unwrap();
-        inventory.add(disk, &prepared.find_parts().unwrap(), 0, Duration::ZERO);
+        inventory.add(disk.first_part(), &prepared.find_parts().unwrap(), 0, Duration::ZERO);
         assert!(!inventory.is_leaving(disk));
         inventory.remove(disk);
         inventory.set_leaving(disk, false);

@@ -18,7 +18,7 @@ use holdfast_io::{
     signature::{self, HeadAndTail},
 };
 use holdfast_replica::{Drive, PART_PREFIX, disk_ids_at, drive_of_further_parts};
-use holdfast_types::DiskId;
+use holdfast_types::DriveId;
 use std::{
     fs::File,
     io::{self, Seek as _},
@@ -63,15 +63,15 @@ pub(crate) struct CandidateDisk {
 
 impl CandidateDisk {
     /// Reads the id of a disk that is usable and formatted. This call blocks.
-    pub(crate) fn id(&self) -> Option<DiskId> {
-        disk_ids_at(&self.prepared.as_ref().ok()?.config.path).ok()?.first().copied()
+    pub(crate) fn id(&self) -> Option<DriveId> {
+        disk_ids_at(&self.prepared.as_ref().ok()?.config.path).ok()?.first().map(|it| it.drive())
     }
 }
 
 /// Identifies a divided drive whose first part has no superblock. A device with another program's
 /// signature does not count, because a part's superblock can survive `mkfs`. This call blocks.
 #[must_use]
-pub fn drive_without_first_part(path: &Path) -> Option<DiskId> {
+pub fn drive_without_first_part(path: &Path) -> Option<DriveId> {
     if disk_ids_at(path).is_ok_and(|ids| !ids.is_empty()) {
         return None;
     }
@@ -184,7 +184,7 @@ pub fn check_new_disk(path: &Path) -> Result<(), NodeError> {
             let name = entry.map_err(cannot)?.file_name();
             let is_part = name
                 .to_str()
-                .and_then(|it| it.strip_prefix(PART_PREFIX)?.parse::<DiskId>().ok())
+                .and_then(|it| it.strip_prefix(PART_PREFIX)?.parse::<DriveId>().ok())
                 .is_some();
             if !is_part && !LEFTOVERS.iter().any(|leftover| name == *leftover) {
                 return Err(NodeError::ForeignDisk { path: path.to_owned() });

@@ -1,7 +1,7 @@
 //! Tests of the reference log.
 
 use super::*;
-use holdfast_types::{Generation, HistoryId, VolumeId};
+use holdfast_types::{Generation, HistoryId, StripeId};
 use holdfast_wire::StreamSession;
 
 fn append(epoch: u64, prev: (u64, u64), records: &[(u64, u64)]) -> Append {
@@ -11,7 +11,7 @@ fn append(epoch: u64, prev: (u64, u64), records: &[(u64, u64)]) -> Append {
         op: RecordOp::Resize { blocks: 100 * epoch + lsn },
     };
     Append {
-        volume: VolumeId::from_u128(1),
+        volume: StripeId::from_u128(1),
         history: HistoryId::from_u128(2),
         epoch: Epoch::new(epoch),
         generation: Generation::new(1),

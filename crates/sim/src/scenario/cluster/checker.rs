@@ -20,8 +20,9 @@ use holdfast_engine::{
     core::{EngineCommand, EngineCore, EngineEvent as ToEngine, MEMBERS_MAX, MemberId},
     shard::AttachedVolumeNo,
 };
+use holdfast_meta::StripeRef;
 use holdfast_replica::{DiskStore, Event, VolumeReport};
-use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, Lsn, ReplicaId, StripeId};
 use holdfast_wire::{FromReplica, Record, RecordOp};
 use std::collections::BTreeMap;
 
@@ -73,7 +74,7 @@ impl World {
 
     /// Returns the volume's index if it has a replica on this disk. Other disks may hold remnants
     /// of earlier replicas.
-    fn volume_on(&self, id: VolumeId, site: ReplicaLocation) -> Option<usize> {
+    fn volume_on(&self, id: StripeId, site: ReplicaLocation) -> Option<usize> {
         let index = self.volume_of(id)?;
         self.volumes[index].replicas.contains_key(&site).then_some(index)
     }
@@ -85,7 +86,7 @@ impl World {
         (self.volumes[index].replicas.get(&site) == Some(&report.replica)).then_some(index)
     }
 
-    fn report_of(disk_store: &DiskStore, volume: VolumeId) -> Option<VolumeReport> {
+    fn report_of(disk_store: &DiskStore, volume: StripeId) -> Option<VolumeReport> {
         disk_store.volumes().into_iter().find(|report| report.volume == volume)
     }
 
@@ -93,11 +94,11 @@ impl World {
     pub(super) fn watch_grant(
         &mut self,
         node: usize,
-        granted: &holdfast_meta::Volume,
+        granted: StripeRef<'_>,
     ) -> Result<(), Violation> {
         let Some(index) = self.volume_of(granted.id) else { return Ok(()) };
-        let before = self.volumes[index].granted.insert(granted.epoch, node);
-        i1_one_writer::check_granted(granted.id, granted.epoch, before, node)
+        let before = self.volumes[index].granted.insert(granted.volume.epoch, node);
+        i1_one_writer::check_granted(granted.id, granted.volume.epoch, before, node)
     }
 
     /// Starts tracking a new engine.
@@ -126,7 +127,7 @@ impl World {
     }
 
     /// Stops tracking an engine.
-    pub(super) fn watch_end(&mut self, node: usize, volume: VolumeId, epoch: Epoch) {
+    pub(super) fn watch_end(&mut self, node: usize, volume: StripeId, epoch: Epoch) {
         if let Some(index) = self.volume_of(volume) {
             self.volumes[index].engines.remove(&(node, epoch));
         }
@@ -293,7 +294,7 @@ impl World {
     /// Checks a write that is about to be acknowledged.
     fn watch_reply(&mut self, index: usize, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let volume = &self.volumes[index];
-        let Some(truth) = self.metadata.catalogue().volume(volume.id) else { return Ok(()) };
+        let Some(truth) = self.metadata.catalogue().stripe(volume.id) else { return Ok(()) };
         let site_of =
             |member: &holdfast_meta::ReplicaMember| self.site_of(member.node, member.disk);
         let members: Vec<ReplicaLocation> = truth.set.members.iter().filter_map(site_of).collect();
@@ -318,7 +319,7 @@ impl World {
             &members,
         )?;
         // A later engine may have removed members whose acknowledgements this one still counts.
-        if epoch == truth.epoch {
+        if epoch == truth.volume.epoch {
             i4_acked_means_committed::check_copies(id_of, id, &counted, truth.min_replicas)?;
         }
         if self.counters.writes_acked % COMPARE_EVERY == 7 {

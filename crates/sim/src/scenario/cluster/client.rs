@@ -176,8 +176,8 @@ impl World {
         match client.way {
             ConnectionState::None => {
                 let (network_index, node) = (client.network_index, client.node);
-                let volume = self.metadata.catalogue().volume(self.volumes[client.volume].id);
-                let name = volume.map(|volume| volume.name.to_string()).unwrap_or_default();
+                let volume = self.metadata.catalogue().stripe(self.volumes[client.volume].id);
+                let name = volume.map(|volume| volume.volume.name.to_string()).unwrap_or_default();
                 let conn = self.net.dial(now_ns, network_index, node, Packet::Knock);
                 self.trace.note(&[70, index as u64, node as u64, conn.0], || {
                     format!("client {index} asks node {node} on {}", conn.0)
@@ -219,7 +219,7 @@ impl World {
     fn stays(&self, index: usize) -> bool {
         let client = &self.clients[index];
         let machine = &self.machines[client.node];
-        let volume = self.metadata.catalogue().volume(self.volumes[client.volume].id);
+        let volume = self.metadata.catalogue().stripe(self.volumes[client.volume].id);
         self.params.relays
             && !self.params.identified
             && client.writes

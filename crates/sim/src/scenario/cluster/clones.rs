@@ -16,7 +16,7 @@ use crate::{
 };
 use holdfast_meta::{Command, ReplicaMember};
 use holdfast_replica::NewVolume;
-use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, ReplicaId, SlotNo, SnapshotId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, HistoryId, ReplicaId, SlotNo, SnapshotId, StripeId};
 use std::collections::BTreeMap;
 
 /// The time after which a clone that is not in service is abandoned.
@@ -30,7 +30,7 @@ pub(super) struct PendingClone {
     /// The index of the origin snapshot's volume.
     source: usize,
     snapshot: ModelSnapshot,
-    id: VolumeId,
+    id: StripeId,
     history: HistoryId,
     blocks: u64,
     read_only: bool,
@@ -53,7 +53,7 @@ impl World {
         let replicas = by_node.into_iter().take(self.params.replicas);
         let replicas: BTreeMap<_, _> =
             replicas.map(|at| (at, ReplicaId::from_u128(id(5)))).collect();
-        let (id, history) = (VolumeId::from_u128(id(3)), HistoryId::from_u128(id(4)));
+        let (id, history) = (StripeId::from_u128(id(3)), HistoryId::from_u128(id(4)));
         let clones = self.volumes.len() - self.params.volumes;
         // The second clone is usually made from the first one.
         let is_wanted = clones == 0 || volume.origin.is_some() || rng.percent(10);
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Handles the result of creating one replica.
-    pub(super) fn clone_created(&mut self, id: VolumeId, site: ReplicaLocation, exists: bool) {
+    pub(super) fn clone_created(&mut self, id: StripeId, site: ReplicaLocation, exists: bool) {
         let Some(clone) = self.operator.clone.as_mut().filter(|it| exists && it.id == id) else {
             return;
         };
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Starts comparing a replica of a read-only clone with its origin.
-    pub(super) fn read_snapshot_view(&mut self, id: VolumeId, site: ReplicaLocation) -> Option<()> {
+    pub(super) fn read_snapshot_view(&mut self, id: StripeId, site: ReplicaLocation) -> Option<()> {
         let clone = self.operator.clone.as_ref().filter(|it| it.id == id)?;
         let ModelSnapshot { lsn, image, .. } = clone.snapshot.clone();
         let (core, disk) = self.shard_at(site)?;
@@ -118,7 +118,7 @@ impl World {
         Some(())
     }
 
-    pub(super) fn end_clone(&mut self, id: VolumeId, rng: &mut SimRng) {
+    pub(super) fn end_clone(&mut self, id: StripeId, rng: &mut SimRng) {
         if let Some(clone) = self.operator.clone.take_if(|it| it.id == id)
             && self.put_into_service(&clone, rng).is_none()
         {
@@ -137,12 +137,12 @@ impl World {
             let member = ReplicaMember { replica: *replica, node: machine.id, disk, ready: false };
             (!held.suspect).then_some(member)
         };
-        let source = self.metadata.catalogue().volume(self.volumes[clone.source].id)?;
+        let source = self.metadata.catalogue().stripe(self.volumes[clone.source].id)?;
         let create = Command::create(holdfast_meta::NewVolume {
-            id: volume,
+            id: volume.volume(),
             name: format!("volume{index}").parse().ok()?,
             size_bytes: clone.blocks * BLOCK_BYTES as u64,
-            logical_block_bytes: source.logical_block_bytes,
+            logical_block_bytes: source.volume.logical_block_bytes,
             history: clone.history,
             members: clone.replicas.iter().map(member).collect::<Option<_>>()?,
             replicas: self.params.replicas as u8,
@@ -152,12 +152,16 @@ impl World {
         // Mark the replicas as ready, so that no node creates them empty. Then consume the first
         // epoch, which belongs to the inherited records.
         for replica in clone.replicas.values().copied() {
-            self.command(&Command::ReplicaReady { volume, replica });
+            self.command(&Command::ReplicaReady { stripe: volume, replica });
         }
         let home = self.any_node(rng);
         let node = self.machines[home].id;
-        let attached = self.command(&Command::attach(volume, node));
-        let granted = self.command(&Command::GrantEpoch { volume, node, expected: Epoch::ZERO });
+        let attached = self.command(&Command::attach(volume.volume(), node));
+        let granted = self.command(&Command::GrantEpoch {
+            volume: volume.volume(),
+            node,
+            expected: Epoch::ZERO,
+        });
         assert!(attached && granted, "a new volume can be attached");
 
         let log = ReferenceLog::of_clone(&clone.snapshot, clone.blocks);

@@ -10,7 +10,9 @@ use super::{
     placement,
 };
 use crate::{metadata::put_node, model::ReferenceLog, rng::SimRng};
-use holdfast_meta::{Catalogue, Command, DiskSpec, Incarnation, LabelReport, ReplicaLabel, Volume};
+use holdfast_meta::{
+    Catalogue, Command, DiskSpec, Incarnation, LabelReport, ReplicaLabel, StripeRef,
+};
 use holdfast_reconcile::{LabelAction, label_action};
 use holdfast_replica::VolumeReport;
 use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId};
@@ -86,9 +88,10 @@ impl World {
             self.command(&Command::MoveDisk { disk, from: old });
         }
         let catalogue = Rc::clone(self.metadata.catalogue());
-        let attached = |volume: &&Volume| volume.attached.is_some_and(|at| at.node == old);
-        for volume in catalogue.volumes().filter(attached) {
-            self.command(&Command::attach(volume.id, new));
+        let attached =
+            |volume: &StripeRef<'_>| volume.volume.attached.is_some_and(|at| at.node == old);
+        for volume in catalogue.stripes().filter(attached) {
+            self.command(&Command::attach(volume.id.volume(), new));
         }
         self.machines[node].id = new;
         // The catalogue drops the learner of a move within the node when its disks are taken over.
@@ -100,10 +103,10 @@ impl World {
     pub(super) fn declare_loss(&mut self, rng: &mut SimRng) {
         let index = self.any_volume(rng);
         let id = self.volumes[index].id;
-        let truth = self.metadata.catalogue().volume(id).cloned();
+        let truth = self.metadata.catalogue().stripe(id).map(StripeRef::summary);
         let hurt = self.machines.iter().any(Machine::has_damage);
         let Some(truth) = truth.filter(|_| !hurt && !self.metadata.is_away()) else { return };
-        if self.metadata.catalogue().unconfirmed_volume(id).is_some() {
+        if self.metadata.catalogue().unconfirmed_stripe(id).is_some() {
             return;
         }
         let sound = |copy: &holdfast_meta::ReplicaMember| {
@@ -132,7 +135,7 @@ impl World {
             }
         }
         let command = Command::RecoverVolume {
-            volume: id,
+            stripe: id,
             epoch: truth.epoch,
             generation: truth.set.generation,
             replica: kept,
@@ -172,8 +175,8 @@ impl World {
             return;
         }
         let old = Rc::clone(&self.backups.catalogues[rng.within(0..kept) as usize]);
-        let known = |volume: &Volume| self.has_current_labels(&old, volume);
-        if !self.metadata.catalogue().volumes().all(known) {
+        let known = |volume: StripeRef<'_>| self.has_current_labels(&old, volume);
+        if !self.metadata.catalogue().stripes().all(known) {
             return;
         }
         let before = self.backups.incarnation;
@@ -199,7 +202,8 @@ impl World {
         }
         let catalogue = Rc::clone(self.metadata.catalogue());
         for index in 0..self.volumes.len() {
-            let attached = catalogue.volume(self.volumes[index].id).and_then(|held| held.attached);
+            let attached =
+                catalogue.stripe(self.volumes[index].id).and_then(|held| held.volume.attached);
             if let Some(home) = attached.and_then(|at| self.node_of(at.node)) {
                 self.volumes[index].home = home;
             }
@@ -208,11 +212,11 @@ impl World {
     }
 
     /// Returns whether enough replicas of the old set have a durable label with the current set.
-    fn has_current_labels(&self, old: &Catalogue, now: &Volume) -> bool {
-        let Some(before) = old.volume(now.id) else { return false };
+    fn has_current_labels(&self, old: &Catalogue, now: StripeRef<'_>) -> bool {
+        let Some(before) = old.stripe(now.id) else { return false };
         let decided = |catalogue: &Catalogue, generation| {
             let incarnation =
-                catalogue.unconfirmed_volume(now.id).map(|unconfirmed| unconfirmed.incarnation);
+                catalogue.unconfirmed_stripe(now.id).map(|unconfirmed| unconfirmed.incarnation);
             (incarnation.unwrap_or(self.backups.incarnation), generation)
         };
         let truth = decided(self.metadata.catalogue(), now.set.generation);
@@ -243,19 +247,19 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: &Volume,
+        volume: StripeRef<'_>,
     ) -> bool {
         for held in process.replicas(volume.id).collect::<Vec<_>>() {
             self.sync_label(node, process, volume, held);
         }
-        process.view.unconfirmed_volume(volume.id).is_some()
+        process.view.unconfirmed_stripe(volume.id).is_some()
     }
 
     fn sync_label(
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: &Volume,
+        volume: StripeRef<'_>,
         (disk, held): (DiskId, VolumeReport),
     ) {
         match label_action(&process.view, volume, &held, process.incarnation) {
@@ -296,7 +300,7 @@ impl World {
     pub(super) fn follow_sets(&mut self) {
         let catalogue = Rc::clone(self.metadata.catalogue());
         for index in 0..self.volumes.len() {
-            let Some(truth) = catalogue.volume(self.volumes[index].id) else { continue };
+            let Some(truth) = catalogue.stripe(self.volumes[index].id) else { continue };
             let copies = truth.set.all();
             let now =
                 copies.filter_map(|copy| Some((self.site_of(copy.node, copy.disk)?, copy.replica)));

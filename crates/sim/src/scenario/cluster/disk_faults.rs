@@ -235,7 +235,7 @@ impl World {
     /// Returns whether the disk store lacks a replica that the catalogue lists as ready.
     pub(super) fn lacks_replica(&self, node: usize, disk_store: &DiskStore) -> bool {
         let id = self.machines[node].id;
-        self.metadata.catalogue().volumes().any(|volume| {
+        self.metadata.catalogue().stripes().any(|volume| {
             let on =
                 |member: &&ReplicaMember| member.node == id && member.disk == disk_store.disk_id();
             // An old copy of the catalogue may list a replica that was deleted since.

@@ -8,7 +8,7 @@ use holdfast_engine::{
 };
 use holdfast_meta::Volume;
 use holdfast_reconcile::AttachMode;
-use holdfast_types::{Epoch, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, ReplicaId, StripeId};
 
 /// The connection state of a stream to a remote member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(super) struct MemberStream {
 
 /// A simulated node's state for one engine outside the shard core, such as its member streams.
 pub(super) struct EngineHost {
-    pub(super) volume: VolumeId,
+    pub(super) volume: StripeId,
     pub(super) epoch: Epoch,
     pub(super) streams: Vec<MemberStream>,
     /// Members of the set in force.
@@ -111,8 +111,11 @@ impl World {
         }
         process.pending.retain(|_, pending| pending.epoch() != Some((host.volume, host.epoch)));
         self.watch_end(node, host.volume, host.epoch);
-        let is_current =
-            self.metadata.catalogue().volume(host.volume).is_some_and(|it| it.epoch == host.epoch);
+        let is_current = self
+            .metadata
+            .catalogue()
+            .stripe(host.volume)
+            .is_some_and(|it| it.volume.epoch == host.epoch);
         let checked =
             crate::invariants::i3_commit_is_forever::check_stop(host.volume, is_current, reason);
         self.pending_violation = self.pending_violation.take().or(checked.err());

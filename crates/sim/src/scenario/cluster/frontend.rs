@@ -16,8 +16,8 @@ use holdfast_frontend::{
     nbd::{ConnectionEnd, Connections, HandshakeProgress, Negotiated, Negotiation, Transmission},
 };
 use holdfast_io::{BufPool, net::Hangup};
-use holdfast_meta::{Catalogue, Volume};
-use holdfast_types::{BLOCK_BYTES, NodeId, VolumeId};
+use holdfast_meta::{Catalogue, StripeRef};
+use holdfast_types::{BLOCK_BYTES, NodeId, StripeId};
 use std::{
     cell::Cell,
     io::Read,
@@ -64,7 +64,7 @@ enum Stage {
 /// A client that has asked for a volume.
 struct WaitingClient {
     negotiated: Negotiated,
-    volume: VolumeId,
+    volume: StripeId,
     since_ns: u64,
     /// The final handshake reply, which is sent once the volume is served.
     welcome: Vec<u8>,
@@ -118,7 +118,7 @@ impl Frontend {
         !leaves && (!self.unread.is_empty() || self.peer.hangup() != Hangup::No)
     }
 
-    fn waits_for(&self) -> Option<(VolumeId, u64)> {
+    fn waits_for(&self) -> Option<(StripeId, u64)> {
         match &self.stage {
             Stage::Waiting(waiting) => Some((waiting.volume, waiting.since_ns)),
             Stage::Handshake(_) | Stage::Serving(_) => None,
@@ -133,17 +133,17 @@ struct SimExports<'a> {
 }
 
 impl SimExports<'_> {
-    fn volumes(&self) -> impl Iterator<Item = &Volume> {
-        self.view.volumes().filter(|volume| is_offered(self.view, volume, self.me))
+    fn volumes(&self) -> impl Iterator<Item = StripeRef<'_>> {
+        self.view.stripes().filter(|volume| is_offered(self.view, *volume, self.me))
     }
 }
 
 impl Exports for SimExports<'_> {
     fn list(&self) -> Vec<Export> {
-        let export = |volume: &Volume| Export {
-            name: volume.name.to_string(),
+        let export = |volume: StripeRef<'_>| Export {
+            name: volume.volume.name.to_string(),
             description: String::new(),
-            geometry: geometry(volume.size_bytes, volume.logical_block_bytes),
+            geometry: geometry(volume.volume.size_bytes, volume.volume.logical_block_bytes),
         };
         self.volumes().map(export).collect()
     }
@@ -273,7 +273,7 @@ impl World {
         negotiation.sent();
         let any = !output.is_empty();
         if let HandshakeProgress::Done(negotiated) = progress {
-            let name = |volume: &&Volume| volume.name.as_str() == negotiated.export;
+            let name = |volume: &StripeRef<'_>| volume.volume.name.as_str() == negotiated.export;
             let Some(volume) = exports.volumes().find(name).map(|volume| volume.id) else {
                 return PollOutcome::Over;
             };
@@ -299,7 +299,7 @@ impl World {
     pub(super) fn expire_waiting(&mut self, node: usize, process: &mut Process) {
         let (now_ns, me) = (self.now_ns(), self.machines[node].id);
         let here = |id| {
-            let volume = process.view.volume(id);
+            let volume = process.view.stripe(id);
             volume.is_some_and(|volume| is_offered(&process.view, volume, me))
         };
         let late: Vec<NetConn> = process
@@ -378,7 +378,7 @@ impl Process {
     /// Returns the volume's request queue, once it serves at least the size advertised in `told`.
     pub(super) fn request_queue(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         told: &Geometry,
     ) -> Option<Rc<RequestQueue>> {
         let attached_volume = self

@@ -28,7 +28,7 @@ use holdfast_engine::shard::ShardConfig;
 use holdfast_io::{BufPool, signature::WipeConsent};
 use holdfast_meta::{Command, ReplicaMember};
 use holdfast_replica::{DiskStore, RecoveryReport, SharedGranter};
-use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, ClusterId, DiskId, HistoryId, NodeId, ReplicaId, StripeId};
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
 /// The time within which peers notice a killed process, and a machine without power.
@@ -181,7 +181,7 @@ impl World {
     }
 
     fn create_volume(&mut self, index: usize, rng: &mut SimRng) {
-        let id = VolumeId::from_u128(u128::from(rng.bits()) << 64 | 3);
+        let id = StripeId::from_u128(u128::from(rng.bits()) << 64 | 3);
         let history = HistoryId::from_u128(u128::from(rng.bits()) << 64 | 4);
         let blocks = self.params.blocks;
         assert!(blocks > COLD_BLOCKS_FROM, "the volume is too small for the discard area");
@@ -202,7 +202,7 @@ impl World {
             false => BLOCK_BYTES as u32,
         };
         let created = self.command(&Command::create(holdfast_meta::NewVolume {
-            id,
+            id: id.volume(),
             name,
             size_bytes,
             logical_block_bytes,
@@ -213,7 +213,7 @@ impl World {
         }));
         let home = rng.within(0..self.machines.len() as u64) as usize;
         let node = self.machines[home].id;
-        let attached = self.command(&Command::attach(id, node));
+        let attached = self.command(&Command::attach(id.volume(), node));
         assert!(created && attached, "the catalogue rejected an initial volume");
         let secrets = self.params.encrypted.map(|seed| {
             crate::model::EncryptionModel::new(id, SimRng::nth(seed, "secrets", index))

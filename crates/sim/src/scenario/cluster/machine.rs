@@ -19,7 +19,7 @@ use holdfast_frontend::nbd::Connections;
 use holdfast_io::Completion;
 use holdfast_meta::{Catalogue, Incarnation};
 use holdfast_replica::{PullId, Tag, VolumeReport};
-use holdfast_types::{DiskId, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, NodeId, ReplicaId, StripeId};
 use std::{
     collections::{BTreeMap, VecDeque},
     rc::Rc,
@@ -76,7 +76,7 @@ pub(super) enum ConnectionPurpose {
     /// A catch-up from a source replica.
     Pull(PullId),
     /// Client requests that are relayed to this volume's engine.
-    Relay(VolumeId),
+    Relay(StripeId),
 }
 
 /// A connection that this node made.
@@ -118,7 +118,7 @@ pub(super) struct Process {
     pub(super) inbound: BTreeMap<crate::net::ConnId, InboundConn>,
     /// Client connections. `connections` holds the state that those of one volume share.
     pub(super) frontends: BTreeMap<crate::net::ConnId, Frontend>,
-    pub(super) connections: BTreeMap<VolumeId, Connections>,
+    pub(super) connections: BTreeMap<StripeId, Connections>,
     pub(super) routes: RelayState,
     /// Work remains, so another turn is needed.
     pub(super) needs_turn: bool,
@@ -127,10 +127,10 @@ pub(super) struct Process {
     pub(super) view: Rc<Catalogue>,
     pub(super) view_version: u64,
     /// Replicas that are being created.
-    pub(super) creating: BTreeMap<Tag, (VolumeId, ReplicaId)>,
+    pub(super) creating: BTreeMap<Tag, (StripeId, ReplicaId)>,
     /// The earliest time at which each volume may request an epoch. This is the backoff for engine
     /// restarts.
-    pub(super) retry_at_ns: BTreeMap<VolumeId, u64>,
+    pub(super) retry_at_ns: BTreeMap<StripeId, u64>,
     pub(super) inbox: VecDeque<Input>,
     pub(super) done: Vec<Completion>,
     pub(super) tick_at_ns: u64,
@@ -182,7 +182,7 @@ impl Process {
     /// The replicas of a volume here, and their disks.
     pub(super) fn replicas(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> impl Iterator<Item = (DiskId, VolumeReport)> {
         let disk_stores = self.core.disk_stores().map(|(_, disk_store)| disk_store);
         disk_stores.filter_map(move |disk_store| {
@@ -192,7 +192,7 @@ impl Process {
 
     pub(super) fn replica(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> Option<(DiskId, VolumeReport)> {
         self.replicas(volume).find(|(_, held)| held.replica == replica)

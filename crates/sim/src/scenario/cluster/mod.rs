@@ -82,7 +82,7 @@ use crate::{
 use checker::{ReplicaPromises, WatchedEngine};
 use client::Client;
 use holdfast_io::BufPool;
-use holdfast_types::{ReplicaId, VolumeId};
+use holdfast_types::{ReplicaId, StripeId};
 use machine::Machine;
 use network_faults::Outage;
 use node_faults::IsolationMode;
@@ -148,7 +148,7 @@ struct MetadataRequest {
 
 /// A volume, as the simulation knows it.
 struct VolumeFacts {
-    id: VolumeId,
+    id: StripeId,
     reference_log: ReferenceLog,
     /// The encryption model, if the volume is encrypted.
     secrets: Option<EncryptionModel>,
@@ -174,7 +174,7 @@ struct VolumeFacts {
 
 impl VolumeFacts {
     fn new(
-        id: VolumeId,
+        id: StripeId,
         reference_log: ReferenceLog,
         replicas: BTreeMap<drive::ReplicaLocation, ReplicaId>,
         home: usize,
@@ -312,7 +312,7 @@ impl World {
         self.moment
     }
 
-    fn volume_of(&self, id: VolumeId) -> Option<usize> {
+    fn volume_of(&self, id: StripeId) -> Option<usize> {
         self.volumes.iter().position(|volume| volume.id == id)
     }
 }

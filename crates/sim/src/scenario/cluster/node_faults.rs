@@ -97,12 +97,16 @@ impl World {
             Fault::RestoreMetadata => self.restore_metadata(rng),
             Fault::MoveEngine => {
                 let (volume, to) = (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
-                self.command(&Command::MoveEngine { volume, to });
+                self.command(&Command::MoveEngine { volume: volume.volume(), to });
             }
             Fault::Relay => {
                 let (volume, node) =
                     (self.volumes[self.any_volume(rng)].id, self.machines[node].id);
-                self.command(&Command::Relay { volume, node, relays: rng.percent(RELAYS_PERCENT) });
+                self.command(&Command::Relay {
+                    volume: volume.volume(),
+                    node,
+                    relays: rng.percent(RELAYS_PERCENT),
+                });
             }
             Fault::Snapshot => {
                 let volume = self.any_volume(rng);
@@ -166,7 +170,7 @@ impl World {
         let volume = self.any_volume(rng);
         let blocks = self.volumes[volume].blocks + rng.within(1..GROWTH_BLOCKS);
         let command = Command::Resize {
-            volume: self.volumes[volume].id,
+            volume: self.volumes[volume].id.volume(),
             size_bytes: blocks * BLOCK_BYTES as u64,
         };
         if blocks <= BLOCKS_MAX && !self.metadata.is_away() && self.command(&command) {
@@ -197,10 +201,10 @@ impl World {
         }
         let id = self.volumes[volume].id;
         if rng.percent(20) {
-            self.command(&Command::Detach { volume: id });
+            self.command(&Command::Detach { volume: id.volume() });
         }
         let to = self.machines[node].id;
-        if self.command(&Command::attach(id, to)) {
+        if self.command(&Command::attach(id.volume(), to)) {
             self.volumes[volume].home = node;
         }
     }

@@ -12,7 +12,7 @@ use crate::invariants::i12_only_ciphertext::check_encrypted;
 use crate::net::{ConnId as NetConn, EndId};
 use holdfast_engine::{lease::RENEWALS_PER_LEASE, shard::ServerInput};
 use holdfast_replica::PullId;
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 use holdfast_wire::{
     catchup::{CatchUpResponse, CatchUpSource},
     peer::{Hello, HelloPurpose, PROTOCOL_VERSION},
@@ -184,7 +184,7 @@ impl World {
         node: usize,
         process: &mut Process,
         pull: PullId,
-        volume: VolumeId,
+        volume: StripeId,
         source: CatchUpSource,
     ) {
         match self.node_of(source.node) {

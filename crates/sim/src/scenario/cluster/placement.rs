@@ -4,7 +4,7 @@
 use super::{World, machine::Machine};
 use crate::rng::SimRng;
 use holdfast_meta::{
-    Command, PlacementRules, TagOwner, Tags, ZonePolicy, placement,
+    Command, PlacementRules, StripeRef, TagOwner, Tags, ZonePolicy, placement,
     repair_controller::{DiskUtilization, ObservedState},
 };
 use holdfast_types::DiskId;
@@ -57,21 +57,24 @@ impl World {
                 return;
             }
             1 => Command::ChangeTags {
-                owner: TagOwner::Disk(disk),
+                owner: TagOwner::Disk(disk.drive()),
                 add: tags(),
                 remove: Tags::new(),
             },
             2 => Command::ChangeTags {
-                owner: TagOwner::Disk(disk),
+                owner: TagOwner::Disk(disk.drive()),
                 add: Tags::new(),
                 remove: tags(),
             },
             3 => {
                 let tags = if rng.percent(50) { tags() } else { Tags::new() };
                 let zones = if rng.percent(50) { ZonePolicy::Hard } else { ZonePolicy::Soft };
-                Command::SetPlacementRules { volume, rules: PlacementRules { tags, zones } }
+                Command::SetPlacementRules {
+                    volume: volume.volume(),
+                    rules: PlacementRules { tags, zones },
+                }
             }
-            _ => Command::Rebalance { volume: Some(volume), wanted: true },
+            _ => Command::Rebalance { volume: Some(volume.volume()), wanted: true },
         };
         self.command(&command);
     }
@@ -80,19 +83,22 @@ impl World {
     fn drop_unsatisfiable_rules(&mut self) {
         let has_damage = self.machines.iter().any(Machine::has_damage);
         let catalogue = std::rc::Rc::clone(self.metadata.catalogue());
-        let ruled = |volume: &&holdfast_meta::Volume| {
-            *catalogue.placement_rules(volume.id) != PlacementRules::default()
-                && (has_damage || placement::obstacle(&catalogue, volume).is_some())
+        let ruled = |volume: &StripeRef<'_>| {
+            *catalogue.placement_rules(volume.id.volume()) != PlacementRules::default()
+                && (has_damage || placement::obstacle(&catalogue, *volume).is_some())
         };
-        for volume in catalogue.volumes().filter(ruled).map(|volume| volume.id) {
-            self.command(&Command::SetPlacementRules { volume, rules: PlacementRules::default() });
+        for volume in catalogue.stripes().filter(ruled).map(|volume| volume.id) {
+            self.command(&Command::SetPlacementRules {
+                volume: volume.volume(),
+                rules: PlacementRules::default(),
+            });
         }
     }
 
     /// Returns whether a volume's replicas violate its placement rules.
     pub(super) fn is_misplaced(&self, index: usize) -> bool {
         let catalogue = self.metadata.catalogue();
-        let Some(volume) = catalogue.volume(self.volumes[index].id) else { return false };
+        let Some(volume) = catalogue.stripe(self.volumes[index].id) else { return false };
         self.params.replace_after_ms.is_some()
             && !self.is_unrecoverable(index)
             && !placement::satisfies_rules(catalogue, volume)
@@ -103,7 +109,7 @@ impl World {
         let catalogue = self.metadata.catalogue();
         for disk in observed.disks.keys().copied().collect::<Vec<_>>() {
             let others = self.repair.placement.others_percent.get(&disk).copied();
-            let copies = catalogue.volumes().flat_map(|volume| volume.set.all());
+            let copies = catalogue.stripes().flat_map(|volume| volume.get().set.all());
             let mut used = others.unwrap_or(OTHERS_QUIESCENT_PERCENT);
             for copy in copies.filter(|copy| copy.disk == disk) {
                 observed.held_bytes.insert(copy.replica, REPLICA_PERCENT * PERCENT_BYTES);

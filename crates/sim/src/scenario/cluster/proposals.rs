@@ -16,7 +16,7 @@ use holdfast_engine::{
     shard::{AttachedVolumeNo, SetAnswer},
 };
 use holdfast_meta::{Command, CommandOutcome, ProgressChange, Rejected};
-use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId};
+use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, StripeId};
 use std::{collections::BTreeSet, rc::Rc};
 
 /// The one-way delay of a request or reply, when the group is fast and when it is slow.
@@ -39,17 +39,17 @@ pub(super) struct RequestPurpose {
 
 impl RequestPurpose {
     /// Returns the volume for which this request asks a new epoch, if any.
-    pub(super) fn grants(&self) -> Option<VolumeId> {
+    pub(super) fn grants(&self) -> Option<StripeId> {
         match &self.command {
-            Command::GrantEpoch { volume, .. } => Some(*volume),
+            Command::GrantEpoch { volume, .. } => Some(volume.first_stripe()),
             _ => None,
         }
     }
 
     /// Returns the volume and epoch on which a replica set change depends.
-    pub(super) fn epoch(&self) -> Option<(VolumeId, Epoch)> {
+    pub(super) fn epoch(&self) -> Option<(StripeId, Epoch)> {
         match &self.command {
-            Command::ChangeSet { volume, epoch, .. } => Some((*volume, *epoch)),
+            Command::ChangeSet { stripe: volume, epoch, .. } => Some((*volume, *epoch)),
             _ => None,
         }
     }
@@ -162,7 +162,7 @@ impl World {
         match (command, answer) {
             (Command::GrantEpoch { .. }, Ok(_)) => self.counters.epochs += 1,
             (Command::HandOver { .. }, Ok(CommandOutcome::Volume(volume))) => {
-                self.engine_moved(&volume.clone().into())
+                self.engine_moved(volume)
             }
             (Command::ChangeSet { members, .. }, Ok(CommandOutcome::Volume(volume))) => {
                 let grown = volume.set.learners.is_empty();
@@ -219,19 +219,19 @@ impl World {
         let Some(pending) = process.pending.remove(&id) else { return Ok(()) };
         match (&pending.command, answer) {
             (Command::GrantEpoch { .. }, Ok(CommandOutcome::Volume(volume))) => {
-                let volume = volume.into();
-                self.watch_grant(node, &volume)?;
-                self.start_engine(node, process, &volume)?;
+                let volume = holdfast_meta::Volume::from(volume);
+                self.watch_grant(node, volume.lowest_stripe())?;
+                self.start_engine(node, process, volume.lowest_stripe())?;
             }
             (Command::HandOver { volume, .. }, answer) => {
-                self.handed_over(process, *volume, answer.is_ok());
+                self.handed_over(process, volume.first_stripe(), answer.is_ok());
             }
-            (Command::ChangeSet { volume, generation, .. }, answer)
+            (Command::ChangeSet { stripe: volume, generation, .. }, answer)
                 if pending.attached_volume.is_none() =>
             {
                 self.rejoin_answered(node, process, (*volume, *generation), answer);
             }
-            (Command::ChangeSet { volume, generation, .. }, answer) => {
+            (Command::ChangeSet { stripe: volume, generation, .. }, answer) => {
                 let Some(attached_volume) = pending.attached_volume else { return Ok(()) };
                 let Some(host) = process.hosts.get_mut(&attached_volume) else { return Ok(()) };
                 debug_assert_eq!(host.volume, *volume, "the reply is for another volume's engine");
@@ -265,8 +265,8 @@ impl World {
         let good = good.filter(|spec| Some(spec.node) != self.stopping);
         let goes = |replica| host.voters.contains(&replica) && !members.contains(&replica);
         if good.map(|spec| spec.replica).any(goes) {
-            let held = process.view.volume(volume);
-            let wanted = held.map_or(0, |volume| usize::from(volume.replicas));
+            let held = process.view.stripe(volume);
+            let wanted = held.map_or(0, |volume| usize::from(volume.volume.replicas));
             // A swap within a node keeps the size of the set, even of one that is too small.
             let wanted = wanted.min(host.voters.len());
             let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
@@ -281,7 +281,7 @@ impl World {
         let is_swap =
             members.len() == host.voters.len() && host.voters.iter().any(|old| goes(*old));
         self.counters.set_swapped += u64::from(is_swap);
-        let command = Command::ChangeSet { volume, epoch, generation, members };
+        let command = Command::ChangeSet { stripe: volume, epoch, generation, members };
         self.ask(node, process, command, Some(attached_volume));
     }
 }

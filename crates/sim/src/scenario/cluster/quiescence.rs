@@ -199,11 +199,11 @@ impl World {
             }
             let node = self.machines[self.volumes[index].home].id;
             let volume = self.volumes[index].id;
-            let relays: Vec<_> = self.metadata.catalogue().relays(volume).collect();
-            self.command(&Command::attach(volume, node));
+            let relays: Vec<_> = self.metadata.catalogue().relays(volume.volume()).collect();
+            self.command(&Command::attach(volume.volume(), node));
             // Attaching removed the relays, but clients must be served through them too.
             for node in relays {
-                self.command(&Command::Relay { volume, node, relays: true });
+                self.command(&Command::Relay { volume: volume.volume(), node, relays: true });
             }
         }
         self.publish_catalogue();
@@ -265,7 +265,7 @@ impl World {
     ///   one; or
     /// - a shrunken set cannot grow to the `min_replicas` that writes need.
     pub(super) fn is_unrecoverable(&self, index: usize) -> bool {
-        let Some(truth) = self.metadata.catalogue().volume(self.volumes[index].id) else {
+        let Some(truth) = self.metadata.catalogue().stripe(self.volumes[index].id) else {
             return false;
         };
         let site_of =
@@ -291,7 +291,7 @@ impl World {
     /// Describes why a volume is not healthy, or returns `None` if it is.
     fn health_problem(&self, index: usize) -> Option<String> {
         let volume = &self.volumes[index];
-        let truth = self.metadata.catalogue().volume(volume.id)?;
+        let truth = self.metadata.catalogue().stripe(volume.id)?;
         if self.is_unrecoverable(index) {
             return None;
         }
@@ -309,7 +309,7 @@ impl World {
             return Some(format!("the set of {} lacks nodes {missing:?}", volume.id));
         }
         let able = self.machines.iter().filter(|machine| !machine.has_damage()).count();
-        let (members, wanted) = (truth.set.members.len(), usize::from(truth.replicas));
+        let (members, wanted) = (truth.set.members.len(), usize::from(truth.volume.replicas));
         let heals = self.params.replace_after_ms.is_some() && members < wanted.min(able);
         heals.then(|| format!("the set of {} has {members} members", volume.id))
     }

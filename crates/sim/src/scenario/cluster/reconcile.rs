@@ -14,7 +14,7 @@ use holdfast_engine::{
     core::{MemberId, StopReason},
     shard::{AttachedVolumeNo, MemberSpec},
 };
-use holdfast_meta::{Catalogue, Command, ReplicaMember, Volume};
+use holdfast_meta::{Catalogue, Command, ReplicaMember, StripeRef};
 use holdfast_reconcile::{
     AttachMode, DesiredAttachment, LocalDisk, ReplicaAction, attach_spec, replica_action,
     replica_list,
@@ -43,7 +43,7 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: &Volume,
+        volume: StripeRef<'_>,
     ) -> Result<(), Violation> {
         if process.core.attached_volume_of(volume.id).is_some() {
             return Ok(());
@@ -53,14 +53,14 @@ impl World {
             secrets.map_or((Encryption::Plain, Salt([0; 12])), EncryptionModel::for_engine);
         // The grant may arrive before the catalogue update that attaches the volume here. The
         // engine then starts in maintenance mode.
-        let known = process.view.volume(volume.id);
+        let known = process.view.stripe(volume.id);
         let me = self.machines[node].id;
-        let wanted = known.and_then(|known| DesiredAttachment::of(known, &process.view, me));
+        let wanted = known.and_then(|known| DesiredAttachment::of(known.volume, &process.view, me));
         let access = wanted.map(|wanted| wanted.access).filter(|access| access.needs_engine());
         let access = access.unwrap_or(AttachMode::Maintenance);
         let attach = attach_spec(volume, &process.view, access, encryption);
-        self.trace.note(&[61, node as u64, volume.epoch.get()], || {
-            format!("{node}: engine {} of {} begins", volume.epoch, volume.id)
+        self.trace.note(&[61, node as u64, volume.volume.epoch.get()], || {
+            format!("{node}: engine {} of {} begins", volume.volume.epoch, volume.id)
         });
         let now = self.time_at(node);
         let disk = volume.set.all().find(|member| member.node == me).map(|member| member.disk);
@@ -71,14 +71,14 @@ impl World {
         let attached_volume = match attached {
             Ok(attached_volume) => attached_volume.of_shard(shard),
             Err(error) => {
-                self.trace.note(&[68, node as u64, volume.epoch.get()], || {
-                    format!("{node}: engine {} cannot begin: {error}", volume.epoch)
+                self.trace.note(&[68, node as u64, volume.volume.epoch.get()], || {
+                    format!("{node}: engine {} cannot begin: {error}", volume.volume.epoch)
                 });
                 process.retry_at_ns.insert(volume.id, self.now_ns() + REST_LONG_NS);
                 return Ok(());
             }
         };
-        let qos = self.params.qos[(volume.epoch.get() % 2) as usize];
+        let qos = self.params.qos[(volume.volume.epoch.get() % 2) as usize];
         let config = holdfast_engine::core::QosConfig { qos, reports_to_peers: true };
         process.core.set_qos(attached_volume, config);
         if self.params.divided {
@@ -87,17 +87,17 @@ impl World {
         }
         let host = EngineHost {
             volume: volume.id,
-            epoch: volume.epoch,
+            epoch: volume.volume.epoch,
             streams: process
                 .core
                 .remotes(attached_volume)
                 .filter_map(|remote| self.stream_to(remote))
                 .collect(),
             voters: volume.set.members.iter().map(|member| member.replica).collect(),
-            granted: volume.clone(),
+            granted: volume.volume.clone(),
             access,
             detaching: false,
-            blocks_asked: volume.size_bytes / BLOCK_BYTES as u64,
+            blocks_asked: volume.volume.size_bytes / BLOCK_BYTES as u64,
         };
         self.watch_beginning(node, &host);
         process.hosts.insert(attached_volume, host);
@@ -117,7 +117,7 @@ impl World {
         node: usize,
         process: &mut Process,
         attached_volume: AttachedVolumeNo,
-        volume: &Volume,
+        volume: StripeRef<'_>,
     ) {
         let joined =
             process.core.set_replicas(attached_volume, &replica_list(volume, &process.view));
@@ -134,7 +134,7 @@ impl World {
         let me = self.machines[node].id;
         self.follow_routes(node, process);
         self.delete_retired(node, process, me);
-        for volume in view.volumes() {
+        for volume in view.stripes() {
             // Skip an unconfirmed volume, because its catalogue record may be outdated.
             if self.sync_labels(node, process, volume) {
                 continue;
@@ -142,7 +142,7 @@ impl World {
             for member in volume.set.all().filter(|member| member.node == me) {
                 self.reconcile_replica(node, process, volume, member);
             }
-            let wanted = DesiredAttachment::of(volume, &view, me);
+            let wanted = DesiredAttachment::of(volume.volume, &view, me);
             let here = wanted.as_ref().is_some_and(|wanted| wanted.access.needs_engine());
             let Some(attached_volume) = process.core.attached_volume_of(volume.id) else {
                 if here {
@@ -152,11 +152,11 @@ impl World {
             };
             self.follow_replicas(node, process, attached_volume, volume);
             let Some(host) = process.hosts.get_mut(&attached_volume) else { continue };
-            let blocks = volume.size_bytes / BLOCK_BYTES as u64;
+            let blocks = volume.volume.size_bytes / BLOCK_BYTES as u64;
             let keeps =
                 wanted.is_some_and(|wanted| wanted.keeps_engine(host.access, &host.granted));
             // Do not detach an engine because of a catalogue view that predates its epoch.
-            if !keeps && host.epoch <= volume.epoch {
+            if !keeps && host.epoch <= volume.volume.epoch {
                 if !std::mem::replace(&mut host.detaching, true) {
                     process.core.detach(attached_volume, self.time_at(node).instant + DRAIN);
                 }
@@ -167,14 +167,24 @@ impl World {
         }
     }
 
-    fn take_epoch(&mut self, node: usize, process: &mut Process, volume: &Volume, me: NodeId) {
+    fn take_epoch(
+        &mut self,
+        node: usize,
+        process: &mut Process,
+        volume: StripeRef<'_>,
+        me: NodeId,
+    ) {
         let rest = process.retry_at_ns.get(&volume.id).copied().unwrap_or(0);
         let asked = process.pending.values().any(|pending| pending.grants() == Some(volume.id));
         let created = volume.set.members.iter().all(|member| member.ready);
         if asked || !created || self.now_ns() < rest {
             return;
         }
-        let command = Command::GrantEpoch { volume: volume.id, node: me, expected: volume.epoch };
+        let command = Command::GrantEpoch {
+            volume: volume.id.volume(),
+            node: me,
+            expected: volume.volume.epoch,
+        };
         // A stale view gets the request rejected, so allow time for an update before retrying.
         process.retry_at_ns.insert(volume.id, self.now_ns() + REST_NS);
         self.ask(node, process, command, None);
@@ -184,7 +194,7 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: &Volume,
+        volume: StripeRef<'_>,
         member: &ReplicaMember,
     ) {
         let (id, replica) = (volume.id, member.replica);
@@ -205,7 +215,7 @@ impl World {
         let mut action = replica_action(&process.view, volume, member, disk);
         if action.as_ref().is_some_and(ReplicaAction::needs_read_barrier) {
             action = self.read_barrier(node).and_then(|latest| {
-                let volume = latest.volume(id)?;
+                let volume = latest.stripe(id)?;
                 replica_action(latest, volume, volume.set.all().find(|it| *it == member)?, disk)
             });
         }
@@ -275,7 +285,7 @@ impl World {
     ) {
         let Some((volume, replica)) = process.creating.remove(&tag) else { return };
         if result.is_ok() {
-            self.ask(node, process, Command::ReplicaReady { volume, replica }, None);
+            self.ask(node, process, Command::ReplicaReady { stripe: volume, replica }, None);
         }
     }
 }

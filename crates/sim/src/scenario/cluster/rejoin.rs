@@ -3,9 +3,9 @@
 
 use super::{World, machine::Process, proposals::RequestPurpose};
 use crate::metadata::CommandResult;
-use holdfast_meta::{Command, CommandOutcome, Rejected, Volume};
+use holdfast_meta::{Command, CommandOutcome, Rejected, StripeRef};
 use holdfast_reconcile::may_reset;
-use holdfast_types::{DiskId, Epoch, Generation, ReplicaId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Generation, ReplicaId, StripeId};
 
 /// A generation that no set has. A change that expects it is rejected with the current epoch, which
 /// serves as a linearizable read.
@@ -13,10 +13,10 @@ const NO_GENERATION: Generation = Generation::new(u64::MAX);
 
 impl World {
     /// Reads the current epoch for a replica that may have lost its promises.
-    pub(super) fn read_epoch(&mut self, node: usize, process: &mut Process, volume: &Volume) {
+    pub(super) fn read_epoch(&mut self, node: usize, process: &mut Process, volume: StripeRef<'_>) {
         let members = volume.set.members.iter().map(|member| member.replica).collect();
         let (epoch, generation) = (Epoch::ZERO, NO_GENERATION);
-        let command = Command::ChangeSet { volume: volume.id, epoch, generation, members };
+        let command = Command::ChangeSet { stripe: volume.id, epoch, generation, members };
         self.change_own_set(node, process, volume.id, command);
     }
 
@@ -25,7 +25,7 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        id: VolumeId,
+        id: StripeId,
         command: Command,
     ) {
         let own = process.pending.values().filter(|pending| pending.attached_volume.is_none());
@@ -39,7 +39,7 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        (id, generation): (VolumeId, Generation),
+        (id, generation): (StripeId, Generation),
         answer: CommandResult,
     ) {
         let Some((disk, report)) = process.replicas(id).find(|(_, report)| report.suspect) else {
@@ -71,7 +71,7 @@ impl World {
         node: usize,
         process: &mut Process,
         disk: DiskId,
-        (id, replica): (VolumeId, ReplicaId),
+        (id, replica): (StripeId, ReplicaId),
         epoch: Epoch,
     ) {
         self.trace.note(&[65, node as u64, epoch.get()], || {

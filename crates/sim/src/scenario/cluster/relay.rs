@@ -17,8 +17,8 @@ use holdfast_frontend::{
     Relay,
     nbd::{Connections, Contexts, Mode, Negotiated},
 };
-use holdfast_meta::{Catalogue, Command, Volume};
-use holdfast_types::{Epoch, NodeId, VolumeId};
+use holdfast_meta::{Catalogue, Command, StripeRef};
+use holdfast_types::{Epoch, NodeId, StripeId};
 use holdfast_wire::peer::HelloPurpose;
 use std::{
     collections::BTreeMap,
@@ -42,12 +42,12 @@ const SEND_BYTES_MAX: usize = 64 << 10;
 /// The relays and pending engine moves of a process.
 #[derive(Default)]
 pub(super) struct RelayState {
-    relayed: BTreeMap<VolumeId, RelayedVolume>,
+    relayed: BTreeMap<StripeId, RelayedVolume>,
     /// The device that each volume's clients currently use.
-    offered: BTreeMap<VolumeId, Rc<dyn BlockDevice>>,
+    offered: BTreeMap<StripeId, Rc<dyn BlockDevice>>,
     /// Nodes that relay to an engine here, each with one connection.
-    nodes: BTreeMap<(VolumeId, NodeId), Connections>,
-    leaving: BTreeMap<VolumeId, PendingHandOver>,
+    nodes: BTreeMap<(StripeId, NodeId), Connections>,
+    leaving: BTreeMap<StripeId, PendingHandOver>,
 }
 
 /// A volume that is relayed here.
@@ -80,7 +80,7 @@ impl Process {
     /// Returns the device for a volume's local clients: the engine's request queue or a relay.
     pub(super) fn device(
         &self,
-        volume: VolumeId,
+        volume: StripeId,
         advertised: &Geometry,
     ) -> Option<Rc<dyn BlockDevice>> {
         if let Some(request_queue) = self.request_queue(volume, advertised) {
@@ -92,20 +92,20 @@ impl Process {
     }
 
     /// Returns the connection over which this node relays a volume.
-    pub(super) fn relay_conn(&self, volume: VolumeId) -> Option<NetConn> {
+    pub(super) fn relay_conn(&self, volume: StripeId) -> Option<NetConn> {
         self.routes.relayed.get(&volume)?.conn
     }
 
-    fn is_leaving(&self, volume: VolumeId) -> bool {
+    fn is_leaving(&self, volume: StripeId) -> bool {
         let leaving = self.routes.leaving.get(&volume);
         leaving.is_some_and(|leaving| leaving.step != HandOverStep::Resting)
     }
 }
 
 /// Whether a node serves a volume to clients.
-pub(super) fn is_offered(view: &Catalogue, volume: &Volume, node: NodeId) -> bool {
-    volume.attached.is_some_and(|at| at.node == node)
-        || view.relays(volume.id).any(|relays| relays == node)
+pub(super) fn is_offered(view: &Catalogue, volume: StripeRef<'_>, node: NodeId) -> bool {
+    volume.volume.attached.is_some_and(|at| at.node == node)
+        || view.relays(volume.id.volume()).any(|relays| relays == node)
 }
 
 impl World {
@@ -115,12 +115,12 @@ impl World {
             return;
         }
         let (view, me) = (Rc::clone(&process.view), self.machines[node].id);
-        for volume in view.volumes() {
-            let Some(at) = volume.attached.filter(|_| is_offered(&view, volume, me)) else {
+        for volume in view.stripes() {
+            let Some(at) = volume.volume.attached.filter(|_| is_offered(&view, volume, me)) else {
                 self.disconnect_clients(process, volume.id);
                 continue;
             };
-            let geometry = geometry(volume.size_bytes, volume.logical_block_bytes);
+            let geometry = geometry(volume.volume.size_bytes, volume.volume.logical_block_bytes);
             match process.routes.relayed.get_mut(&volume.id) {
                 Some(relayed) => {
                     relayed.relay.set_geometry(geometry);
@@ -149,7 +149,7 @@ impl World {
     }
 
     /// Disconnects all clients and relays of a volume that was detached or attached elsewhere.
-    fn disconnect_clients(&mut self, process: &mut Process, volume: VolumeId) {
+    fn disconnect_clients(&mut self, process: &mut Process, volume: StripeId) {
         self.hang_up_relay(process, volume);
         process.routes.relayed.remove(&volume);
         process.routes.leaving.remove(&volume);
@@ -161,14 +161,14 @@ impl World {
         self.close_nodes(process, volume);
     }
 
-    fn close_nodes(&mut self, process: &mut Process, volume: VolumeId) {
+    fn close_nodes(&mut self, process: &mut Process, volume: StripeId) {
         let gone = process.routes.nodes.extract_if(.., |(of, _), _| *of == volume);
         gone.for_each(|(_, connections)| connections.close());
         process.needs_turn = true;
     }
 
     /// Closes a relay's connection, so that it reconnects.
-    fn hang_up_relay(&mut self, process: &mut Process, volume: VolumeId) {
+    fn hang_up_relay(&mut self, process: &mut Process, volume: StripeId) {
         let Some(relayed) = process.routes.relayed.get_mut(&volume) else { return };
         relayed.dial_at_ns = 0;
         if let Some(conn) = relayed.conn.take() {
@@ -179,12 +179,14 @@ impl World {
     }
 
     /// Pauses the clients of a local engine that the catalogue wants to move.
-    fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, volume: &Volume) {
+    fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, volume: StripeRef<'_>) {
         let serves = process
             .core
             .attached_volume_of(volume.id)
             .filter(|attached_volume| process.core.is_serving(*attached_volume));
-        let Some(to) = view.moves_to(volume.id).filter(|_| serves.is_some()) else { return };
+        let Some(to) = view.moves_to(volume.id.volume()).filter(|_| serves.is_some()) else {
+            return;
+        };
         let reached = self.node_of(to).and_then(|to| process.pairs.get(&to));
         if !reached.is_some_and(|pair| pair.open) || process.routes.leaving.contains_key(&volume.id)
         {
@@ -194,8 +196,12 @@ impl World {
         let nodes = process.routes.nodes.iter().filter(|((of, _), _)| *of == volume.id);
         nodes.for_each(|(_, connections)| connections.stop());
         let until_ns = self.now_ns() + PAUSE_NS;
-        let leaving =
-            PendingHandOver { to, epoch: volume.epoch, step: HandOverStep::Pausing, until_ns };
+        let leaving = PendingHandOver {
+            to,
+            epoch: volume.volume.epoch,
+            step: HandOverStep::Pausing,
+            until_ns,
+        };
         process.routes.leaving.insert(volume.id, leaving);
         process.needs_turn = true;
     }
@@ -218,7 +224,12 @@ impl World {
                 HandOverStep::Pausing if is_at_rest => {
                     (leaving.step, leaving.until_ns) = (HandOverStep::Asking, now_ns + AGREE_NS);
                     let (to, epoch) = (leaving.to, leaving.epoch);
-                    self.ask(node, process, Command::HandOver { volume, epoch, to }, None);
+                    self.ask(
+                        node,
+                        process,
+                        Command::HandOver { volume: volume.volume(), epoch, to },
+                        None,
+                    );
                 }
                 HandOverStep::Pausing | HandOverStep::Asking if late => {
                     self.abandon_move(process, volume)
@@ -230,7 +241,7 @@ impl World {
     }
 
     /// Abandons a move until the next attempt.
-    fn abandon_move(&mut self, process: &mut Process, volume: VolumeId) {
+    fn abandon_move(&mut self, process: &mut Process, volume: StripeId) {
         let now_ns = self.now_ns();
         if let Some(leaving) = process.routes.leaving.get_mut(&volume) {
             (leaving.step, leaving.until_ns) = (HandOverStep::Resting, now_ns + MOVE_RETRY_NS);
@@ -243,7 +254,7 @@ impl World {
 
     /// Handles a catalogue update that moves the engine to another node while its clients stay
     /// connected.
-    pub(super) fn engine_moved(&mut self, volume: &Volume) {
+    pub(super) fn engine_moved(&mut self, volume: &holdfast_meta::VolumeSummary) {
         let to = volume.attached.and_then(|at| self.node_of(at.node));
         if let (Some(index), Some(to)) = (self.volume_of(volume.id), to) {
             self.counters.engines_moved += u64::from(self.volumes[index].home != to);
@@ -252,7 +263,7 @@ impl World {
     }
 
     /// Handles the metadata group's reply to a handover.
-    pub(super) fn handed_over(&mut self, process: &mut Process, volume: VolumeId, accepted: bool) {
+    pub(super) fn handed_over(&mut self, process: &mut Process, volume: StripeId, accepted: bool) {
         if !accepted && process.is_leaving(volume) {
             self.abandon_move(process, volume);
         }
@@ -267,7 +278,7 @@ impl World {
         self.advance_moves(node, process);
         let mut moved = self.offer(process);
         let me = self.machines[node].id;
-        let volumes: Vec<VolumeId> = process.routes.relayed.keys().copied().collect();
+        let volumes: Vec<StripeId> = process.routes.relayed.keys().copied().collect();
         for volume in volumes {
             let Some(relayed) = process.routes.relayed.get(&volume) else { continue };
             // The relay is unused once its clients have switched to the local engine.
@@ -337,14 +348,14 @@ impl World {
     }
 
     /// Tells a relay that the engine's node has accepted its connection.
-    pub(super) fn relay_up(process: &mut Process, volume: VolumeId) {
+    pub(super) fn relay_up(process: &mut Process, volume: StripeId) {
         if let Some(relayed) = process.routes.relayed.get(&volume) {
             relayed.relay.core().borrow_mut().connected();
         }
     }
 
     /// Tells a relay that its connection was refused or lost, and schedules a retry.
-    pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, volume: VolumeId) {
+    pub(super) fn relay_down(&mut self, node: usize, process: &mut Process, volume: StripeId) {
         let at_ns = self.now_ns() + self.machines[node].rng.within(REDIAL_NS);
         if let Some(relayed) = process.routes.relayed.get_mut(&volume) {
             relayed.relay.core().borrow_mut().disconnected();
@@ -355,7 +366,7 @@ impl World {
     /// Passes bytes from the engine's node to a relay.
     pub(super) fn relay_receives(
         process: &mut Process,
-        volume: VolumeId,
+        volume: StripeId,
         bytes: &[u8],
     ) -> Result<(), String> {
         let Some(relayed) = process.routes.relayed.get(&volume) else { return Ok(()) };
@@ -375,12 +386,13 @@ impl World {
         process: &mut Process,
         conn: NetConn,
         from: NodeId,
-        volume: VolumeId,
+        volume: StripeId,
     ) -> Result<(), String> {
         let me = self.machines[node].id;
-        let known = process.view.volume(volume);
-        let here = known.is_some_and(|known| known.attached.is_some_and(|at| at.node == me));
-        let relays = from == me || process.view.relays(volume).any(|relays| relays == from);
+        let known = process.view.stripe(volume);
+        let here = known.is_some_and(|known| known.volume.attached.is_some_and(|at| at.node == me));
+        let relays =
+            from == me || process.view.relays(volume.volume()).any(|relays| relays == from);
         let advertised = geometry(0, 0);
         let request_queue = process.request_queue(volume, &advertised).filter(|_| here && relays);
         let Some(request_queue) = request_queue.filter(|_| !process.is_leaving(volume)) else {

@@ -139,7 +139,7 @@ impl World {
             self.repair.passes as usize,
         );
         let catalogue = self.metadata.catalogue();
-        let drained = catalogue.disks().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
+        let drained = catalogue.parts().map(|disk| disk.id).find(|id| catalogue.is_draining(*id));
         let (disk, draining) = match drained {
             Some(disk) if !self.in_fault_phase || rng.percent(DISK_DRAIN_PERCENT) => (disk, false),
             None if self.in_fault_phase
@@ -151,7 +151,7 @@ impl World {
             }
             _ => return,
         };
-        self.command(&Command::DrainDisk { disk, draining });
+        self.command(&Command::DrainDisk { disk: disk.drive(), draining });
     }
 
     fn observed_state(&mut self) -> ObservedState {
@@ -184,7 +184,7 @@ impl World {
             }
         }
         let mut still = BTreeMap::new();
-        for copy in self.metadata.catalogue().volumes().flat_map(|volume| volume.set.all()) {
+        for copy in self.metadata.catalogue().stripes().flat_map(|volume| volume.get().set.all()) {
             let works = observed.disks.contains_key(&copy.disk);
             if works && (!copy.ready || held.contains(&copy.replica)) {
                 continue;
@@ -222,8 +222,8 @@ impl World {
     /// Updates the model and the counters after a repair command.
     fn note_repair_command(&mut self, command: &Command) {
         match command {
-            Command::AddReplica { volume, member, .. }
-            | Command::MoveWithinNode { volume, member, .. } => {
+            Command::AddReplica { stripe: volume, member, .. }
+            | Command::MoveWithinNode { stripe: volume, member, .. } => {
                 let (Some(index), Some(site)) =
                     (self.volume_of(*volume), self.site_of(member.node, member.disk))
                 else {
@@ -238,7 +238,7 @@ impl World {
                 volume.replicas.insert(site, member.replica);
                 volume.held.insert(site, ReplicaPromises::default());
             }
-            Command::DropReplica { volume, replica, .. } => {
+            Command::DropReplica { stripe: volume, replica, .. } => {
                 let Some(index) = self.volume_of(*volume) else { return };
                 self.counters.replicas_dropped += 1;
                 let volume = &mut self.volumes[index];
@@ -247,7 +247,9 @@ impl World {
             }
             Command::MoveReplica { .. } => self.counters.replicas_moved += 1,
             Command::HandOver { volume, .. } => {
-                if let Some(volume) = self.metadata.catalogue().volume(*volume).cloned() {
+                if let Some(volume) =
+                    self.metadata.catalogue().volume(*volume).map(|it| it.summary())
+                {
                     self.engine_moved(&volume);
                 }
             }

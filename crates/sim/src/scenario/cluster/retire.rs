@@ -9,7 +9,7 @@ use super::{
 use crate::invariants::i13_last_copy_is_kept;
 use holdfast_meta::{Catalogue, Command, DroppedReplica, ReplicaState, RetainReason};
 use holdfast_replica::VolumeReport;
-use holdfast_types::{NodeId, VolumeId};
+use holdfast_types::{NodeId, StripeId};
 
 impl World {
     /// Deletes the retired replicas on a node, and reports those that are gone.
@@ -19,7 +19,7 @@ impl World {
             return;
         }
         for retired in candidates(&process.view, process, me) {
-            let DroppedReplica { volume, copy } = retired;
+            let DroppedReplica { stripe: volume, copy } = retired;
             let disk_store = process
                 .core
                 .disk_stores()
@@ -54,7 +54,7 @@ impl World {
             self.propose_once(
                 node,
                 process,
-                Command::ReplicaGone { volume, replica: copy.replica },
+                Command::ReplicaGone { stripe: volume, replica: copy.replica },
             );
         }
     }
@@ -66,7 +66,7 @@ impl World {
         retired: DroppedReplica,
         held: &VolumeReport,
     ) {
-        let DroppedReplica { volume, copy } = retired;
+        let DroppedReplica { stripe: volume, copy } = retired;
         if let Some(index) = self.volume_of(volume).filter(|_| state(held).intact) {
             let all = self.replicas_on((node, process), volume, |_| true);
             let others = all.iter().filter(|it| it.replica != copy.replica && state(it).intact);
@@ -97,7 +97,7 @@ impl World {
     fn replicas_on(
         &self,
         (node, process): (usize, &Process),
-        volume: VolumeId,
+        volume: StripeId,
         include: impl Fn(usize) -> bool,
     ) -> Vec<VolumeReport> {
         let peers = (0..self.machines.len()).filter(|peer| *peer != node && include(*peer));

@@ -18,9 +18,9 @@ use holdfast_engine::scrub::{
     HOLD_MS, ReplicaPosition, Scrub, ScrubStep, Walk, WalkRequest, WalkResponse, WalkResult,
     WalkStep,
 };
-use holdfast_meta::{ReplicaMember, Volume};
+use holdfast_meta::{ReplicaMember, StripeRef};
 use holdfast_replica::{ReadError, SlotDigest, Tag};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 use holdfast_wire::Refusal;
 use snapshot_repair::BlockRepair;
 use std::{collections::BTreeMap, ops::Range};
@@ -107,7 +107,8 @@ impl World {
         let node = run.as_ref().map_or(home, |run| run.node);
         let machine = &self.machines[node];
         let view = machine.process.as_ref().map(|process| &process.view);
-        let Some(volume) = view.and_then(|view| view.volume(self.volumes[index].id)).cloned()
+        let Some(volume) =
+            view.and_then(|view| view.volume(self.volumes[index].id.volume())).cloned()
         else {
             return Ok(REST_NS);
         };
@@ -116,9 +117,14 @@ impl World {
             let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
             let disks = processes.flat_map(|process| process.core.disk_stores());
             let voters = disks.filter(|(_, disk_store)| {
-                volume.set.members.iter().any(|member| member.disk == disk_store.disk_id())
+                volume.stripes[0]
+                    .set
+                    .members
+                    .iter()
+                    .any(|member| member.disk == disk_store.disk_id())
             });
-            let snapshots = voters.flat_map(|(_, disk_store)| disk_store.snapshots(volume.id));
+            let snapshots =
+                voters.flat_map(|(_, disk_store)| disk_store.snapshots(volume.id.first_stripe()));
             let scrub =
                 Scrub::new(volume.size_bytes, part_slots, BYTES_PER_S).with_snapshots(snapshots);
             ScrubRun {
@@ -133,12 +139,12 @@ impl World {
         let pause_ns = if machine.state != MachineState::Up {
             Some(REST_NS)
         } else if run.walking.is_some() {
-            Some(self.advance_walk(&mut run, &volume)?)
+            Some(self.advance_walk(&mut run, volume.lowest_stripe())?)
         } else if !run.repairs.is_empty() {
-            self.continue_repairs(&mut run, &volume);
+            self.continue_repairs(&mut run, volume.lowest_stripe());
             Some(0)
         } else if wanted && node == home {
-            self.decide(index, &mut run, &volume)
+            self.decide(index, &mut run, volume.lowest_stripe())
         } else {
             None
         };
@@ -148,7 +154,7 @@ impl World {
 
     /// Executes the scrub's next step. Returns the delay until the following one, or `None` when
     /// done.
-    fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: &Volume) -> Option<u64> {
+    fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: StripeRef<'_>) -> Option<u64> {
         let (node, step) = (run.node, run.scrub.step());
         self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
         let (members, began_ms) = (&volume.set.members, self.time_at(node).boot_ms);
@@ -189,7 +195,11 @@ impl World {
     }
 
     /// Executes the walk's next step, and returns the delay until the following one.
-    fn advance_walk(&mut self, run: &mut ScrubRun, volume: &Volume) -> Result<u64, Violation> {
+    fn advance_walk(
+        &mut self,
+        run: &mut ScrubRun,
+        volume: StripeRef<'_>,
+    ) -> Result<u64, Violation> {
         let Some(walking) = &mut run.walking else { return Ok(0) };
         let (node, now_ns, now_ms) = (run.node, self.now_ns(), self.time_at(run.node).boot_ms);
         if let Some(late) = walking.awaited.take_if(|awaited| awaited.until_ns < now_ns) {
@@ -233,7 +243,7 @@ impl World {
     }
 
     /// Checks that all readable copies are identical at one LSN, regardless of concurrent activity.
-    fn check_walk(&mut self, volume: VolumeId, walked: &WalkResult) -> Result<(), Violation> {
+    fn check_walk(&mut self, volume: StripeId, walked: &WalkResult) -> Result<(), Violation> {
         let WalkResult { at, found, .. } = walked;
         self.counters.blocks_scrubbed += found.blocks;
         ensure(I7AppliedIsCommitted, found.intact_differences() == 0, || {
@@ -258,7 +268,7 @@ impl World {
     fn send_walk_request(
         &mut self,
         node: usize,
-        volume: VolumeId,
+        volume: StripeId,
         walking: &mut ActiveWalk,
         (member, question): (usize, WalkRequest),
     ) -> Result<(), String> {

@@ -26,7 +26,7 @@ use holdfast_engine::{
 };
 use holdfast_io::{Disk, DiskError, IoQueue, Op};
 use holdfast_replica::{ConnId, DiskStore, Event, PullId, ReadError, Tag};
-use holdfast_types::{BlockNo, Generation, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, Generation, ReplicaId, StripeId};
 use holdfast_wire::{
     FromReplica, Record, ToReplica,
     catchup::{CatchUpRequest, CatchUpResponse, CatchUpSource},
@@ -45,7 +45,7 @@ enum DeferredIo {
     /// Sends a packet on an inbound connection.
     Send(ConnId, Packet),
     Close(ConnId, String),
-    Connect(PullId, VolumeId, CatchUpSource),
+    Connect(PullId, StripeId, CatchUpSource),
     Ask(PullId, CatchUpRequest),
     HangUp(PullId),
     ProposeSet(AttachedVolumeNo, Generation, Vec<ReplicaId>),
@@ -290,7 +290,7 @@ impl ShardIo for SimShardIo<'_> {
 
     fn recycle(&mut self, _conn: ConnId, _records: Vec<Record>) {}
 
-    fn connect(&mut self, pull: PullId, volume: VolumeId, source: CatchUpSource) {
+    fn connect(&mut self, pull: PullId, volume: StripeId, source: CatchUpSource) {
         self.deferred_io.push(DeferredIo::Connect(pull.of_shard(self.shard), volume, source));
     }
 
@@ -323,7 +323,7 @@ impl ShardIo for SimShardIo<'_> {
         self.world.counters.blocks_repaired += 1;
     }
 
-    fn forged(&mut self, _volume: VolumeId, _member: Option<MemberSpec>, block: BlockNo) {
+    fn forged(&mut self, _volume: StripeId, _member: Option<MemberSpec>, block: BlockNo) {
         self.check(i9_no_silent_corruption::check_forgery_report(block, false));
     }
 
@@ -363,5 +363,5 @@ impl ShardIo for SimShardIo<'_> {
     /// The failure was already handled as a disk store event.
     fn disk_failed(&mut self, _disk: DiskIndex, _error: &DiskError) {}
 
-    fn read_failed(&mut self, _disk: DiskIndex, _volume: VolumeId, _error: &ReadError) {}
+    fn read_failed(&mut self, _disk: DiskIndex, _volume: StripeId, _error: &ReadError) {}
 }

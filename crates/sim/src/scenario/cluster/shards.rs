@@ -16,7 +16,7 @@ use holdfast_engine::{
     },
 };
 use holdfast_replica::{ConnId, DiskStore, PullId, PullReport, Tag};
-use holdfast_types::{BlockNo, DiskId, Epoch, ReplicaId, VolumeId};
+use holdfast_types::{BlockNo, DiskId, Epoch, ReplicaId, StripeId};
 use holdfast_wire::FromReplica;
 use std::{collections::BTreeMap, ops::Range, rc::Rc, sync::Arc, time::Instant};
 
@@ -145,7 +145,7 @@ impl Shards {
     pub(super) fn accept(
         &mut self,
         conn: ConnId,
-        volume: VolumeId,
+        volume: StripeId,
         replica: ReplicaId,
     ) -> &mut ShardCore {
         let shard = self.cores.iter().position(|core| core.holds(volume, replica)).unwrap_or(0);
@@ -180,14 +180,14 @@ impl Shards {
         }
     }
 
-    pub(super) fn attached_volume_of(&self, volume: VolumeId) -> Option<AttachedVolumeNo> {
+    pub(super) fn attached_volume_of(&self, volume: StripeId) -> Option<AttachedVolumeNo> {
         let mut cores = self.cores.iter().enumerate();
         cores.find_map(|(shard, core)| Some(core.attached_volume_of(volume)?.of_shard(shard)))
     }
 
     pub(super) fn snapshot_action(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         action: SnapshotAction,
     ) -> Result<Tag, SnapshotError> {

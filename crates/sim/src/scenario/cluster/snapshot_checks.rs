@@ -82,11 +82,11 @@ impl World {
         let (moment, zeroing) = (self.next_moment(), self.next_write());
         self.moment += 2;
         let volume = &mut self.volumes[index];
-        let Some(known) = self.metadata.catalogue().volume(volume.id) else { return };
+        let Some(known) = self.metadata.catalogue().stripe(volume.id) else { return };
         let writes = &volume.reference_log.head().writes;
         let all = ByteRange { offset: 0, len: (writes.len() * BLOCK_BYTES) as u64 };
         let content = all
-            .locations(known.logical_block_bytes.into())
+            .locations(known.volume.logical_block_bytes.into())
             .map(|at| (at, writes[at.block.get() as usize][usize::from(at.sector.unwrap_or(0))]));
         volume.clients.replace(moment, zeroing, content);
     }

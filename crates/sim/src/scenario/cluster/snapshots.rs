@@ -21,7 +21,7 @@ use crate::{
 };
 use holdfast_engine::core::{SnapshotAction, SnapshotError, SnapshotPoint};
 use holdfast_replica::Event;
-use holdfast_types::{DiskId, Epoch, Lsn, SnapshotId, VolumeId};
+use holdfast_types::{DiskId, Epoch, Lsn, SnapshotId, StripeId};
 use holdfast_wire::{
     catchup::CatchUpRequest,
     snapshot::{SNAPSHOT_LABEL_BYTES_MAX, SourceMap},
@@ -65,16 +65,16 @@ pub(super) enum FollowUp {
     Operate(usize),
     Call(EngineCall),
     /// Compares a read-only clone's replica with its origin.
-    ReadSnapshotView(VolumeId, ReplicaLocation),
+    ReadSnapshotView(StripeId, ReplicaLocation),
     /// Puts a clone into service if all its replicas exist, and otherwise abandons it.
-    EndClone(VolumeId),
+    EndClone(StripeId),
 }
 
 /// The purpose of a pending call to a shard.
 pub(super) enum Awaited {
     Engine(EngineCall),
     Comparison(ReplicaLocation, String, Comparison),
-    Clone(VolumeId, ReplicaLocation),
+    Clone(StripeId, ReplicaLocation),
 }
 
 /// The state of the operator.
@@ -83,7 +83,7 @@ pub(super) struct SnapshotOperator {
     pub(super) awaited: BTreeMap<CallId, Awaited>,
     pub(super) clone: Option<PendingClone>,
     /// Clones that are not in the catalogue, whose replicas the nodes delete.
-    pub(super) abandoned: BTreeSet<VolumeId>,
+    pub(super) abandoned: BTreeSet<StripeId>,
     recent: VecDeque<EngineCall>,
     serial: u64,
 }
@@ -239,7 +239,7 @@ impl World {
     /// Returns whether each voter has space for a snapshot, or `None` for one that does not answer.
     fn space_on_voters(&mut self, volume: usize) -> Vec<Option<bool>> {
         let id = self.volumes[volume].id;
-        let voters = self.metadata.catalogue().volume(id).map(|it| it.set.members.clone());
+        let voters = self.metadata.catalogue().stripe(id).map(|it| it.set.members.clone());
         let has_space = |voter: holdfast_meta::ReplicaMember| {
             let (core, disk) = self.shard_at(self.site_of(voter.node, voter.disk)?)?;
             core.of_disk(disk).has_space_for_snapshot(disk, id).ok()

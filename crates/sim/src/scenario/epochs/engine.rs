@@ -78,12 +78,13 @@ impl World {
         let number = self.engines.len();
         let node = Self::node_of_engine(number);
         self.accepted(&put_node(node, format!("engine{number}"), String::new()));
-        let attached = self.ask(&MetaCommand::attach(VOLUME, node));
+        let attached = self.ask(&MetaCommand::attach(VOLUME.volume(), node));
         let expected = match attached {
             Ok(CommandOutcome::Volume(volume)) => volume.epoch,
             answer => unreachable!("a volume is attached to any node: {answer:?}"),
         };
-        let granted = self.ask(&MetaCommand::GrantEpoch { volume: VOLUME, node, expected });
+        let granted =
+            self.ask(&MetaCommand::GrantEpoch { volume: VOLUME.volume(), node, expected });
         let Ok(CommandOutcome::Volume(volume)) = granted else {
             unreachable!("epoch grants do not race")
         };
@@ -95,7 +96,10 @@ impl World {
         let voters = self.members_of(&voters);
         let mut config = config(node, super::BLOCKS, &self.pool);
         (config.shrink_after_ms, config.target.min_replicas) = (SHRINK_AFTER_MS, self.minimum);
-        let bounds = self.metadata.catalogue().bounds(&volume.clone().into());
+        let bounds = self
+            .metadata
+            .catalogue()
+            .bounds(holdfast_meta::Volume::from(volume.clone()).lowest_stripe());
         let bounds = bounds.with_ids(|replica| self.members_of(&[replica]).iter().next());
         let mut core = EngineCore::new(config);
         core.handle(EngineEvent::Attach(Attach {
@@ -306,7 +310,7 @@ impl World {
         let Some((generation, members)) = engine.proposed.take() else { return Ok(()) };
         let (epoch, voters) = (engine.epoch, engine.voters);
         let wanted = members.iter().map(|id| self.replicas[usize::from(id.0)].id).collect();
-        let command = MetaCommand::ChangeSet { volume: VOLUME, epoch, generation, members: wanted };
+        let command = MetaCommand::ChangeSet { stripe: VOLUME, epoch, generation, members: wanted };
         let event = match self.ask(&command) {
             Ok(CommandOutcome::Volume(volume)) => {
                 let grown = volume.set.learners.is_empty();

@@ -8,9 +8,9 @@ use crate::{
 };
 use holdfast_meta::{Command, FeatureLevel};
 use holdfast_replica::{NewVolume, Tag};
-use holdfast_types::{BlockRange, ReplicaId, SlotNo, VolumeId};
+use holdfast_types::{BlockRange, ReplicaId, SlotNo, StripeId};
 
-const OTHER_VOLUME: VolumeId = VolumeId::from_u128(4);
+const OTHER_VOLUME: StripeId = StripeId::from_u128(4);
 /// The time after which the engine has seen enough refusals to regard a replica as full.
 const FULL_MS: u64 = 3000;
 

@@ -165,7 +165,7 @@ impl World {
         }
         let Ok(name) = "volume".parse() else { unreachable!("the name is valid") };
         self.accepted(&Command::create(holdfast_meta::NewVolume {
-            id: VOLUME,
+            id: VOLUME.volume(),
             name,
             size_bytes: BLOCKS * BLOCK_BYTES as u64,
             logical_block_bytes: 4096,
@@ -255,7 +255,7 @@ impl World {
     /// Checks that a quorum, and the minimum number of replicas, durably hold a write that the engine acknowledges.
     fn check_reply(&self, id: WriteId, epoch: Epoch) -> Result<(), Violation> {
         let record = self.reference_log.record_of(id, epoch).unwrap_or_default();
-        let Some(truth) = self.metadata.catalogue().volume(VOLUME) else {
+        let Some(truth) = self.metadata.catalogue().stripe(VOLUME) else {
             unreachable!("the volume is never deleted")
         };
         let nodes = truth.set.members.iter();
@@ -272,7 +272,7 @@ impl World {
             &members,
         )?;
         // A later engine may have removed members whose acknowledgements this one still counts.
-        let holders = match epoch == truth.epoch {
+        let holders = match epoch == truth.volume.epoch {
             true => holders,
             false => (0..self.replicas.len()).filter(holds).collect(),
         };
@@ -328,7 +328,7 @@ impl World {
         let whole = self
             .metadata
             .catalogue()
-            .volume(VOLUME)
+            .stripe(VOLUME)
             .is_some_and(|volume| volume.set.members.len() == self.replicas.len());
         whole
             && self.engines[last].serves()

@@ -50,7 +50,7 @@ impl World {
 
     /// Whether a voter other than `member` holds every committed record.
     fn has_other_holder(&self, member: usize) -> bool {
-        let volume = self.metadata.catalogue().volume(VOLUME);
+        let volume = self.metadata.catalogue().stripe(VOLUME);
         let votes = |id| volume.is_some_and(|it| it.set.members.iter().any(|it| it.replica == id));
         self.replicas.iter().enumerate().any(|(at, replica)| {
             let holds = self.reference_log.holds(replica.durable(), self.reference_log.committed());

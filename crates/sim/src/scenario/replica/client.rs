@@ -11,7 +11,7 @@ use crate::{
 use holdfast_replica::NewVolume;
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Epoch, HistoryId, Lsn, NodeId, RECORD_BLOCKS_MAX, ReplicaId,
-    SLOT_BLOCKS, VolumeId, block_crc,
+    SLOT_BLOCKS, StripeId, block_crc,
 };
 use holdfast_wire::{Append, Fence, Record, RecordOp, StreamSession};
 
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Sends the commit LSN to the disk store, unless the engine withholds it.
-    pub(super) fn announce_commit(&mut self, id: VolumeId) {
+    pub(super) fn announce_commit(&mut self, id: StripeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         let Some(node) = &mut self.node else { return };
         if node.engines.get(&id).is_some_and(|engine| !engine.withholds_commit) {
@@ -123,7 +123,7 @@ impl World {
                 let index = self.rng.within(0..self.model.deleted.len() as u64) as usize;
                 self.model.deleted.swap_remove(index)
             }
-            false => VolumeId::from_u128(u128::from(self.rng.bits()) << 64 | 1),
+            false => StripeId::from_u128(u128::from(self.rng.bits()) << 64 | 1),
         };
         if self.model.volumes.contains_key(&id) {
             return;
@@ -141,7 +141,7 @@ impl World {
         );
     }
 
-    fn delete_volume(&mut self, id: VolumeId) {
+    fn delete_volume(&mut self, id: StripeId) {
         let busy = self.node().has_calls(id);
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         if busy || volume.acked != volume.sent || volume.existence != Existence::Here {
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Starts an engine for an existing volume.
-    pub(super) fn open_volume(&mut self, id: VolumeId) {
+    pub(super) fn open_volume(&mut self, id: StripeId) {
         let engine = Engine {
             phase: Phase::Closed,
             epoch: Epoch::ZERO,
@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Fences the replica with a new epoch.
-    fn fence(&mut self, id: VolumeId) {
+    fn fence(&mut self, id: StripeId) {
         let Some(volume) = self.model.volumes.get_mut(&id) else { return };
         volume.granted = volume.granted.next();
         let (epoch, history) = (volume.granted, volume.history);
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Draws the range of a write. Most are small and near the start of the volume.
-    fn write_range(&mut self, id: VolumeId) -> BlockRange {
+    fn write_range(&mut self, id: StripeId) -> BlockRange {
         let blocks = self.model.volumes.get(&id).map_or(1, VolumeModel::blocks);
         let slot = SLOT_BLOCKS as u64;
         let hot = if self.rng.percent(50) { blocks.min(4 * slot) } else { blocks };
@@ -210,7 +210,7 @@ impl World {
     /// Writes ranges, one record each, if the disk store has space for them.
     fn write(
         &mut self,
-        id: VolumeId,
+        id: StripeId,
         ranges: &[BlockRange],
         reserved: bool,
     ) -> Result<(), StopReason> {
@@ -242,13 +242,13 @@ impl World {
         self.append(id, &sent).map(|_| ())
     }
 
-    fn has_space_for_one(&mut self, id: VolumeId) -> bool {
+    fn has_space_for_one(&mut self, id: StripeId) -> bool {
         let Some(volume) = self.model.volumes.get(&id) else { return false };
         let window = volume.sent.get() - volume.acked.get();
         window < RECORDS_MAX && self.node().disk_store.credits_of(id).wal_bytes >= RECORD_WAL_BYTES
     }
 
-    fn discard(&mut self, id: VolumeId) -> Result<(), StopReason> {
+    fn discard(&mut self, id: StripeId) -> Result<(), StopReason> {
         if !self.has_space_for_one(id) {
             return Ok(());
         }
@@ -264,7 +264,7 @@ impl World {
         self.append(id, &[SentOp::Discard(range)]).map(|_| ())
     }
 
-    fn resize(&mut self, id: VolumeId) -> Result<(), StopReason> {
+    fn resize(&mut self, id: StripeId) -> Result<(), StopReason> {
         let blocks = self.model.volumes.get(&id).map_or(0, VolumeModel::blocks);
         if !self.has_space_for_one(id) || blocks >= BLOCKS_MAX {
             return Ok(());
@@ -275,7 +275,7 @@ impl World {
     }
 
     /// Sends records, and returns the LSN of the last one.
-    pub(super) fn append(&mut self, id: VolumeId, sent: &[SentOp]) -> Result<Lsn, StopReason> {
+    pub(super) fn append(&mut self, id: StripeId, sent: &[SentOp]) -> Result<Lsn, StopReason> {
         let Some(engine) = self.node().engines.get(&id).copied() else {
             unreachable!("only a volume with an engine appends records")
         };
@@ -327,7 +327,7 @@ impl World {
         Ok(last)
     }
 
-    fn read_some(&mut self, id: VolumeId) {
+    fn read_some(&mut self, id: StripeId) {
         let blocks = self.model.volumes.get(&id).map_or(1, VolumeModel::blocks);
         let start = self.rng.within(0..blocks);
         let count = self.rng.within(1..READ_BLOCKS).min(blocks - start);
@@ -336,7 +336,7 @@ impl World {
 
     /// Starts a read at the commit LSN if the range is within the volume at that LSN. Returns
     /// whether it did.
-    pub(super) fn read(&mut self, id: VolumeId, range: BlockRange) -> bool {
+    pub(super) fn read(&mut self, id: StripeId, range: BlockRange) -> bool {
         let Some(volume) = self.model.volumes.get(&id) else { return false };
         let at = volume.acked;
         if range.end().get() > volume.blocks_at(at) {
@@ -357,7 +357,7 @@ impl World {
         true
     }
 
-    fn status_some(&mut self, id: VolumeId) {
+    fn status_some(&mut self, id: StripeId) {
         let Some(volume) = self.model.volumes.get(&id) else { return };
         let at = volume.acked;
         let blocks = volume.blocks_at(at);

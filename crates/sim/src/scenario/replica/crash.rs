@@ -13,7 +13,7 @@ use crate::{
     model::Existence,
 };
 use holdfast_replica::{DiskStore, DiskStoreError, FsckOptions, VolumeReport, fsck};
-use holdfast_types::{BlockNo, BlockRange, VolumeId};
+use holdfast_types::{BlockNo, BlockRange, StripeId};
 
 /// The length of each read when a whole volume is verified.
 const VERIFY_BLOCKS: u64 = 64;
@@ -46,7 +46,7 @@ impl World {
     /// Opens the disk, and waits until every volume is served.
     pub(super) fn recover(&mut self) -> Result<(), StopReason> {
         self.open()?;
-        let here: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
+        let here: Vec<StripeId> = self.model.volumes.keys().copied().collect();
         for id in here {
             self.open_volume(id);
         }
@@ -89,7 +89,7 @@ impl World {
 
     /// Checks the recovered volumes, and resolves the model's operations with unknown outcomes.
     fn settle(&mut self, found: &[VolumeReport]) -> Result<(), StopReason> {
-        let here = |id: VolumeId| found.iter().any(|report| report.volume == id);
+        let here = |id: StripeId| found.iter().any(|report| report.volume == id);
         let deleted = &mut self.model.deleted;
         self.model.volumes.retain(|id, _| {
             let kept = here(*id);
@@ -112,7 +112,7 @@ impl World {
 
     /// Reads and compares every block of every volume.
     pub(super) fn verify_all(&mut self) -> Result<(), StopReason> {
-        let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
+        let ids: Vec<StripeId> = self.model.volumes.keys().copied().collect();
         for id in ids {
             let mut next = 0;
             self.turn_until("everything is read", |world| {
@@ -137,7 +137,7 @@ impl World {
             world.model.volumes.values().all(|volume| volume.acked == volume.sent)
                 && world.node().calls.is_empty()
         })?;
-        let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
+        let ids: Vec<StripeId> = self.model.volumes.keys().copied().collect();
         for id in ids {
             if let Some(engine) = self.node().engines.get_mut(&id) {
                 engine.withholds_commit = false;

@@ -14,7 +14,7 @@ use crate::{
     model::{Existence, SentOp},
 };
 use holdfast_replica::{Event, ReadError, ReadSegments, Tag};
-use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BLOCK_BYTES, BlockNo, BlockRange, Epoch, Lsn, StripeId};
 use holdfast_wire::{Ack, Promise, Refusal, StreamSession, Truncate};
 
 impl World {
@@ -185,7 +185,7 @@ impl World {
 
     fn refused(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         session: StreamSession,
         refusal: Refusal,
     ) -> Result<(), StopReason> {
@@ -201,7 +201,7 @@ impl World {
 
     fn promised(
         &mut self,
-        volume: VolumeId,
+        volume: StripeId,
         epoch: Epoch,
         promise: &Promise,
     ) -> Result<(), StopReason> {
@@ -240,7 +240,7 @@ impl World {
     }
 
     /// Appends the epoch's first record, which adopts everything that the replica holds.
-    fn start_epoch(&mut self, volume: VolumeId) -> Result<(), StopReason> {
+    fn start_epoch(&mut self, volume: StripeId) -> Result<(), StopReason> {
         let lsn = self.append(volume, &[SentOp::EpochStart])?;
         if let Some(engine) = self.node().engines.get_mut(&volume) {
             engine.phase = Phase::Starting(lsn);
@@ -250,7 +250,7 @@ impl World {
 
     fn answered(
         &mut self,
-        id: VolumeId,
+        id: StripeId,
         epoch: Epoch,
         at: Lsn,
         range: BlockRange,
@@ -282,7 +282,7 @@ impl World {
 
     fn read_failed(
         &mut self,
-        id: VolumeId,
+        id: StripeId,
         epoch: Epoch,
         error: &ReadError,
     ) -> Result<(), StopReason> {
@@ -303,7 +303,7 @@ impl World {
 
     fn extents(
         &mut self,
-        id: VolumeId,
+        id: StripeId,
         at: Lsn,
         range: BlockRange,
         extents: &[(u64, bool)],

@@ -8,7 +8,7 @@ use crate::{
     rng::SimRng,
 };
 use holdfast_replica::{DiskStore, WantedLog};
-use holdfast_types::VolumeId;
+use holdfast_types::StripeId;
 
 /// The percentage of starts that request a log geometry, which may equal the current one.
 const SHAPED_PERCENT: u32 = 30;
@@ -78,7 +78,7 @@ impl World {
     }
 
     fn help_log_move(&mut self) {
-        let ids: Vec<VolumeId> = self.model.volumes.keys().copied().collect();
+        let ids: Vec<StripeId> = self.model.volumes.keys().copied().collect();
         self.node().engines.values_mut().for_each(|engine| engine.withholds_commit = false);
         ids.into_iter().for_each(|id| self.announce_commit(id));
         self.now_ms += HELPED_TURN_MS;

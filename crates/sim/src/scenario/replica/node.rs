@@ -5,7 +5,7 @@ use crate::invariants::{i7_applied_is_committed, i10_bounded};
 use crate::scenario::observe::Observer;
 use holdfast_io::{Completion, Disk, IoQueue};
 use holdfast_replica::{DiskStore, Event, Tag};
-use holdfast_types::{BlockRange, Epoch, Lsn, VolumeId};
+use holdfast_types::{BlockRange, Epoch, Lsn, StripeId};
 use holdfast_wire::StreamSession;
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ const IDLE_MS: u64 = 100;
 /// A call that an event will answer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Call {
-    Create(VolumeId),
-    Delete(VolumeId),
-    Fence { volume: VolumeId, epoch: Epoch },
-    Truncate { volume: VolumeId, last: Lsn },
-    Read { volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange },
-    Status { volume: VolumeId, epoch: Epoch, at: Lsn, range: BlockRange },
-    Reserve { volume: VolumeId, range: BlockRange },
+    Create(StripeId),
+    Delete(StripeId),
+    Fence { volume: StripeId, epoch: Epoch },
+    Truncate { volume: StripeId, last: Lsn },
+    Read { volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
+    Status { volume: StripeId, epoch: Epoch, at: Lsn, range: BlockRange },
+    Reserve { volume: StripeId, range: BlockRange },
 }
 
 /// The life cycle phase of a volume's engine.
@@ -58,7 +58,7 @@ pub(super) struct Engine {
 pub(super) struct Node {
     pub(super) disk_store: DiskStore,
     pub(super) calls: BTreeMap<Tag, Call>,
-    pub(super) engines: BTreeMap<VolumeId, Engine>,
+    pub(super) engines: BTreeMap<StripeId, Engine>,
     pub(super) observer: Observer,
     pub(super) events: Vec<Event>,
     /// Operations that the disk had failed before this process began.
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Returns the lowest LSN among the volume's reads in flight.
-    pub(super) fn oldest_read(&self, volume: VolumeId) -> Lsn {
+    pub(super) fn oldest_read(&self, volume: StripeId) -> Lsn {
         let reads = self.calls.values().filter_map(|call| match call {
             Call::Read { volume: v, at, .. } | Call::Status { volume: v, at, .. }
                 if *v == volume =>
@@ -117,7 +117,7 @@ impl Node {
         reads.min().unwrap_or(Lsn::new(u64::MAX))
     }
 
-    pub(super) fn has_calls(&self, volume: VolumeId) -> bool {
+    pub(super) fn has_calls(&self, volume: StripeId) -> bool {
         self.calls.values().any(|call| match call {
             Call::Create(v)
             | Call::Delete(v)

@@ -90,7 +90,7 @@ impl Observed {
             let state = State::of_logs(stripes, &lsns);
             self.check_cut("a snapshot", &state, cut.began)?;
             points.push((
-                stripes.iter().zip(lsns).map(|(it, lsn)| it.id.stripe().position(lsn)).sum(),
+                stripes.iter().zip(lsns).map(|(it, lsn)| it.id.place().position(lsn)).sum(),
                 state,
             ));
         }
@@ -128,7 +128,7 @@ impl Observed {
 }
 
 fn lsn_of(stripe: &SimStripe, snapshot: SnapshotId) -> Lsn {
-    let own = snapshot.on(stripe.id.stripe());
+    let own = snapshot.on(stripe.id.place());
     let is_create = |op: &RecordOp| matches!(op, RecordOp::Snapshot(SnapshotOp::Create { id, .. }) if *id == own);
     stripe.log.borrow().iter().find(|it| is_create(&it.op)).map_or(Lsn::ZERO, |it| it.lsn)
 }

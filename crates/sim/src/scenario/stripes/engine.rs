@@ -10,7 +10,7 @@ use holdfast_engine::core::{
 };
 use holdfast_io::BufPool;
 use holdfast_replica::Tag;
-use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Generation, Lsn, NodeId, VolumeId};
+use holdfast_types::{BLOCK_BYTES, Epoch, EpochSpan, Generation, Lsn, NodeId, StripeId};
 use holdfast_wire::{Ack, Credits, Promise, Record, RecordOp};
 use std::{
     cell::{Cell, RefCell},
@@ -26,7 +26,7 @@ const MEMBER: MemberId = MemberId(0);
 type SnapshotResult = Result<SnapshotPoint, SnapshotError>;
 
 pub(super) struct SimStripe {
-    pub(super) id: VolumeId,
+    pub(super) id: StripeId,
     pub(super) epoch: Epoch,
     /// The number of records that a crash cannot take.
     durable: Cell<u64>,
@@ -43,7 +43,7 @@ pub(super) struct SimStripe {
 impl SimStripe {
     /// Starts an engine on `log`.
     pub(super) fn new(
-        (id, epoch): (VolumeId, Epoch),
+        (id, epoch): (StripeId, Epoch),
         log: Vec<Record>,
         geometry: Geometry,
         pool: &BufPool,
@@ -131,7 +131,7 @@ impl SimStripe {
         self.queue(EngineEvent::Snapshot {
             tag: Tag(tag),
             epoch: self.epoch,
-            action: action.on(self.id.stripe()),
+            action: action.on(self.id.place()),
         });
         answer.await.unwrap_or(Err(SnapshotError::Stopped))
     }

@@ -28,7 +28,9 @@ use holdfast_engine::{
     cut,
 };
 use holdfast_io::BufPool;
-use holdfast_types::{BLOCK_BYTES, Epoch, STRIPE_UNIT_BYTES as UNIT, SnapshotId, Stripe, VolumeId};
+use holdfast_types::{
+    BLOCK_BYTES, Epoch, STRIPE_UNIT_BYTES as UNIT, SnapshotId, StripeId, VolumeId,
+};
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
@@ -81,7 +83,7 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: &Trace) -> (Counts, Result<(), Vi
             1 => {
                 stripe.turn();
                 let (index, commit) =
-                    (stripe.id.stripe().index, stripe.engine.borrow().commit_lsn());
+                    (stripe.id.place().index, stripe.engine.borrow().commit_lsn());
                 trace.at(world.step.get());
                 trace.note(&[160, index.into(), commit.get()], || {
                     format!("stripe {index} has committed {commit}")
@@ -118,7 +120,7 @@ impl World {
     /// Also returns the ends of all channels.
     fn new(seed: u64) -> (Self, Vec<LocalBoxFuture<'static, ()>>) {
         let (pool, started) = (BufPool::new(8 << 20), Instant::now());
-        let volume = VolumeId::from_u128(1).on(Stripe { index: 0, count: 2 + (seed % 3) as u8 });
+        let volume = VolumeId::from_u128(1).with_stripes(2 + (seed % 3) as u8);
         let geometry = Geometry {
             size_bytes: UNITS * UNIT,
             logical_block_bytes: 4096,
@@ -134,7 +136,7 @@ impl World {
             .inspect(|it| it.settle())
             .collect();
         let mut tasks = Vec::new();
-        let mut reach = |from: VolumeId, to: &Rc<SimStripe>| -> Rc<dyn BlockDevice> {
+        let mut reach = |from: StripeId, to: &Rc<SimStripe>| -> Rc<dyn BlockDevice> {
             if from == to.id {
                 return to.clone();
             }

@@ -11,10 +11,8 @@ use holdfast_engine::{
     core::SnapshotAction,
     revert::{self, RevertStep},
 };
-use holdfast_meta::{
-    Catalogue, Command, DiskSpec, NewStripedVolume, NewVolume, NodeSpec, ReplicaMember,
-};
-use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, SnapshotId, VolumeId};
+use holdfast_meta::{Catalogue, Command, Creation, DiskSpec, NewVolume, NodeSpec, ReplicaMember};
+use holdfast_types::{DiskId, HistoryId, NodeId, ReplicaId, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::{Record, RecordOp, snapshot::SnapshotOp};
 use std::{collections::BTreeMap, pin::pin, rc::Rc};
 
@@ -30,10 +28,12 @@ struct Node<'a> {
 }
 
 pub(super) fn run(world: &World) -> Result<(), Violation> {
-    let volume = world.stripes[0].id;
+    let volume = world.stripes[0].id.volume();
     let mut node = Node { world, volume, catalogue: catalogue(volume), stripes: Vec::new() };
     node.take_over()?;
-    let id = |number: usize| SnapshotId::from_u128((number as u128) << 96).on(volume.stripe());
+    let id = |number: usize| {
+        SnapshotId::from_u128((number as u128) << 96).on(volume.first_stripe().place())
+    };
     node.complete(node.on_all(SnapshotAction::Create {
         id: id(0),
         label: Vec::new(),
@@ -79,17 +79,17 @@ impl Node<'_> {
         let expected = self.catalogue.volume(volume).map(|it| it.epoch).unwrap_or_default();
         apply(&mut self.catalogue, Command::GrantEpoch { volume, node, expected });
         let mut earlier = std::mem::take(&mut self.stripes).into_iter();
-        for record in self.catalogue.stripes(volume) {
+        for record in self.catalogue.stripes() {
             let earlier = earlier.next();
             let promised = earlier.as_ref().map(|it| it.epoch).unwrap_or_default();
-            ensure(I19StripesAreOneVolume, record.epoch > promised, || {
-                format!("a takeover does not fence stripe {}", record.id.stripe().index)
+            ensure(I19StripesAreOneVolume, record.volume.epoch > promised, || {
+                format!("a takeover does not fence stripe {}", record.id.place().index)
             })?;
             let log = earlier.map(|it| it.crash(|range| world.within(range))).unwrap_or_default();
             let geometry =
-                Geometry { size_bytes: record.size_bytes, ..world.stripes[0].geometry() };
+                Geometry { size_bytes: record.volume.size_bytes, ..world.stripes[0].geometry() };
             self.stripes.push(SimStripe::new(
-                (record.id, record.epoch),
+                (record.id, record.volume.epoch),
                 log,
                 geometry,
                 &world.pool,
@@ -219,9 +219,9 @@ fn catalogue(volume: VolumeId) -> Catalogue {
             capacity_bytes: 1 << 40,
         }),
     );
-    let members = |stripe: VolumeId| {
+    let members = |stripe: StripeId| {
         vec![ReplicaMember {
-            replica: ReplicaId::default().on(stripe.stripe()),
+            replica: ReplicaId::default().on(stripe.place()),
             node,
             disk,
             ready: true,
@@ -234,21 +234,11 @@ fn catalogue(volume: VolumeId) -> Catalogue {
         size_bytes: super::UNITS * UNIT,
         logical_block_bytes: 4096,
         history: HistoryId::default(),
-        members: members(volume),
+        members: members(volume.first_stripe()),
         replicas: 1,
         min_replicas: 1,
     };
-    let (further, (rules, wrapped_key, inflow)) =
-        (volume.stripes().skip(1).map(members).collect(), Default::default());
-    apply(
-        &mut catalogue,
-        Command::CreateStriped(Box::new(NewStripedVolume {
-            volume: first,
-            further,
-            rules,
-            wrapped_key,
-            inflow,
-        })),
-    );
+    let further = volume.stripes().skip(1).map(members).collect();
+    apply(&mut catalogue, Command::CreateVolume(Box::new(Creation { further, ..first.into() })));
     catalogue
 }

@@ -6,8 +6,9 @@ use super::{
 };
 use crate::{
     BackupChange as Change, BackupListing, DrillChange, FeatureLevel, Schedule, ScheduleAction,
-    ScheduleSpec, record::Fields as _,
+    ScheduleSpec, Volume,
 };
+use holdfast_types::VolumeId;
 
 const OTHER: VolumeId = VolumeId::from_u128(9);
 
@@ -135,6 +136,6 @@ fn the_last_backup_is_that_of_the_latest_root_of_the_own_stored_volume() {
         assert_eq!(demo(&catalogue).last_backup_ms(&target()), expected, "{change:?}");
     }
     let mut bytes = Vec::new();
-    demo(&catalogue).write(&mut bytes);
+    demo(&catalogue).write_lowest(&mut bytes);
     assert_eq!(&Volume::read(&bytes).unwrap(), demo(&catalogue));
 }

@@ -47,7 +47,7 @@ pub(super) fn begin_backup(catalogue: &mut Catalogue, n: u128, is_own: bool) {
     take(catalogue, n, label);
     let mut volume = demo(catalogue).summary();
     volume.name = catalogue.snapshot(id(n)).unwrap().full_name().unwrap();
-    volume.id = view_id(n);
+    volume.id = view_id(n).first_stripe();
     volume.set.members =
         vec![ReplicaMember { replica: replica(100 + n), ready: true, ..member(1) }];
     let job = BackupJob {
@@ -102,7 +102,7 @@ fn a_job_ends_when_its_snapshot_is_lost_and_a_new_backup_clears_the_error() {
     let (epoch, found, lost) = (demo(&catalogue).epoch, Vec::new(), vec![id(1)]);
     apply(
         &mut catalogue,
-        SnapshotChange::Checked { volume: VOLUME, epoch, found, lost, complete: true },
+        SnapshotChange::Checked { stripe: STRIPE, epoch, found, lost, complete: true },
     );
     assert!(catalogue.backup_error(VOLUME, &target()).unwrap().contains("b1 was lost"));
     assert!(catalogue.may_run(VOLUME, &second));
@@ -187,9 +187,10 @@ fn a_revert_keeps_an_engine_until_the_new_state_has_a_base() {
 
 #[test]
 fn role_changes_follow_the_transition_table_and_roles_round_trip() {
-    use crate::{Inflow, VolumeRole as Role, catalogue::RoleChange, record::Fields as _};
+    use crate::{Inflow, VolumeRole as Role, catalogue::RoleChange};
     let inflow = |stage| Inflow { target: target(), repository: VOLUME, stage };
-    let restore = inflow(InflowStage::Restore { point: "p".into(), cursor: 1, done_bytes: 2 });
+    let restore =
+        inflow(InflowStage::Restore { point: "p".to_owned().into(), cursor: 1, done_bytes: 2 });
     let follow = inflow(InflowStage::Standby { position: "p".into(), promote: true });
     let roles = [
         ('P', Role::Primary, "RSPD"),
@@ -209,7 +210,7 @@ fn role_changes_follow_the_transition_table_and_roles_round_trip() {
             .unwrap();
         let volume = crate::Volume { name, role: role.clone(), ..demo(&sample()).clone() };
         let mut bytes = Vec::new();
-        volume.write(&mut bytes);
+        volume.write_lowest(&mut bytes);
         assert_eq!(crate::Volume::read(&bytes).unwrap(), volume);
         let result = |change| {
             let mut volume = volume.clone();

@@ -1,14 +1,14 @@
 //! Clones and the views of snapshots.
 
 use super::*;
-use crate::{VolumeName, VolumeSummary};
+use crate::{Creation, VolumeName, VolumeSource, VolumeSummary};
 
 pub(super) const CLONE: VolumeId = VolumeId::from_u128(7);
 
 pub(super) fn new_clone(n: u128, name: &str, disk: u128) -> NewClone {
     let members = vec![ReplicaMember { replica: replica(7), ready: false, ..member(disk) }];
     let volume = VolumeSummary {
-        id: CLONE,
+        id: CLONE.first_stripe(),
         name: VolumeName::parse_with_snapshot(name).unwrap(),
         set: ReplicaSet::first(members),
         ..demo(&sample()).summary()
@@ -22,7 +22,7 @@ pub(super) fn clone_of(n: u128, name: &str, disk: u128) -> SnapshotChange {
 }
 
 fn ready() -> Command {
-    Command::ReplicaReady { volume: CLONE, replica: replica(7) }
+    Command::ReplicaReady { stripe: CLONE.first_stripe(), replica: replica(7) }
 }
 
 #[test]
@@ -40,7 +40,10 @@ fn a_clone_starts_on_the_disks_of_a_ready_snapshot_and_is_not_smaller() {
     );
     apply(&mut catalogue, clone_of(1, "copy", 1));
     let clone = catalogue.volume(CLONE).unwrap();
-    assert_eq!((clone.epoch, clone.replicas, clone.set.members.len()), (CLONE_EPOCH, 3, 1));
+    assert_eq!(
+        (clone.epoch, clone.replicas, clone.stripes[0].set.members.len()),
+        (CLONE_EPOCH, 3, 1)
+    );
     assert!(catalogue.clones_of(id(1)).eq([clone]));
 }
 
@@ -97,7 +100,16 @@ fn the_view_of_a_lost_snapshot_keeps_its_name_from_a_new_snapshot() {
     apply(&mut catalogue, clone_of(1, "demo@a", 1));
     apply(&mut catalogue, SnapshotChange::RequestCheck(VOLUME));
     let (volume, epoch, found, lost) = (VOLUME, Epoch::ZERO, Vec::new(), vec![id(1)]);
-    apply(&mut catalogue, SnapshotChange::Checked { volume, epoch, found, lost, complete: true });
+    apply(
+        &mut catalogue,
+        SnapshotChange::Checked {
+            stripe: volume.first_stripe(),
+            epoch,
+            found,
+            lost,
+            complete: true,
+        },
+    );
     assert_eq!(refuse(&mut catalogue, begin(2, named("a"), &[1])), Why::NameTaken("demo@a".into()));
     catalogue.apply(&Command::DeleteVolume { volume: CLONE }).unwrap();
     take(&mut catalogue, 2, named("a"));
@@ -110,7 +122,15 @@ fn a_clone_shares_the_key_and_erasing_a_copy_removes_it_despite_snapshots() {
     catalogue.volumes.remove(VOLUME);
     let (rules, wrapped_key) = (PlacementRules::default(), Some("key".to_owned()));
     catalogue
-        .apply(&Command::CreateVolume { volume, rules, wrapped_key, degraded: false })
+        .apply(&Command::CreateVolume(Box::new(Creation {
+            volume,
+            rules,
+            wrapped_key,
+            degraded: false,
+            further: Vec::new(),
+            source: VolumeSource::Empty,
+            settings: Vec::new(),
+        })))
         .unwrap();
     take(&mut catalogue, 1, named("a"));
     apply(&mut catalogue, clone_of(1, "copy", 1));

@@ -2,6 +2,7 @@
 
 use super::{clones::CLONE, *};
 use crate::repair_controller::{ObservedState, RepairPolicy, plan_maintenance};
+use holdfast_types::VolumeId;
 
 const RULES: RepairPolicy = RepairPolicy {
     replace_after_ms: 20_000,
@@ -14,11 +15,12 @@ const RULES: RepairPolicy = RepairPolicy {
 /// Plans for one volume alone. Every disk works, and an engine has every created replica in sync.
 fn plan(catalogue: &Catalogue, id: VolumeId) -> Option<Vec<Command>> {
     let volume = catalogue.volume(id).unwrap();
-    let disks = catalogue.disks().map(|disk| (disk.id, 1 << 40)).collect();
-    let in_sync = volume.set.all().filter(|it| it.ready).map(|it| it.replica).collect();
-    let served = volume.maintenance_node.map(|_| (id, in_sync)).into_iter().collect();
+    let disks = catalogue.parts().map(|disk| (disk.id, 1 << 40)).collect();
+    let in_sync = volume.stripes[0].set.all().filter(|it| it.ready).map(|it| it.replica).collect();
+    let served =
+        volume.maintenance_node.map(|_| (id.first_stripe(), in_sync)).into_iter().collect();
     let observed = ObservedState { disks, served, ..ObservedState::default() };
-    plan_maintenance(catalogue, &observed, RULES, &[volume])
+    plan_maintenance(catalogue, &observed, RULES, &[volume.lowest_stripe()])
 }
 
 /// Applies the one command that the volume needs, and returns the node of its engine afterwards.
@@ -55,7 +57,8 @@ fn a_clone_gets_an_engine_that_demotes_a_member_whose_disk_has_lost_the_origin()
     new.volume.set = ReplicaSet::first((1..=3).map(first).collect());
     apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
     apply(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
-    let ready = |n: u128| Command::ReplicaReady { volume: CLONE, replica: replica(10 + n) };
+    let ready =
+        |n: u128| Command::ReplicaReady { stripe: CLONE.first_stripe(), replica: replica(10 + n) };
     catalogue.apply(&ready(1)).unwrap();
     assert_eq!(plan(&catalogue, CLONE), Some(Vec::new()), "an engine would have no quorum");
     catalogue.apply(&ready(2)).unwrap();
@@ -65,7 +68,7 @@ fn a_clone_gets_an_engine_that_demotes_a_member_whose_disk_has_lost_the_origin()
     assert!(catalogue.is_pinned(id(1)));
     catalogue.apply(&Command::GrantEpoch { volume: CLONE, node, expected: CLONE_EPOCH }).unwrap();
     let voters = |generation, members: &[u128]| Command::ChangeSet {
-        volume: CLONE,
+        stripe: CLONE.first_stripe(),
         epoch: CLONE_EPOCH.next(),
         generation: Generation::new(generation),
         members: members.iter().map(|n| replica(10 + n)).collect(),
@@ -99,14 +102,14 @@ fn a_clone_without_a_quorum_of_first_members_starts_from_the_remaining_replicas(
         let observed = ObservedState {
             disks: [2, 3].map(|n| (disk_id(n), 1 << 40)).into(),
             missing_ms: [1, 11].map(|n| (replica(n), waited_ms)).into(),
-            unstarted_ms: [(CLONE, waited_ms)].into(),
+            unstarted_ms: [(CLONE.first_stripe(), waited_ms)].into(),
             ..ObservedState::default()
         };
         let mut commands =
             crate::repair_controller::plan(catalogue, &observed, RULES, || replica(20)).into_iter();
         commands.find(|it| matches!(it, Command::ChangeSet { .. } | Command::Snapshot(_)))
     };
-    let ready = |n| Command::ReplicaReady { volume: CLONE, replica: replica(n) };
+    let ready = |n| Command::ReplicaReady { stripe: CLONE.first_stripe(), replica: replica(n) };
     for (nodes, survivor) in [(1, 20), (2, 12), (3, 12)] {
         let mut catalogue = clone_on(nodes);
         if nodes > 1 {
@@ -127,9 +130,9 @@ fn a_clone_without_a_quorum_of_first_members_starts_from_the_remaining_replicas(
         catalogue.apply(&ready(survivor)).unwrap();
         let clone = catalogue.volume(CLONE).unwrap();
         assert_eq!(
-            clone.set.members,
+            clone.stripes[0].set.members,
             [ReplicaMember { replica: replica(survivor), ready: true, ..member(2) }]
         );
-        assert!(!clone.awaits_first_members() && !catalogue.is_pinned(id(1)));
+        assert!(!clone.lowest_stripe().awaits_first_members() && !catalogue.is_pinned(id(1)));
     }
 }

@@ -14,7 +14,7 @@ fn declaring_data_lost_voids_a_revert_and_has_the_survivor_checked() {
     take(&mut catalogue, 2, named("lost"));
     let revert = || SnapshotChange::Revert { snapshot: id(2), engine: node_id(1) };
     apply(&mut catalogue, revert());
-    for step in catalogue.recovery_steps(VOLUME, member(1), HistoryId::from_u128(10)).unwrap() {
+    for step in catalogue.recovery_steps(STRIPE, member(1), HistoryId::from_u128(10)).unwrap() {
         catalogue.apply(&step).unwrap();
     }
     assert_eq!(demo(&catalogue).revert, None);
@@ -24,7 +24,16 @@ fn declaring_data_lost_voids_a_revert_and_has_the_survivor_checked() {
     let found =
         vec![found(3, named("lost")), found(4, named("kept")), found(5, SnapshotLabel::default())];
     let (volume, epoch, lost) = (VOLUME, demo(&catalogue).epoch, vec![id(2)]);
-    apply(&mut catalogue, SnapshotChange::Checked { volume, epoch, found, lost, complete: true });
+    apply(
+        &mut catalogue,
+        SnapshotChange::Checked {
+            stripe: volume.first_stripe(),
+            epoch,
+            found,
+            lost,
+            complete: true,
+        },
+    );
     assert_eq!(listed(&catalogue), ["demo@kept", "demo@kept-00000000", "demo@lost"]);
     assert!(catalogue.deletable_snapshots(VOLUME).eq([id(5)]));
     assert_eq!(refuse(&mut catalogue, revert()), Why::NoSnapshot(id(2)));
@@ -50,13 +59,15 @@ fn labels_restore_a_retained_volume_and_a_clone_that_has_taken_its_name() {
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
     apply(&mut catalogue, clones::clone_of(1, "demo", 1));
     let report = |volume: &Volume| LabelReport {
-        volume: volume.id,
-        replica: volume.set.members[0].replica,
-        history: volume.history,
+        volume: volume.id.first_stripe(),
+        replica: volume.stripes[0].set.members[0].replica,
+        history: volume.stripes[0].history,
         promised: Epoch::new(if volume.is_retained() { 9 } else { 2 }),
         blocks: 0,
         replica_label: ReplicaLabel::from_bytes(
-            &ReplicaLabel::of(&catalogue, volume, Incarnation::FIRST).unwrap().to_bytes(),
+            &ReplicaLabel::of(&catalogue, volume.lowest_stripe(), Incarnation::FIRST)
+                .unwrap()
+                .to_bytes(),
         ),
     };
     let replicas = catalogue.volumes().map(report).collect();
@@ -78,6 +89,6 @@ fn a_late_label_cannot_delete_a_confirmed_volume() {
     let mut catalogue = sample();
     let lineage = Box::new(Lineage { retained: true, ..Lineage::default() });
     let name = demo(&catalogue).name.clone();
-    apply(&mut catalogue, SnapshotChange::RestoreLineage { volume: VOLUME, name, lineage });
+    apply(&mut catalogue, SnapshotChange::RestoreLineage { stripe: STRIPE, name, lineage });
     assert!(!demo(&catalogue).is_retained());
 }

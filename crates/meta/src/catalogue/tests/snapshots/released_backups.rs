@@ -7,8 +7,9 @@ use super::{
 use crate::{
     BACKUP_LABEL, BackupChange as Change, BackupCheck, BackupJob, BackupKind, DrillChange,
     DrillSuccess, FeatureLevel, Incarnation, Inflow, InflowGuard, InflowStage, NewClone, Schedule,
-    ScheduleAction, ScheduleOptions, ScheduleSpec, TargetName, record::Fields as _,
+    ScheduleAction, ScheduleOptions, ScheduleSpec, TargetName, Volume,
 };
+use holdfast_types::VolumeId;
 use rand::{Rng, SeedableRng, seq::IteratorRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -30,7 +31,7 @@ fn begin_job(catalogue: &Catalogue, n: u128, job: BackupJob, is_own: bool) -> Ve
 fn view_of(catalogue: &Catalogue, n: u128) -> NewClone {
     let mut volume = demo(catalogue).summary();
     volume.name = crate::VolumeName::parse_with_snapshot(&format!("demo@s{n}")).unwrap();
-    volume.id = view_id(n);
+    volume.id = view_id(n).first_stripe();
     volume.set.members = vec![ReplicaMember { replica: replica(100 + n), ..member(1) }];
     NewClone { snapshot: id(n), volume, rules: PlacementRules::default() }
 }
@@ -43,7 +44,11 @@ fn step(rng: &mut ChaCha8Rng, catalogue: &Catalogue, n: u128) -> Vec<Command> {
     let (name, keep_s) = ("daily".parse().unwrap(), rng.random::<bool>().then_some(60));
     let stage = match rng.random() {
         true => InflowStage::Standby { position: format!("{{\"Backup\":{n}}}"), promote: false },
-        false => InflowStage::Restore { point: "p".into(), cursor: number % 7, done_bytes: number },
+        false => InflowStage::Restore {
+            point: "p".to_owned().into(),
+            cursor: number % 7,
+            done_bytes: number,
+        },
     };
     let drill = |change| Change::Drill { volume, target: target.clone(), requested_ms: 7, change };
     let change = match rng.random_range(0..26) {
@@ -126,7 +131,7 @@ fn random_backup_commands_give_the_results_of_release_0_6() {
             }
             for volume in catalogue.volumes().filter(|it| it.phase == LifecyclePhase::Active) {
                 let mut bytes = Vec::new();
-                volume.write(&mut bytes);
+                volume.write_lowest(&mut bytes);
                 assert_eq!(&Volume::read(&bytes).unwrap(), volume);
                 checksum.update(&bytes);
             }

@@ -1,25 +1,23 @@
 //! Striped volumes, and the clones that copy a snapshot into one.
 
 use super::{clones::new_clone, *};
-use crate::{BackupChange, BackupRejection, COPY_LABEL, Inflow, NewStripedVolume, NewVolume};
-use holdfast_types::Stripe;
+use crate::record::{Records, Stored};
+use crate::{
+    BackupChange, BackupRejection, COPY_LABEL, Creation, InitialSetting, NewVolume, VolumeSource,
+};
+use holdfast_types::VolumeId;
 
 /// Creates a volume with three stripes, which copies snapshot 1 if that exists.
 fn add_striped(catalogue: &mut Catalogue, number: u128) -> VolumeId {
     let mut further = placement::choose_stripes(catalogue, request(2), 3, None, &|_| true).unwrap();
-    let whole = VolumeId::from_u128(number << 32).on(Stripe { index: 0, count: 3 });
+    let whole = VolumeId::from_u128(number << 32).with_stripes(3);
     let (name, members) = (format!("wide{number}").parse().unwrap(), further.remove(0));
     let volume =
         NewVolume { id: whole, name, members, replicas: 2, ..demo(catalogue).summary().into() };
-    let inflow = catalogue.snapshot(id(1)).map(|it| (Inflow::of_snapshot(it), "demo".to_owned()));
-    let new = NewStripedVolume {
-        volume,
-        further,
-        rules: PlacementRules::default(),
-        wrapped_key: None,
-        inflow,
-    };
-    catalogue.apply(&Command::CreateStriped(Box::new(new))).unwrap();
+    let copy =
+        catalogue.snapshot(id(1)).map(|it| VolumeSource::Copy(it.volume, it.id, "demo".to_owned()));
+    let new = Creation { further, source: copy.unwrap_or_default(), ..volume.into() };
+    catalogue.apply(&Command::CreateVolume(Box::new(new))).unwrap();
     whole
 }
 
@@ -35,8 +33,8 @@ fn one_log_entry_changes_all_stripes() {
     ] {
         let states = |catalogue: &Catalogue| {
             Vec::from_iter(
-                catalogue
-                    .stripes(volume)
+                records(catalogue, volume)
+                    .iter()
                     .map(|it| (it.maintenance_node, it.epoch, it.size_bytes, it.phase)),
             )
         };
@@ -94,7 +92,7 @@ fn a_copy_keeps_and_releases_its_view_after_the_source_has_lost_the_snapshot() {
     apply(
         &mut catalogue,
         SnapshotChange::Checked {
-            volume: VOLUME,
+            stripe: STRIPE,
             epoch: Epoch::ZERO,
             found: Vec::new(),
             lost: vec![id(1)],
@@ -117,4 +115,61 @@ fn a_copy_in_the_trash_keeps_its_snapshot_until_the_purge() {
     assert!(matches!(refusal, Why::CopyInTrash(_, copy) if copy == volume), "{refusal:?}");
     catalogue.apply(&Command::Trash(Purge { volume, version: 1, snapshots: Vec::new() })).unwrap();
     apply(&mut catalogue, SnapshotChange::Delete(vec![id(1)]));
+}
+
+/// The stored records of a volume's stripes.
+fn records(catalogue: &Catalogue, id: VolumeId) -> Vec<Volume> {
+    let mut bytes = Vec::new();
+    catalogue.volume(id).unwrap().write_records(&mut bytes, 1);
+    Records::parse(&bytes).unwrap().all(1).into_iter().map(|it| Volume::read(it).unwrap()).collect()
+}
+
+#[test]
+fn a_volume_without_its_first_stripe_is_found_and_can_be_deleted() {
+    let (mut complete, mut catalogue) = (sample(), sample());
+    let volume = add_striped(&mut complete, 1);
+    records(&complete, volume).into_iter().skip(1).for_each(|it| catalogue.volumes.merge(it));
+    let found = catalogue.find_volume("wide1").unwrap();
+    assert!(found.is_listed() && found.missing_stripes().eq([volume.first_stripe()]));
+    let delete = Command::DeleteVolume { volume };
+    assert_eq!(reject(&mut catalogue, &delete), Rejected::NoVolume(volume));
+    catalogue.cluster_mut().stored_level = crate::FeatureLevel::V8;
+    catalogue.apply(&delete).unwrap();
+    assert_eq!(catalogue.find_volume("wide1"), None);
+}
+
+#[test]
+fn a_rejection_names_a_striped_volume_once() {
+    let mut catalogue = sample();
+    let volume = add_striped(&mut catalogue, 1);
+    let node = catalogue.volume(volume).unwrap().voters().next().unwrap().node;
+    let refusal = reject(&mut catalogue, &Command::RemoveNode { node, force: false });
+    assert_eq!(refusal.to_string().matches("wide1").count(), 1, "{refusal}");
+}
+
+#[test]
+fn a_creation_is_one_entry_from_level_8_on_and_has_the_same_effect_below() {
+    use crate::FeatureLevel;
+    let mut catalogue = sample();
+    take(&mut catalogue, 1, named("a"));
+    for source in [
+        VolumeSource::Empty,
+        VolumeSource::Clone(id(1)),
+        VolumeSource::Copy(VOLUME, id(1), "demo@a".to_owned()),
+    ] {
+        let settings = vec![InitialSetting::DefaultMinimum, InitialSetting::KeepLocal];
+        let new = Creation { source, settings, ..new_clone(1, "new", 1).creation() };
+        let [old, current] =
+            [(FeatureLevel::V7, 2), (FeatureLevel::V8, 0)].map(|(level, count)| {
+                let (mut after, (create, further)) =
+                    (catalogue.clone(), new.clone().into_commands(level));
+                assert_eq!(further.len(), count);
+                for command in [create].into_iter().chain(further) {
+                    assert!(command.minimum_level() <= level, "{command:?}");
+                    after.apply(&command).unwrap();
+                }
+                after.find_volume("new").unwrap().clone()
+            });
+        assert!(current == old && current.has_default_minimum && current.keep_local);
+    }
 }

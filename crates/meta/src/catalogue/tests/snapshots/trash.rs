@@ -1,7 +1,7 @@
 //! The trash: late commands, names, keys, and recovery from labels.
 
 use super::*;
-use crate::{Incarnation, LabelReport, ReplicaLabel, TrashChange, record::Fields as _, recover};
+use crate::{Incarnation, LabelReport, ReplicaLabel, TrashChange, recover};
 use holdfast_types::ClusterId;
 
 const PUT: Command = Command::Trash(TrashChange::Put { volume: VOLUME, now_s: 5, keep_s: 60 });
@@ -38,7 +38,7 @@ fn the_data_and_the_key_stay_until_the_purge() {
     assert_eq!((demo(&catalogue).revert, catalogue.unreverted_volumes().count()), (None, 0));
     assert!(catalogue.encrypted().eq([VOLUME]));
     let mut stored = Vec::new();
-    demo(&catalogue).write(&mut stored);
+    demo(&catalogue).write_lowest(&mut stored);
     assert_eq!(Volume::read(&stored).unwrap(), *demo(&catalogue));
 
     let mut with_snapshot = catalogue.clone();
@@ -75,13 +75,15 @@ fn labels_alone_restore_the_trash_and_leave_the_name_to_the_live_volume() {
     catalogue.apply(&PUT).unwrap();
     add_other_volume(&mut catalogue, "demo");
     let report = |volume: &Volume| LabelReport {
-        volume: volume.id,
-        replica: volume.set.members[0].replica,
-        history: volume.history,
+        volume: volume.id.first_stripe(),
+        replica: volume.stripes[0].set.members[0].replica,
+        history: volume.stripes[0].history,
         promised: Epoch::new(if volume.is_in_trash() { 9 } else { 2 }),
         blocks: 0,
         replica_label: ReplicaLabel::from_bytes(
-            &ReplicaLabel::of(&catalogue, volume, Incarnation::FIRST).unwrap().to_bytes(),
+            &ReplicaLabel::of(&catalogue, volume.lowest_stripe(), Incarnation::FIRST)
+                .unwrap()
+                .to_bytes(),
         ),
     };
     let (replicas, stale) = (catalogue.volumes().map(report).collect(), report(demo(&catalogue)));
@@ -106,7 +108,12 @@ fn namesakes_that_swapped_places_are_recovered_in_either_order() {
         for (volume, version) in reports {
             let (name, lineage) = ("demo".parse().unwrap(), Box::default());
             catalogue
-                .apply(&Command::Trash(TrashChange::Recover { volume, name, lineage, version }))
+                .apply(&Command::Trash(TrashChange::Recover {
+                    stripe: volume.first_stripe(),
+                    name,
+                    lineage,
+                    version,
+                }))
                 .unwrap();
         }
         assert_eq!(catalogue.find_volume("demo").map(|it| it.id), Some(VOLUME));

@@ -29,13 +29,13 @@ fn complete() -> ReplicatedState {
     let mut commands = vec![
         Command::PutDisk(DiskSpec { id: disk, node, path: "/e".to_owned(), capacity_bytes: 9 }),
         Command::SetSchedulingState { node, state: SchedulingState::Cordoned },
-        Command::SetFillLimits { disk, limits: Some(FillLimits::default()) },
+        Command::SetFillLimits { disk: disk.drive(), limits: Some(FillLimits::default()) },
         Command::NoteFullness { disk, fullness: Fullness::Nearly },
-        Command::DrainDisk { disk, draining: true },
-        Command::AddReplica { volume, generation: generation(2), member },
-        Command::DropReplica { volume, generation: generation(3), replica },
+        Command::DrainDisk { disk: disk.drive(), draining: true },
+        Command::AddReplica { stripe: volume.first_stripe(), generation: generation(2), member },
+        Command::DropReplica { stripe: volume.first_stripe(), generation: generation(3), replica },
         Command::MoveReplica {
-            volume,
+            stripe: volume.first_stripe(),
             generation: generation(4),
             replica: ReplicaId::from_u128(0x33),
             to: disk,
@@ -52,7 +52,7 @@ fn complete() -> ReplicatedState {
         change(Command::Attach { volume, node: home, access: Access::Shared { read_only: false } }),
         Command::MoveEngine { volume, to: node },
     ];
-    for owner in [TagOwner::Node(node), TagOwner::Disk(disk)] {
+    for owner in [TagOwner::Node(node), TagOwner::Disk(disk.drive())] {
         commands.push(Command::DeclareTags { owner, tags: tags() });
         commands.push(Command::ChangeTags { owner, add: tags(), remove: BTreeSet::new() });
     }
@@ -89,13 +89,12 @@ fn decode_with(extend: impl FnOnce(&mut Vec<u8>)) -> Result<Arc<Catalogue>, Deco
 
 #[test]
 fn an_unknown_tag_is_refused_unless_it_is_skippable() {
-    use record::Fields;
     let catalogue = complete().catalogue;
     let as_record = |tag| decode_with(|body| record::write_value(body, tag, &"later"));
     let as_field = |tag| {
         decode_with(|body| {
             record::write(body, 8, |fields| {
-                catalogue.volumes().next().unwrap().write(fields);
+                catalogue.volumes().next().unwrap().write_lowest(fields);
                 record::write_value(fields, tag, &"later");
             });
         })

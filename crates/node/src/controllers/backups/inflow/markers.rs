@@ -48,11 +48,21 @@ impl Task<'_> {
         let (mut found, from) = (markers(snapshots.whole()), volume.inflow_guard());
         *self.markers.lock() =
             markers(&snapshots.partial).iter().chain(&found).map(|(id, _)| *id).collect();
+        let is_partly_marked = snapshots.are_marked.contains(&true);
         match from {
             _ if !found.is_empty() => {}
+            InflowGuard::Marked if is_partly_marked && !volume.is_standby() => {
+                let unmarked =
+                    volume.id.stripes().zip(&snapshots.are_marked).filter(|(_, it)| !**it);
+                *self.finished.lock() = unmarked.map(|(id, _)| id.place()).collect();
+            }
             InflowGuard::Unmarked => self.mark(self.first_stage()).await?,
             InflowGuard::Marked | InflowGuard::Released => return Ok(Start::Ended),
-            InflowGuard::Doubtful if volume.is_standby() && self.owned_root().await.is_some() => {
+            InflowGuard::Doubtful
+                if volume.is_standby()
+                    && !is_partly_marked
+                    && self.owned_root().await.is_some() =>
+            {
                 return Ok(Start::Ended);
             }
             InflowGuard::Doubtful => {
@@ -82,7 +92,7 @@ impl Task<'_> {
     /// Replaces the markers by one that holds the volume's present contents, and records `stage`.
     pub(super) async fn mark(&self, stage: InflowStage) -> Result<()> {
         let (id, replicas) =
-            (SnapshotId::random().on(self.engine.volume.stripe()), self.replicas());
+            (SnapshotId::random().on(self.engine.volume.first_stripe().place()), self.replicas());
         replicas.check_space().await?;
         // The marker is noted first, so that it is deleted even if this call is cancelled.
         self.markers.lock().push_back(id);

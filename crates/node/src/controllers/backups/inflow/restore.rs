@@ -5,7 +5,7 @@ use crate::frontends::restore_gate::{Demand, GateLink};
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use holdfast_backup::{Error, Hydrator, Image, RestoreCursor, Result};
 use holdfast_block::BlockError;
-use holdfast_meta::{BackupChange, InflowStage, Volume};
+use holdfast_meta::{BackupChange, InflowStage, RestorePoint, Volume};
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicU64, Ordering::SeqCst},
@@ -38,16 +38,19 @@ impl Demands {
 impl Task<'_> {
     async fn hydrator(
         &self,
-        point: &str,
+        point: &RestorePoint,
         cursor: Arc<AtomicU64>,
         done_bytes: u64,
     ) -> Result<Hydrator> {
         let blocks = Arc::new(self.engine.clone());
-        if let Some(snapshot) = self.inflow.snapshot() {
-            let image =
-                self.engine.backups.snapshot_image(self.inflow.repository, snapshot).await?;
-            return Ok(Hydrator::of_volume(image, blocks, cursor, done_bytes));
-        }
+        let point = match point {
+            RestorePoint::Stored(point) => point,
+            &RestorePoint::Snapshot(snapshot) => {
+                let image =
+                    self.engine.backups.snapshot_image(self.inflow.repository, snapshot).await?;
+                return Ok(Hydrator::of_volume(image, blocks, cursor, done_bytes));
+            }
+        };
         let unreadable =
             |_| Error::Volume("the catalogue's record of the restore is unreadable".into());
         let point = serde_json::from_str(point).map_err(unreadable)?;
@@ -56,7 +59,12 @@ impl Task<'_> {
     }
 
     /// Returns whether the restore has ended. Otherwise the replicas belong to another inflow.
-    pub(super) async fn restore(&self, point: &str, done_bytes: u64, mut demands: Demands) -> bool {
+    pub(super) async fn restore(
+        &self,
+        point: &RestorePoint,
+        done_bytes: u64,
+        mut demands: Demands,
+    ) -> bool {
         let cursor = &demands.link.cursor;
         // Clients wait for the first attempt at opening. After a failure they are told to try again.
         let (hydrator, (failure, failed)) = (OnceLock::new(), watch::channel(None));
@@ -67,7 +75,8 @@ impl Task<'_> {
         };
         let copy_all = async {
             let opened = self.retry(open).await;
-            let hydrator = hydrator.get_or_init(|| opened);
+            let hydrator =
+                hydrator.get_or_init(|| opened.without_stripes(self.finished.lock().clone()));
             failure.send_replace(Some(BlockError::TimedOut));
             let copy = || async {
                 let _permit = self.engine.backups.downloads.acquire().await;
@@ -127,6 +136,10 @@ fn refusal(error: &Error) -> BlockError {
 
 impl RestoreCursor for Task<'_> {
     fn store(&self, cursor: u64, done_bytes: u64) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.advance(InflowStage::Restore { point: String::new(), cursor, done_bytes }))
+        Box::pin(self.advance(InflowStage::Restore {
+            point: RestorePoint::Stored(String::new()),
+            cursor,
+            done_bytes,
+        }))
     }
 }

@@ -222,8 +222,8 @@ impl Standby for Task<'_> {
 
     fn last_snapshot(&self) -> Option<(holdfast_types::HistoryId, u64)> {
         let (id, catalogue) = (self.engine.volume, self.engine.backups.cluster.catalogue());
-        let lsn = catalogue.snapshots_of(id).filter_map(|it| catalogue.position(it.id)).max()?;
-        Some((catalogue.history(catalogue.volume(id)?), lsn))
+        let lsn = catalogue.snapshots_of(id).filter_map(|it| it.position()).max()?;
+        Some((catalogue.volume(id)?.backup_history(), lsn))
     }
 
     fn grow(&self, size_bytes: u64) -> BoxFuture<'_, Result<()>> {

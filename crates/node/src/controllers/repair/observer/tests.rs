@@ -77,7 +77,7 @@ impl World {
         self.catalogue.apply(&command).unwrap_or_else(|why| panic!("{command:?}: {why}"));
     }
 
-    fn volume(&self) -> Volume {
+    fn volume(&self) -> holdfast_meta::Volume {
         self.catalogue.volume(VOLUME).unwrap().clone()
     }
 
@@ -86,9 +86,9 @@ impl World {
     }
 
     fn set_voters(&mut self, members: Vec<ReplicaId>) {
-        let Volume { epoch, set, .. } = self.volume();
+        let (epoch, set) = (self.volume().epoch, self.volume().stripes.remove(0).set);
         self.apply(Command::ChangeSet {
-            volume: VOLUME,
+            stripe: VOLUME.first_stripe(),
             epoch,
             generation: set.generation,
             members,
@@ -97,13 +97,19 @@ impl World {
 
     /// Plays the nodes, which create and delete replicas.
     fn reconcile(&mut self) {
-        for member in self.volume().set.all().filter(|it| !it.ready) {
+        for member in self.volume().stripes[0].set.all().filter(|it| !it.ready) {
             if !(self.is_faulty(member) && self.fault == Fault::NeverCreated) {
-                self.apply(Command::ReplicaReady { volume: VOLUME, replica: member.replica });
+                self.apply(Command::ReplicaReady {
+                    stripe: VOLUME.first_stripe(),
+                    replica: member.replica,
+                });
             }
         }
         for dropped in self.catalogue.dropped().copied().collect::<Vec<_>>() {
-            self.apply(Command::ReplicaGone { volume: VOLUME, replica: dropped.copy.replica });
+            self.apply(Command::ReplicaGone {
+                stripe: VOLUME.first_stripe(),
+                replica: dropped.copy.replica,
+            });
         }
     }
 
@@ -115,14 +121,16 @@ impl World {
             return;
         }
         self.is_repaired |= matches!(self.fault, Fault::Damaged | Fault::Behind);
-        let (voters, wanted) = (&volume.set.members, usize::from(volume.replicas));
+        let (voters, wanted) = (&volume.stripes[0].set.members, usize::from(volume.replicas));
         let staying = voters.iter().filter(|it| !self.catalogue.is_leaving(it)).count();
         let mut next: Vec<_> = voters.iter().collect();
-        if voters.len() > volume.min_replicas.into() {
+        if voters.len() > volume.min_replicas().into() {
             next.retain(|it| !self.is_faulty(it));
         }
         if next.len() == voters.len() && staying < wanted {
-            next.extend(volume.set.learners.iter().find(|it| it.ready && !self.is_faulty(it)));
+            next.extend(
+                volume.stripes[0].set.learners.iter().find(|it| it.ready && !self.is_faulty(it)),
+            );
         }
         if next.len() != voters.len() {
             self.set_voters(next.iter().map(|it| it.replica).collect());
@@ -132,21 +140,22 @@ impl World {
     fn answers(&self, second: u64) -> Answers {
         let (volume, mut answers) = (self.volume(), Answers::default());
         let has = |fault: Fault, node| self.fault == fault && node == copy(3).node;
-        for disk in self.catalogue.disks().filter(|it| !has(Fault::NodeDown, it.node)) {
-            let here = volume.set.all().filter(|it| it.disk == disk.id && it.ready);
+        for disk in self.catalogue.parts().filter(|it| !has(Fault::NodeDown, it.drive.node)) {
+            let here = volume.stripes[0].set.all().filter(|it| it.disk == disk.id && it.ready);
             let here = here.filter(|it| !(self.is_faulty(it) && self.fault == Fault::Vanished));
-            let runs_engine = self.catalogue.engine_node(&volume) == Some(disk.node);
+            let runs_engine = self.catalogue.engine_node(&volume) == Some(disk.drive.node);
             let report = NodeReport {
                 version: String::new(),
-                disks: vec![disk_report(disk.id, has(Fault::DiskFailed, disk.node))],
+                disks: vec![disk_report(disk.id, has(Fault::DiskFailed, disk.drive.node))],
                 engines: runs_engine.then(|| self.engine_report()).into_iter().collect(),
                 replicas: here.map(|it| self.replica_report(it)).collect(),
                 waiting: Vec::new(),
             };
             let mark = if self.fault == Fault::Advancing { second } else { 7 };
-            let vitals = Vitals { rebuild_marks: vec![(VOLUME, mark)], ..Vitals::default() };
-            answers.reports.insert(disk.node, report.sorted());
-            answers.vitals.insert(disk.node, vitals);
+            let vitals =
+                Vitals { rebuild_marks: vec![(VOLUME.first_stripe(), mark)], ..Vitals::default() };
+            answers.reports.insert(disk.drive.node, report.sorted());
+            answers.vitals.insert(disk.drive.node, vitals);
         }
         answers
     }
@@ -157,7 +166,7 @@ impl World {
         let ReplicaMember { replica, disk, .. } = *member;
         let (commit, applied, fetched) = (last, last, Lsn::ZERO);
         ReplicaReport {
-            volume: VOLUME,
+            volume: VOLUME.first_stripe(),
             replica,
             disk,
             blocks: 1,
@@ -183,11 +192,11 @@ impl World {
             matched: self.replica_report(it).last,
         };
         EngineReport {
-            volume: VOLUME,
+            volume: VOLUME.first_stripe(),
             state: VolumeState::Serving,
             serving: volume.attached.is_some(),
             epoch: volume.epoch,
-            generation: volume.set.generation,
+            generation: volume.stripes[0].set.generation,
             commit: COMMIT,
             last: COMMIT,
             size_bytes: 0,
@@ -195,7 +204,7 @@ impl World {
             sessions: 0,
             in_flight: 0,
             counters: IoCounters::default(),
-            members: volume.set.all().map(member).collect(),
+            members: volume.stripes[0].set.all().map(member).collect(),
         }
     }
 
@@ -207,8 +216,12 @@ impl World {
             self.run_engine();
             let (volume, answers) = (self.volume(), self.answers(second));
             let now = start + Duration::from_secs(second);
-            let observed =
-                self.observer.observe((&self.catalogue, &[&volume]), (&answers, &[]), RULES, now);
+            let observed = self.observer.observe(
+                (&self.catalogue, &[volume.lowest_stripe()]),
+                (&answers, &[]),
+                RULES,
+                now,
+            );
             for command in plan(&self.catalogue, &observed, RULES, ReplicaId::random) {
                 if let Command::DropReplica { replica, .. } = command {
                     assert_eq!(replica, copy(3).replica);
@@ -221,13 +234,21 @@ impl World {
 
     fn outcome(&self) -> Outcome {
         let volume = self.volume();
-        let good = volume.set.members.iter().filter(|it| !self.is_faulty(it)).count();
-        if good == 3 && volume.set.all().count() == 3 && volume.maintenance_node.is_none() {
+        let good = volume.stripes[0].set.members.iter().filter(|it| !self.is_faulty(it)).count();
+        if good == 3
+            && volume.stripes[0].set.all().count() == 3
+            && volume.maintenance_node.is_none()
+        {
             Outcome::Healthy
-        } else if volume.set.all().any(|it| self.is_faulty(it)) && volume.set.all().count() == 3 {
+        } else if volume.stripes[0].set.all().any(|it| self.is_faulty(it))
+            && volume.stripes[0].set.all().count() == 3
+        {
             Outcome::Kept
         } else {
-            panic!("{:?} ends as {:#?} after {:#?}", self.fault, volume.set, self.commands)
+            panic!(
+                "{:?} ends as {:#?} after {:#?}",
+                self.fault, volume.stripes[0].set, self.commands
+            )
         }
     }
 }
@@ -317,8 +338,12 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
     answers.reports.get_mut(&copy(1).node).unwrap().engines[0].members[1].state =
         ReplicaState::Down;
     for now in [start, start + Duration::from_secs(3600)] {
-        let observed =
-            world.observer.observe((&world.catalogue, &[&volume]), (&answers, &[]), RULES, now);
+        let observed = world.observer.observe(
+            (&world.catalogue, &[volume.lowest_stripe()]),
+            (&answers, &[]),
+            RULES,
+            now,
+        );
         assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
     }
 }

@@ -60,7 +60,7 @@ fn thousands_of_volumes_are_counted_but_not_listed() {
     silence(&mut evidence, 3);
     set_replica(&mut evidence, 3, "down");
     let db = evidence.volumes.remove(0);
-    let copy = |id| VolumeEvidence { id: VolumeId::from_u128(id), ..db.clone() };
+    let copy = |id| StripeEvidence { id: VolumeId::from_u128(id).first_stripe(), ..db.clone() };
     evidence.volumes = (1..=5000).map(copy).collect();
     let conditions = Conditions::of(&evidence);
     assert_eq!((conditions.counts(5000).degraded, conditions.listed().len()), (5000, 101));
@@ -175,7 +175,7 @@ fn a_disk_failure_is_one_event_even_if_its_node_restarts() {
 #[test]
 fn a_long_wait_is_never_healthy_and_blames_no_node() {
     let mut evidence = unprobed();
-    evidence.long_waits.insert(DB, vec![(node(2), 15_000)]);
+    evidence.long_waits.insert(DB.first_stripe(), vec![(node(2), 15_000)]);
     assert_problems(&evidence, &[(NotServing, "")]);
     silence(&mut evidence, 3);
     assert_problems(&evidence, &[(NodeDown, "node3")]);
@@ -203,6 +203,6 @@ fn a_partitioned_node_does_not_judge_an_engine_that_it_cannot_see() {
     let found = Conditions::of(&evidence);
     assert_eq!(found.state(DB), HealthState::Unknown);
     assert!(found.blind_spot.is_some() && found.of_volume(DB).next().is_none());
-    evidence.long_waits.insert(DB, vec![(node(3), 15_000)]);
+    evidence.long_waits.insert(DB.first_stripe(), vec![(node(3), 15_000)]);
     assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
 }

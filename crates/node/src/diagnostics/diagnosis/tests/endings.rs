@@ -14,7 +14,7 @@ type Change = fn(&mut Evidence);
 /// The name of a file of rules, and a line in it.
 type Place = (String, usize);
 
-fn db(evidence: &mut Evidence) -> &mut VolumeEvidence {
+fn db(evidence: &mut Evidence) -> &mut StripeEvidence {
     &mut evidence.volumes[0]
 }
 
@@ -119,7 +119,7 @@ const FAULTS: &[(Change, Change)] = &[
         |it| (db(it).not_serving, db(it).replicas_wanted) = (None, 2),
     ),
     (|it| db(it).keys = vec![(node(1), text())], |it| db(it).keys[0].1 = None),
-    (|it| _ = it.long_waits.insert(DB, vec![(node(1), 15_000)]), |it| it.long_waits.clear()),
+    (|it| _ = it.long_waits.insert(DB.first_stripe(), vec![(node(1), 15_000)]), |it| it.long_waits.clear()),
     (|it| set_pace(it, 2, 20_000), |it| set_pace(it, 2, 200)),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
     (|it| db(it).share_error = text(), |it| db(it).share_error = None),

@@ -2,7 +2,7 @@
 //! corrupt ones with an intact one.
 
 use super::{CallId, READ_MAX_NS, ScrubRun, World};
-use holdfast_meta::{ReplicaMember, Volume};
+use holdfast_meta::{ReplicaMember, StripeRef};
 use holdfast_replica::ReadError;
 use holdfast_types::{BlockNo, SnapshotId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotRequest};
@@ -22,7 +22,7 @@ impl World {
     pub(super) fn begin_repair(
         &mut self,
         node: usize,
-        volume: &Volume,
+        volume: StripeRef<'_>,
         snapshot: SnapshotId,
         block: BlockNo,
     ) -> BlockRepair {
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// Rewrites the blocks whose copies were all read, and removes the repairs that have ended.
-    pub(super) fn continue_repairs(&mut self, run: &mut ScrubRun, volume: &Volume) {
+    pub(super) fn continue_repairs(&mut self, run: &mut ScrubRun, volume: StripeRef<'_>) {
         run.repairs.retain_mut(|repair| {
             if let Some(data) = repair.intact.take_if(|_| repair.awaited.is_empty()) {
                 let BlockRepair { snapshot, block, .. } = *repair;
@@ -47,7 +47,7 @@ impl World {
     fn ask_replicas(
         &mut self,
         node: usize,
-        volume: &Volume,
+        volume: StripeRef<'_>,
         members: &[ReplicaMember],
         request: &SnapshotRequest,
     ) -> BTreeMap<CallId, ReplicaMember> {
