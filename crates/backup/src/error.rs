@@ -1,5 +1,7 @@
 //! Errors. Each one names its object, where there is one, and the remedy.
 
+use holdfast_types::advice;
+
 /// The result of an operation on a target.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -34,7 +36,8 @@ pub enum Error {
     #[error(
         "the object {object} is {fault}, so the backups that it added are not listed and no space \
          is reclaimed; put it back from a copy or an earlier version of the bucket, or give it up \
-         with `holdfast backup verify {volume} --accept-data-loss`"
+         with `{give_up_backups}`",
+        give_up_backups = advice::give_up_backups(.volume)
     )]
     LostRoot {
         /// The object's URL.

@@ -5,6 +5,8 @@
 //! variable `HOLDFAST_WAL_SEGMENTS` and the key `wal_segments` of a configuration
 //! file. `docs/configuration.md` is printed from the declarations below.
 
+#[cfg(test)]
+mod advice;
 mod backup;
 mod client;
 mod clients;

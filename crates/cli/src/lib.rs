@@ -30,7 +30,6 @@ mod quick_start;
 mod recover;
 mod secrets;
 mod share;
-mod shell;
 mod stop;
 mod supervisor;
 mod table;
@@ -43,7 +42,7 @@ use config_file::ParseFailure;
 use failure::Failure;
 use holdfast_io::output::{self, Importance};
 use holdfast_node::recover::SearchPaths;
-use holdfast_types::text::printable_lines;
+use holdfast_types::{shell, text::printable_lines};
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     io::IsTerminal,

@@ -10,6 +10,7 @@ use holdfast_api::{
     client::{Client, ClientError},
     types::{DeletedVolume, Expect, VolumePhase, VolumeStatus},
 };
+use holdfast_types::advice;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use serde::Deserialize;
@@ -81,8 +82,9 @@ pub enum RebindError {
     NameTaken(String),
     /// A live volume has the name of the one in the trash, whose id this is.
     #[error(
-        "another volume has its name; delete that one, or run `kubectl holdfast volume undelete {0} \
-         --as NAME`, and run this command again"
+        "another volume has its name; delete that one, or run `kubectl {undelete_as}`, and run \
+         this command again",
+        undelete_as = advice::undelete_as(.0)
     )]
     VolumeNameTaken(String),
     /// Other volumes, named here, have recorded the same claim.

@@ -13,6 +13,7 @@ use holdfast_api::{
         DeletedVolume, Reason, RestoreVolume, StoredVolume, VolumeFilter, VolumePhase, VolumeStatus,
     },
 };
+use holdfast_types::advice;
 use std::collections::BTreeMap;
 
 /// A request to restore claims.
@@ -73,7 +74,7 @@ enum ClaimError {
     NameTaken(String),
     #[error(transparent)]
     Ambiguous(#[from] Doubt),
-    #[error("that time cannot be restored; see `holdfast backup list {0}`")]
+    #[error("that time cannot be restored; see `{list_backups}`", list_backups = advice::list_backups(.0))]
     NoState(String),
 }
 

@@ -1,5 +1,6 @@
 //! Names of volumes and snapshots: DNS labels, so that a Kubernetes object can carry one.
 
+use holdfast_types::advice;
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 
@@ -129,6 +130,18 @@ impl TryFrom<String> for SnapshotName {
 
     fn try_from(text: String) -> Result<Self, BadSnapshotName> {
         text.parse()
+    }
+}
+
+impl advice::Argument<advice::Volume> for VolumeName {
+    fn quoted(&self) -> String {
+        self.0.clone()
+    }
+}
+
+impl advice::Argument<advice::Export> for VolumeName {
+    fn quoted(&self) -> String {
+        self.0.clone()
     }
 }
 

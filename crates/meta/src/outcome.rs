@@ -3,7 +3,7 @@
 
 use crate::{DiskSpec, NodeSpec, SnapshotRejection, VolumeName, VolumeSummary};
 use holdfast_types::{
-    AttachmentNo, ClusterId, DriveId, Epoch, Generation, NodeId, ReplicaId, VolumeId,
+    AttachmentNo, ClusterId, DriveId, Epoch, Generation, NodeId, ReplicaId, VolumeId, advice,
     reservations::ReservationError,
 };
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,8 @@ pub enum Rejected {
     /// Another node, at another address, has the name.
     #[error(
         "node {holder} already has the name {name}; give this node another name, or, if this machine was \
-         reinstalled, run `holdfast node tag {holder} machine-reinstalled`"
+         reinstalled, run `{mark_reinstalled}`",
+        mark_reinstalled = advice::mark_reinstalled(.holder)
     )]
     NodeNameTaken {
         /// The requested name.
@@ -93,7 +94,8 @@ pub enum Rejected {
     /// The node or disk to remove still holds replicas.
     #[error(
         "it holds replicas of {0}; move them first (holdfast node drain, or holdfast disk drain) or, \
-         if it is permanently lost, wait until they are served without it (holdfast volume show); \
+         if it is permanently lost, wait until they are served without it (holdfast volume show), \
+         or recover those without a quorum (holdfast volume recover); \
          a volume in the trash can also be purged (holdfast volume purge)"
     )]
     HoldsReplicas(String),

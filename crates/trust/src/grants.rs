@@ -157,7 +157,11 @@ impl Grants {
         client: bool,
         now_s: u64,
     ) -> Result<(&str, &Grant), TrustError> {
-        let (what, command) = if client { ("certificate", "client") } else { ("token", "token") };
+        let (what, command) = if client {
+            ("certificate", "`holdfast client create`")
+        } else {
+            ("token", "`holdfast token create`")
+        };
         // Scan all grants, so that the timing does not reveal which one matched.
         let found = self.iter().fold(None, |found, held| {
             if held.1.proof == proof && held.1.is_client() == client { Some(held) } else { found }
@@ -169,6 +173,6 @@ impl Grants {
             }
             None => "is unknown to this cluster, or was revoked".to_owned(),
         };
-        Err(TrustError(format!("the {what} {cause}; `holdfast {command} create` makes another")))
+        Err(TrustError(format!("the {what} {cause}; {command} makes another")))
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! Nothing here does I/O.
 
+pub mod advice;
 mod backoff;
 mod checksum;
 pub mod codec;
@@ -16,6 +17,7 @@ mod qos;
 mod range;
 pub mod reservations;
 mod rng;
+pub mod shell;
 pub mod size;
 mod stripes;
 pub mod text;

@@ -20,6 +20,11 @@ pub struct ApiError {
 }
 
 impl ApiError {
+    /// The cause, for people.
+    pub(crate) fn message(&self) -> &str {
+        self.body["message"].as_str().unwrap_or_default()
+    }
+
     /// Whether the response has this machine-readable reason.
     pub fn is(&self, reason: &str) -> bool {
         self.body["reason"] == reason

@@ -5,7 +5,7 @@ use super::scenario::EVENT_TENANT;
 use super::{DAY_S, Scenario, coverage};
 use crate::{Error, Result};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
 use std::io::Write as _;
@@ -57,6 +57,8 @@ pub(super) struct Journal {
     lines: RefCell<Vec<(Option<String>, String)>>,
     failures: RefCell<Vec<String>>,
     totals: RefCell<Totals>,
+    /// The requests whose refusal had a name that could not be shown, each with that name.
+    pub(super) unshown: RefCell<BTreeSet<(String, String)>>,
 }
 
 impl Journal {
@@ -83,8 +85,16 @@ impl Journal {
         rerun.extend(previous.iter().map(|it| format!(" --previous {}", it.display())));
         let file =
             File::create(dir.join("commands.log")).map_err(Error::io("create the journal"))?;
-        let (lines, failures) = Default::default();
-        Ok(Journal { file, began: Instant::now(), rerun, lines, failures, totals: totals.into() })
+        let (lines, failures, unshown) = Default::default();
+        Ok(Journal {
+            file,
+            began: Instant::now(),
+            rerun,
+            lines,
+            failures,
+            unshown,
+            totals: totals.into(),
+        })
     }
 
     /// Writes a line only to the file.

@@ -22,6 +22,7 @@ mod layout;
 mod model;
 mod multipath;
 mod recovery;
+mod refusals;
 mod reports;
 mod rollback;
 mod scenario;

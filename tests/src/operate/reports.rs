@@ -89,6 +89,14 @@ impl World<'_> {
             site.audit_reports("drain-stuck", is_stuck).await?;
         }
         self.journal.count("stuck drains reported");
-        everywhere.delete().await
+        everywhere.must("create_snapshot", json!({"name": "last"})).await?;
+        everywhere.detach().await?;
+        site.remove("delete_volume", &[&everywhere.name]).await?;
+        // The refusal may name the deleted volume, and a wrong name fails only at its repetition.
+        for _ in 0..2 {
+            let removed = site.call("remove_node", &[node], NONE).await;
+            require!(removed.is_err(), Truth, "{node} was removed with its replicas");
+        }
+        site.delete_volume(&everywhere.name).await
     }
 }

@@ -93,6 +93,9 @@ impl Site {
             }
             Err(error) => {
                 self.journal.trace(Some(&self.user), &format!("# {line} failed: {error}"));
+                if error.status == 409 {
+                    Box::pin(self.check_names(node, &line, error.message())).await;
+                }
                 if !(400..500).contains(&error.status) {
                     self.use_next_node();
                 }

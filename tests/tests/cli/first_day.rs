@@ -91,3 +91,21 @@ fn an_access_file_that_locks_everyone_out_is_reported_until_it_is_corrected() {
     fs::write(&file, "nqn.host db").unwrap();
     soon("its end", || cluster.run_at(0, "status").starts_with("healthy"));
 }
+
+#[test]
+fn the_refusal_to_remove_a_lost_node_names_a_deleted_volume_as_commands_accept_it() {
+    let cluster = Cluster::formed(Setup::three());
+    for line in ["volume create web --size 1MiB", "snapshot create web last", "volume delete web"] {
+        cluster.run_at(0, line);
+    }
+    [1, 2, 0].into_iter().for_each(|node| cluster.kill(node).unwrap());
+    cluster.run_at(0, "cluster recover --majority-is-lost");
+    cluster.start(0).unwrap();
+    soon("a leader", || cluster.ask(0, "node tag node1 up").code == 0);
+    let remove = || cluster.ask(0, "node remove node2 --force");
+    let refusal = remove().exits(1, "(formerly web, kept for its snapshots)").err;
+    let name = refusal.split_once("replicas of ").unwrap().1.split(' ').next().unwrap();
+    cluster.run_at(0, &format!("volume show {name}"));
+    cluster.run_at(0, &format!("volume recover {name} --accept-data-loss --from node1"));
+    soon("the removal", || remove().code == 0);
+}

@@ -110,7 +110,10 @@ fn every_command_in_a_message_exists() {
     let (mut checked, mut unknown) = (0, Vec::new());
     while let Some(path) = paths.pop() {
         paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
-        if path.extension().is_none_or(|it| it != "rs") || path.ends_with("conventions.rs") {
+        if path.extension().is_none_or(|it| it != "rs")
+            || path.ends_with("conventions.rs")
+            || path.ends_with("advice.rs")
+        {
             continue;
         }
         let source = std::fs::read_to_string(&path).unwrap().replace("\\\n", "").replace("///", "");

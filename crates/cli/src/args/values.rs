@@ -66,6 +66,11 @@ impl FromStr for DurationArg {
     }
 }
 
+/// A volume, or the view `VOLUME@SNAPSHOT` of an attached snapshot.
+pub(crate) fn volume_or_view(text: &str) -> Result<holdfast_meta::VolumeName, String> {
+    holdfast_meta::VolumeName::try_from(text.to_owned()).map_err(|error| error.to_string())
+}
+
 /// A time in the trash, in seconds. It is zero for `none`.
 pub(crate) fn trash_time(text: &str) -> Result<u64, String> {
     if is_keyword(text, "none") || is_keyword(text, "off") {

@@ -28,7 +28,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::ScheduleAction;
-use holdfast_types::size;
+use holdfast_types::{advice, size};
 use serde::Serialize;
 use std::{process::ExitCode, slice};
 
@@ -208,8 +208,8 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         };
         let advice = format!(
             "the backup continues in the background, and is retried after errors; see `holdfast \
-             backup status`, or cancel it with `holdfast backup delete {} --from {target}`",
-            names.join(" ")
+             backup status`, or cancel it with `{}`",
+            advice::delete_backups(&names, &target)
         );
         wait::until_done(&args.call.api, &mut client, "backup", is_ours, &advice).await?;
         for backup in &mut backups {

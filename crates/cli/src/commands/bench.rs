@@ -27,7 +27,7 @@ use holdfast_api::{
 };
 use holdfast_device::DeviceSpec;
 use holdfast_meta::VolumeName;
-use holdfast_types::size;
+use holdfast_types::{advice, size};
 use serde::Serialize;
 use std::{process::ExitCode, time::Duration};
 
@@ -141,8 +141,10 @@ async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
         Ok(()) => Ok(()),
         Err(ClientError::Refused(error)) if error.reason == Reason::NoVolume => Ok(()),
         Err(error) => Err(format!(
-            "the temporary volume may remain ({error}); run `holdfast volume detach {name}` and \
-             `holdfast volume delete {name}`"
+            "the temporary volume may remain ({error}); run `{detach}` and \
+             `{delete}`",
+            detach = advice::detach(&name),
+            delete = advice::delete(&name)
         )
         .into()),
     }

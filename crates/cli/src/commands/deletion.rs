@@ -16,7 +16,7 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::VolumeName;
-use holdfast_types::{VolumeId, size};
+use holdfast_types::{VolumeId, advice, size};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeletionCommand {
@@ -151,7 +151,9 @@ async fn delete(
         for DeletedVolume { id, .. } in trashed.iter().filter(|it| it.name == name) {
             remark(&format!(
                 "a volume {name} is in the trash, and is left as it is; to change that, run \
-                 `holdfast volume purge {id}` or `holdfast volume delete {id} --trash TIME`"
+                 `{purge}` or `{set_trash_time}`",
+                set_trash_time = advice::set_trash_time(&id),
+                purge = advice::purge(&id)
             ));
         }
     }
@@ -161,8 +163,9 @@ async fn delete(
         let unique = name_in_trash(&client, name).await;
         remark(&format!(
             "volume {name} stays in the trash for {}, unless its space is needed; \
-             `holdfast volume undelete {unique}` brings it back",
-            duration(keep_s)
+             `{undelete}` brings it back",
+            duration(keep_s),
+            undelete = advice::undelete(&unique)
         ));
         if let Some(protection) = protection.filter(|it| it.state != ProtectionState::Idle) {
             remark(&format!(

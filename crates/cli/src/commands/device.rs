@@ -17,6 +17,7 @@ use holdfast_api::{
 use holdfast_device::{
     DeviceSpec, Error, LinkState, ListedDevice, Mount, attach, detach, find, list, now,
 };
+use holdfast_types::advice;
 use std::{path::absolute, process::ExitCode, slice};
 
 /// Attaches, detaches or shows devices.
@@ -200,7 +201,9 @@ async fn claim_volume(
                 || (is_reader && !args.read_only)
             {
                 let why = format!(
-                    "volume {name} has a device on this machine in the other mode; run `holdfast device detach {name}` first"
+                    "volume {name} has a device on this machine in the other mode; run \
+                     `{detach_device}` first",
+                    detach_device = advice::detach_device(&name)
                 );
                 return Err(AttachFailure::Fatal(why.into()));
             }
@@ -274,8 +277,11 @@ async fn release_attachment(device: &ListedDevice, token: &TokenArg) -> Result<(
     };
     freeing.await.map_err(|error| {
         let why = "the device is gone, but its volume is still attached";
-        let node = order.reader.as_ref().map(|node| format!(" --node {node}")).unwrap_or_default();
-        format!("{why}: {error}; `holdfast volume detach {name}{node}` detaches it").into()
+        let detach = match &order.reader {
+            Some(node) => advice::detach_from(&name, node),
+            None => advice::detach(&name),
+        };
+        format!("{why}: {error}; `{detach}` detaches it").into()
     })
 }
 
@@ -300,7 +306,10 @@ fn state(device: &ListedDevice) -> String {
     match &device.record.link {
         _ if !device.helper_lives => {
             let name = &device.record.order.source.volume;
-            format!("dead: its process was killed; `holdfast device attach {name}` recovers it")
+            format!(
+                "dead: its process was killed; `{attach_device}` recovers it",
+                attach_device = advice::attach_device(&name)
+            )
         }
         LinkState::Connected => "connected".to_owned(),
         LinkState::Waiting { since, why } => {

@@ -5,7 +5,7 @@ use holdfast_api::{
     client::Client,
     types::{NodeDuty, ReplicaStatus, VolumeStatus},
 };
-use holdfast_types::size;
+use holdfast_types::{advice, size};
 use std::time::{Duration, Instant};
 
 /// The polling interval.
@@ -29,16 +29,14 @@ pub(super) enum DrainTarget<'a> {
 pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(), Failure> {
     let (name, remove, cancel) = match target {
         DrainTarget::Node(node) => {
-            (node.to_owned(), format!("node remove {node}"), format!("node uncordon {node}"))
+            (node.to_owned(), advice::remove_node(node), advice::uncordon(node))
         }
         DrainTarget::Disk(id) => {
-            (format!("disk {id}"), format!("disk remove {id}"), format!("disk undrain {id}"))
+            (format!("disk {id}"), advice::remove_disk(id), advice::undrain_disk(id))
         }
     };
     let give_up = |cause: &str| {
-        format!(
-            "the drain of {name} cannot finish: {cause}. It stays draining until `holdfast {cancel}`"
-        )
+        format!("the drain of {name} cannot finish: {cause}. It stays draining until `{cancel}`")
     };
     let (mut reported, mut progressed, mut unblocked) =
         (String::new(), Instant::now(), Instant::now());
@@ -52,7 +50,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
             left.extend(clients_left(client, &volumes, node).await?);
         }
         if left.is_empty() {
-            remark(&format!("{name} is drained: it can be removed (holdfast {remove})"));
+            remark(&format!("{name} is drained: it can be removed ({remove})"));
             return Ok(());
         }
         if !is_draining(client, target).await? {

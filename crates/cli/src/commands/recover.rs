@@ -3,6 +3,7 @@
 use super::show;
 use crate::{commands::volume::RecoverArgs, failure::Failure, table::Table};
 use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica};
+use holdfast_types::advice;
 use std::fmt::Write;
 
 /// Prints a volume's surviving replicas, or recovers the volume from one and returns its new state.
@@ -96,12 +97,9 @@ fn table(recovery: &Recovery) -> String {
 fn command(recovery: &Recovery, replica: &RemainingReplica) -> String {
     let on_node = recovery.replicas.iter().filter(|other| other.node == replica.node);
     let from = if on_node.count() == 1 { &replica.node } else { &replica.id };
-    let command =
-        format!("holdfast volume recover {} --accept-data-loss --from {from}", recovery.volume);
-    let mixed: Vec<_> = replica.mixed_stripes.iter().map(u32::to_string).collect();
-    match mixed.is_empty() {
-        true => command,
-        false => format!("{command} --accept-mixed-stripes {}", mixed.join(",")),
+    match replica.mixed_stripes.is_empty() {
+        true => advice::recover_from(&recovery.volume, from),
+        false => advice::recover_mixed(&recovery.volume, from, &replica.mixed_stripes),
     }
 }
 

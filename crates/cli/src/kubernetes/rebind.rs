@@ -24,13 +24,13 @@ pub(super) enum Source {
 pub(super) async fn run(args: RebindArgs, source: Source) -> Result<ExitCode, Failure> {
     let RebindArgs { namespace, claim, volume, dry_run, api } = args;
     let (command, list) = match source {
-        Source::Survivors => ("rebind", "list"),
-        Source::Trash => ("undelete", "list --deleted"),
+        Source::Survivors => ("kubectl holdfast rebind", "`kubectl holdfast volume list`"),
+        Source::Trash => ("kubectl holdfast undelete", "`kubectl holdfast volume list --deleted`"),
     };
     let existing = read_objects().map_err(|error| {
         Failure::usage(format!(
             "standard input is not the output of `kubectl get pv,pvc -A -o json` ({error}); run \
-             `kubectl holdfast {command}`"
+             `{command}`"
         ))
     })?;
     let rebind = Rebind { namespace, claim, volume, dry_run };
@@ -75,7 +75,7 @@ pub(super) async fn run(args: RebindArgs, source: Source) -> Result<ExitCode, Fa
         print(|out| missing.iter().try_for_each(|object| writeln!(out, "{object}")))?;
     }
     if is_empty {
-        let cause = format!("no volume has a matching claim; see `kubectl holdfast volume {list}`");
+        let cause = format!("no volume has a matching claim; see {list}");
         return Err(cause.into());
     }
     Ok(code)

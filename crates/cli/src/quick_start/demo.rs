@@ -13,6 +13,7 @@ use holdfast_api::{
     types::{AttachVolume, CreateVolume, ErrorBody, ErrorCode, VolumeState, VolumeStatus},
 };
 use holdfast_node::VolumeConfig;
+use holdfast_types::advice;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -179,9 +180,9 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
     let Some(index) = index else {
         let node = attached.unwrap_or("another node");
         tracing::warn!(
-            "{} is attached on {node}, which is not a quick start node; run `holdfast volume attach {} --node node1` to serve it here",
+            "{} is attached on {node}, which is not a quick start node; run `{}` to serve it here",
             volume.name,
-            volume.name
+            advice::attach(&volume.name, "node1")
         );
         return;
     };

@@ -1,6 +1,7 @@
 //! The errors that end a helper process.
 
 use crate::source::ConnectFailure;
+use holdfast_types::advice;
 use std::io;
 
 /// The reason why a helper could not create or keep its device.
@@ -20,7 +21,8 @@ pub(super) enum HelperError {
     AlreadyServed(String),
     #[error(
         "volume {volume} cannot be reached ({why}); check its state with \
-         `holdfast volume show {volume}`"
+         `{show_volume}`",
+        show_volume = advice::show_volume(.volume)
     )]
     Unreachable { volume: String, why: String },
     #[error("the {0} connection to the kernel failed: {1}")]

@@ -11,6 +11,7 @@ use super::{
 use crate::events::Reason;
 use holdfast_api::types::{NodeStatus, VolumeStatus};
 use holdfast_meta::REINSTALLED_TAG;
+use holdfast_types::advice;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 /// A waiting pod whose beat has not risen for this long is taken to be gone.
@@ -246,8 +247,9 @@ fn misplaced(node: &NodeStatus, report: &Report, pod: &Applicant) -> Step {
     let message = format!(
         "the data of node {id} is not at {} in the file system of node.dir{expected}. Correct \
          node.dir, or mount its file system and reboot. If the machine was reinstalled, run `kubectl \
-         holdfast node tag {id} {REINSTALLED_TAG}`, which keeps what its devices hold",
-        pod.place
+         {mark_reinstalled}`, which keeps what its devices hold",
+        pod.place,
+        mark_reinstalled = advice::mark_reinstalled(&id)
     );
     Step::Event(Reason::StorageNodeMissing, message)
 }

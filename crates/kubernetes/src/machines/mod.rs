@@ -29,6 +29,7 @@ use holdfast_api::{
         VolumePhase, VolumeState, VolumeStatus,
     },
 };
+use holdfast_types::advice;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod};
 use kube::{
     Api, ResourceExt as _,
@@ -113,10 +114,9 @@ fn is_too_new(error: &ClientError) -> bool {
 /// Names some volumes for a message, by their claims where these are known.
 fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<String> {
     let name = |volume: &VolumeStatus| match (&volume.state, claims::of(volume)) {
-        (VolumeState::InTrash(name), _) => format!(
-            "{name} (in the trash; `kubectl holdfast volume purge {}` deletes it)",
-            volume.name
-        ),
+        (VolumeState::InTrash(name), _) => {
+            format!("{name} (in the trash; `kubectl {}` deletes it)", advice::purge(&volume.name))
+        }
         (_, Some((namespace, claim))) => format!("{} ({namespace}/{claim})", volume.name),
         (_, None) => volume.name.clone(),
     };

@@ -75,10 +75,21 @@ impl Volume {
         self.trash_entry()?.term
     }
 
-    /// The name for a message, which must not be mistaken for that of a later volume.
+    /// The name that commands accept. That of a deleted volume is its id, because another volume may
+    /// have taken its name.
+    #[must_use]
+    pub fn shown_name(&self) -> String {
+        if self.is_retained() { self.id.to_string() } else { self.name.to_string() }
+    }
+
+    /// [`Self::shown_name`] for a message, which also says what a deleted volume is.
     #[must_use]
     pub fn described_name(&self) -> String {
-        format!("{}{}", self.name, if self.is_in_trash() { " (in the trash)" } else { "" })
+        if !self.is_retained() {
+            return self.name.to_string();
+        }
+        let state = if self.is_in_trash() { "in the trash" } else { "kept for its snapshots" };
+        format!("{} (formerly {}, {state})", self.id, self.name)
     }
 
     /// Keeps a volume of a recovered catalogue in the trash until an operator decides.

@@ -2,10 +2,9 @@
 
 use super::{MoveReason, ObservedState, Pass, ProposedMove, RepairPolicy, StripePlanner};
 use crate::{
-    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume, VolumeName,
-    placement,
+    Catalogue, Command, ReplicaMember, SchedulingState, StripeRef, TagOwner, Volume, placement,
 };
-use holdfast_types::{DiskId, VolumeId};
+use holdfast_types::{DiskId, VolumeId, advice};
 
 /// The maximum number of moves in a preview, which bounds its cost and keeps it readable.
 const MOVES_MAX: usize = 1000;
@@ -129,8 +128,8 @@ fn drain_as_observed(
 /// Why a replica cannot leave its disk.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DrainObstacle {
-    #[error("it is unavailable; see `holdfast volume show {0}`")]
-    Unavailable(VolumeName),
+    #[error("it is unavailable; see `{show_volume}`", show_volume = advice::show_volume(.0))]
+    Unavailable(String),
     #[error("another of its replicas is unavailable; start that node")]
     ReplicaMissing,
     #[error("no other disk is online and has enough free space; add a disk or a node")]
@@ -152,8 +151,8 @@ impl DrainObstacle {
             Self::NoSpace | Self::Placement(_) => "no other disk can take it; add a disk or a node",
         };
         format!(
-            "it is in the trash, and {cause}, or delete it for good (holdfast volume purge {})",
-            volume.id
+            "it is in the trash, and {cause}, or delete it for good ({})",
+            advice::purge(&volume.id)
         )
     }
 }
@@ -167,7 +166,7 @@ impl StripePlanner<'_> {
     ) -> Result<Option<DiskId>, DrainObstacle> {
         let (stripe, set) = (self.stripe, &self.stripe.set);
         if !self.can_serve() {
-            return Err(DrainObstacle::Unavailable(stripe.volume.name.clone()));
+            return Err(DrainObstacle::Unavailable(stripe.volume.shown_name()));
         }
         let stays = |copy: &&ReplicaMember| !self.needs_replacement(copy);
         let is_up = |copy: &&ReplicaMember| !self.observed.is_missing(copy);

@@ -182,11 +182,14 @@ pub(super) async fn revoke(
         .await
         .map_err(|error| errors::refused(&context.cluster, error))?;
     if list(&context.cluster, kind).iter().all(|grant| grant.name != name) {
-        let kind = if kind == GrantKind::Client { "client" } else { "token" };
+        let (kind, remedy) = match kind {
+            GrantKind::Client => ("client", "see `holdfast client list`"),
+            GrantKind::Token => ("token", "see `holdfast token list`"),
+        };
         return Err(ErrorBody::new(
             ErrorCode::NotFound,
             format!("there is no {kind} {name}"),
-            format!("see `holdfast {kind} list`"),
+            remedy,
         ));
     }
     change(context, SecurityChange::Revoke(name)).await

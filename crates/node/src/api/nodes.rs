@@ -13,7 +13,7 @@ use holdfast_api::types::{AddDisk, ErrorBody, ErrorCode, JoinCluster, NodeDuty};
 use holdfast_engine::runtime::{DiskChangeError, DiskStatus};
 use holdfast_meta::{Catalogue, Command, Drive, LifecyclePhase, SchedulingState};
 use holdfast_replica::DiskStoreError;
-use holdfast_types::{DriveId, NodeId};
+use holdfast_types::{DriveId, NodeId, advice};
 use std::{path::PathBuf, time::Duration};
 use tokio::{sync::watch, time::timeout};
 
@@ -337,7 +337,7 @@ fn refuse_in_use(disk: &DiskStatus, catalogue: &Catalogue) -> Result<(), ErrorBo
     };
     let held = disk.replicas.iter().find(|held| disk.failure.is_none() || is_listed(held.volume));
     let Some(held) = held else { return Ok(()) };
-    let name = catalogue.stripe(held.volume).map(|stripe| stripe.volume.name.to_string());
+    let name = catalogue.stripe(held.volume).map(|stripe| stripe.volume.described_name());
     let name = name.unwrap_or_else(|| held.volume.volume().to_string());
     Err(ErrorBody::new(
         ErrorCode::Conflict,
@@ -357,7 +357,7 @@ pub(super) async fn remove_disk(context: &NodeContext, text: &str) -> Result<(),
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("the disk holds a replica of volume {}", volume.described_name()),
-            format!("move its replicas away first (holdfast disk drain {})", disk.id),
+            format!("move its replicas away first ({})", advice::drain_disk(&disk.id)),
         ));
     }
     let here = disk.node == context.cluster.me.id;

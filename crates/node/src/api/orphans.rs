@@ -1,7 +1,7 @@
 //! Lists and adopts orphans: volumes that have replicas on disk but are missing from the catalogue.
 //! Either the catalogue has lost their creation, or a restored disk their deletion.
 
-use super::{errors, view::shown_name};
+use super::errors;
 use crate::{
     clock::now_ms,
     cluster::{PROPOSE_MAX, name_of},
@@ -126,5 +126,5 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
         .cluster
         .events
         .record(format!("volume {}: adopted from the replicas found on disks", volume.name));
-    Ok(shown_name(&volume))
+    Ok(volume.shown_name())
 }

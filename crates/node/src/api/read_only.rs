@@ -13,7 +13,7 @@ use crate::{
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason};
 use holdfast_meta::{Access, Command, Precondition, Volume};
-use holdfast_types::{AttachmentNo, NodeId};
+use holdfast_types::{AttachmentNo, NodeId, advice};
 use std::time::Duration;
 
 /// Grace period for clients that have just disconnected, which their node may not have noticed yet.
@@ -63,8 +63,9 @@ pub(super) async fn attach(
     let nbd = catalogue.node_by_name(&node).map(|it| &it.nbd).filter(|nbd| !nbd.is_empty());
     let at = nbd.map(|nbd| format!(" at nbd://{nbd}/{name}")).unwrap_or_default();
     Ok(ReadOnlyOutcome::Served(Some(format!(
-        "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; `holdfast \
-         volume detach {name} --node {node}` ends that without disconnecting the other clients"
+        "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; \
+         `{detach_from}` ends that without disconnecting the other clients",
+        detach_from = advice::detach_from(&name, &node)
     ))))
 }
 

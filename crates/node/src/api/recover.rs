@@ -7,7 +7,6 @@ mod survey;
 use super::{
     data_loss::{self, LossVerdict, SurvivingReplica},
     errors, preconditions, snapshots,
-    view::shown_name,
 };
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, name_of},
@@ -20,7 +19,7 @@ use holdfast_api::types::{
 };
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, StripeRef};
-use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, StripeId};
+use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, StripeId, advice};
 use std::time::{Duration, Instant};
 use survey::{StripeSurvey, survey};
 use tokio::time::timeout_at;
@@ -158,7 +157,10 @@ async fn recover_stripes(
         "the stripes may have lost different writes, so check the volume's file system".to_owned(),
     );
     notices.extend(are_some_left.then(|| {
-        format!("further stripes need a recovery, so run `holdfast volume recover {name}` again")
+        format!(
+            "further stripes need a recovery, so run `{recover}` again",
+            recover = advice::recover(&name)
+        )
     }));
     Ok(notices.join("; "))
 }
@@ -231,9 +233,11 @@ pub(super) async fn recover(
     for view in views {
         if let Err(error) = recover_view(context, view.name.as_str()).await {
             notice += &format!(
-                "; the snapshot {0} cannot be read yet ({1}), so run `holdfast volume recover {0}`, \
+                "; the snapshot {0} cannot be read yet ({1}), so run `{2}`, \
                  or cancel its backup or drill",
-                view.name, error.message
+                view.name,
+                error.message,
+                advice::recover(&view.name)
             );
         }
     }
@@ -269,7 +273,7 @@ async fn recover_one(
         let catalogue = context.cluster.catalogue();
         let stripe =
             catalogue.stripe(id).ok_or_else(|| errors::no_volume(&id.volume().to_string()))?;
-        let name = shown_name(stripe.volume);
+        let name = stripe.volume.shown_name();
         preconditions::check_id(stripe.volume, expect)?;
         preconditions::compare(&context.cluster, stripe.volume, expect)?;
         let StripeSurvey { verdict, copies, .. } = survey(context, vec![stripe]).await.remove(0);

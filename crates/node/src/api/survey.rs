@@ -7,7 +7,7 @@ mod tasks;
 use super::{
     ApiService,
     diagnostics::ask,
-    view::{ClusterView, has_health, shown_name},
+    view::{ClusterView, has_health},
 };
 use crate::{
     cluster::{QUORUM_SILENT_MS_MAX, REPORT_MAX, Scope},
@@ -115,7 +115,7 @@ impl ApiService {
             let volumes =
                 view.catalogue.volumes().filter(|it| has_health(it)).map(|it| SurveyedVolume {
                     id: it.id,
-                    name: shown_name(it),
+                    name: it.shown_name(),
                     size_bytes: it.size_bytes,
                     used_bytes: used_bytes(it),
                 });

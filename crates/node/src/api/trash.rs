@@ -19,7 +19,7 @@ use holdfast_api::{
 use holdfast_meta::{
     Catalogue, Command, LifecyclePhase, StripeRef, TrashChange, Volume, VolumeName,
 };
-use holdfast_types::ReplicaId;
+use holdfast_types::{ReplicaId, advice};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most volumes of one name that an error lists.
@@ -174,7 +174,10 @@ async fn undelete(
     let volume = find(&catalogue, text)?;
     let name = new_name.unwrap_or_else(|| volume.name.clone());
     if catalogue.by_name(&name).is_some() {
-        let remedy = format!("choose another name (holdfast volume undelete {text} --as NAME)");
+        let remedy = format!(
+            "choose another name ({undelete_as})",
+            undelete_as = advice::undelete_as(&text)
+        );
         return Err(ErrorBody::new(
             ErrorCode::Conflict,
             format!("a volume named {name} exists"),

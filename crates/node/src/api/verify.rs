@@ -10,7 +10,7 @@ use holdfast_api::types::{
 };
 use holdfast_engine::scrub::WalkResult;
 use holdfast_meta::StripeRef;
-use holdfast_types::Lsn;
+use holdfast_types::{Lsn, advice};
 
 /// Compares the replicas of the volume of that name.
 pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport, ErrorBody> {
@@ -21,7 +21,7 @@ pub(super) async fn verify(cluster: &Cluster, name: &str) -> Result<VerifyReport
         return Err(ErrorBody::new(
             ErrorCode::Unavailable,
             message,
-            format!("see `holdfast explain {name}`"),
+            format!("see `{explain}`", explain = advice::explain(&name)),
         ));
     }
     let mut whole = verify_stripe(cluster, volume.lowest_stripe()).await?;

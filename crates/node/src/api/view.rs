@@ -292,7 +292,7 @@ impl ClusterView {
                 LifecyclePhase::Deleting => Health::default(),
             },
             conditions: self.conditions.of_volume(volume.id).cloned().collect(),
-            name: shown_name(volume),
+            name: volume.shown_name(),
             id: shown_id(volume),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
@@ -477,11 +477,6 @@ impl ClusterView {
 /// Whether a volume counts in the reports of health.
 pub(super) fn has_health(volume: &Volume) -> bool {
     volume.phase == LifecyclePhase::Active && !volume.is_internal() && !volume.is_in_trash()
-}
-
-/// A retained volume is shown by its id, because another volume may have taken its name.
-pub(super) fn shown_name(volume: &Volume) -> String {
-    if volume.is_retained() { volume.id.to_string() } else { volume.name.to_string() }
 }
 
 /// Why this node's catalogue may be out of date and changes are refused, if that is so.

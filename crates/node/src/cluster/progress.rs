@@ -4,7 +4,7 @@
 use super::{Cluster, name_of};
 use holdfast_engine::runtime::EngineFindings;
 use holdfast_meta::{Catalogue, Command, FeatureLevel, ProgressChange, ProposeError};
-use holdfast_types::{NodeId, StripeId};
+use holdfast_types::{NodeId, StripeId, advice};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Mutex, Notify},
@@ -125,9 +125,8 @@ impl Cluster {
             match self.propose(Command::Progress(change)).await {
                 Ok(_) => self.events.record_for(stripe, format!(
                     "volume {0}: the replica on {1} has acknowledged writes that the others lack; \
-                     `holdfast volume recover {0}` shows both histories",
-                    held.volume.name,
-                    name_of(self, copy.node)
+                     `{2}` shows both histories",
+held.volume.described_name(), name_of(self, copy.node), advice::recover(&held.volume.shown_name())
                 )),
                 Err(ProposeError::Rejected(_)) => {}
                 Err(error) => return Err(error),

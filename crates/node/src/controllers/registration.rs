@@ -11,7 +11,7 @@ use holdfast_meta::{
     REINSTALLED_TAG, Rejected, ReplicaLabel, TagOwner,
 };
 use holdfast_replica::VolumeReport;
-use holdfast_types::{DriveId, NodeId};
+use holdfast_types::{DriveId, NodeId, advice};
 use std::{path::Path, time::Duration};
 
 /// How long a removed voter waits to leave the Raft group. That normally takes under a second, but
@@ -171,8 +171,8 @@ async fn register_disk(
         DiskClaim::Removed => {
             let reason = format!(
                 "it holds replicas from before it was removed; to use it again, and to delete those \
-                 of a removed node that no volume needs, run `holdfast disk add {} --take-over`",
-                disk.label
+                 of a removed node that no volume needs, run `{}`",
+                advice::take_over_disk(&disk.label)
             );
             return unregistered(cluster, disks, disk, reason);
         }
@@ -270,7 +270,8 @@ fn rejection(rejected: &Rejected, path: &str) -> String {
             "it belongs to node {node}, whose identity is not in this data directory; restore \
              that data directory, or return the disk to that node; if that node no longer \
              has the disk, take over the disk with its data \
-             (holdfast disk add {path} --take-over)"
+             ({take_over_disk})",
+            take_over_disk = advice::take_over_disk(&path)
         ),
         other => other.to_string(),
     }

@@ -18,7 +18,7 @@ use holdfast_frontend::{ClientRefusal, Export, Exports};
 use holdfast_link::handshakes::HandshakeTicket;
 use holdfast_meta::{Catalogue, Volume, VolumeName};
 use holdfast_trust::TrustError;
-use holdfast_types::{AttachmentNo, VolumeId};
+use holdfast_types::{AttachmentNo, VolumeId, advice};
 use parking_lot::Mutex;
 use std::{
     pin::Pin,
@@ -57,7 +57,8 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     Forbidden(#[from] TrustError),
     #[error(
-        "volume {name} {obstacle}; this node keeps retrying, see `holdfast volume show {name}`"
+        "volume {name} {obstacle}; this node keeps retrying, see `{show_volume}`",
+        show_volume = advice::show_volume(.name)
     )]
     Unavailable { name: VolumeName, obstacle: String },
 }
@@ -377,15 +378,16 @@ impl Exports for Admission {
         let Some(attached) = volume.attached else {
             let me = &self.control.cluster.me.name;
             return format!(
-                "volume {name} is attached to no node; run `holdfast volume attach {name} \
-                 --node {me}` to serve it here"
+                "volume {name} is attached to no node; run `{attach}` to serve it here",
+                attach = advice::attach(&name, &me)
             );
         };
         if self.needs_number(volume) {
             let (me, number) = (&self.control.cluster.me.name, catalogue.attachment_no(volume.id));
             return format!(
                 "this node is only an NVMe path of volume {name}; request the export \
-                 {name}@{number}, or run `holdfast volume relay {name} --node {me}`"
+                 {name}@{number}, or run `{relay}`",
+                relay = advice::relay(&name, &me)
             );
         }
         let node = name_of(&self.control.cluster, attached.node);

@@ -13,7 +13,7 @@ use holdfast_replica::{
     Drive,
     inventory::{InventoriedReplica, left_on},
 };
-use holdfast_types::NodeId;
+use holdfast_types::{NodeId, advice};
 use std::{collections::BTreeSet, path::PathBuf};
 
 /// The default disk inside the data directory, which is used if none is configured.
@@ -149,14 +149,14 @@ fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {
 }
 
 fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport) -> Option<String> {
-    let name = &stripe.volume.name;
+    let name = stripe.volume.shown_name();
     let is_open = stripe.unconfirmed.as_ref().is_some_and(|unconfirmed| unconfirmed.is_open);
     if is_open {
         return Some(format!(
             "volume {name}: its replica was written by an earlier release and does not record \
              the volume's name, logical block size (512 is assumed) or other replicas; when all \
-             nodes are back, choose the replica to recover from (holdfast volume recover \
-             {name})"
+             nodes are back, choose the replica to recover from ({recover})",
+            recover = advice::recover(&name)
         ));
     }
     let known = (export.incarnation, stripe.set.generation);
@@ -167,7 +167,8 @@ fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport)
         )),
         _ if stripe.set.all().all(|copy| copy.replica != held.replica) => Some(format!(
             "volume {name}: the catalogue does not list the replica on this node, which may be outdated; it is kept \
-             until the listed replicas are back, and `holdfast volume recover {name}` offers it if they are lost"
+             until the listed replicas are back, and `{recover}` offers it if they are lost",
+            recover = advice::recover(&name)
         )),
         Some(_) if export.log_index == 0 => {
             let nodes = held

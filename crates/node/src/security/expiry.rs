@@ -40,10 +40,13 @@ fn warning(name: &str, grant: &Grant, now_s: u64) -> Option<String> {
         left_s => format!("expires within {},", STAGES.iter().find(|it| left_s <= it.0)?.1),
     };
     let at = format_time(grant.until_s.saturating_mul(1000)).replace(".000Z", "Z");
-    let (kind, subject) =
-        if grant.is_client() { ("client", "its certificate") } else { ("token", "it") };
+    let (kind, subject, create) = if grant.is_client() {
+        ("client", "its certificate", "(holdfast client create)")
+    } else {
+        ("token", "it", "(holdfast token create)")
+    };
     Some(format!(
-        "{kind} {name}: {subject} {state} at {at}; create a replacement (holdfast {kind} create) and revoke this one"
+        "{kind} {name}: {subject} {state} at {at}; create a replacement {create} and revoke this one"
     ))
 }
 

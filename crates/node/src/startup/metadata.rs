@@ -6,6 +6,7 @@ use holdfast_io::net::Listener;
 use holdfast_meta::{
     CatalogueExport, MetaConfig, MetaError, MetaGroup, RefetchError, Transport, refetch_store,
 };
+use holdfast_types::advice;
 use std::{
     collections::BTreeSet,
     sync::Arc,
@@ -48,9 +49,9 @@ pub(super) async fn open(
     if contacts.is_empty() {
         return Err(MetaError::Config(format!(
             "{damage}, and this node knows no other; if the cluster has other nodes, name one with \
-             --seed; otherwise run `holdfast cluster recover --data-dir {}`, which rebuilds the \
+             --seed; otherwise run `{}`, which rebuilds the \
              metadata from the copies of the catalogue and from the disks",
-            data.path.display()
+            advice::recover_cluster(&data.path.display().to_string())
         )));
     }
     let started = Instant::now();

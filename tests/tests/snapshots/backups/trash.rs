@@ -56,7 +56,7 @@ fn an_unfinished_restore_continues_after_an_undelete() {
     rig.wait_formed().unwrap();
     assert!(is_empty(&rig.show("backup status")));
     let id = rig.show("backup list")[0]["id"].as_str().unwrap().to_owned();
-    rig.refuses(&format!("backup purge {id} --force"), "in use by volume new (in the trash)");
+    rig.refuses(&format!("backup purge {id} --force"), "(formerly new, in the trash)");
     rig.refuses("backup target remove vault", "in the trash");
     rig.run("volume undelete new --as back");
     rig.check_attached("back", &model);

@@ -3,7 +3,8 @@
 use crate::{
     args::{
         ApiArgs, CallArgs, DataSource, ExpectArgs, PlaceVolumeArgs, ProtectArgs, QosArgs,
-        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed, values::block_size,
+        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed,
+        values::{block_size, volume_or_view},
     },
     commands::{
         deletion::DeletionCommand,
@@ -89,6 +90,7 @@ pub(crate) enum VolumeCommand {
     /// Show one volume and each of its replicas.
     Show {
         /// Name of the volume to show, as `holdfast volume list` prints it.
+        #[arg(value_parser = volume_or_view)]
         name: VolumeName,
         /// Refresh every second until interrupted.
         #[arg(short, long)]
@@ -345,6 +347,7 @@ pub(crate) struct ResizeArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     /// Name of the volume to recover from its remaining replicas.
+    #[arg(value_parser = volume_or_view)]
     pub(crate) name: VolumeName,
     /// Recover from one replica. Writes that only other replicas hold are lost permanently, even if
     /// those replicas return.

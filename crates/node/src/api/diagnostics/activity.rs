@@ -2,7 +2,7 @@
 
 use super::health_summary::ClusterHealth;
 use crate::{
-    api::{rebuild_progress, view::shown_name},
+    api::rebuild_progress,
     clock,
     cluster::{Cluster, name_of},
     context::NodeContext,
@@ -171,7 +171,7 @@ impl ClusterLoad {
             })
         });
         Some(VolumeActivity {
-            name: shown_name(volume),
+            name: volume.shown_name(),
             size_bytes: volume.size_bytes,
             node: volume.attached.map(|attached| name_of(&context.cluster, attached.node)),
             health: health.conditions.state(id),

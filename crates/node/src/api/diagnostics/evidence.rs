@@ -4,7 +4,7 @@ use super::activity::ClusterLoad;
 use crate::{
     api::{
         rebuild_progress,
-        view::{ClusterView, shown_name, stale_reason},
+        view::{ClusterView, stale_reason},
     },
     cluster::{Cluster, SILENT_MS},
     context::NodeContext,
@@ -130,7 +130,7 @@ async fn measure(
 }
 
 fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample: &LoadSample) {
-    let name = |id| catalogue.volume(id).map(shown_name);
+    let name = |id| catalogue.volume(id).map(Volume::shown_name);
     let rate = |count: u64| count.saturating_mul(1_000_000) / sample.interval_us.max(1);
     evidence.rebuilds.extend(sample.rebuilds.iter().filter_map(|rebuild| {
         Some(RebuildEvidence {

@@ -2,7 +2,7 @@
 
 use super::activity::LISTED_MAX;
 use crate::{
-    api::view::{ClusterView, has_health, shown_name},
+    api::view::{ClusterView, has_health},
     diagnostics::diagnosis::Conditions,
 };
 use holdfast_api::types::{Cause, HealthState, HealthSummary, UnhealthyVolume};
@@ -33,7 +33,7 @@ impl ClusterHealth {
             (state != HealthState::InDanger, state != HealthState::Degraded, &volume.name)
         });
         let unhealthy = worst.iter().map(|(volume, _)| UnhealthyVolume {
-            name: shown_name(volume),
+            name: volume.shown_name(),
             health: conditions.health(volume.id),
         });
         let failed = conditions.iter().filter(|it| it.cause == Cause::DiskFailed);

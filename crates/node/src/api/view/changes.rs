@@ -1,6 +1,6 @@
 //! Finds the volumes for which an upgrade changes the effect of something that is stored (ADR 0104).
 
-use super::{ClusterView, has_health, shown_name};
+use super::{ClusterView, has_health};
 use crate::{
     controllers::schedules::options_in_force,
     diagnostics::diagnosis::{ChangeEvidence, UpgradeChange},
@@ -15,7 +15,7 @@ impl ClusterView {
         let mut all = Vec::new();
         for volume in volumes.into_iter().filter(|it| has_health(it) && !it.is_retained()) {
             let mut add = |change| {
-                all.push(ChangeEvidence { id: volume.id, name: shown_name(volume), change })
+                all.push(ChangeEvidence { id: volume.id, name: volume.shown_name(), change })
             };
             if self.catalogue.has_ambiguous_minimum(volume) {
                 let copies = self.catalogue.minimum_in_force(volume.lowest_stripe());

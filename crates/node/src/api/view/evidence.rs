@@ -1,6 +1,6 @@
 //! Converts a cluster view to the evidence that the diagnostic rules evaluate.
 
-use super::{ClusterView, has_health, shown_name, stale_reason};
+use super::{ClusterView, has_health, stale_reason};
 use crate::{
     api::{backups::transfers, qos},
     clock::now_ms,
@@ -39,7 +39,8 @@ impl ClusterView {
         };
         let backups = with_backups.into_iter().filter_map(|id| {
             let volume = self.catalogue.volume(id).filter(|it| has_health(it))?;
-            let (name, backups) = (shown_name(volume), transfers::summary(&self.catalogue, volume));
+            let (name, backups) =
+                (volume.shown_name(), transfers::summary(&self.catalogue, volume));
             Some(BackupEvidence {
                 id,
                 name,
@@ -80,7 +81,7 @@ impl ClusterView {
             |test: &dyn Fn(&Volume) -> bool| only.is_none_or(|all| all.iter().any(|it| test(it)));
         let name = |subject: &Subject| match subject {
             Subject::Volume(id) if concerns(&|it| it.id == *id) => {
-                self.catalogue.volume(*id).map(shown_name)
+                self.catalogue.volume(*id).map(Volume::shown_name)
             }
             Subject::Target(name) => {
                 let (target, _) =
@@ -148,7 +149,7 @@ impl ClusterView {
         let is_short = stripe.set.all().count() < stripe.volume.replicas.into();
         StripeEvidence {
             id: stripe.id,
-            name: shown_name(stripe.volume),
+            name: stripe.volume.shown_name(),
             engine: stripe.volume.attached.map(|attached| attached.node),
             relays: stripe.volume.relays.iter().copied().collect(),
             is_shown: !stripe.volume.is_internal() && !stripe.volume.is_in_trash(),

@@ -45,7 +45,7 @@ impl AttachmentTask {
             self.has_findings = false;
         }
         match self.cluster.catalogue().volume(self.volume).filter(|it| has_diverged(it)) {
-            Some(volume) => Err(AttachFailure::Diverged(volume.name.clone())),
+            Some(volume) => Err(AttachFailure::Diverged(volume.shown_name())),
             None => Ok(()),
         }
     }

@@ -6,7 +6,8 @@ use holdfast_engine::{
     core::StopReason,
     runtime::{AttachError, ShardGone},
 };
-use holdfast_meta::{CommandOutcome, ProposeError, VolumeName};
+use holdfast_meta::{CommandOutcome, ProposeError};
+use holdfast_types::advice;
 use std::time::Duration;
 
 /// The maximum backoff when too many logs are damaged or rolled back. Each attempt uses up an epoch,
@@ -25,8 +26,8 @@ pub(super) enum AttachFailure {
     KeyLost,
     #[error(transparent)]
     Epoch(#[from] ProposeError),
-    #[error("has replicas with diverged histories; choose one with `holdfast volume recover {0}`")]
-    Diverged(VolumeName),
+    #[error("has replicas with diverged histories; choose one with `{recover}`", recover = advice::recover(.0))]
+    Diverged(String),
     #[error("unexpected response to an epoch grant: {0:?}")]
     UnexpectedGrant(Box<CommandOutcome>),
     #[error(transparent)]

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::peer::{ProbeReport, Vitals};
 use holdfast_api::types::{Cause, DiskFullness, Severity};
-use holdfast_types::{DriveId, NodeId, size};
+use holdfast_types::{DriveId, NodeId, advice, size};
 use std::collections::BTreeSet;
 
 /// A disk with less available space refuses writes of ordinary size.
@@ -56,7 +56,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
                     "Check that the machine is up, that its Holdfast process is running, and that \
                      its network works. Its replicas catch up when it returns, and are otherwise \
                      rebuilt elsewhere after `--replace-after`. If it is permanently lost, then \
-                     run `holdfast node remove {name} --force`."
+                     run `{remove_lost_node}`.",
+                    remove_lost_node = advice::remove_lost_node(&name)
                 ));
             report.add(draft);
         }
@@ -274,7 +275,8 @@ fn failed_disk_remedy(evidence: &Evidence, disk: DriveId, node: &str) -> String 
         "{warning}Check the kernel log on {node}, and reconnect the disk if it is missing. \
          Replicas that have a readable copy are rebuilt as soon as another disk can take them \
          (`holdfast disk add`). Keep the disk and its contents until its volumes are healthy, and \
-         then run `holdfast disk remove {disk}`."
+         then run `{remove_disk}`.",
+        remove_disk = advice::remove_disk(&disk)
     )
 }
 

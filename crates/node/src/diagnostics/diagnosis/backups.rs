@@ -3,6 +3,7 @@
 use super::{BackupEvidence, Component, Draft, Evidence, Report, tasks::has_paused};
 use crate::peer::{Subject, TaskKind};
 use holdfast_api::types::{Cause, ProtectionStatus, Severity, Transfer, TransferKind};
+use holdfast_types::advice;
 
 const FOLLOW_ERROR: &str =
     "Do what the error says. `holdfast backup status` shows the cluster's retries.";
@@ -15,9 +16,11 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
         let summary = format!("The backups of volume {name} in target {target} are damaged.");
         let draft = warning(Cause::BackupDamage, "volumes with damaged backups", summary);
         add(draft.fact("damage", damage).remedy(format!(
-            "Run `holdfast backup create {name} --to {target}` for a complete backup. Then put \
-             the objects back and run `holdfast backup verify {name} --from {target}`, or add \
-             --accept-data-loss to give up what is damaged."
+            "Run `{back_up}` for a complete backup. Then put \
+             the objects back and run `{verify_backups}`, or add \
+             --accept-data-loss to give up what is damaged.",
+            back_up = advice::back_up(&name, &target),
+            verify_backups = advice::verify_backups(&name, &target)
         )));
     }
     for (target, error) in &backups.errors {
@@ -27,7 +30,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
         let remedy = match transfers.iter().any(is_retried) {
             true => FOLLOW_ERROR.to_owned(),
             false => format!(
-                "Do what the error says, then run `holdfast backup create {name} --to {target}`."
+                "Do what the error says, then run `{back_up}`.",
+                back_up = advice::back_up(&name, &target)
             ),
         };
         add(draft.fact("error", error).remedy(remedy));
@@ -39,7 +43,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
         );
         let draft = warning(Cause::Drill, "volumes whose restore drill failed", summary);
         add(draft.fact("error", error).remedy(format!(
-            "Follow the error's advice, then run `holdfast backup drill run {name} --from {target}`."
+            "Follow the error's advice, then run `{drill}`.",
+            drill = advice::drill(&name, &target)
         )));
     }
     transfers.iter().filter_map(transfer).chain(restore_or_standby).for_each(add);
@@ -56,7 +61,7 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
         (
             "standbys",
             format!("Volume {name} is a standby, so it cannot be attached."),
-            format!("To use it, run `holdfast standby promote {name}`."),
+            format!("To use it, run `{promote}`.", promote = advice::promote(&name)),
         )
     } else if backups.restoring {
         let fails =

@@ -10,7 +10,7 @@ use super::{
 use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, Severity};
 use holdfast_engine::runtime::OPS_MAX;
-use holdfast_types::{BLOCK_BYTES, size};
+use holdfast_types::{BLOCK_BYTES, advice, size};
 
 /// Writes that wait for log space for this percentage of the time are limited by the log.
 const LOG_WAIT_PERCENT_MIN: u8 = 50;
@@ -175,20 +175,18 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
         let summary = format!("Other volumes saturate node {name}, above all volume {other}.");
         let load =
             |iops: u64, throughput: u64| format!("{iops} IOPS, {}/s", size::show(throughput));
-        let draft = Draft::new(
-            Cause::NoisyNeighbour,
-            Severity::Warning,
-            Component::Node(node),
-            summary,
-        )
-        .fact(format!("volume {}", volume.name), load(own_iops, own_bytes))
-        .fact(format!("volume {other}"), load(busiest.iops, busiest.bytes_per_s))
-        .fact(format!("all other volumes on {name}"), load(iops, throughput))
-        .facts(measurements::cpus(evidence))
-        .remedy(format!(
-            "Move one of the engines with `holdfast volume move {other} --node NODE`, separate \
-                 the replicas with placement tags, or limit it with `holdfast volume qos {other}`."
-        ));
+        let draft =
+            Draft::new(Cause::NoisyNeighbour, Severity::Warning, Component::Node(node), summary)
+                .fact(format!("volume {}", volume.name), load(own_iops, own_bytes))
+                .fact(format!("volume {other}"), load(busiest.iops, busiest.bytes_per_s))
+                .fact(format!("all other volumes on {name}"), load(iops, throughput))
+                .facts(measurements::cpus(evidence))
+                .remedy(format!(
+                    "Move one of the engines with `{move_engine}`, separate \
+                 the replicas with placement tags, or limit it with `{qos}`.",
+                    move_engine = advice::move_engine(&other),
+                    qos = advice::qos(&other)
+                ));
         report.add(draft);
     }
 }

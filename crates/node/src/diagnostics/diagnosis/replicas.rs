@@ -4,12 +4,12 @@ use super::{
     Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, StripeEvidence,
     measurement,
     measurements::time,
-    tasks::{SEE_VOLUME, has_paused},
+    tasks::{has_paused, see_volume},
 };
 use crate::peer::TaskKind;
 use holdfast_api::types::{Cause, DiskFullness, Measurement, ReplicaState, Severity};
 use holdfast_meta::Doubt;
-use holdfast_types::{NodeId, size};
+use holdfast_types::{NodeId, advice, size};
 
 /// The state of a volume whose engine cannot start without its key contains these words.
 const WAITING_FOR_KEY: &str = "waiting for its key";
@@ -104,7 +104,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
                 )
                 .remedy(format!(
                     "The volume has continued from a machine or a disk that was rolled back. Run \
-                 `holdfast volume recover {name}`, and choose the history to keep."
+                 `{recover}`, and choose the history to keep.",
+                    recover = advice::recover(&name)
                 ));
         return report.add_for(volume, draft);
     }
@@ -117,8 +118,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
                 .facts(voters().map(|replica| replica_state(evidence, replica)))
                 .remedy(format!(
                     "Bring back the nodes or disks of the unavailable replicas, and I/O resumes by \
-                 itself. If they are permanently lost, `holdfast volume recover {name}` shows what \
-                 can be recovered."
+                 itself. If they are permanently lost, `{recover}` shows what \
+                 can be recovered.",
+                    recover = advice::recover(&name)
                 ));
         report.add_for(volume, draft);
     } else {
@@ -132,7 +134,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         let (summary, remedy) = match evidence.is_up(engine) {
             false => (
                 format!("Volume {name} is attached to {node}, which does not respond."),
-                format!("Bring {node} back, or run `holdfast volume attach {name} --node NODE`."),
+                format!("Bring {node} back, or run `{}`.", advice::attach(&name, "NODE")),
             ),
             true => (
                 format!("Volume {name} is attached to {node}, but is not being served."),
@@ -153,7 +155,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
             .facts([in_sync(volume)])
             .remedy(
                 match lacks_quorum || has_paused(evidence, volume.id.volume(), TaskKind::Snapshot) {
-                    true => SEE_VOLUME.replace("{}", name),
+                    true => see_volume(name),
                     false => {
                         "Wait for the revert to finish; `holdfast events` reports it.".to_owned()
                     }
@@ -182,7 +184,8 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
             ),
             format!(
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
-                 `holdfast volume replicas {name} {wanted} --min-replicas {have}`."
+                 `{set_minimum}`.",
+                set_minimum = advice::set_minimum(&name, &wanted, &have)
             ),
         )
     } else if volume.runs_on_one_copy() {
@@ -305,9 +308,10 @@ fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &Repli
         let summary =
             format!("The replica of volume {name} on {node} cannot keep up with the writes.");
         Draft::new(Cause::ReplicaBehind, severity, component, summary).symptom(engine_is_cut_off).remedy(format!(
-            "Repair the disk or the network of {node}, or limit the writes (`holdfast volume qos \
-             {name}`). Meanwhile the replica is a learner where possible, and is replaced after \
-             `--replace-after` if another node has space."
+            "Repair the disk or the network of {node}, or limit the writes (`{qos}`). Meanwhile \
+             the replica is a learner where possible, and is replaced after \
+             `--replace-after` if another node has space.",
+            qos = advice::qos(&name)
         ))
     } else {
         let (state, remedy) = obstacle(evidence, replica, &node);
@@ -413,7 +417,8 @@ fn placement(report: &mut Report<'_>, volume: &StripeEvidence) {
     .facts(volume.placement_problem.as_ref().map(|problem| measurement("reason", problem)))
     .remedy(format!(
         "Add or uncordon a node, add a disk (`holdfast disk add`), or relax the volume's \
-             placement rules. `holdfast volume show {name}` lists them."
+             placement rules. `{show_volume}` lists them.",
+        show_volume = advice::show_volume(&name)
     ));
     report.add_for(volume, draft);
 }

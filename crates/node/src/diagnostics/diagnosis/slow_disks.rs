@@ -3,7 +3,7 @@
 use super::{Component, Draft, Report, measurements::time};
 use crate::peer::DiskPace;
 use holdfast_api::types::{Cause, Severity};
-use holdfast_types::DriveId;
+use holdfast_types::{DriveId, advice};
 
 /// A slow disk takes this many times as long as the disks that it is compared with.
 const PEER_FACTOR: u64 = 10;
@@ -55,6 +55,7 @@ pub(super) fn disks(report: &mut Report<'_>) {
 pub(super) fn remedy(node: &str, disk: DriveId) -> String {
     format!(
         "Check the device on {node} with `iostat -x`, `smartctl` and the kernel log, and look for \
-         other programs that use it. To move its replicas away, run `holdfast disk drain {disk}`."
+         other programs that use it. To move its replicas away, run `{drain_disk}`.",
+        drain_disk = advice::drain_disk(&disk)
     )
 }

@@ -3,7 +3,7 @@
 use super::{Component, Draft, Evidence, Report, StripeEvidence, measurement};
 use crate::peer::{Subject, Task, TaskKind};
 use holdfast_api::types::{Cause, DrainProgress, Severity};
-use holdfast_types::VolumeId;
+use holdfast_types::{VolumeId, advice};
 
 /// A step that copies no data takes less than this, even with an election and an engine's start.
 const STEP_S: u64 = 20;
@@ -14,19 +14,25 @@ const REBUILD_PAUSE_S: u64 = 15;
 /// A transfer advances by whole packs, which takes minutes on a slow link.
 const TRANSFER_S: u64 = 300;
 
-pub(super) const SEE_VOLUME: &str = "Resolve the conditions of the volume's nodes and disks. If they have none, \
-    read `holdfast volume show {}` and `holdfast events`.";
 const SEE_TRANSFER: &str = "Check that the volume is available, and that the node that `holdfast \
     backup status` names can reach the target.";
 
-/// How a task is reported. In the texts, `{}` stands for the name of its subject.
+pub(super) fn see_volume(name: &str) -> String {
+    format!(
+        "Resolve the conditions of the volume's nodes and disks. If they have none, read `{}` and \
+         `holdfast events`.",
+        advice::show_volume(name)
+    )
+}
+
+/// How a task is reported. In the summary, `{}` stands for the name of its subject.
 struct Rule {
     cause: Cause,
     /// The time without progress after which the task is a problem.
     after_s: u64,
     category: &'static str,
     summary: &'static str,
-    remedy: &'static str,
+    remedy: fn(&str) -> String,
 }
 
 fn rule(kind: TaskKind) -> Option<Rule> {
@@ -37,89 +43,109 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             after_s: STEP_S / 2,
             category: "stalled disks",
             summary: "Disk {} has stalled: its operations do not complete.",
-            remedy: "Check the device with `smartctl` and the kernel log. If it has failed, \
-                 drain it (`holdfast disk drain`), and keep it until its replicas have moved.",
+            remedy: |_| {
+                "Check the device with `smartctl` and the kernel log. If it has failed, \
+                 drain it (`holdfast disk drain`), and keep it until its replicas have moved."
+                    .to_owned()
+            },
         },
         TaskKind::Rebuild => Rule {
             cause: Cause::Stalled,
             after_s: STALL_S,
             category: "stalled rebuilds",
             summary: "The rebuild of volume {} makes no progress.",
-            remedy: "Resolve the conditions of the volume's replicas, which `holdfast volume show \
-                 {}` lists.",
+            remedy: |name| {
+                format!(
+                    "Resolve the conditions of the volume's replicas, which `{show_volume}` lists.",
+                    show_volume = advice::show_volume(&name)
+                )
+            },
         },
         TaskKind::Placement => Rule {
             cause: Cause::Stalled,
             after_s: STALL_S,
             category: "misplaced volumes",
             summary: "The replicas of volume {} are not moving to where they should be.",
-            remedy: SEE_VOLUME,
+            remedy: see_volume,
         },
         TaskKind::EngineMove => Rule {
             cause: Cause::Stalled,
             after_s: STEP_S,
             category: "stalled moves",
             summary: "The engine of volume {} has not moved as requested.",
-            remedy: SEE_VOLUME,
+            remedy: see_volume,
         },
         TaskKind::Deletion => Rule {
             cause: Cause::Stalled,
             after_s: STEP_S,
             category: "stalled deletions",
             summary: "The deletion of volume {} has not finished.",
-            remedy: "Bring back the nodes and disks of its replicas, or remove them from the \
-                 cluster.",
+            remedy: |_| {
+                "Bring back the nodes and disks of its replicas, or remove them from the \
+                 cluster."
+                    .to_owned()
+            },
         },
         TaskKind::Confirmation => Rule {
             cause: Cause::Stalled,
             after_s: STEP_S,
             category: "unconfirmed volumes",
             summary: "The replicas of volume {} have not confirmed the recovered catalogue.",
-            remedy: "Start the nodes of its replicas. If they are lost, run `holdfast volume \
-                 recover {}`.",
+            remedy: |name| {
+                format!(
+                    "Start the nodes of its replicas. If they are lost, run `{recover}`.",
+                    recover = advice::recover(&name)
+                )
+            },
         },
         TaskKind::Snapshot => Rule {
             cause: Cause::Snapshot,
             after_s: STEP_S,
             category: "stalled snapshots",
             summary: "A snapshot operation of volume {} has not finished.",
-            remedy: SEE_VOLUME,
+            remedy: see_volume,
         },
         TaskKind::Schedule => Rule {
             cause: Cause::Schedule,
             after_s: 0,
             category: "volumes whose schedules fail",
             summary: "A schedule of volume {} fails.",
-            remedy: "Remove the cause of the error. The cluster retries within a minute.",
+            remedy: |_| {
+                "Remove the cause of the error. The cluster retries within a minute.".to_owned()
+            },
         },
         TaskKind::Backup => Rule {
             cause: Cause::BackupTransfer,
             after_s: TRANSFER_S,
             category: "stalled backups",
             summary: "The backup of volume {} makes no progress.",
-            remedy: SEE_TRANSFER,
+            remedy: |_| SEE_TRANSFER.to_owned(),
         },
         TaskKind::Restore => Rule {
             cause: Cause::BackupTransfer,
             after_s: TRANSFER_S,
             category: "stalled restores",
             summary: "The restore of volume {} makes no progress.",
-            remedy: SEE_TRANSFER,
+            remedy: |_| SEE_TRANSFER.to_owned(),
         },
         TaskKind::Standby => Rule {
             cause: Cause::BackupTransfer,
             after_s: STALL_S,
             category: "stalled standbys",
             summary: "The standby {} is not following its source.",
-            remedy: SEE_TRANSFER,
+            remedy: |_| SEE_TRANSFER.to_owned(),
         },
         TaskKind::TargetAccess => Rule {
             cause: Cause::BackupTarget,
             after_s: 0,
             category: "unreachable backup targets",
             summary: "Backup target {} cannot be read.",
-            remedy: "Do what the error says. If the target is no longer needed, run `holdfast \
-                 backup target remove {}`.",
+            remedy: |name| {
+                format!(
+                    "Do what the error says. If the target is no longer needed, run `{remove_target}`.",
+                    remove_target = advice::remove_target(&name)
+                )
+            },
         },
         TaskKind::TargetCheck => Rule {
             cause: Cause::BackupTarget,
@@ -127,14 +153,21 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             after_s: 3600,
             category: "unchecked backup targets",
             summary: "The daily checks of backup target {} do not finish.",
-            remedy: "Run `holdfast backup verify VOLUME --from {}`, which shows the error.",
+            remedy: |name| {
+                format!(
+                    "Run `{verify_target}`, which shows the error.",
+                    verify_target = advice::verify_target(&name)
+                )
+            },
         },
         TaskKind::KeyChange => Rule {
             cause: Cause::Stalled,
             after_s: STALL_S,
             category: "a key change has stalled",
             summary: "The change of the cluster's keys has not finished.",
-            remedy: "Start the nodes that it waits for, or remove them from the cluster.",
+            remedy: |_| {
+                "Start the nodes that it waits for, or remove them from the cluster.".to_owned()
+            },
         },
         TaskKind::Upgrade => Rule {
             cause: Cause::Upgrade,
@@ -143,23 +176,31 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             category: "an upgrade is unfinished",
             summary: "The upgrade has not finished, so the features of the new release are \
                  unavailable.",
-            remedy: "Upgrade and start every node. With `--feature-level manual`, then run \
-                 `holdfast cluster raise-level`.",
+            remedy: |_| {
+                "Upgrade and start every node. With `--feature-level manual`, then run \
+                 `holdfast cluster raise-level`."
+                    .to_owned()
+            },
         },
         TaskKind::ClockSkew => Rule {
             cause: Cause::Clock,
             after_s: 0,
             category: "wrong clocks",
             summary: "The clock of node {} differs from those of the other nodes.",
-            remedy: "Synchronise the clocks, for example with `timedatectl set-ntp true`.",
+            remedy: |_| {
+                "Synchronise the clocks, for example with `timedatectl set-ntp true`.".to_owned()
+            },
         },
         TaskKind::FutureTime => Rule {
             cause: Cause::Clock,
             after_s: 0,
             category: "times in the future",
             summary: "A stored time lies in the future, so a clock is behind or has been ahead.",
-            remedy: "Check the nodes' clocks. The next backup or drill replaces the time of the \
-                 last one. Revoke and replace a token or client, which would expire too late.",
+            remedy: |_| {
+                "Check the nodes' clocks. The next backup or drill replaces the time of the \
+                 last one. Revoke and replace a token or client, which would expire too late."
+                    .to_owned()
+            },
         },
     })
 }
@@ -193,7 +234,7 @@ pub(super) fn stalled(report: &mut Report<'_>) {
                 .category(rule.category)
                 .since(task.progressed_ms)
                 .fact("state", &task.state)
-                .remedy(rule.remedy.replace("{}", name))
+                .remedy((rule.remedy)(name))
         };
         match (subject, evidence.task_names.get(subject)) {
             (_, Some(name)) => {
@@ -220,11 +261,11 @@ pub(super) fn drains(report: &mut Report<'_>) {
         let (component, name, cancel) = match *subject {
             Subject::Node(id) => {
                 let name = evidence.name(id);
-                (Component::Node(id), format!("node {name}"), format!("node uncordon {name}"))
+                (Component::Node(id), format!("node {name}"), advice::uncordon(&name))
             }
             Subject::Disk(id) => {
                 let name = evidence.disk_name(id);
-                (Component::Disk(id), format!("disk {name}"), format!("disk undrain {id}"))
+                (Component::Disk(id), format!("disk {name}"), advice::undrain_disk(&id))
             }
             _ => continue,
         };
@@ -238,13 +279,13 @@ pub(super) fn drains(report: &mut Report<'_>) {
                 Draft::new(Cause::DrainStuck, Severity::Warning, component, summary)
                     .category("drains that cannot finish")
                     .fact("reason", reason)
-                    .remedy(format!("Do what the reason says, or cancel with `holdfast {cancel}`."))
+                    .remedy(format!("Do what the reason says, or cancel with `{cancel}`."))
             }
             None => {
                 let summary = format!("The drain of {name} is in progress.");
                 Draft::new(Cause::Drain, Severity::Info, component, summary)
                     .category("drains")
-                    .remedy(format!("Wait for it, or cancel it with `holdfast {cancel}`."))
+                    .remedy(format!("Wait for it, or cancel it with `{cancel}`."))
             }
         };
         let total = task.map_or(0, |task| task.total).max(drain.replicas);
@@ -267,7 +308,8 @@ pub(super) fn share(report: &mut Report<'_>, volume: &StripeEvidence) {
         .fact("reason", error)
         .remedy(format!(
             "Read the server's log, and start a server on a working machine. If the volume is no \
-             longer shared, run `holdfast volume label {name} share-state-`."
+             longer shared, run `{forget_share}`.",
+            forget_share = advice::forget_share(&name)
         ));
     report.add_for(volume, draft);
 }

@@ -4,7 +4,7 @@ use super::latency::DiskTiming;
 use super::{Component, Draft, Report, StripeEvidence, measurement, measurements};
 use holdfast_api::types::{Cause, ReplicaState, Severity, VolumeQos};
 use holdfast_engine::core::{LIGHT_READ_DEPTH, OVERFLOW_GAIN_MS};
-use holdfast_types::size;
+use holdfast_types::{advice, size};
 
 /// Throttling for less than this percentage of the time does not explain a volume's performance.
 const THROTTLED_PERCENT_MIN: u64 = 25;
@@ -22,7 +22,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (summary, remedy) = if limit >= disk_share {
         (
             format!("Volume {name} is throttled by its limits."),
-            format!("To allow more, raise the limits with `holdfast volume qos {name}`."),
+            format!("To allow more, raise the limits with `{qos}`.", qos = advice::qos(&name)),
         )
     } else if volume.replicas.iter().any(|replica| replica.is_rebuilding()) {
         (
@@ -34,8 +34,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         (
             format!("Volume {name} is held to its fair share of a disk that other volumes use."),
             format!(
-                "To give it a larger share, raise its weight with `holdfast volume qos {name} \
-                 --weight N`, or separate the volumes with placement tags."
+                "To give it a larger share, raise its weight with `{set_weight}`, or separate \
+                 the volumes with placement tags.",
+                set_weight = advice::set_weight(&name)
             ),
         )
     };
@@ -82,8 +83,9 @@ pub(super) fn zones(report: &mut Report<'_>, volume: &StripeEvidence) {
             .fact("disk latency in its zone", measurements::time(near_us))
             .facts(measurements::requests(evidence, volume))
             .remedy(format!(
-                "To read from all replicas, run `holdfast volume qos {name} --cross-zone-reads \
-                 true`. Clouds charge for the traffic between zones."
+                "To read from all replicas, run `{}`. Clouds charge for the traffic between \
+                 zones.",
+                advice::read_across_zones(name)
             ));
         report.add_for(volume, draft);
     }

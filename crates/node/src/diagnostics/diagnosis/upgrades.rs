@@ -4,7 +4,7 @@ use super::{Component, Draft, Report};
 use crate::peer::Subject;
 use holdfast_api::types::{Cause, Severity};
 use holdfast_calendar::Cron;
-use holdfast_types::VolumeId;
+use holdfast_types::{VolumeId, advice};
 
 /// A change that has not been applied to a volume yet.
 #[derive(Clone, Debug)]
@@ -37,8 +37,8 @@ pub(super) fn changes(report: &mut Report<'_>) {
                          as in release 0.7. Earlier releases waited for {earlier}."
                     ),
                     format!(
-                        "To write with {earlier}, run `holdfast volume replicas {name} {replicas} \
-                         --min-replicas {earlier}`."
+                        "To write with {earlier}, run `{set_minimum}`.",
+                        set_minimum = advice::set_minimum(&name, &replicas, &earlier)
                     ),
                 )
             }
@@ -49,8 +49,8 @@ pub(super) fn changes(report: &mut Report<'_>) {
                      for {minimum} copies instead of {copies}."
                 ),
                 format!(
-                    "To keep writing with {copies}, run `holdfast volume replicas {name} \
-                     {replicas} --min-replicas {copies}`."
+                    "To keep writing with {copies}, run `{set_minimum}`.",
+                    set_minimum = advice::set_minimum(&name, &replicas, &copies)
                 ),
             ),
             UpgradeChange::NvmeIdentifiers { awaits_level } => (

@@ -2,6 +2,7 @@
 
 use super::{Component, Draft, Report, StripeEvidence, measurement, measurements::time};
 use holdfast_api::types::{Cause, Severity};
+use holdfast_types::advice;
 
 pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
@@ -23,8 +24,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         .follows(source)
         .facts(facts)
         .remedy(format!(
-            "Check the disks of its replicas and the network between its nodes, which `holdfast \
-             explain {name}` measures. The requests complete after the repair."
+            "Check the disks of its replicas and the network between its nodes, which \
+             `{explain}` measures. The requests complete after the repair.",
+            explain = advice::explain(&name)
         ));
     report.add_for(volume, draft);
 }

@@ -8,7 +8,7 @@ use crate::controllers::{
 };
 use holdfast_backup::{Error, Result};
 use holdfast_meta::{BackupChange, Inflow, InflowGuard, InflowStage};
-use holdfast_types::SnapshotId;
+use holdfast_types::{SnapshotId, advice};
 
 /// The state of an inflow according to the replicas' markers.
 pub(super) enum Start {
@@ -68,8 +68,8 @@ impl Task<'_> {
             InflowGuard::Doubtful => {
                 return Err(Error::Volume(format!(
                     "the catalogue was recovered, and does not know whether this copy had ended; \
-                     run `holdfast volume resolve {} --ended` if it had, and otherwise give --resume",
-                    volume.name
+                     run `{}` if it had, and otherwise give --resume",
+                    advice::resolve_as_ended(&volume.name)
                 )));
             }
         }

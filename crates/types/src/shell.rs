@@ -1,7 +1,8 @@
 //! Quotes words, so that printed commands can be pasted into a shell.
 
 /// Quotes `text` for `sh` if it needs quoting.
-pub(crate) fn word(text: &str) -> String {
+#[must_use]
+pub fn word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+,=".contains(c);
     if !text.is_empty() && text.chars().all(plain) {
         return text.to_owned();
