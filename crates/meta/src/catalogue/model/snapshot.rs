@@ -80,7 +80,8 @@ impl Snapshot {
     #[must_use]
     pub fn lsn_on(&self, stripe: StripeId) -> Option<Lsn> {
         let further = self.further_lsns.get(&stripe.place().index).copied().unwrap_or(Lsn::ZERO);
-        self.lsn().map(|own| if stripe.place() == self.id.place() { own } else { further })
+        self.lsn()
+            .map(|own| if stripe.place().index == self.id.place().index { own } else { further })
     }
 
     /// The [position](holdfast_types::StripePlace::position) of a ready snapshot in its volume's backups.

@@ -17,7 +17,7 @@ impl Catalogue {
         let label = report.replica_label.as_ref()?;
         let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
         let version = lineage.trash_version;
-        let is_later = version > volume.trash_version;
+        let is_later = version > volume.trash_version && volume.has_first_stripe();
         if is_later && !lineage.retained && !volume.keeps_only_snapshots() {
             let recover = TrashChange::Recover { stripe, name, lineage, version };
             return Some(Command::Trash(recover));

@@ -52,7 +52,7 @@ fn placement_rules_are_set_at_creation_or_later_and_deleted_with_the_volume() {
     let id = VolumeId::from_u128(5);
     let members = vec![ReplicaMember { replica: replica(9), ready: false, ..member(4) }];
     let mut volume = catalogue.volume(VOLUME).unwrap().clone();
-    (volume.id, volume.name) = (id, "placed".parse().unwrap());
+    (volume.stripes[0].id, volume.name) = (id.first_stripe(), "placed".parse().unwrap());
     (volume.replicas, volume.epoch, volume.attached) =
         (1, Epoch::new(7), Some(Attachment { node: node_id(1), read_only: false }));
     volume.stripes[0].set =

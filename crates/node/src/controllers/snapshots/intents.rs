@@ -151,7 +151,7 @@ impl Worker<'_> {
             .await?;
         self.engine.reconcile_markers(volume, &held).await?;
         for partial in &held.partial {
-            // A running inflow may be creating this marker, and deletes its own.
+            // An inflow deletes its own markers, also those that the step above has found.
             if Inflow::from_marker(&partial.label).is_none() {
                 self.engine.delete(partial.id).await?;
             }

@@ -176,8 +176,8 @@ impl World {
         match client.way {
             ConnectionState::None => {
                 let (network_index, node) = (client.network_index, client.node);
-                let volume = self.metadata.catalogue().stripe(self.volumes[client.volume].id);
-                let name = volume.map(|volume| volume.volume.name.to_string()).unwrap_or_default();
+                let stripe = self.metadata.catalogue().stripe(self.volumes[client.volume].id);
+                let name = stripe.map(|stripe| stripe.volume.name.to_string()).unwrap_or_default();
                 let conn = self.net.dial(now_ns, network_index, node, Packet::Knock);
                 self.trace.note(&[70, index as u64, node as u64, conn.0], || {
                     format!("client {index} asks node {node} on {}", conn.0)

@@ -89,9 +89,9 @@ impl World {
         }
         let catalogue = Rc::clone(self.metadata.catalogue());
         let attached =
-            |volume: &StripeRef<'_>| volume.volume.attached.is_some_and(|at| at.node == old);
-        for volume in catalogue.stripes().filter(attached) {
-            self.command(&Command::attach(volume.id.volume(), new));
+            |stripe: &StripeRef<'_>| stripe.volume.attached.is_some_and(|at| at.node == old);
+        for stripe in catalogue.stripes().filter(attached) {
+            self.command(&Command::attach(stripe.id.volume(), new));
         }
         self.machines[node].id = new;
         // The catalogue drops the learner of a move within the node when its disks are taken over.
@@ -175,7 +175,7 @@ impl World {
             return;
         }
         let old = Rc::clone(&self.backups.catalogues[rng.within(0..kept) as usize]);
-        let known = |volume: StripeRef<'_>| self.has_current_labels(&old, volume);
+        let known = |stripe: StripeRef<'_>| self.has_current_labels(&old, stripe);
         if !self.metadata.catalogue().stripes().all(known) {
             return;
         }
@@ -247,25 +247,25 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
     ) -> bool {
-        for held in process.replicas(volume.id).collect::<Vec<_>>() {
-            self.sync_label(node, process, volume, held);
+        for held in process.replicas(stripe.id).collect::<Vec<_>>() {
+            self.sync_label(node, process, stripe, held);
         }
-        process.view.unconfirmed_stripe(volume.id).is_some()
+        process.view.unconfirmed_stripe(stripe.id).is_some()
     }
 
     fn sync_label(
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
         (disk, held): (DiskId, VolumeReport),
     ) {
-        match label_action(&process.view, volume, &held, process.incarnation) {
+        match label_action(&process.view, stripe, &held, process.incarnation) {
             Some(LabelAction::Report(report)) => self.report_label(node, process, disk, report),
             Some(LabelAction::Write(label)) => {
-                let (copy, bytes) = ((volume.id, held.replica), label.to_bytes().into());
+                let (copy, bytes) = ((stripe.id, held.replica), label.to_bytes().into());
                 if process.core.of_disk(disk).set_replica_label(disk, copy, bytes).is_ok() {
                     process.replica_labels.insert(held.replica, (label.rank(), self.now_ns()));
                 }

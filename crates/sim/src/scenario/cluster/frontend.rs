@@ -140,10 +140,10 @@ impl SimExports<'_> {
 
 impl Exports for SimExports<'_> {
     fn list(&self) -> Vec<Export> {
-        let export = |volume: StripeRef<'_>| Export {
-            name: volume.volume.name.to_string(),
+        let export = |stripe: StripeRef<'_>| Export {
+            name: stripe.volume.name.to_string(),
             description: String::new(),
-            geometry: geometry(volume.volume.size_bytes, volume.volume.logical_block_bytes),
+            geometry: geometry(stripe.volume.size_bytes, stripe.volume.logical_block_bytes),
         };
         self.volumes().map(export).collect()
     }

@@ -83,13 +83,13 @@ impl World {
     fn drop_unsatisfiable_rules(&mut self) {
         let has_damage = self.machines.iter().any(Machine::has_damage);
         let catalogue = std::rc::Rc::clone(self.metadata.catalogue());
-        let ruled = |volume: &StripeRef<'_>| {
-            *catalogue.placement_rules(volume.id.volume()) != PlacementRules::default()
-                && (has_damage || placement::obstacle(&catalogue, *volume).is_some())
+        let ruled = |stripe: &StripeRef<'_>| {
+            *catalogue.placement_rules(stripe.id.volume()) != PlacementRules::default()
+                && (has_damage || placement::obstacle(&catalogue, *stripe).is_some())
         };
-        for volume in catalogue.stripes().filter(ruled).map(|volume| volume.id) {
+        for stripe in catalogue.stripes().filter(ruled).map(|stripe| stripe.id) {
             self.command(&Command::SetPlacementRules {
-                volume: volume.volume(),
+                volume: stripe.volume(),
                 rules: PlacementRules::default(),
             });
         }

@@ -256,7 +256,7 @@ impl World {
         members: Vec<ReplicaId>,
     ) {
         let Some(host) = process.hosts.get(&attached_volume) else { return };
-        let (volume, epoch) = (host.volume, host.epoch);
+        let (stripe, epoch) = (host.volume, host.epoch);
         self.counters.shrinks_for_space += u64::from(members.len() + 1 < host.voters.len());
         let good = |view: &MemberView| view.link == Stage::Streaming && !view.slow;
         let engine = process.core.engine(attached_volume).into_iter();
@@ -265,23 +265,23 @@ impl World {
         let good = good.filter(|spec| Some(spec.node) != self.stopping);
         let goes = |replica| host.voters.contains(&replica) && !members.contains(&replica);
         if good.map(|spec| spec.replica).any(goes) {
-            let held = process.view.stripe(volume);
-            let wanted = held.map_or(0, |volume| usize::from(volume.volume.replicas));
+            let held = process.view.stripe(stripe);
+            let wanted = held.map_or(0, |stripe| usize::from(stripe.volume.replicas));
             // A swap within a node keeps the size of the set, even of one that is too small.
             let wanted = wanted.min(host.voters.len());
-            let kept = i11_moves_keep_copies::check_left(volume, members.len(), wanted);
+            let kept = i11_moves_keep_copies::check_left(stripe, members.len(), wanted);
             self.pending_violation = self.pending_violation.take().or(kept.err());
         }
         let specs =
             (0..MEMBERS_MAX).filter_map(|id| process.core.member(attached_volume, MemberId(id)));
         let voters = specs.filter(|spec| members.contains(&spec.replica));
         let nodes: BTreeSet<NodeId> = voters.map(|spec| spec.node).collect();
-        let apart = i11_moves_keep_copies::check_distinct_nodes(volume, members.len(), nodes.len());
+        let apart = i11_moves_keep_copies::check_distinct_nodes(stripe, members.len(), nodes.len());
         self.pending_violation = self.pending_violation.take().or(apart.err());
         let is_swap =
             members.len() == host.voters.len() && host.voters.iter().any(|old| goes(*old));
         self.counters.set_swapped += u64::from(is_swap);
-        let command = Command::ChangeSet { stripe: volume, epoch, generation, members };
+        let command = Command::ChangeSet { stripe, epoch, generation, members };
         self.ask(node, process, command, Some(attached_volume));
     }
 }

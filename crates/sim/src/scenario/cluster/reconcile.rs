@@ -43,27 +43,27 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
     ) -> Result<(), Violation> {
-        if process.core.attached_volume_of(volume.id).is_some() {
+        if process.core.attached_volume_of(stripe.id).is_some() {
             return Ok(());
         }
-        let secrets = self.volume_of(volume.id).and_then(|at| self.volumes[at].secrets.as_mut());
+        let secrets = self.volume_of(stripe.id).and_then(|at| self.volumes[at].secrets.as_mut());
         let (encryption, salt) =
             secrets.map_or((Encryption::Plain, Salt([0; 12])), EncryptionModel::for_engine);
         // The grant may arrive before the catalogue update that attaches the volume here. The
         // engine then starts in maintenance mode.
-        let known = process.view.stripe(volume.id);
+        let known = process.view.stripe(stripe.id);
         let me = self.machines[node].id;
         let wanted = known.and_then(|known| DesiredAttachment::of(known.volume, &process.view, me));
         let access = wanted.map(|wanted| wanted.access).filter(|access| access.needs_engine());
         let access = access.unwrap_or(AttachMode::Maintenance);
-        let attach = attach_spec(volume, &process.view, access, encryption);
-        self.trace.note(&[61, node as u64, volume.volume.epoch.get()], || {
-            format!("{node}: engine {} of {} begins", volume.volume.epoch, volume.id)
+        let attach = attach_spec(stripe, &process.view, access, encryption);
+        self.trace.note(&[61, node as u64, stripe.volume.epoch.get()], || {
+            format!("{node}: engine {} of {} begins", stripe.volume.epoch, stripe.id)
         });
         let now = self.time_at(node);
-        let disk = volume.set.all().find(|member| member.node == me).map(|member| member.disk);
+        let disk = stripe.set.all().find(|member| member.node == me).map(|member| member.disk);
         let shard = process.core.choose(disk, &mut self.machines[node].rng);
         let attached = self.with_core(node, process, shard, |core, shard_io| {
             core.attach(attach, salt, now, shard_io)
@@ -71,14 +71,14 @@ impl World {
         let attached_volume = match attached {
             Ok(attached_volume) => attached_volume.of_shard(shard),
             Err(error) => {
-                self.trace.note(&[68, node as u64, volume.volume.epoch.get()], || {
-                    format!("{node}: engine {} cannot begin: {error}", volume.volume.epoch)
+                self.trace.note(&[68, node as u64, stripe.volume.epoch.get()], || {
+                    format!("{node}: engine {} cannot begin: {error}", stripe.volume.epoch)
                 });
-                process.retry_at_ns.insert(volume.id, self.now_ns() + REST_LONG_NS);
+                process.retry_at_ns.insert(stripe.id, self.now_ns() + REST_LONG_NS);
                 return Ok(());
             }
         };
-        let qos = self.params.qos[(volume.volume.epoch.get() % 2) as usize];
+        let qos = self.params.qos[(stripe.volume.epoch.get() % 2) as usize];
         let config = holdfast_engine::core::QosConfig { qos, reports_to_peers: true };
         process.core.set_qos(attached_volume, config);
         if self.params.divided {
@@ -86,18 +86,18 @@ impl World {
             process.core.set_read_zones(attached_volume, zones);
         }
         let host = EngineHost {
-            volume: volume.id,
-            epoch: volume.volume.epoch,
+            volume: stripe.id,
+            epoch: stripe.volume.epoch,
             streams: process
                 .core
                 .remotes(attached_volume)
                 .filter_map(|remote| self.stream_to(remote))
                 .collect(),
-            voters: volume.set.members.iter().map(|member| member.replica).collect(),
-            granted: volume.volume.clone(),
+            voters: stripe.set.members.iter().map(|member| member.replica).collect(),
+            granted: stripe.volume.clone(),
             access,
             detaching: false,
-            blocks_asked: volume.volume.size_bytes / BLOCK_BYTES as u64,
+            blocks_asked: stripe.volume.size_bytes / BLOCK_BYTES as u64,
         };
         self.watch_beginning(node, &host);
         process.hosts.insert(attached_volume, host);
@@ -117,10 +117,10 @@ impl World {
         node: usize,
         process: &mut Process,
         attached_volume: AttachedVolumeNo,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
     ) {
         let joined =
-            process.core.set_replicas(attached_volume, &replica_list(volume, &process.view));
+            process.core.set_replicas(attached_volume, &replica_list(stripe, &process.view));
         let streams: Vec<MemberStream> =
             joined.into_iter().filter_map(|new| self.stream_to(new)).collect();
         let Some(host) = process.hosts.get_mut(&attached_volume) else { return };
@@ -134,29 +134,29 @@ impl World {
         let me = self.machines[node].id;
         self.follow_routes(node, process);
         self.delete_retired(node, process, me);
-        for volume in view.stripes() {
+        for stripe in view.stripes() {
             // Skip an unconfirmed volume, because its catalogue record may be outdated.
-            if self.sync_labels(node, process, volume) {
+            if self.sync_labels(node, process, stripe) {
                 continue;
             }
-            for member in volume.set.all().filter(|member| member.node == me) {
-                self.reconcile_replica(node, process, volume, member);
+            for member in stripe.set.all().filter(|member| member.node == me) {
+                self.reconcile_replica(node, process, stripe, member);
             }
-            let wanted = DesiredAttachment::of(volume.volume, &view, me);
+            let wanted = DesiredAttachment::of(stripe.volume, &view, me);
             let here = wanted.as_ref().is_some_and(|wanted| wanted.access.needs_engine());
-            let Some(attached_volume) = process.core.attached_volume_of(volume.id) else {
+            let Some(attached_volume) = process.core.attached_volume_of(stripe.id) else {
                 if here {
-                    self.take_epoch(node, process, volume, me);
+                    self.take_epoch(node, process, stripe, me);
                 }
                 continue;
             };
-            self.follow_replicas(node, process, attached_volume, volume);
+            self.follow_replicas(node, process, attached_volume, stripe);
             let Some(host) = process.hosts.get_mut(&attached_volume) else { continue };
-            let blocks = volume.volume.size_bytes / BLOCK_BYTES as u64;
+            let blocks = stripe.volume.size_bytes / BLOCK_BYTES as u64;
             let keeps =
                 wanted.is_some_and(|wanted| wanted.keeps_engine(host.access, &host.granted));
             // Do not detach an engine because of a catalogue view that predates its epoch.
-            if !keeps && host.epoch <= volume.volume.epoch {
+            if !keeps && host.epoch <= stripe.volume.epoch {
                 if !std::mem::replace(&mut host.detaching, true) {
                     process.core.detach(attached_volume, self.time_at(node).instant + DRAIN);
                 }
@@ -171,22 +171,22 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
         me: NodeId,
     ) {
-        let rest = process.retry_at_ns.get(&volume.id).copied().unwrap_or(0);
-        let asked = process.pending.values().any(|pending| pending.grants() == Some(volume.id));
-        let created = volume.set.members.iter().all(|member| member.ready);
+        let rest = process.retry_at_ns.get(&stripe.id).copied().unwrap_or(0);
+        let asked = process.pending.values().any(|pending| pending.grants() == Some(stripe.id));
+        let created = stripe.set.members.iter().all(|member| member.ready);
         if asked || !created || self.now_ns() < rest {
             return;
         }
         let command = Command::GrantEpoch {
-            volume: volume.id.volume(),
+            volume: stripe.id.volume(),
             node: me,
-            expected: volume.volume.epoch,
+            expected: stripe.volume.epoch,
         };
         // A stale view gets the request rejected, so allow time for an update before retrying.
-        process.retry_at_ns.insert(volume.id, self.now_ns() + REST_NS);
+        process.retry_at_ns.insert(stripe.id, self.now_ns() + REST_NS);
         self.ask(node, process, command, None);
     }
 
@@ -194,10 +194,10 @@ impl World {
         &mut self,
         node: usize,
         process: &mut Process,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
         member: &ReplicaMember,
     ) {
-        let (id, replica) = (volume.id, member.replica);
+        let (id, replica) = (stripe.id, member.replica);
         let mut stores = process.core.disk_stores().map(|(_, store)| store);
         let store = stores.find(|store| store.disk_id() == member.disk);
         let held = store.and_then(|store| store.volume_report(id));
@@ -210,13 +210,13 @@ impl World {
             return;
         }
         if disk.report(replica).is_some_and(|held| !held.floored) {
-            return self.read_epoch(node, process, volume);
+            return self.read_epoch(node, process, stripe);
         }
-        let mut action = replica_action(&process.view, volume, member, disk);
+        let mut action = replica_action(&process.view, stripe, member, disk);
         if action.as_ref().is_some_and(ReplicaAction::needs_read_barrier) {
             action = self.read_barrier(node).and_then(|latest| {
-                let volume = latest.stripe(id)?;
-                replica_action(latest, volume, volume.set.all().find(|it| *it == member)?, disk)
+                let stripe = latest.stripe(id)?;
+                replica_action(latest, stripe, stripe.set.all().find(|it| *it == member)?, disk)
             });
         }
         let now_ms = self.time_at(node).boot_ms;

@@ -13,11 +13,11 @@ const NO_GENERATION: Generation = Generation::new(u64::MAX);
 
 impl World {
     /// Reads the current epoch for a replica that may have lost its promises.
-    pub(super) fn read_epoch(&mut self, node: usize, process: &mut Process, volume: StripeRef<'_>) {
-        let members = volume.set.members.iter().map(|member| member.replica).collect();
+    pub(super) fn read_epoch(&mut self, node: usize, process: &mut Process, stripe: StripeRef<'_>) {
+        let members = stripe.set.members.iter().map(|member| member.replica).collect();
         let (epoch, generation) = (Epoch::ZERO, NO_GENERATION);
-        let command = Command::ChangeSet { stripe: volume.id, epoch, generation, members };
-        self.change_own_set(node, process, volume.id, command);
+        let command = Command::ChangeSet { stripe: stripe.id, epoch, generation, members };
+        self.change_own_set(node, process, stripe.id, command);
     }
 
     /// Proposes a replica set change for a damaged replica, one at a time for each volume.

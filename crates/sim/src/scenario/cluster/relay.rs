@@ -103,9 +103,9 @@ impl Process {
 }
 
 /// Whether a node serves a volume to clients.
-pub(super) fn is_offered(view: &Catalogue, volume: StripeRef<'_>, node: NodeId) -> bool {
-    volume.volume.attached.is_some_and(|at| at.node == node)
-        || view.relays(volume.id.volume()).any(|relays| relays == node)
+pub(super) fn is_offered(view: &Catalogue, stripe: StripeRef<'_>, node: NodeId) -> bool {
+    stripe.volume.attached.is_some_and(|at| at.node == node)
+        || view.relays(stripe.id.volume()).any(|relays| relays == node)
 }
 
 impl World {
@@ -115,17 +115,17 @@ impl World {
             return;
         }
         let (view, me) = (Rc::clone(&process.view), self.machines[node].id);
-        for volume in view.stripes() {
-            let Some(at) = volume.volume.attached.filter(|_| is_offered(&view, volume, me)) else {
-                self.disconnect_clients(process, volume.id);
+        for stripe in view.stripes() {
+            let Some(at) = stripe.volume.attached.filter(|_| is_offered(&view, stripe, me)) else {
+                self.disconnect_clients(process, stripe.id);
                 continue;
             };
-            let geometry = geometry(volume.volume.size_bytes, volume.volume.logical_block_bytes);
-            match process.routes.relayed.get_mut(&volume.id) {
+            let geometry = geometry(stripe.volume.size_bytes, stripe.volume.logical_block_bytes);
+            match process.routes.relayed.get_mut(&stripe.id) {
                 Some(relayed) => {
                     relayed.relay.set_geometry(geometry);
                     if std::mem::replace(&mut relayed.engine, at.node) != at.node {
-                        self.hang_up_relay(process, volume.id);
+                        self.hang_up_relay(process, stripe.id);
                     }
                 }
                 None if at.node != me => {
@@ -136,14 +136,14 @@ impl World {
                     let relay = Relay::new(self.pool.clone(), geometry, identity);
                     let relayed =
                         RelayedVolume { relay, engine: at.node, conn: None, dial_at_ns: 0 };
-                    process.routes.relayed.insert(volume.id, relayed);
+                    process.routes.relayed.insert(stripe.id, relayed);
                 }
                 None => {}
             }
             if at.node == me {
-                self.begin_leaving(process, &view, volume);
+                self.begin_leaving(process, &view, stripe);
             } else {
-                process.routes.leaving.remove(&volume.id);
+                process.routes.leaving.remove(&stripe.id);
             }
         }
     }
@@ -179,30 +179,30 @@ impl World {
     }
 
     /// Pauses the clients of a local engine that the catalogue wants to move.
-    fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, volume: StripeRef<'_>) {
+    fn begin_leaving(&mut self, process: &mut Process, view: &Catalogue, stripe: StripeRef<'_>) {
         let serves = process
             .core
-            .attached_volume_of(volume.id)
+            .attached_volume_of(stripe.id)
             .filter(|attached_volume| process.core.is_serving(*attached_volume));
-        let Some(to) = view.moves_to(volume.id.volume()).filter(|_| serves.is_some()) else {
+        let Some(to) = view.moves_to(stripe.id.volume()).filter(|_| serves.is_some()) else {
             return;
         };
         let reached = self.node_of(to).and_then(|to| process.pairs.get(&to));
-        if !reached.is_some_and(|pair| pair.open) || process.routes.leaving.contains_key(&volume.id)
+        if !reached.is_some_and(|pair| pair.open) || process.routes.leaving.contains_key(&stripe.id)
         {
             return;
         }
-        process.connections.entry(volume.id).or_default().pause();
-        let nodes = process.routes.nodes.iter().filter(|((of, _), _)| *of == volume.id);
+        process.connections.entry(stripe.id).or_default().pause();
+        let nodes = process.routes.nodes.iter().filter(|((of, _), _)| *of == stripe.id);
         nodes.for_each(|(_, connections)| connections.stop());
         let until_ns = self.now_ns() + PAUSE_NS;
         let leaving = PendingHandOver {
             to,
-            epoch: volume.volume.epoch,
+            epoch: stripe.volume.epoch,
             step: HandOverStep::Pausing,
             until_ns,
         };
-        process.routes.leaving.insert(volume.id, leaving);
+        process.routes.leaving.insert(stripe.id, leaving);
         process.needs_turn = true;
     }
 

@@ -154,10 +154,10 @@ impl World {
 
     /// Executes the scrub's next step. Returns the delay until the following one, or `None` when
     /// done.
-    fn decide(&mut self, index: usize, run: &mut ScrubRun, volume: StripeRef<'_>) -> Option<u64> {
+    fn decide(&mut self, index: usize, run: &mut ScrubRun, stripe: StripeRef<'_>) -> Option<u64> {
         let (node, step) = (run.node, run.scrub.step());
-        self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", volume.id));
-        let (members, began_ms) = (&volume.set.members, self.time_at(node).boot_ms);
+        self.trace.note(&[120, node as u64], || format!("{node}: scrub {}: {step:?}", stripe.id));
+        let (members, began_ms) = (&stripe.set.members, self.time_at(node).boot_ms);
         let mut begin = |walk| {
             let (members, questions) = (members.clone(), Vec::new());
             run.walking = Some(ActiveWalk { walk, members, began_ms, questions, awaited: None });
@@ -169,13 +169,13 @@ impl World {
                 begin(Walk::of_snapshot(members.len(), of, slots))
             }
             ScrubStep::RepairSnapshot(snapshot, blocks) => {
-                let repair = |block| self.begin_repair(node, volume, snapshot, block);
+                let repair = |block| self.begin_repair(node, stripe, snapshot, block);
                 run.repairs = blocks.into_iter().map(repair).collect();
                 Some(0)
             }
             ScrubStep::Repair(blocks) => {
                 let core = self.reach(node, node)?;
-                let Some(attached_volume) = core.attached_volume_of(volume.id) else {
+                let Some(attached_volume) = core.attached_volume_of(stripe.id) else {
                     return Some(REST_NS);
                 };
                 blocks.into_iter().for_each(|block| core.repair(attached_volume, block));
@@ -198,7 +198,7 @@ impl World {
     fn advance_walk(
         &mut self,
         run: &mut ScrubRun,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
     ) -> Result<u64, Violation> {
         let Some(walking) = &mut run.walking else { return Ok(0) };
         let (node, now_ns, now_ms) = (run.node, self.now_ns(), self.time_at(run.node).boot_ms);
@@ -209,7 +209,7 @@ impl World {
             return Ok(0);
         }
         if let Some(asked) = walking.questions.pop() {
-            if let Err(why) = self.send_walk_request(node, volume.id, walking, asked) {
+            if let Err(why) = self.send_walk_request(node, stripe.id, walking, asked) {
                 walking.walk.answered(asked.0, WalkResponse::Failed(why));
             }
             return Ok(0);
@@ -219,7 +219,7 @@ impl World {
             WalkStep::AskEngine => {
                 let commit = self.reach(node, node).and_then(|core| {
                     let attached_volume = core
-                        .attached_volume_of(volume.id)
+                        .attached_volume_of(stripe.id)
                         .filter(|attached_volume| core.is_serving(*attached_volume))?;
                     Some(core.engine(attached_volume)?.commit_lsn())
                 });
@@ -231,10 +231,10 @@ impl World {
                     if let Some(core) =
                         self.node_of(member.node).and_then(|to| self.reach(node, to))
                     {
-                        drop(core.of_disk(member.disk).release(member.disk, volume.id));
+                        drop(core.of_disk(member.disk).release(member.disk, stripe.id));
                     }
                 }
-                self.check_walk(volume.id, &walked)?;
+                self.check_walk(stripe.id, &walked)?;
                 run.scrub.compared(&walked, now_ms - walking.began_ms);
                 run.walking = None;
             }

@@ -67,7 +67,7 @@ impl Task<'_> {
             }
             InflowGuard::Doubtful => {
                 return Err(Error::Volume(format!(
-                    "the catalogue was recovered, and does not know whether this copy had ended; \
+                    "after a recovery, the catalogue does not know whether this copy had ended; \
                      run `{}` if it had, and otherwise give --resume",
                     advice::resolve_as_ended(&volume.name)
                 )));

@@ -22,23 +22,23 @@ impl World {
     pub(super) fn begin_repair(
         &mut self,
         node: usize,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
         snapshot: SnapshotId,
         block: BlockNo,
     ) -> BlockRepair {
         let read = SnapshotRequest::ReadBlock { snapshot, block };
-        let awaited = self.ask_replicas(node, volume, &volume.set.members, &read);
+        let awaited = self.ask_replicas(node, stripe, &stripe.set.members, &read);
         let until_ns = self.now_ns() + READ_MAX_NS;
         BlockRepair { snapshot, block, awaited, intact: None, corrupt: Vec::new(), until_ns }
     }
 
     /// Rewrites the blocks whose copies were all read, and removes the repairs that have ended.
-    pub(super) fn continue_repairs(&mut self, run: &mut ScrubRun, volume: StripeRef<'_>) {
+    pub(super) fn continue_repairs(&mut self, run: &mut ScrubRun, stripe: StripeRef<'_>) {
         run.repairs.retain_mut(|repair| {
             if let Some(data) = repair.intact.take_if(|_| repair.awaited.is_empty()) {
                 let BlockRepair { snapshot, block, .. } = *repair;
                 let rewrite = SnapshotRequest::RepairBlock { snapshot, block, data };
-                repair.awaited = self.ask_replicas(run.node, volume, &repair.corrupt, &rewrite);
+                repair.awaited = self.ask_replicas(run.node, stripe, &repair.corrupt, &rewrite);
             }
             !repair.awaited.is_empty() && self.now_ns() < repair.until_ns
         });
@@ -47,14 +47,14 @@ impl World {
     fn ask_replicas(
         &mut self,
         node: usize,
-        volume: StripeRef<'_>,
+        stripe: StripeRef<'_>,
         members: &[ReplicaMember],
         request: &SnapshotRequest,
     ) -> BTreeMap<CallId, ReplicaMember> {
         let ask = |member: &ReplicaMember| {
             let to = self.node_of(member.node)?;
             let tag = self.reach(node, to)?.call(member.disk, |core| {
-                core.snapshot_request(member.disk, volume.id, request.clone())
+                core.snapshot_request(member.disk, stripe.id, request.clone())
             });
             Some((self.call_id(to, tag.ok()?), *member))
         };
