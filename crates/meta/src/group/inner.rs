@@ -1,6 +1,7 @@
 //! A running group: Raft, its store, and its status.
 
 use super::bootstrap::{Acceptor, InitialMembership};
+use super::elections::Abstention;
 use super::level::{self, LevelState};
 use super::message::{Discovery, NodeAddress};
 use super::network::{Network, NetworkContext};
@@ -53,6 +54,7 @@ pub(crate) struct GroupInner {
     /// The last leader with a lower vote than this node's, and whether the logs have been compared.
     pub(crate) lower_leader: watch::Sender<Option<(crate::raft::Vote, bool)>>,
     pub(crate) levels: LevelState,
+    pub(crate) abstentions: Mutex<BTreeSet<Abstention>>,
     /// True from shutdown on.
     pub(crate) stop: watch::Sender<bool>,
 }
@@ -152,6 +154,7 @@ impl GroupInner {
             lost_catalogue,
             lower_leader: watch::Sender::new(None),
             levels: LevelState::default(),
+            abstentions: Mutex::default(),
             stop: watch::Sender::new(false),
         };
         inner.status.send_replace(inner.read_status());

@@ -3,6 +3,7 @@
 mod address_overrides;
 mod bootstrap;
 mod discovery;
+mod elections;
 mod erase;
 mod fork;
 mod formation;
@@ -108,6 +109,7 @@ impl MetaGroup {
             spawn(Box::pin(inner.clone().observe()));
         } else {
             spawn(Box::pin(inner.clone().run_discovery()));
+            spawn(Box::pin(inner.clone().elect_despite_late_votes()));
             spawn(Box::pin(inner.clone().manage(tuning)));
             spawn(Box::pin(inner.clone().watch_for_fork()));
             spawn(Box::pin(inner.clone().compare_with_lower_leaders()));

@@ -1,6 +1,7 @@
 //! Raft's messages over the [`Transport`].
 
 use super::address_overrides::AddressOverrides;
+use super::elections::LateVotes;
 use super::message::{
     self, AppendResultRepr, Discovery, Envelope, GroupRequest, GroupResponse, RefusalReason,
 };
@@ -52,6 +53,7 @@ pub(crate) struct NetworkContext {
     /// The last contact with a leader. Raft alone is not enough, because a learner remembers its
     /// last leader indefinitely.
     pub(crate) leader_contact: LeaderContact,
+    pub(crate) late_votes: LateVotes,
     /// See [`MetaGroup::set_isolated`](super::MetaGroup::set_isolated).
     isolated: AtomicBool,
 }
@@ -88,6 +90,7 @@ impl NetworkContext {
             peer_history: PeerHistory::default(),
             responders: RecentResponders::default(),
             leader_contact: LeaderContact::default(),
+            late_votes: LateVotes::default(),
             isolated: AtomicBool::new(false),
         }
     }
@@ -221,8 +224,14 @@ impl RaftPeer {
             let error = CallError(ISOLATED.to_owned(), None);
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
-        let to = Some(self.target.0);
-        match self.shared.ask(to, &self.address, request, within).await {
+        let answer = match request {
+            GroupRequest::Vote { .. } => {
+                let voter = (self.target.0, self.address.clone());
+                self.shared.clone().ask_for_vote(voter, request, within).await
+            }
+            _ => self.shared.ask(Some(self.target.0), &self.address, request, within).await,
+        };
+        match answer {
             Ok(answer) => {
                 self.shared.responders.note(self.target.0);
                 Ok(answer)

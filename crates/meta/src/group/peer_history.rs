@@ -5,6 +5,7 @@
 //! queries its peers at startup. A leader remembers its followers' acknowledgements, and they
 //! remember its commits, but only as long as their processes run.
 
+use super::elections::Abstention;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use super::network::NetworkContext;
@@ -130,10 +131,10 @@ impl GroupInner {
     /// Disables campaigning until this node has regained its lost entries.
     pub(crate) async fn campaign_when_caught_up(self: Arc<Self>) {
         let Some(lost_id) = self.lost_log_id else { return };
-        self.raft.runtime_config().elect(false);
+        self.abstain(Abstention::LostEntries, true);
         let mut data = self.raft.data_metrics();
         if data.wait_for(|data| data.last_log >= Some(lost_id)).await.is_ok() {
-            self.raft.runtime_config().elect(true);
+            self.abstain(Abstention::LostEntries, false);
             tracing::info!("this node's metadata has caught up");
         }
     }

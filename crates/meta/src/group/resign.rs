@@ -1,5 +1,6 @@
 //! Leadership transfer before a shutdown, which avoids waiting for an election timeout.
 
+use super::elections::Abstention;
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse};
 use holdfast_types::NodeId;
@@ -15,7 +16,7 @@ impl GroupInner {
     /// Stops campaigning, and transfers leadership if this node leads. A stopping node still sends
     /// requests for a while, but no longer receives any.
     pub(crate) async fn resign(&self) {
-        self.raft.runtime_config().elect(false);
+        self.abstain(Abstention::Resigned, true);
         if !self.leads() {
             return;
         }

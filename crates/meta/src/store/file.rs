@@ -29,6 +29,9 @@ struct SpaceWaitState {
     /// The number of injected write and flush failures that remain.
     #[cfg(test)]
     faults: u32,
+    /// The injected delay of each flush.
+    #[cfg(test)]
+    flush_delay: Duration,
 }
 
 impl FreeSpaceGate {
@@ -54,6 +57,12 @@ impl FreeSpaceGate {
         let mut waiting = self.waiting();
         self.shared.1.wait_while_for(&mut waiting, allowed, within);
         waiting.allowed
+    }
+
+    /// Makes every flush take `delay` longer.
+    #[cfg(test)]
+    pub(crate) fn delay_flushes(&self, delay: Duration) {
+        self.waiting().flush_delay = delay;
     }
 
     /// Makes the next `count` writes and flushes fail.
@@ -144,6 +153,11 @@ impl StorageBackend for StoreFile {
     /// A flush is never retried, because the state of the data is unknown after a failed one.
     fn sync_data(&self) -> io::Result<()> {
         self.space_gate.fault()?;
+        #[cfg(test)]
+        {
+            let delay = self.space_gate.waiting().flush_delay;
+            std::thread::sleep(delay);
+        }
         self.file.sync_data()
     }
 

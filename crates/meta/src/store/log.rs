@@ -7,6 +7,7 @@ use crate::raft::{Entry, LogId, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader, StorageIOError};
 use redb::{Durability, ReadableTable as _};
+use std::time::{Duration, Instant};
 use std::{fmt::Debug, ops::RangeBounds};
 use tokio::sync::watch;
 
@@ -20,12 +21,18 @@ pub(crate) struct LogStore {
     store: MetaStore,
     /// The last entry that the stored snapshot covers. Later entries are never purged.
     snapshot_coverage: watch::Receiver<RaftSnapshotCoverage>,
+    vote_write_time: watch::Sender<Duration>,
 }
 
 impl LogStore {
     /// Opens the log of `store`, with the snapshot coverage that its state machine publishes.
     pub(crate) fn new(store: MetaStore, coverage: watch::Receiver<RaftSnapshotCoverage>) -> Self {
-        Self { store, snapshot_coverage: coverage }
+        Self { store, snapshot_coverage: coverage, vote_write_time: watch::Sender::default() }
+    }
+
+    /// How long the last vote took to become durable.
+    pub(crate) fn vote_write_times(&self) -> watch::Receiver<Duration> {
+        self.vote_write_time.subscribe()
     }
 
     /// A log without a state machine, which purges without waiting for a snapshot.
@@ -138,8 +145,9 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let form = VoteRepr::from(*vote);
+        let (form, began) = (VoteRepr::from(*vote), Instant::now());
         let saved = self.store.run(move |store| store.put(key::VOTE, &form)).await;
+        self.vote_write_time.send_replace(began.elapsed());
         saved.map_err(|error| StorageIOError::write_vote(&error).into())
     }
 

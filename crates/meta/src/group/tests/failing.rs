@@ -22,6 +22,21 @@ async fn a_new_leader_is_elected_after_the_leader_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_with_slow_disks_elect_a_leader() {
+    for slow in [1, 2] {
+        let (_world, mut hosts) = registered(3, 1).await;
+        let leader = leader_of(&hosts.iter().collect::<Vec<_>>()).await.id;
+        let mut leader = hosts.remove(hosts.iter().position(|host| host.id == leader).unwrap());
+        for host in &hosts[..slow] {
+            host.group().inner.store.space_gate().delay_flushes(Duration::from_millis(250));
+        }
+        leader.stop().await;
+        propose(&hosts[0], mark(10)).await.unwrap();
+        assert_eq!(hosts[1].current_marks().await, [10]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_node_catches_up_and_reads_nothing_stale() {
     let (world, hosts) = registered(3, 1).await;
     let all: Vec<&Host> = hosts.iter().collect();
