@@ -91,7 +91,9 @@ pub(crate) async fn rejoin(security: Arc<Security>, config: SecurityConfig, seed
     let mut logged = BTreeSet::new();
     loop {
         sleep(REJOIN_INTERVAL).await;
-        if security.cluster.meta.status().leader.is_some() {
+        let meta = &security.cluster.meta;
+        // A node that is becoming a storage node still names the last leader that it observed.
+        if meta.is_compute() && meta.status().leader.is_some() {
             logged.clear();
             continue;
         }

@@ -363,17 +363,21 @@ impl RunningNode {
     async fn start(&mut self, config: &Config) -> Result<Ready, NodeError> {
         let keys = security::run(self.context.security.clone(), config.seeds.clone());
         self.reconciling.spawn(keys);
+        let mut until_joined = Tasks::default();
         if let Some(token) = &config.security.join_token {
-            enrol::join(&self.context.security, token, &config.seeds).await?;
+            let (security, cluster) = (&self.context.security, &self.context.cluster);
+            enrol::join(security, token, &config.seeds).await?;
+            let rejoin =
+                enrol::rejoin(security.clone(), config.security.clone(), config.seeds.clone());
             if config.is_compute {
-                self.reconciling.spawn(enrol::rejoin(
-                    self.context.security.clone(),
-                    config.security.clone(),
-                    config.seeds.clone(),
-                ));
+                self.reconciling.spawn(rejoin);
+            } else if cluster.catalogue().is_compute(cluster.me.id) {
+                // A compute node that restarts as a storage node may have been forgotten too.
+                until_joined.spawn(rejoin);
             }
         }
         self.join().await?;
+        drop(until_joined);
         new_drives::open_all(&self.context, std::mem::take(&mut self.new_drives)).await?;
         let monitoring = self.acceptor.monitor_clients().await;
         monitoring.map_err(|_| NodeError::shard_gone())?;
