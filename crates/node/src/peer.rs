@@ -4,6 +4,7 @@
 
 mod backup_query;
 mod diagnostics_query;
+mod encoding;
 mod error;
 #[cfg(test)]
 mod golden;
@@ -14,6 +15,7 @@ mod pool;
 mod prober;
 mod query;
 mod records;
+mod reports;
 mod routes;
 mod snapshot_query;
 mod space_query;
@@ -33,12 +35,13 @@ pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped}
 pub(crate) use paths::{PathFault, Symptom};
 pub(crate) use pool::PeerPool;
 pub(crate) use prober::probe_paths;
-pub(crate) use query::{
-    ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
-    OrphanReplica, PeerQuery, PeerResponse, RebuildReport, ReplicaReport, ScrubRecord,
-    SlotChecksums, SurvivingState, UsageReport,
-};
+pub(crate) use query::{PeerQuery, PeerResponse};
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
+pub(crate) use reports::{
+    ClientReport, DiskReport, EngineReport, LocalEvent, LogEnd, MemberReport, NodeReport,
+    OrphanReplica, RebuildReport, ReplicaReport, ScrubRecord, SlotChecksums, SurvivingState,
+    UsageReport,
+};
 pub(crate) use routes::Router;
 pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
 pub(crate) use space_query::{Room, SpaceQuery, SpaceResponse};

@@ -16,12 +16,6 @@ const LARGE: &str = "meta length > 1200";
 /// The time in which new nodes open the connections of their probes, which no command shows.
 const PROBES_STARTED: Duration = Duration::from_secs(5);
 
-/// Drops the packets that arrive at `node` and match an nft(8) expression, until the network heals.
-fn drop_at(cluster: &Cluster, node: usize, packets: &str) {
-    let rule = format!("add rule inet cut in iifname eth0 {packets} drop");
-    tools::succeed(cluster.network().command(node, "nft").arg(rule)).unwrap();
-}
-
 fn leader(cluster: &Cluster) -> usize {
     let find = |status: &Value| {
         let leader = items(&status["nodes"]).find(|node| node["role"] == "leader")?;
@@ -56,7 +50,7 @@ fn heal(cluster: &Cluster) {
 #[test]
 fn an_idle_node_that_receives_no_large_packets_is_named_by_every_node() {
     let cluster = &Cluster::formed(Setup::three().in_namespaces());
-    drop_at(cluster, 2, LARGE);
+    cluster.network().drop_at(2, LARGE).unwrap();
     (0..3).for_each(|asked| until_blamed(cluster, asked, 2, "drops large packets"));
     heal(cluster);
 }
@@ -69,7 +63,7 @@ fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     write(cluster, 0, 0..1, 1);
     let from_engine = format!("ip saddr {} {LARGE}", cluster.network().address(0));
-    (1..3).for_each(|node| drop_at(cluster, node, &from_engine));
+    (1..3).for_each(|node| cluster.network().drop_at(node, &from_engine).unwrap());
     let began = Instant::now();
     let repaired = scope(|scope| {
         let writer = scope.spawn(|| write(cluster, 0, 0..1, 2));
@@ -96,7 +90,7 @@ fn a_leader_behind_a_firewall_gives_way_to_the_majority() {
     cluster.run_at(0, "volume detach demo");
     let old = leader(cluster);
     let other = (old + 1) % 3;
-    drop_at(cluster, old, &format!("tcp dport {PEER_PORT}"));
+    cluster.network().drop_at(old, &format!("tcp dport {PEER_PORT}")).unwrap();
     cluster.until_at(other, "status", |status| {
         items(&status["nodes"]).any(|it| it["role"] == "leader" && it["name"] != cluster.name(old))
     });
@@ -135,7 +129,7 @@ fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     let mut client = nbd(cluster, 2, VOLUME);
     cluster.run_at(0, "volume qos demo --max-iops 1000");
     let from_relay = format!("ip saddr {} {LARGE}", cluster.network().address(2));
-    (0..2).for_each(|node| drop_at(cluster, node, &from_relay));
+    (0..2).for_each(|node| cluster.network().drop_at(node, &from_relay).unwrap());
     let began = Instant::now();
     scope(|scope| {
         scope.spawn(|| assert_eq!(client.write(0, &[3; 4096]), 0));
@@ -175,7 +169,10 @@ fn a_firewall_that_blocks_only_new_connections_is_named() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     let sick = leader(cluster);
     sleep(PROBES_STARTED);
-    drop_at(cluster, sick, &format!("tcp dport {PEER_PORT} tcp flags & (syn | ack) == syn"));
+    cluster
+        .network()
+        .drop_at(sick, &format!("tcp dport {PEER_PORT} tcp flags & (syn | ack) == syn"))
+        .unwrap();
     // The summary says "is cut" if a starved node has lost its established connections too.
     (0..3).for_each(|asked| until_blamed(cluster, asked, sick, "network"));
     cluster.run_at((sick + 1) % 3, "node tag node1 changed");
@@ -188,7 +185,7 @@ fn a_wrong_mtu_is_named_although_it_stops_tls_handshakes() {
     let cluster = &Cluster::formed(Setup { secure: true, ..Setup::three().in_namespaces() });
     sleep(PROBES_STARTED);
     for port in ["sport", "dport"] {
-        drop_at(cluster, 2, &format!("tcp {port} {PEER_PORT} meta length > 400"));
+        cluster.network().drop_at(2, &format!("tcp {port} {PEER_PORT} meta length > 400")).unwrap();
     }
     until_blamed(cluster, 0, 2, "drops large packets");
     heal(cluster);
@@ -201,7 +198,10 @@ fn a_relay_takes_a_detour_until_its_link_is_repaired() {
         cluster.run_at(0, "volume relay demo node3");
         block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
         write(cluster, 2, 0..1, 1);
-        drop_at(cluster, at, &format!("ip saddr {} {packets}", cluster.network().address(from)));
+        cluster
+            .network()
+            .drop_at(at, &format!("ip saddr {} {packets}", cluster.network().address(from)))
+            .unwrap();
         let began = Instant::now();
         write(cluster, 2, 0..1, 2);
         println!("the write took {:?}", began.elapsed());
@@ -228,7 +228,7 @@ fn forget_connections(cluster: &Cluster, node: usize) {
         .filter_map(|it| it.split_whitespace().nth(2)?.rsplit(':').next())
         .collect();
     assert!(!ports.is_empty(), "{listed}");
-    drop_at(cluster, node, &format!("tcp dport {{ {} }}", ports.join(", ")));
+    cluster.network().drop_at(node, &format!("tcp dport {{ {} }}", ports.join(", "))).unwrap();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Pins the bytes of every query and response. A released line of the file must never change.
 
-use super::query::{decode_response, encode_query, encode_response};
+use super::encoding::{decode_response, encode_query, encode_response};
 use super::*;
 use crate::storage::space::SpaceReport;
 use bytes::Buf;

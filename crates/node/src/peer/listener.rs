@@ -1,6 +1,6 @@
 //! Accepts and dispatches connections from other nodes.
 
-use super::{PeerPool, level_of, query, tunnel};
+use super::{PeerPool, encoding, level_of, tunnel};
 use bytes::Bytes;
 use holdfast_engine::runtime::ShardHandle;
 use holdfast_io::net::{Address, Listener, Stream};
@@ -196,40 +196,40 @@ impl PeerListener {
                 // it reconnects.
                 return;
             }
-            let answer = match query::decode_request(request.into()) {
-                query::PeerRequest::Meta(request) => self.handler.meta(supported, request).await,
+            let answer = match encoding::decode_request(request.into()) {
+                encoding::PeerRequest::Meta(request) => self.handler.meta(supported, request).await,
                 // Only members of the cluster may send queries.
-                query::PeerRequest::Query(question) if hello.cluster.is_some() => {
-                    query::encode_response(&self.handler.ask(question).await)
+                encoding::PeerRequest::Query(question) if hello.cluster.is_some() => {
+                    encoding::encode_response(&self.handler.ask(question).await)
                 }
-                query::PeerRequest::Query(_) => {
+                encoding::PeerRequest::Query(_) => {
                     let reason = "the node must join the cluster first".to_owned();
-                    query::encode_response(&super::PeerResponse::Failed(reason))
+                    encoding::encode_response(&super::PeerResponse::Failed(reason))
                 }
-                query::PeerRequest::Echo { padding_bytes } => {
+                encoding::PeerRequest::Echo { padding_bytes } => {
                     let path = self.links.paths.lock().probed_by(hello.from);
-                    query::encode_echo_answer(path, padding_bytes)
+                    encoding::encode_echo_answer(path, padding_bytes)
                 }
                 // The receiver takes this node's membership and release for those of the sender.
-                query::PeerRequest::Forward { to, needs, request }
+                encoding::PeerRequest::Forward { to, needs, request }
                     if hello.cluster.is_some() && hello.version == PROTOCOL_VERSION =>
                 {
                     tokio::select! {
                         answer = self.links.forward(to, needs, request) => {
-                            query::encode_forwarded(answer)
+                            encoding::encode_forwarded(answer)
                         }
                         // The sender closes the connection at its own deadline.
                         _ = stream.read_u8() => return,
                     }
                 }
-                query::PeerRequest::Tunnel { to } if hello.cluster.is_some() => {
+                encoding::PeerRequest::Tunnel { to } if hello.cluster.is_some() => {
                     return tunnel::serve(&self.links, stream, to).await;
                 }
-                query::PeerRequest::Forward { .. } | query::PeerRequest::Tunnel { .. } => {
+                encoding::PeerRequest::Forward { .. } | encoding::PeerRequest::Tunnel { .. } => {
                     let reason = "a node forwards only for members that run its release";
-                    query::encode_forwarded(Err(super::QueryError::Failed(reason.to_owned())))
+                    encoding::encode_forwarded(Err(super::QueryError::Failed(reason.to_owned())))
                 }
-                query::PeerRequest::Malformed(error) => {
+                encoding::PeerRequest::Malformed(error) => {
                     return tracing::warn!(peer, from = %hello.from, error, "cannot decode a peer request");
                 }
             };

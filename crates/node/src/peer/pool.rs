@@ -2,9 +2,8 @@
 //! which avoids head-of-line blocking. While the path to a node fails, another node forwards them.
 
 use super::{
-    NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of,
+    NodeIdentity, PeerQuery, PeerResponse, QueryError, encoding, level_of,
     paths::{Endpoint, PathFault, PathTable},
-    query,
     routes::Routes,
 };
 use bytes::{Buf, Bytes};
@@ -85,11 +84,11 @@ impl PeerPool {
         question: &PeerQuery,
         within: Duration,
     ) -> Result<PeerResponse, QueryError> {
-        let request = query::encode_query(question);
+        let request = encoding::encode_query(question);
         match timeout(within, self.exchange(Some(node), address, question.minimum_level(), request))
             .await
         {
-            Ok(answer) => query::decode_response(&answer?),
+            Ok(answer) => encoding::decode_response(&answer?),
             Err(_) => Err(QueryError::TimedOut { within_ms: within.as_millis() }),
         }
     }
@@ -117,20 +116,20 @@ impl PeerPool {
         needs: FeatureLevel,
         request: impl Buf,
     ) -> Result<Vec<u8>, QueryError> {
-        let request = query::encode_forward(to, needs, request);
+        let request = encoding::encode_forward(to, needs, request);
         let answer = self.exchange_directly(Some(via.0), &via.1, FeatureLevel::V8, request).await?;
-        query::decode_forwarded(&answer)
+        encoding::decode_forwarded(&answer)
     }
 
     /// Returns a stream whose bytes `via` passes to and from the peer address of the node `to`.
     pub(super) async fn open_tunnel(&self, via: NodeId, to: NodeId) -> Result<Stream, QueryError> {
         let (_, address) = self.paths.lock().endpoint(via).ok_or(QueryError::NoNode(via))?;
-        let frame = plain::encode_meta(query::encode_tunnel(to)).map_err(GreetingError::from)?;
+        let frame = plain::encode_meta(encoding::encode_tunnel(to)).map_err(GreetingError::from)?;
         let mut connection = self.dial(Some(via), &address).await?;
         if connection.level < FeatureLevel::V8 {
             return Err(QueryError::Unsupported(FeatureLevel::V8));
         }
-        query::decode_forwarded(&round_trip(&mut connection.stream, &frame).await?)?;
+        encoding::decode_forwarded(&round_trip(&mut connection.stream, &frame).await?)?;
         Ok(connection.stream)
     }
 
@@ -269,7 +268,7 @@ impl Transport for PeerPool {
     ) -> BoxFuture<'static, std::io::Result<Vec<u8>>> {
         let (links, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            let answer = links.exchange(to, &address, needs, query::wrap_meta(request)).await;
+            let answer = links.exchange(to, &address, needs, encoding::wrap_meta(request)).await;
             answer.map_err(std::io::Error::other)
         })
     }

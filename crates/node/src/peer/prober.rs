@@ -1,9 +1,8 @@
 //! Probes the paths to the other nodes with full-sized packets, in both directions (ADR 0107).
 
 use super::{
-    PeerPool, QueryError,
+    PeerPool, QueryError, encoding,
     paths::{Endpoint, Outcome, Probe, ReturnPath},
-    query,
 };
 use futures_util::future::join_all;
 use holdfast_io::net::{Stream, names};
@@ -105,16 +104,16 @@ pub(super) async fn passes(links: &PeerPool, to: NodeId, via: Option<NodeId>) ->
     if via.is_none() {
         return echo(links, &next, PADDING_BYTES).await.is_some();
     }
-    let request = query::encode_echo(PADDING_BYTES);
+    let request = encoding::encode_echo(PADDING_BYTES);
     answer(links.exchange_via(&next, to, FeatureLevel::V8, request)).await.is_some()
 }
 
 async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {
-    let request = query::encode_echo(padding_bytes);
+    let request = encoding::encode_echo(padding_bytes);
     answer(links.exchange_directly(Some(to.0), &to.1, FeatureLevel::V8, request)).await
 }
 
 async fn answer(exchange: impl Future<Output = Result<Vec<u8>, QueryError>>) -> Option<ReturnPath> {
     let bytes = timeout(ROUND, exchange).await.ok()?.ok()?;
-    query::decode_echo_answer(&bytes)
+    encoding::decode_echo_answer(&bytes)
 }

@@ -316,7 +316,7 @@ async fn a_member_forwards_requests_while_the_direct_path_hangs() {
 
     let newcomer = PeerPool::new(identity(4, None));
     for (from, to) in [(&newcomer, node), (&links, NodeId::from_u128(9))] {
-        let request = query::encode_query(&question(5));
+        let request = encoding::encode_query(&question(5));
         assert!(from.exchange_via(&via, to, FeatureLevel::V1, request).await.is_err());
     }
     assert_eq!([&helper, &target].map(|it| it.echo.asked.load(Ordering::Relaxed)), [0, 2]);

@@ -2,7 +2,7 @@
 //!
 //! The two ends authenticate and greet each other as usual, so the third node only copies bytes.
 
-use super::{PeerPool, QueryError, query};
+use super::{PeerPool, QueryError, encoding};
 use holdfast_io::net::{DetachedStream, Hangup, Stream};
 use holdfast_link::greeting::{self, GREETING_MAX, GreetingError};
 use holdfast_types::NodeId;
@@ -46,7 +46,7 @@ pub(super) async fn connect(
 /// Serves a member's request for a tunnel. The address comes from this node's own catalogue.
 pub(super) async fn serve(links: &PeerPool, mut near: Stream, to: NodeId) {
     let far = dial(links, to).await;
-    let answer = query::encode_forwarded(far.as_ref().map(|_| Vec::new()).map_err(Clone::clone));
+    let answer = encoding::encode_forwarded(far.as_ref().map(|_| Vec::new()).map_err(Clone::clone));
     let sent = greeting::send(&mut near, &Frame::Meta(answer));
     if let (Ok(()), Ok(far)) = (sent.await, far) {
         splice(near, far).await;

@@ -1,0 +1,258 @@
+//! What a node reports to its peers about its disks, engines and replicas. The encoding is
+//! positional, so a released type never changes.
+
+use super::{IoCounters, RecoveryReport};
+use holdfast_api::types::{ReplicaState, VolumeState};
+use holdfast_engine::runtime::CatchUpStatus;
+use holdfast_meta::LabelReport;
+use holdfast_replica::VolumeReport;
+use holdfast_types::{
+    BlockMask, DiskId, Epoch, Generation, HistoryId, Lsn, NodeId, ReplicaId, SLOT_BLOCKS, SlotNo,
+    VolumeId,
+};
+use serde::{Deserialize, Serialize};
+
+/// A replica of a volume that the catalogue does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OrphanReplica {
+    pub(crate) disk: DiskId,
+    pub(crate) label: LabelReport,
+}
+
+/// A slot's blocks and their checksums.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotChecksums {
+    pub(crate) slot: SlotNo,
+    /// Which blocks are present.
+    pub(crate) mask: BlockMask,
+    /// The checksums of the present blocks, in address order.
+    pub(crate) crcs: Vec<u32>,
+}
+
+impl SlotChecksums {
+    /// The checksum of a block, if it is present.
+    pub(crate) fn crc(&self, block: usize) -> Option<u32> {
+        let bits = u32::from(self.mask);
+        if block >= SLOT_BLOCKS || bits & (1 << block) == 0 {
+            return None;
+        }
+        let below = (bits & ((1 << block) - 1)).count_ones() as usize;
+        self.crcs.get(below).copied()
+    }
+}
+
+/// The state of a node's disks, engines and replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeReport {
+    pub(crate) version: String,
+    pub(crate) disks: Vec<DiskReport>,
+    pub(crate) engines: Vec<EngineReport>,
+    pub(crate) replicas: Vec<ReplicaReport>,
+    /// Volumes attached here that are not served, and why.
+    pub(crate) waiting: Vec<(VolumeId, String)>,
+}
+
+impl NodeReport {
+    /// The engine of a volume, if there is one.
+    pub(crate) fn engine(&self, volume: VolumeId) -> Option<&EngineReport> {
+        let at = self.engines.binary_search_by_key(&volume, |engine| engine.volume).ok()?;
+        self.engines.get(at)
+    }
+
+    /// A replica, if the node holds it.
+    pub(crate) fn replica(&self, replica: ReplicaId) -> Option<&ReplicaReport> {
+        self.replicas.get(self.replicas.binary_search_by_key(&replica, |held| held.replica).ok()?)
+    }
+
+    /// Prepares a received report for [`Self::engine`] and [`Self::replica`].
+    pub(crate) fn sorted(mut self) -> Self {
+        self.engines.sort_by_key(|engine| engine.volume);
+        self.replicas.sort_by_key(|held| held.replica);
+        self
+    }
+}
+
+/// The state of a disk on the reporting node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DiskReport {
+    pub(crate) disk: DiskId,
+    pub(crate) path: String,
+    pub(crate) capacity_bytes: u64,
+    pub(crate) backend: String,
+    pub(crate) free_bytes: u64,
+    pub(crate) wal_free_bytes: u64,
+    pub(crate) failure: Option<String>,
+    pub(crate) recovery: RecoveryReport,
+}
+
+/// The state of an engine on the reporting node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EngineReport {
+    pub(crate) volume: VolumeId,
+    pub(crate) state: VolumeState,
+    /// Whether clients can open the volume, which they cannot with a maintenance engine.
+    pub(crate) serving: bool,
+    pub(crate) epoch: Epoch,
+    pub(crate) generation: Generation,
+    pub(crate) commit: Lsn,
+    pub(crate) last: Lsn,
+    pub(crate) size_bytes: u64,
+    pub(crate) read_only: bool,
+    pub(crate) sessions: u64,
+    pub(crate) in_flight: u64,
+    pub(crate) counters: IoCounters,
+    pub(crate) members: Vec<MemberReport>,
+}
+
+/// How a volume is used.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UsageReport {
+    /// One entry for each client host.
+    pub(crate) clients: Vec<ClientReport>,
+    /// Warnings about the volume's contents, such as a sector size mismatch.
+    pub(crate) notes: Vec<String>,
+}
+
+/// A machine's connections to a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClientReport {
+    /// The host's IP address, or a description if it is the local machine.
+    pub(crate) machine: String,
+    pub(crate) connected_s: u64,
+    pub(crate) connections: u64,
+}
+
+/// A replica as its engine sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    pub(crate) replica: ReplicaId,
+    pub(crate) node: NodeId,
+    pub(crate) state: ReplicaState,
+    pub(crate) matched: Lsn,
+}
+
+/// The state of a replica on the reporting node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    pub(crate) volume: VolumeId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) disk: DiskId,
+    pub(crate) blocks: u64,
+    pub(crate) last: Lsn,
+    pub(crate) commit: Lsn,
+    pub(crate) applied: Lsn,
+    pub(crate) fetched: Lsn,
+    pub(crate) suspect: bool,
+}
+
+/// The progress of a replica that is being rebuilt on the reporting node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RebuildReport {
+    /// The work that is done, in bytes. Releases before 0.6 count slots.
+    pub(crate) work_done: u64,
+    /// The estimate of all work in the same unit, or zero while only records are needed.
+    pub(crate) work_total: u64,
+    /// The amount of data copied so far.
+    pub(crate) bytes: u64,
+    /// The time since the rebuild started.
+    pub(crate) elapsed_ms: u64,
+}
+
+impl From<&CatchUpStatus> for RebuildReport {
+    fn from(CatchUpStatus { progress, for_ms, .. }: &CatchUpStatus) -> Self {
+        let (bytes, work_total) = (progress.bytes, progress.expected_bytes);
+        Self { work_done: bytes, work_total, bytes, elapsed_ms: *for_ms }
+    }
+}
+
+/// The state of one replica, which determines what could be recovered from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SurvivingState {
+    pub(crate) history: HistoryId,
+    /// The last record of the replica's log.
+    pub(crate) last: LogEnd,
+    /// The last record that a recovery from this replica would keep. A damaged log is truncated to
+    /// the records that are known to be committed.
+    pub(crate) recoverable: LogEnd,
+    /// The highest LSN that the replica knows to be committed.
+    pub(crate) commit: Lsn,
+    /// Whether the log may have lost acknowledged records.
+    pub(crate) damaged: bool,
+    /// Whether an unfinished rebuild or a reset may have left blocks newer than `recoverable`.
+    pub(crate) mixed: bool,
+}
+
+impl SurvivingState {
+    /// Whether the replica is intact, and knows that the records up to `lsn` are committed.
+    pub(crate) fn holds(&self, history: HistoryId, lsn: Lsn) -> bool {
+        self.history == history && self.commit >= lsn && !self.damaged && !self.mixed
+    }
+
+    pub(crate) fn of(held: &VolumeReport) -> Self {
+        let end = |lsn: Lsn| {
+            let span = held.epochs.iter().rev().find(|span| span.first <= lsn);
+            LogEnd { epoch: span.map_or(Epoch::ZERO, |span| span.epoch), lsn }
+        };
+        let recoverable = if held.suspect { held.commit_lsn } else { held.last_lsn };
+        Self {
+            history: held.history,
+            last: end(held.last_lsn),
+            recoverable: end(recoverable),
+            commit: held.commit_lsn,
+            damaged: held.suspect,
+            mixed: held.fetched_lsn > recoverable || held.map_lost,
+        }
+    }
+}
+
+/// A log position. Its order, by epoch and then by LSN, decides which log is more up to date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    pub(crate) epoch: Epoch,
+    pub(crate) lsn: Lsn,
+}
+
+/// An entry in a node's event log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalEvent {
+    /// The event's sequence number on its node.
+    pub(crate) number: u64,
+    /// Milliseconds since 1970.
+    pub(crate) at_ms: u64,
+    /// One sentence that begins with the event's subject, such as a volume.
+    pub(crate) what: String,
+}
+
+/// The result of a volume's last scrub, and the progress of the current one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ScrubRecord {
+    /// The Unix time at which the last scrub ended, or else at which this node first saw the
+    /// volume.
+    pub(crate) at_s: u64,
+    /// The number of blocks compared, or 0 before the first scrub.
+    pub(crate) blocks: u64,
+    /// The number of corrupt block copies that were repaired.
+    pub(crate) repaired: u64,
+    /// The number of other differences between replicas, including blocks that could not be
+    /// repaired.
+    pub(crate) different: u64,
+    /// The progress of a scrub that is running or queued.
+    pub(crate) percent: Option<u8>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_that_is_not_present_has_no_checksum() {
+        let sum = SlotChecksums {
+            slot: SlotNo::new(3),
+            mask: 0b1000_0000_0000_0101,
+            crcs: vec![10, 12, 25],
+        };
+        let all: Vec<_> = (0..17).map(|block| sum.crc(block)).collect();
+        assert_eq!((all[0], all[1], all[2], all[15]), (Some(10), None, Some(12), Some(25)));
+        assert_eq!(all.iter().flatten().count(), 3);
+    }
+}
