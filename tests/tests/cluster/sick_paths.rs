@@ -122,6 +122,18 @@ fn a_follower_without_a_link_to_the_leader_stays_current_and_stops_campaigning()
 }
 
 #[test]
+fn the_far_end_of_a_cut_link_is_never_called_down() {
+    let cluster = &Cluster::formed(Setup::three().in_namespaces());
+    sleep(PROBES_STARTED);
+    cluster.network().cut(0, 1).unwrap();
+    cluster.until_at(0, "status", |status| {
+        assert!(items(&status["conditions"]).all(|it| it["cause"] != "node-down"), "{status}");
+        items(&status["conditions"]).any(|it| it["cause"] == "network-partition")
+    });
+    heal(cluster);
+}
+
+#[test]
 fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     cluster.run_at(0, "volume relay demo node3");

@@ -6,6 +6,7 @@ use crate::peer::{
 };
 use holdfast_types::NodeId;
 use std::collections::BTreeMap;
+use tokio::task::JoinSet;
 
 impl Cluster {
     pub(crate) fn router(&self) -> Router {
@@ -19,6 +20,16 @@ impl Cluster {
     /// Whether another node forwards this node's requests to `node`.
     pub(crate) fn has_detour(&self, node: NodeId) -> bool {
         self.own_path_faults().iter().any(|fault| fault.to == node && fault.detour.is_some())
+    }
+
+    /// Looks for detours to `nodes`, which have not answered. Returns whether it has found any.
+    pub(crate) async fn find_detours(&self, nodes: Vec<NodeId>) -> bool {
+        let mut searches = JoinSet::new();
+        for node in nodes {
+            let links = self.links.clone();
+            searches.spawn(async move { links.find_detour(node).await });
+        }
+        searches.join_all().await.contains(&true)
     }
 
     /// Whether the path to `node` has a lasting fault and no detour.

@@ -174,6 +174,14 @@ impl PathTable {
         }
     }
 
+    /// Records a detour that was found between two rounds. The next round judges the path again.
+    pub(super) fn adopt_detour(&mut self, node: NodeId, via: NodeId) {
+        let Some(path) = self.paths.get_mut(&node) else { return };
+        let failure = path.failure.get_or_insert_default();
+        failure.last.detour = Some(via);
+        failure.alive_rounds = failure.alive_rounds.max(1);
+    }
+
     /// Records a probe from `node`, and returns the answer to it.
     pub(super) fn probed_by(&mut self, node: NodeId) -> ReturnPath {
         let reaches_majority = self.is_majority(|voter| voter == self.me || self.works(voter));

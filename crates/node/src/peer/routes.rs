@@ -73,6 +73,34 @@ impl Router {
     }
 }
 
+impl PeerPool {
+    /// Looks for a detour to `to` without waiting for the periodic probes, and returns whether
+    /// requests take one now. A node that is known to be down is refused by the forwarders at once.
+    pub(crate) async fn find_detour(&self, to: NodeId) -> bool {
+        let forwarders = self.paths.lock().forwarders(to);
+        let mut running = FuturesUnordered::new();
+        for via in forwarders.into_iter().take(RIVALS_MAX) {
+            running.push(async move { challenges(self, to, Some(via)).await.then_some(via) });
+        }
+        let first = async move {
+            while let Some(winner) = running.next().await {
+                if winner.is_some() {
+                    return winner;
+                }
+            }
+            None
+        };
+        let winner: Option<NodeId> = tokio::select! {
+            biased;
+            true = defends(self, to, None) => None,
+            winner = timeout(CHALLENGE_MAX, first) => winner.ok().flatten(),
+        };
+        let Some(via) = winner else { return false };
+        self.paths.lock().adopt_detour(to, via);
+        true
+    }
+}
+
 async fn check(links: PeerPool, to: NodeId) -> Route {
     // The table has no path to this node itself, and none below feature level 8.
     if links.paths.lock().endpoint(to).is_none() {

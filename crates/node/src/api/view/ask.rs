@@ -6,6 +6,7 @@ use crate::{
     context::NodeContext,
     diagnostics::diagnosis::{Conditions, Evidence},
     frontends::portals,
+    peer::QueryError,
 };
 use holdfast_meta::{Catalogue, Node};
 use holdfast_types::NodeId;
@@ -21,11 +22,21 @@ impl ClusterView {
         portal_nodes: Vec<NodeId>,
     ) -> Self {
         let cluster = &context.cluster;
-        let (reports, spaces, ()) = tokio::join!(
+        let (mut reports, mut spaces, ()) = tokio::join!(
             cluster.try_reports(scope),
             cluster.disk_space(scope),
             portals::refresh(cluster, &context.portals, portal_nodes)
         );
+        // A link that has just failed has no detour yet, and its far end would look down.
+        let mut missing = Vec::new();
+        for (node, report) in &reports {
+            if matches!(report, Err(QueryError::TimedOut { .. } | QueryError::Connection(_))) {
+                missing.push(*node);
+            }
+        }
+        if cluster.find_detours(missing).await {
+            (reports, spaces) = tokio::join!(cluster.try_reports(scope), cluster.disk_space(scope));
+        }
         let mut spaces = crate::storage::space::by_drive(spaces);
         // The view finds a replica's space by binary search.
         spaces.iter_mut().for_each(|space| space.replicas.sort_unstable());

@@ -29,7 +29,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
     // A node that is cut off from the leader sees no leader, although the others have a quorum.
     let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter))
-        || paths::faults(evidence).any(|(_, it)| it.to == evidence.me && it.is_lasting);
+        || paths::faults(evidence).any(|(_, it)| it.to == evidence.me && it.is_lasting)
+        || paths::faults(evidence).any(|(from, it)| from == evidence.me && it.detour.is_some());
     let has_quorum =
         (evidence.stale.is_none() || is_cut_off) && lost.len() * 2 < voters().count().max(1);
     for (&id, node) in &evidence.nodes {

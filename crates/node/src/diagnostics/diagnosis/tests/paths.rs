@@ -52,3 +52,10 @@ fn a_missing_dns_record_is_not_blamed_on_a_firewall() {
     let finding = &explanation.findings[0];
     assert!(finding.summary.contains("DNS") && !finding.remedy.contains("firewall"));
 }
+
+#[test]
+fn a_node_that_has_just_found_a_detour_does_not_blame_the_quorum() {
+    let mut evidence = Evidence { stale: Some("no leader".to_owned()), ..unprobed() };
+    fail(&mut evidence, 1, 2, false).detour = Some(node(3));
+    assert_problems(&evidence, &[]);
+}
