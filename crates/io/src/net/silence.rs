@@ -13,6 +13,10 @@ use std::{
 
 /// After this many doublings, the shortest retransmission timeout of 200 ms has grown to 3.2 s.
 const LONG_BACKOFF: u8 = 4;
+/// This many doublings suffice if the peer has acknowledged nothing meanwhile. One can be chance.
+const SILENT_BACKOFF: u8 = 2;
+/// The shortest time that those doublings take. A peer that drops data for lack of memory answers.
+const SILENT_BACKOFF_MS: u32 = 600;
 /// A live peer ignores window probes that follow each other closely, but never for this long.
 const PROBES_IGNORED_MS: u32 = 3000;
 
@@ -24,14 +28,16 @@ pub(super) fn silence(socket: BorrowedFd<'_>) -> Option<Duration> {
     Some(Duration::from_millis(silent_ms.into()))
 }
 
-/// Whether data or probes are unacknowledged, and TCP waits for seconds between its attempts.
+/// Whether data or probes are unacknowledged, and TCP waits ever longer between its attempts.
 pub(super) fn is_backing_off(socket: BorrowedFd<'_>) -> bool {
     tcp_info(socket).is_some_and(|info| is_stalled(&info))
 }
 
 /// A closed window raises the backoff too, and the answer to the latest probe may be on its way.
 fn is_stalled(info: &libc::tcp_info) -> bool {
-    let loses_data = info.tcpi_retransmits > 0 && info.tcpi_backoff >= LONG_BACKOFF;
+    let is_silent = info.tcpi_last_ack_recv >= SILENT_BACKOFF_MS;
+    let backoff_min = if is_silent { SILENT_BACKOFF } else { LONG_BACKOFF };
+    let loses_data = info.tcpi_retransmits > 0 && info.tcpi_backoff >= backoff_min;
     let loses_probes = info.tcpi_probes > 1 && info.tcpi_last_ack_recv >= PROBES_IGNORED_MS;
     loses_data || loses_probes
 }
@@ -75,6 +81,8 @@ mod tests {
             ("a window probe in flight", 0, 1, 7, 13_000, false),
             ("an ignored early window probe", 0, 2, 3, 1200, false),
             ("one lost packet", 1, 0, 1, 4000, false),
+            ("dropped data, but recent answers", 2, 0, 2, 100, false),
+            ("two timeouts without any answer", 2, 0, 2, 700, true),
             ("lost data", 4, 0, 4, 3000, true),
             ("lost keepalive probes", 0, 2, 0, 10_000, true),
         ] {

@@ -40,10 +40,10 @@ use tokio::{
 /// The idle time before the first keepalive probe. It is short, so that [`Stream::silence`] is
 /// meaningful for idle connections.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-/// The interval between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between unanswered keepalive probes. It costs a healthy connection no packets.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of unanswered probes after which the kernel drops the connection.
-const KEEPALIVE_PROBES: u32 = 6;
+const KEEPALIVE_PROBES: u32 = 30;
 /// The send buffer of a Unix socket, which does not grow by itself as TCP's does. With the default
 /// size, the sender and the receiver of a large reply take turns instead of running in parallel.
 const UNIX_SEND_BYTES: usize = 1 << 20;
