@@ -10,6 +10,7 @@ pub mod names;
 mod outbox;
 mod shutdown;
 mod silence;
+mod staggered;
 mod stream;
 pub mod tls;
 mod writable;

@@ -84,6 +84,11 @@ impl Wait {
         let entry = ((dependency, subject.to_string()), Instant::now());
         Self(REGISTER.lock().running.insert(entry))
     }
+
+    /// Ends a failed attempt. The wait counts from `since`, when the server began to fail.
+    pub(crate) fn fail(self, since: Instant) {
+        REGISTER.lock().running[self.0].1 = since;
+    }
 }
 
 impl Drop for Wait {

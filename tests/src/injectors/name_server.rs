@@ -1,10 +1,10 @@
-//! A name server that can fall silent.
+//! A name server that can fall silent or answer with errors.
 
 use super::wrap;
 use crate::cluster::{Cluster, PEER_PORT};
 use crate::{Error, Result, command};
 use std::net::{Ipv4Addr, UdpSocket};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +14,13 @@ const EXIT_MAX: Duration = Duration::from_millis(500);
 /// A DNS server in the namespace of one node, which resolves `nINDEX.test` to that node's address.
 #[derive(Debug)]
 pub struct NameServer {
-    is_down: Arc<AtomicBool>,
+    faults: Arc<Faults>,
+}
+
+#[derive(Debug, Default)]
+struct Faults {
+    is_down: AtomicBool,
+    response_code: AtomicU8,
 }
 
 impl NameServer {
@@ -28,15 +34,20 @@ impl NameServer {
         let socket = socket.map_err(Error::io("start a name server"))?;
         socket.set_read_timeout(Some(EXIT_MAX)).map_err(Error::io("set a timeout"))?;
         let addresses: Vec<_> = (0..cluster.len()).map(|it| network.address(it)).collect();
-        let is_down = Arc::new(AtomicBool::new(false));
-        let state = Arc::downgrade(&is_down);
+        let faults = Arc::new(Faults::default());
+        let state = Arc::downgrade(&faults);
         std::thread::spawn(move || serve(&socket, &addresses, &state));
-        Ok(Self { is_down })
+        Ok(Self { faults })
     }
 
     /// Sets whether the server ignores queries.
     pub fn set_down(&self, is_down: bool) {
-        self.is_down.store(is_down, Ordering::Relaxed);
+        self.faults.is_down.store(is_down, Ordering::Relaxed);
+    }
+
+    /// Sets the code of all answers: 0 for success, 2 for SERVFAIL, or 5 for REFUSED.
+    pub fn set_response_code(&self, code: u8) {
+        self.faults.response_code.store(code, Ordering::Relaxed);
     }
 }
 
@@ -54,14 +65,15 @@ pub fn start_by_name(cluster: &Cluster, node: usize, hosts: &[&str]) -> Result<(
     cluster.start_as(node, |it| wrap(it, outer).arg(name))
 }
 
-fn serve(socket: &UdpSocket, addresses: &[Ipv4Addr], state: &Weak<AtomicBool>) {
+fn serve(socket: &UdpSocket, addresses: &[Ipv4Addr], state: &Weak<Faults>) {
     let mut query = [0_u8; 512];
     loop {
         let received = socket.recv_from(&mut query);
-        let Some(is_down) = state.upgrade() else { return };
+        let Some(faults) = state.upgrade() else { return };
+        let code = faults.response_code.load(Ordering::Relaxed);
         if let Ok((len, client)) = received
-            && !is_down.load(Ordering::Relaxed)
-            && let Some(answer) = answer(&query[..len], addresses)
+            && !faults.is_down.load(Ordering::Relaxed)
+            && let Some(answer) = answer(&query[..len], addresses, code)
         {
             // The client repeats a query whose answer is lost.
             let _ = socket.send_to(&answer, client);
@@ -69,14 +81,14 @@ fn serve(socket: &UdpSocket, addresses: &[Ipv4Addr], state: &Weak<AtomicBool>) {
     }
 }
 
-fn answer(query: &[u8], addresses: &[Ipv4Addr]) -> Option<Vec<u8>> {
+fn answer(query: &[u8], addresses: &[Ipv4Addr], code: u8) -> Option<Vec<u8>> {
     // RFC 1035, 4.1: a header of 12 bytes, the name, and two bytes each of type and class.
     let end = 12 + query.get(12..)?.iter().position(|byte| *byte == 0)? + 5;
     let mut answer = query.get(..end)?.to_vec();
     let index = usize::from(query[14].wrapping_sub(b'0'));
-    let address = addresses.get(index).filter(|_| query[end - 3] == 1);
+    let address = addresses.get(index).filter(|_| query[end - 3] == 1 && code == 0);
     let records = u8::from(address.is_some());
-    answer[2..12].copy_from_slice(&[0x81, 0x80, 0, 1, 0, records, 0, 0, 0, 0]);
+    answer[2..12].copy_from_slice(&[0x81, 0x80 | code, 0, 1, 0, records, 0, 0, 0, 0]);
     if let Some(address) = address {
         answer.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
         answer.extend_from_slice(&address.octets());

@@ -90,6 +90,22 @@ fn volumes_are_attached_while_one_or_all_name_servers_are_down() {
     cluster.until_status_is_healthy(0);
 }
 
+#[test]
+fn a_name_server_that_answers_with_errors_is_named() {
+    const HOST: &str = "127.0.0.8";
+    const SERVFAIL: u8 = 2;
+    const REFUSED: u8 = 5;
+    let cluster = &Cluster::temporary(Setup::three().in_namespaces());
+    let servers = [0, 1, 2].map(|node| NameServer::start(cluster, node, HOST).unwrap());
+    cluster.bootstrap(|node| start_by_name(cluster, node, &[HOST])).unwrap();
+    (0..3).for_each(|node| cluster.until_status_is_healthy(node));
+    servers[0].set_response_code(SERVFAIL);
+    servers[1].set_response_code(REFUSED);
+    (0..2).for_each(|sick| until_named(cluster, 2, sick, "name server"));
+    servers.iter().for_each(|server| server.set_response_code(0));
+    cluster.until_status_is_healthy(2);
+}
+
 /// A frozen file system, which is thawed even if the test fails.
 pub(super) struct Frozen<'a>(pub(super) &'a Path);
 

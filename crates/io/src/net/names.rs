@@ -35,11 +35,17 @@ struct State {
     answer: Result<Vec<SocketAddr>, (io::ErrorKind, String)>,
     /// The start of the lookup in progress.
     asked_at: Option<Instant>,
+    /// Since when the name servers have failed every lookup of a name with known addresses.
+    failing_since: Option<Instant>,
 }
 
 impl State {
     fn finish(&mut self, answer: io::Result<Vec<SocketAddr>>) {
-        self.asked_at = None;
+        let asked_at = self.asked_at.take();
+        // An error of the system, such as a lack of descriptors, is not the name server's fault.
+        let has_failed = self.answer.is_ok()
+            && answer.as_ref().is_err_and(|it| is_temporary(it) && it.raw_os_error().is_none());
+        self.failing_since = if has_failed { self.failing_since.or(asked_at) } else { None };
         if self.answer.is_err() || !answer.as_ref().is_err_and(is_temporary) {
             self.answer = answer.map_err(|error| (error.kind(), error.to_string()));
         }
@@ -95,7 +101,7 @@ fn remember(address: &str) -> watch::Sender<State> {
     let mut names = NAMES.lock();
     let state = names.remove(address).map(|name| name.state).unwrap_or_else(|| {
         let answer = Err((io::ErrorKind::TimedOut, "no name server has answered".to_owned()));
-        watch::Sender::new(State { answer, asked_at: None })
+        watch::Sender::new(State { answer, asked_at: None, failing_since: None })
     });
     if names.len() >= NAMES_MAX {
         let oldest = names.values().map(|name| name.used_at).min();
@@ -120,8 +126,13 @@ fn look_up(address: &str, state: &watch::Sender<State>) {
     let started = std::thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         let wait = Wait::begin(Dependency::NameServer, &address);
         let answer = address.to_socket_addrs().map(Vec::from_iter);
-        drop(wait);
-        shared.send_modify(|it| it.finish(answer));
+        shared.send_modify(|it| {
+            it.finish(answer);
+            match it.failing_since {
+                Some(since) => wait.fail(since),
+                None => drop(wait),
+            }
+        });
     });
     if let Err(error) = started {
         state.send_modify(|it| it.finish(Err(error)));
@@ -135,7 +146,7 @@ mod tests {
     #[test]
     fn addresses_outlast_an_outage_but_not_their_name() {
         let known = vec![SocketAddr::from(([127, 0, 0, 1], 1))];
-        let mut state = State { answer: Ok(known.clone()), asked_at: None };
+        let mut state = State { answer: Ok(known.clone()), asked_at: None, failing_since: None };
         state.finish(Err(io::Error::other("Temporary failure in name resolution")));
         assert_eq!(state.answer, Ok(known));
         state.finish(Err(io::Error::other("Name or service not known")));

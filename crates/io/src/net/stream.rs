@@ -90,7 +90,7 @@ impl Stream {
         })
     }
 
-    /// Connects to `host:port`, trying each resolved address in order. The lookup runs on a
+    /// Connects to `host:port`, at the first resolved address to answer. The lookup runs on a
     /// separate thread, so a slow name server does not block the runtime. The caller must apply a
     /// timeout. Dropping the future cancels the attempt.
     ///
@@ -101,7 +101,7 @@ impl Stream {
             io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
         };
         let resolved = super::names::resolve(address).await.map_err(named)?;
-        TcpStream::connect(&resolved[..]).await.and_then(Self::tcp).map_err(named)
+        super::staggered::connect(resolved).await.and_then(Self::tcp).map_err(named)
     }
 
     /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects

@@ -15,7 +15,11 @@ pub(super) fn nodes(report: &mut Report<'_>) {
                 continue;
             }
             let (part, remedy) = describe(wait.dependency);
-            let summary = format!("The {part} of node {} hangs or is very slow.", node.name);
+            let state = match wait.dependency {
+                Dependency::NameServer => "hangs or is very slow, or answers with errors",
+                _ => "hangs or is very slow",
+            };
+            let summary = format!("The {part} of node {} {state}.", node.name);
             let draft =
                 Draft::new(Cause::Dependency, Severity::Warning, Component::Node(id), summary)
                     .category(&format!("nodes that wait for their {part}"))
