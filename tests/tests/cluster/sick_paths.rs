@@ -134,6 +134,16 @@ fn the_far_end_of_a_cut_link_is_never_called_down() {
 }
 
 #[test]
+fn a_node_that_cannot_connect_lists_the_volumes_of_others_as_unknown() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    cluster.network().drop_at(2, &format!("tcp sport {PEER_PORT}")).unwrap();
+    cluster.until_at(2, "volume show demo", |volume| volume["health"]["state"] == "unknown");
+    cluster.until_at(2, "volume list", |all| all.to_string().contains("health is unknown"));
+    heal(cluster);
+}
+
+#[test]
 fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     cluster.run_at(0, "volume relay demo node3");

@@ -108,7 +108,15 @@ impl ClusterView {
             transfers::of_volumes(&context.cluster, catalogue, volumes),
             long_waits::fetch(&context.cluster, serving.into_iter().collect())
         );
-        let evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
+        let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
+        // The paths show whether the silent nodes are down, or this node is cut off from them.
+        let answering: Vec<NodeId> = scope.nodes().filter(|it| evidence.is_up(*it)).collect();
+        if answering.len() < view.reports.len() {
+            let mut path_faults = context.cluster.path_faults(answering).await;
+            for (id, node) in &mut evidence.nodes {
+                node.path_faults = path_faults.remove(id).unwrap_or_default();
+            }
+        }
         view.with_conditions(Evidence { focus, long_waits, ..evidence })
     }
 

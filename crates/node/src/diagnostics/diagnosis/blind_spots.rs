@@ -1,6 +1,6 @@
 //! Finds the volumes that the reporting node cannot judge, because it is the sick part itself.
 
-use super::{Component, Report, VolumeEvidence};
+use super::{Component, Evidence, Report, VolumeEvidence};
 use holdfast_api::types::Cause;
 
 /// Why the catalogue of a node with a hung store may be out of date.
@@ -27,4 +27,17 @@ pub(super) fn reason(report: &Report<'_>, volume: &VolumeEvidence) -> Option<&'s
     };
     (lacks_witness && report.blames(Component::Node(evidence.me), &[Cause::NetworkPartition]))
         .then_some(CUT_OFF)
+}
+
+/// A sentence to append to a verdict on a silent engine, if this node is in a minority. Such a node
+/// cannot tell its own isolation from the loss of the others, which must still raise the alarm.
+pub(super) fn caveat(evidence: &Evidence) -> &'static str {
+    let voters = || evidence.nodes.values().filter(|node| node.is_voter);
+    match voters().filter(|node| node.down.is_some()).count() * 2 > voters().count() {
+        true => {
+            " This node reaches no majority, so it cannot know whether the others still serve the \
+             volume. Ask another node."
+        }
+        false => "",
+    }
 }

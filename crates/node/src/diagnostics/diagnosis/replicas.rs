@@ -2,7 +2,7 @@
 
 use super::{
     Component, Draft, Evidence, FULL_BELOW_BYTES, ReplicaEvidence, Report, VolumeEvidence,
-    measurement,
+    blind_spots, measurement,
     measurements::time,
     tasks::{SEE_VOLUME, has_paused},
 };
@@ -128,7 +128,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         let node = evidence.name(engine);
         let (summary, remedy) = match evidence.is_up(engine) {
             false => (
-                format!("Volume {name} is attached to {node}, which does not respond."),
+                format!(
+                    "Volume {name} is attached to {node}, which does not respond.{}",
+                    blind_spots::caveat(evidence)
+                ),
                 format!("Bring {node} back, or run `holdfast volume attach {name} --node NODE`."),
             ),
             true => (

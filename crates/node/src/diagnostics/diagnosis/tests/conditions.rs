@@ -206,3 +206,14 @@ fn a_partitioned_node_does_not_judge_an_engine_that_it_cannot_see() {
     evidence.long_waits.insert(DB, vec![(node(3), 15_000)]);
     assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
 }
+
+#[test]
+fn a_node_that_hears_nobody_raises_the_alarm_but_admits_that_it_cannot_know() {
+    let mut evidence = Evidence { me: node(3), ..unprobed() };
+    evidence.volumes[0].not_serving = Some("unreachable".to_owned());
+    for (number, is_alone) in [(1, false), (2, true)] {
+        silence(&mut evidence, number);
+        let found = Conditions::of(&evidence).health(DB);
+        assert_eq!((found.state, found.reason.contains("cannot know")), (InDanger, is_alone));
+    }
+}
