@@ -113,6 +113,10 @@ impl Diagnostics {
             DiagnosticsQuery::PathFaults => {
                 DiagnosticsResponse::PathFaults(cluster.own_path_faults())
             }
+            DiagnosticsQuery::AnnouncePathFaults { from, faults } => {
+                cluster.record_announced_faults(from, faults);
+                DiagnosticsResponse::Done
+            }
             DiagnosticsQuery::CatalogueLags => {
                 DiagnosticsResponse::CatalogueLags(Box::pin(cluster.catalogue_lags()).await)
             }

@@ -301,6 +301,16 @@ fn a_compute_node_without_a_link_to_the_leader_attaches_a_volume() {
 }
 
 #[test]
+fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let leader = start_with_compute_node(cluster);
+    cluster.network().cut(leader, 3).unwrap();
+    (0..3).for_each(|asked| until_blamed(cluster, asked, 3, "is cut"));
+    heal(cluster);
+}
+
+#[test]
 fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());

@@ -17,6 +17,16 @@ impl Cluster {
         self.links.path_faults()
     }
 
+    pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
+        if self.catalogue().is_compute(from) {
+            self.links.record_announced_faults(from, faults);
+        }
+    }
+
+    pub(crate) fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+        self.links.announced_faults()
+    }
+
     /// Whether another node forwards this node's requests to `node`.
     pub(crate) fn has_detour(&self, node: NodeId) -> bool {
         self.own_path_faults().iter().any(|fault| fault.to == node && fault.detour.is_some())

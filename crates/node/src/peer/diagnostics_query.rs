@@ -33,6 +33,8 @@ pub(crate) enum DiagnosticsQuery {
     LongWaits,
     /// Checks whether the node fails to apply the committed changes of the catalogue promptly.
     CatalogueLags,
+    /// Announces the failing paths of an idle compute node, at feature level 8.
+    AnnouncePathFaults { from: NodeId, faults: Vec<super::PathFault> },
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -57,6 +59,8 @@ pub(crate) enum DiagnosticsResponse {
     /// The longest wait of each volume, in milliseconds.
     LongWaits(Vec<(VolumeId, u64)>),
     CatalogueLags(bool),
+    /// To a query that returns nothing.
+    Done,
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

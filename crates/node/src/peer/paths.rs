@@ -24,6 +24,8 @@ const HEALTHY_PER_ROUND: usize = 8;
 const STRIDE_MAX: usize = 3;
 /// One in this many probes of a healthy path is thorough.
 const THOROUGH_EVERY: usize = 2;
+/// The faults that an idle compute node announces are forgotten after this many rounds.
+const ANNOUNCED_ROUNDS: usize = 4;
 
 /// How a node that answers a probe reaches the sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +114,8 @@ pub(super) struct PathTable {
     me: NodeId,
     voters: Vec<NodeId>,
     paths: BTreeMap<NodeId, Path>,
+    /// The faults of idle compute nodes, with the round in which each node last announced them.
+    announced: BTreeMap<NodeId, (usize, Vec<PathFault>)>,
     round: usize,
 }
 
@@ -132,6 +136,7 @@ impl PathTable {
         }
         self.voters = voters;
         self.round += 1;
+        self.announced.retain(|_, (round, _)| self.round - *round < ANNOUNCED_ROUNDS);
         let working: Vec<NodeId> =
             self.paths.keys().copied().filter(|it| self.works(*it)).collect();
         let candidate = working.get(self.round % working.len().max(1)).copied();
@@ -243,6 +248,14 @@ impl PathTable {
             })
         });
         faults.collect()
+    }
+
+    pub(super) fn record_announced(&mut self, from: NodeId, faults: Vec<PathFault>) {
+        self.announced.insert(from, (self.round, faults));
+    }
+
+    pub(super) fn announced(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+        self.announced.iter().map(|(node, (_, faults))| (*node, faults.clone())).collect()
     }
 
     pub(super) fn blocks_new_connections(&self, node: NodeId) -> bool {

@@ -73,6 +73,16 @@ impl PeerPool {
         self.paths.lock().faults()
     }
 
+    /// Remembers the failing paths of an idle compute node for a few seconds.
+    pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
+        self.paths.lock().record_announced(from, faults);
+    }
+
+    /// The failing paths that idle compute nodes have recently announced.
+    pub(crate) fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+        self.paths.lock().announced()
+    }
+
     /// Sends a query to `node` at `address`.
     ///
     /// # Errors

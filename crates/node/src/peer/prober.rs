@@ -1,7 +1,7 @@
 //! Probes the paths to the other nodes with full-sized packets, in both directions (ADR 0107).
 
 use super::{
-    PeerPool, QueryError, encoding,
+    DiagnosticsQuery, PeerPool, PeerQuery, QueryError, encoding,
     paths::{Endpoint, Outcome, Probe, ReturnPath},
 };
 use futures_util::future::join_all;
@@ -21,6 +21,7 @@ pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
     loop {
         let (next_round, status) = (sleep(ROUND), meta.status());
         let peers = peers(&links, &meta, status.leader.is_some());
+        announce_faults(&links, &meta, &peers);
         run_round(&links, peers, status.voters).await;
         let is_isolated = links.paths.lock().is_isolated();
         meta.set_isolated(is_isolated);
@@ -46,6 +47,24 @@ fn peers(links: &PeerPool, meta: &MetaGroup, has_leader: bool) -> BTreeMap<NodeI
         .filter(|node| !(node.is_compute && me.is_compute) || shares_volume(node.id))
         .map(|node| (node.id, node.peer.clone()))
         .collect()
+}
+
+/// Nobody probes or queries an idle compute node, so it tells its peers about its failing paths.
+fn announce_faults(links: &PeerPool, meta: &MetaGroup, peers: &BTreeMap<NodeId, String>) {
+    let catalogue = meta.catalogue().borrow().clone();
+    let (from, faults) = (links.identity.node, links.path_faults());
+    let is_idle = catalogue.node(from).is_some_and(|me| catalogue.is_idle(me));
+    if !is_idle || !faults.iter().any(|it| it.is_lasting) {
+        return;
+    }
+    let question = PeerQuery::Diagnostics(DiagnosticsQuery::AnnouncePathFaults { from, faults });
+    for (node, address) in peers.clone() {
+        let (links, question) = (links.clone(), question.clone());
+        tokio::spawn(async move {
+            // The next round repeats an announcement that is lost.
+            let _ = links.query(node, &address, &question, ROUND).await;
+        });
+    }
 }
 
 pub(super) async fn run_round(

@@ -123,6 +123,7 @@ impl PeerQuery {
             Self::Diagnostics(
                 DiagnosticsQuery::VitalsAndOrphans
                 | DiagnosticsQuery::PathFaults
+                | DiagnosticsQuery::AnnouncePathFaults { .. }
                 | DiagnosticsQuery::LongWaits
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,

@@ -50,12 +50,18 @@ impl ClusterView {
         let others = self.catalogue.nodes().filter(|node| node.id != self.me.id);
         let idle = others.filter(|node| self.catalogue.is_idle(node));
         let nodes = [&self.me].into_iter().chain(self.catalogue.active_nodes());
+        let announced = context.cluster.announced_faults().into_iter();
+        let idle_nodes = announced.filter_map(|(id, path_faults)| {
+            let node = self.catalogue.node(id).filter(|node| self.catalogue.is_idle(node))?;
+            Some((id, NodeEvidence { path_faults, ..self.node_evidence(node) }))
+        });
         Evidence {
             now_ms: now_ms(),
             me: self.me.id,
             stale: stale_reason(&self.meta),
             is_store_hung: self.is_store_hung(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
+            idle_nodes: idle_nodes.collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
             omitted_nodes: self.catalogue.removed_nodes() + idle.count(),
             is_catalogue_outdated: self.catalogue.last_gap(self.meta.incarnation)

@@ -229,8 +229,9 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
 }
 
 /// Explains bad links by as few nodes as possible, and returns each with the other ends of its
-/// links. Of two equally suspect nodes, it blames the one that could not be reached, then the
-/// one that does not run the subject's engine, and then the one to which this node's path fails.
+/// links. Of two equally suspect nodes, it blames an idle compute node, then the one that could not
+/// be reached, then the one that does not run the subject's engine, and then the one to which this
+/// node's path fails.
 pub(super) fn common_ends(
     evidence: &Evidence,
     links: impl Iterator<Item = (NodeId, NodeId)>,
@@ -247,7 +248,8 @@ pub(super) fn common_ends(
             let inbound = links.iter().filter(|(_, to)| to == node).count();
             let own = evidence.nodes.get(&evidence.me);
             let is_far_end = own.is_some_and(|me| me.path_faults.iter().any(|it| it.to == *node));
-            (others(*node).len(), inbound, Some(*node) != engine, is_far_end)
+            let is_idle = evidence.idle_nodes.contains_key(node);
+            (others(*node).len(), is_idle, inbound, Some(*node) != engine, is_far_end)
         };
         let Some(node) = ends.max_by_key(suspicion) else { return blamed };
         blamed.push((node, others(node)));

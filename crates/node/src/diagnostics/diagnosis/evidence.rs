@@ -35,6 +35,8 @@ pub(crate) struct Evidence {
     /// Whether that node's metadata store hangs, while other voters can change the catalogue.
     pub(crate) is_store_hung: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
+    /// The idle compute nodes that have announced failing paths. They are not in `nodes`.
+    pub(crate) idle_nodes: BTreeMap<NodeId, NodeEvidence>,
     pub(crate) disks: BTreeMap<DiskId, DiskEvidence>,
     /// The number of nodes that have joined but are not in `nodes`: removed ones and idle compute nodes.
     pub(crate) omitted_nodes: usize,
@@ -196,7 +198,8 @@ impl Evidence {
     }
 
     pub(super) fn name(&self, node: NodeId) -> String {
-        self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone())
+        let known = self.nodes.get(&node).or_else(|| self.idle_nodes.get(&node));
+        known.map_or_else(|| node.to_string(), |node| node.name.clone())
     }
 
     /// The names of `nodes`, sorted, such as `a, b and c`.

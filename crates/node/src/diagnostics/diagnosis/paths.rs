@@ -20,9 +20,13 @@ pub(super) fn faults(evidence: &Evidence) -> impl Iterator<Item = (NodeId, &Path
 pub(super) fn links(report: &mut Report<'_>) {
     let evidence = report.evidence;
     let is_starved = |node: NodeId| report.blames(Component::Node(node), &[Cause::Cpu]);
+    let idle = evidence.idle_nodes.iter();
+    let announced = idle.flat_map(|(id, node)| node.path_faults.iter().map(move |it| (*id, it)));
     // Recent faults count towards the blame, because the paths of one node do not fail in step.
-    let mut left: Vec<_> =
-        faults(evidence).filter(|(from, it)| !is_starved(*from) && !is_starved(it.to)).collect();
+    let mut left: Vec<_> = faults(evidence)
+        .chain(announced)
+        .filter(|(from, it)| !is_starved(*from) && !is_starved(it.to))
+        .collect();
     let blamed = common_ends(evidence, left.iter().map(|(from, it)| (*from, it.to)));
     for (node, others) in blamed {
         let own: Vec<_> =
