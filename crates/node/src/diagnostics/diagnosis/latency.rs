@@ -25,6 +25,8 @@ const SLOW_DISK_ALONE_US: u64 = 25_000;
 const SLOW_LINK_MIN_US: u64 = 5000;
 /// A link that has no faster peer is called slow from this round trip on.
 const SLOW_LINK_ALONE_US: u64 = 15_000;
+/// The longest round trip that is attributed to a busy CPU beyond the delays that were measured.
+const SCHEDULING_NOISE_MAX_US: u64 = 30_000;
 /// A connection that refuses data for this percentage of the time is saturated.
 const BACKLOG_PERCENT_MIN: u8 = 75;
 
@@ -262,11 +264,19 @@ pub(super) fn round_trips(report: &mut Report<'_>) {
     let links: Vec<(NodeId, NodeId, u64)> = links.collect();
     let Some(best_us) = links.iter().map(|(.., us)| *us).min() else { return };
     let delay_us = |node| evidence.probe(node).map_or(0, |probe| probe.loop_delay_us);
+    // Pings run on the control plane, which can wait much longer for a core than the shard does. A
+    // node that has not finished its probe may be the busiest of all.
+    let noise_us = |node: NodeId| {
+        let probe = evidence.probe(node);
+        probe.map_or(u64::MAX, |it| it.loop_delay_us.saturating_mul(OUTLIER_FACTOR))
+    };
     let is_slow = |&&(from, to, round_trip_us): &&(NodeId, NodeId, u64)| {
         let own_us = round_trip_us.saturating_sub(delay_us(from)).saturating_sub(delay_us(to));
         let stands_out = own_us >= SLOW_LINK_MIN_US && own_us / OUTLIER_FACTOR >= best_us;
+        let floor_us = noise_us(from).saturating_add(noise_us(to)).min(SCHEDULING_NOISE_MAX_US);
         let ends = [Component::Node(from), Component::Node(to)];
         (stands_out || own_us >= SLOW_LINK_ALONE_US)
+            && round_trip_us >= floor_us
             && !ends.iter().any(|end| report.blames(*end, &[Cause::Cpu]))
             && ends.iter().all(|end| evidence.concerns(*end))
     };

@@ -285,6 +285,18 @@ fn slow_links_are_blamed_on_their_common_node() {
 }
 
 #[test]
+fn a_slow_link_must_stand_out_from_the_delays_of_a_busy_cpu() {
+    let mut evidence = healthy();
+    (1..=3).for_each(|number| probe(&mut evidence, number).loop_delay_us = 4000);
+    set_round_trips(&mut evidence, |_, to| if to == node(2) { 40_000 } else { 300 });
+    assert_problems(&evidence, &[(SlowNetwork, "node2")]);
+    set_round_trips(&mut evidence, |_, to| if to == node(2) { 20_000 } else { 300 });
+    assert_problems(&evidence, &[]);
+    evidence.nodes.get_mut(&node(2)).unwrap().probe = None;
+    assert_problems(&evidence, &[]);
+}
+
+#[test]
 fn a_backlog_blames_the_network_only_if_the_receiver_has_time() {
     let mut evidence = healthy();
     trace(&mut evidence).members[2].backlog_percent = 100;
