@@ -305,6 +305,7 @@ fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
     let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
     let cluster = &Cluster::temporary(setup);
     let leader = start_with_compute_node(cluster);
+    cluster.until_status_is_healthy(3);
     cluster.network().cut(leader, 3).unwrap();
     (0..3).for_each(|asked| until_blamed(cluster, asked, 3, "is cut"));
     heal(cluster);
