@@ -40,6 +40,8 @@ use tokio::{
 const HOLDER_SILENT: Duration = Duration::from_secs(30);
 /// The maximum number of nodes that hold leases from this one, more than any cluster has.
 const HOLDERS_MAX: usize = 256;
+/// For this long after a node has announced its shutdown, the end of its connections is no fault.
+const STOP_MS_MAX: u64 = 30_000;
 
 /// The known peer nodes and the lease connections to and from them.
 #[derive(Default)]
@@ -60,6 +62,8 @@ struct PeerNode {
     alive: bool,
     /// The time at which `alive` last changed.
     since_ms: u64,
+    /// The time until which the peer's announced shutdown explains a lost connection.
+    stops_by_ms: u64,
     /// Notified when the peer starts to renew its leases here, as it does after a restart.
     returned: Arc<Notify>,
 }
@@ -157,9 +161,28 @@ impl ShardState {
             let returned = Arc::default();
             known.insert(
                 node,
-                PeerNode { address, task, error: None, alive: false, since_ms, returned },
+                PeerNode {
+                    address,
+                    task,
+                    error: None,
+                    alive: false,
+                    since_ms,
+                    stops_by_ms: 0,
+                    returned,
+                },
             );
         }
+    }
+
+    pub(super) fn expect_stop(&self, node: NodeId) {
+        if let Some(peer) = self.peers.known.borrow_mut().get_mut(&node) {
+            peer.stops_by_ms = self.clock.now_ms() + STOP_MS_MAX;
+        }
+    }
+
+    pub(super) fn has_announced_stop(&self, node: NodeId) -> bool {
+        let known = self.peers.known.borrow();
+        known.get(&node).is_some_and(|peer| self.clock.now_ms() < peer.stops_by_ms)
     }
 
     fn set_peer_alive(&self, node: NodeId, alive: bool, error: Option<String>) {
@@ -169,7 +192,11 @@ impl ShardState {
                 self.announce();
                 match &error {
                     None => {
-                        tracing::info!(peer = %node, address = peer.address, "node is reachable")
+                        peer.stops_by_ms = 0;
+                        tracing::info!(peer = %node, address = peer.address, "node is reachable");
+                    }
+                    Some(_) if peer.since_ms < peer.stops_by_ms => {
+                        tracing::info!(peer = %node, address = peer.address, "node has shut down");
                     }
                     Some(error) => {
                         tracing::warn!(peer = %node, address = peer.address, error, "node is not reachable");

@@ -14,12 +14,17 @@ use std::{
     rc::Rc,
     time::Duration,
 };
-use tokio::time::sleep;
+use tokio::{
+    task::spawn_local,
+    time::{sleep, timeout},
+};
 
 /// The time that a replica gets to read the last frames after the engine has stopped. A detach
 /// waits for that so that the next engine need not wait out the lease. The limit is therefore only
 /// a quarter of the default lease, which is also all that a hung follower adds to a detach.
 const FINISH_MAX: Duration = Duration::from_millis(250);
+/// A replica's node can act on a deletion or a move this much earlier than the engine's node.
+const REMOVAL_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// One remote member of an attached volume.
 pub(super) struct RemoteMember {
@@ -57,6 +62,16 @@ impl RemoteMember {
 
     pub(super) fn error(&self) -> Option<String> {
         self.error.borrow().clone()
+    }
+}
+
+/// Warns that a stream has ended, unless the engine was about to stop or to drop the member.
+async fn warn_if_needed(attached: Rc<VolumeRuntime>, remote: Rc<RemoteMember>, why: String) {
+    if timeout(REMOVAL_LAG_MAX, attached.done_with(&remote)).await.is_err() {
+        tracing::warn!(
+            volume = %attached.id(), replica = %remote.replica, node = %remote.node, why,
+            "the stream to a replica was interrupted"
+        );
     }
 }
 
@@ -117,10 +132,13 @@ pub(super) async fn maintain_stream(
                     return;
                 }
                 inner.core.borrow_mut().member_down(attached_volume, member);
-                tracing::warn!(
+                tracing::info!(
                     volume = %attached.id(), replica = %remote.replica, node = %remote.node, why,
                     "the stream to a replica ended"
                 );
+                if !inner.has_announced_stop(remote.node) {
+                    spawn_local(warn_if_needed(attached.clone(), remote.clone(), why.clone()));
+                }
                 why
             }
         };

@@ -222,6 +222,7 @@ impl Shard {
 
     /// Tells this shard's engines that another node is shutting down.
     pub fn node_is_stopping(&self, node: NodeId) {
+        self.inner.expect_stop(node);
         self.inner.core.borrow().node_is_stopping(node);
     }
 

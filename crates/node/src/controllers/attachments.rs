@@ -30,7 +30,7 @@ use holdfast_engine::{
     core::QosConfig,
     runtime::{AttachError, DetachError, ReplicaList, Shard, ShardGone},
 };
-use holdfast_meta::{Catalogue, Volume};
+use holdfast_meta::{Catalogue, LifecyclePhase, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, attach_spec};
 use holdfast_types::{AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, Stripe, VolumeId};
 use std::{collections::BTreeMap, collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
@@ -132,7 +132,10 @@ impl AttachmentTask {
                 }
             }
         }
-        self.cluster.record_last_progress().await;
+        // The replicas of a deleted volume need no record, and their deletion waits for the engine.
+        if self.cluster.volume(self.volume).is_some_and(|it| it.phase == LifecyclePhase::Active) {
+            self.cluster.record_last_progress().await;
+        }
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;

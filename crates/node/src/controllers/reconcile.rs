@@ -18,7 +18,10 @@ use holdfast_meta::{Catalogue, Command, ProposeError, Volume};
 use holdfast_reconcile::ReplicaFault;
 use holdfast_types::{DiskId, ReplicaId, VolumeId};
 use labels::ReportedLabels;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 use tokio::{
     sync::watch,
     task::{AbortHandle, JoinSet},
@@ -45,6 +48,8 @@ pub(crate) struct Reconciler {
     reported_labels: ReportedLabels,
     /// The replicas that were searched for snapshots that the catalogue has forgotten.
     searched: BTreeSet<ReplicaId>,
+    /// Since when the deletion of each replica has waited for a local engine to stop.
+    in_use: BTreeMap<ReplicaId, Instant>,
 }
 
 impl Reconciler {
@@ -72,6 +77,7 @@ impl Reconciler {
             registered,
             reported_labels: ReportedLabels::default(),
             searched: BTreeSet::new(),
+            in_use: BTreeMap::new(),
         }
     }
 
@@ -85,8 +91,6 @@ impl Reconciler {
     ) -> Result<bool, NodeError> {
         self.record_disk_failures(status);
         self.cluster.note_orphans(volumes, status);
-        while self.tasks.try_join_next().is_some() {}
-        self.healing.retain(|_, task| !task.is_finished());
         // If the metadata group is unavailable, later steps skip it, and the next pass retries.
         let mut meta_available = self.cluster.check_catalogue(status, false).await.is_ok();
         if catalogue.last_gap(self.cluster.meta.status().incarnation) != self.cluster.last_gap() {
@@ -107,6 +111,15 @@ impl Reconciler {
             }
         }
         Ok(meta_available)
+    }
+
+    /// Drops the notes on replicas that the catalogue no longer places on this node.
+    fn forget_unlisted(&mut self, catalogue: &Catalogue) {
+        let copies = catalogue.volumes_on(self.cluster.me.id).flat_map(|it| it.set.all());
+        let listed: BTreeSet<ReplicaId> = copies.map(|copy| copy.replica).collect();
+        self.searched.retain(|replica| listed.contains(replica));
+        self.faults.retain(|replica, _| listed.contains(replica));
+        self.in_use.retain(|replica, _| listed.contains(replica));
     }
 
     /// Records an event for each disk that has failed since the last pass.

@@ -16,6 +16,8 @@ pub(crate) const PROPOSALS_MAX: usize = 1024;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum delay, which is short because the volume waits for the answer.
 const RETRY_MAX: Duration = Duration::from_millis(200);
+/// The time for this node to learn of a volume's deletion and to detach it.
+const DETACH_WAIT: Duration = Duration::from_secs(1);
 
 /// What an engine proposes.
 struct ProposedSet {
@@ -87,8 +89,7 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             Some(SetAnswer::Fenced { epoch: held })
         }
         Err(ProposeError::Rejected(Rejected::NoVolume(_) | Rejected::Deleting(_))) => {
-            // The volume was deleted, so its engine must stop as if it were fenced.
-            Some(SetAnswer::Fenced { epoch: wanted.epoch.next() })
+            Some(fence_deleted(wanted).await)
         }
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.volume, %reason, "replica set not changed");
@@ -99,7 +100,7 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
                     finalize_refusal(cluster, wanted, &volume).await
                 }
                 Some(volume) => Some(current_set(&volume, wanted)),
-                None => Some(SetAnswer::Fenced { epoch: wanted.epoch.next() }),
+                None => Some(fence_deleted(wanted).await),
             }
         }
         Err(
@@ -109,6 +110,12 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             None
         }
     }
+}
+
+/// Stops the engine of a deleted volume as if it were fenced, unless it is detached first.
+async fn fence_deleted(wanted: &ProposedSet) -> SetAnswer {
+    tokio::time::sleep(DETACH_WAIT).await;
+    SetAnswer::Fenced { epoch: wanted.epoch.next() }
 }
 
 /// Whether a duplicate of the rejected proposal could still be accepted.

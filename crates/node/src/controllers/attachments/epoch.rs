@@ -109,7 +109,9 @@ impl AttachmentTask {
                 }
                 // An earlier proposal from this node or another one may have been committed.
                 Err(ProposeError::Rejected(Rejected::EpochMoved { held, .. })) => expected = held,
-                Err(ProposeError::Rejected(Rejected::NotAttached(_))) => {
+                Err(ProposeError::Rejected(
+                    Rejected::NotAttached(_) | Rejected::Deleting(_) | Rejected::NoVolume(_),
+                )) => {
                     // The local catalogue lags. This task is notified when it catches up.
                     tokio::time::sleep(RETRY_FIRST).await;
                     return Ok(None);

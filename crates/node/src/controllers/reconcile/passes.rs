@@ -61,6 +61,7 @@ impl Reconciler {
             let mut volumes = match tracker.next(&catalogue, now) {
                 Pass::Full => {
                     self.cluster.close_departed();
+                    self.forget_unlisted(&catalogue);
                     let all = self.local_volumes(&catalogue).await?;
                     self.release_origins(&catalogue).await.map_err(|_| NodeError::shard_gone())?;
                     tracker.resynced(all.len(), now);
@@ -98,6 +99,9 @@ impl Reconciler {
         // An empty batch runs too, because leases and dropped replicas do not depend on it.
         loop {
             let (batch, later) = rest.split_at(rest.len().min(BATCH_VOLUMES));
+            // A task counts as finished only if the status shows its result.
+            while self.tasks.try_join_next().is_some() {}
+            self.healing.retain(|_, task| !task.is_finished());
             let status = self.status_of(batch).await?;
             if !self.reconcile_replicas(catalogue, batch, &status).await? {
                 unfinished.extend(rest);

@@ -5,7 +5,7 @@ use super::{
     gate::{self, Candidate, Refusal},
 };
 use crate::cluster::{Cluster, PROPOSE_MAX};
-use holdfast_engine::runtime::ShardStatus;
+use holdfast_engine::runtime::{ReplicaError, ShardStatus};
 use holdfast_meta::{
     Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, RetainReason, Volume,
 };
@@ -13,6 +13,10 @@ use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
 };
 use holdfast_replica::VolumeReport;
+use std::time::{Duration, Instant};
+
+/// The engine of a deleted volume stops within this time, unless something is wrong.
+const ENGINE_STOP_MAX: Duration = Duration::from_secs(10);
 
 impl Reconciler {
     /// Returns whether the metadata group answered, or was not needed.
@@ -82,6 +86,14 @@ impl Reconciler {
                         && self.propose(Command::ReplicaGone { volume: id, replica }).await;
                 }
                 Err(Refusal::Propose(_)) => return false,
+                Err(Refusal::Replica(ReplicaError::Attached(_))) => {
+                    let since = self.in_use.entry(replica).or_insert_with(Instant::now);
+                    if since.elapsed() > ENGINE_STOP_MAX {
+                        tracing::warn!(volume = %id, %name, "cannot delete a replica yet, because its engine has not stopped");
+                    }
+                }
+                // Another task has deleted it, which the next pass reports.
+                Err(Refusal::Absent) => {}
                 Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
             },
             ReplicaAction::Discard => self.discard(disk, id, replica),

@@ -4,8 +4,8 @@ use super::Reconciler;
 use crate::cluster::PROPOSE_MAX;
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{
-    Catalogue, Command, FeatureLevel, LabelReport, ProposeError, ReplicaLabel, SnapshotChange,
-    Volume,
+    Catalogue, Command, FeatureLevel, LabelReport, LifecyclePhase, ProposeError, ReplicaLabel,
+    SnapshotChange, Volume,
 };
 use holdfast_replica::NewVolume;
 use holdfast_replica::VolumeReport;
@@ -38,6 +38,10 @@ impl Reconciler {
         self.heal(replica, async move {
             let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
             while let Err(error) = cluster.shard.create_clone(disk, new.clone(), origin, read_only, label[..].into()).await {
+                // A short backup can end, and release its snapshot, without this replica.
+                if cluster.volume(volume).is_none_or(|it| it.phase != LifecyclePhase::Active) {
+                    return;
+                }
                 if began.elapsed() > ORIGIN_WAIT {
                     tracing::warn!(%volume, %origin, %disk, %error, "cannot create the replica of a clone yet");
                     return;
