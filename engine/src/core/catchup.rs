@@ -22,6 +22,9 @@ use holdfast_wire::catchup::CatchUpError;
 use holdfast_wire::{Refusal, StreamSession};
 use std::time::Duration;
 
+/// How long a commit quorum may fetch the best log before recovery continues without its holders.
+const BEST_LOG_LATE_MS: u64 = 5000;
+
 /// The outcome of a catch-up attempt.
 #[must_use]
 pub(super) enum CatchUpOutcome {
@@ -78,6 +81,7 @@ impl CatchUpDriver<'_> {
             self.sender().send_empty_append(id);
             let Some(member) = self.members.get_mut(id) else { continue };
             member.fetches = Some(settle);
+            member.fetches_since_ms = self.time.awake_ms;
             let (session, epoch, sources) = (member.session, self.volume.epoch, sources.clone());
             let catch_up = CatchUp { session, epoch, settle, sources };
             self.out.push(EngineCommand::CatchUp { member: id, catch_up });
@@ -160,6 +164,31 @@ impl CatchUpDriver<'_> {
             holder.retry_later(self.time.now);
         }
         CatchUpOutcome::AbandonBestLog(self.members.streaming())
+    }
+
+    /// Returns the holders of a best log that a commit quorum has been fetching for too long. They
+    /// are treated as down, which is safe for the same reason as [`Self::abandon_best_log`]. A holder
+    /// is bypassed only once, so a long catch-up finishes if its log is chosen again.
+    pub(super) fn bypass_late_holders(&mut self) -> MemberSet {
+        if self.state.name() != StateName::Recovering {
+            return MemberSet::EMPTY;
+        }
+        let waiting = self.members.which(|member| {
+            member.fetches.is_some()
+                && self.time.awake_ms >= member.fetches_since_ms + BEST_LOG_LATE_MS
+                && !self.volume.bounds.is_rolled_back(member.id, member.position())
+        });
+        let waiting = waiting.and(self.set.quorums().voters());
+        let current = self.members.which(|member| member.position() >= self.log.commit());
+        if !self.set.quorums().commits(waiting) || waiting.and(current).is_empty() {
+            return MemberSet::EMPTY;
+        }
+        let holders = self.members.which(|it| it.is(LinkState::Streaming) && !it.was_bypassed);
+        for holder in self.members.iter_mut().filter(|member| holders.contains(member.id)) {
+            holder.was_bypassed = true;
+            holder.retry_later(self.time.now);
+        }
+        holders
     }
 
     fn sender(&mut self) -> LogSender<'_> {

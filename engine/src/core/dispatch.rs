@@ -126,6 +126,8 @@ impl EngineCore {
         if self.state.name() != StateName::Serving || !self.set.is_steady(&self.members) {
             self.set.stopping.expire(&self.time);
             self.choose_after_waiting()?;
+            let late = self.catch_up_driver().bypass_late_holders();
+            late.iter().for_each(|holder| self.leave(holder, LinkState::Down));
             self.catch_up_driver().drive_catch_up();
             self.recovery().begin_to_serve();
             let votes = self.set_changer().change_set();

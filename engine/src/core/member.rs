@@ -105,6 +105,10 @@ pub(super) struct MemberProgress {
     pub(super) absent_since: Option<Instant>,
     /// The target LSN of a catch-up in progress. The window retains the records after it.
     pub(super) fetches: Option<Lsn>,
+    /// The awake time at which that catch-up was ordered.
+    pub(super) fetches_since_ms: u64,
+    /// Recovery has given up this member's log once, because fetching it took too long.
+    pub(super) was_bypassed: bool,
     /// The earliest time for the next fence or catch-up attempt.
     retry_at: Option<Instant>,
     backoff: Backoff,
@@ -143,6 +147,8 @@ impl MemberProgress {
             convergence: Convergence::default(),
             absent_since: Some(now),
             fetches: None,
+            fetches_since_ms: 0,
+            was_bypassed: false,
             retry_at: None,
             backoff: Backoff::without_jitter(RETRY_FIRST, RETRY_MAX),
             refused: None,

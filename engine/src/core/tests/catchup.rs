@@ -286,3 +286,23 @@ fn a_suspect_member_is_fenced_again_until_it_has_been_reset() {
     let view = rig.core.status().nth(2).expect("the member exists");
     assert_eq!((view.link, view.refused), (LinkState::Behind, None));
 }
+
+#[test]
+fn a_hung_holder_of_the_best_log_is_bypassed_once_a_quorum_waits_for_it() {
+    let mut rig = TestEngine::fencing(3);
+    rig.promise(0, &[(4, 1)], 8);
+    rig.promise(1, &[(4, 1)], 20);
+    rig.run_for(6000);
+    assert_eq!(rig.link(1), LinkState::Streaming, "the third member may hold all 20 records");
+    rig.promise(2, &[(4, 1)], 8);
+    rig.run_for(4900);
+    assert_eq!(rig.core.state(), StateName::Recovering);
+    rig.run_for(100);
+    assert_eq!(rig.core.state(), StateName::Fencing);
+    rig.promise(0, &[(4, 1)], 8);
+    rig.promise(2, &[(4, 1)], 8);
+    rig.turn();
+    rig.acks_now([0, 2], 9);
+    rig.turn();
+    assert_eq!(rig.core.state(), StateName::Serving);
+}
