@@ -19,6 +19,9 @@ use std::{
 /// between two probes.
 const LATE_ANSWER_LIFETIME: Duration = Duration::from_secs(20);
 
+/// The interval at which a step that must not be interrupted is reported.
+pub const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
+
 static REGISTER: Mutex<Register> = Mutex::new(Register::new());
 
 type Key = (Dependency, String);
@@ -31,6 +34,7 @@ fn limit(dependency: Dependency) -> Duration {
         Dependency::LogReader | Dependency::File => 5,
         // A flush can take seconds on a loaded file system.
         Dependency::MetadataStore | Dependency::DataDirectory => 10,
+        Dependency::DiskSetup => REMINDER_INTERVAL.as_secs(),
     })
 }
 
@@ -94,6 +98,28 @@ impl Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         REGISTER.lock().end(self.0, Instant::now());
+    }
+}
+
+/// Reports a step until this value is dropped. It serves commands and starting nodes, whose register
+/// nobody can query.
+#[derive(Debug)]
+#[must_use]
+pub struct Reminder {
+    _running: mpsc::Sender<()>,
+}
+
+impl Reminder {
+    /// Calls `report` on a new thread after each `interval`, with the seconds so far.
+    pub fn every(interval: Duration, report: impl Fn(u64) + Send + 'static) -> Self {
+        let (began, (running, ended)) = (Instant::now(), mpsc::channel::<()>());
+        // If no thread can be started, only the report is missing.
+        let _ = thread::Builder::new().name("overdue".to_owned()).spawn(move || {
+            while ended.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+                report(began.elapsed().as_secs());
+            }
+        });
+        Self { _running: running }
     }
 }
 

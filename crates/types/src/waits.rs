@@ -17,6 +17,8 @@ pub enum Dependency {
     KeyServer,
     /// A file that a setting names.
     File,
+    /// A disk that is being formatted, or whose log is being replaced.
+    DiskSetup,
 }
 
 /// A wait that has taken longer than a healthy dependency needs.

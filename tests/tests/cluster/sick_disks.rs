@@ -126,3 +126,14 @@ fn an_idle_disk_that_hangs_is_named() {
     drop(hung);
     cluster.until_status_is_healthy(1);
 }
+
+#[test]
+fn a_format_that_hangs_is_named() {
+    let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three() });
+    cluster.start_with(0, &["--fault", "slow-sync=1/1,hold=100000000"].map(Into::into)).unwrap();
+    // The step is overdue only after this time.
+    std::thread::sleep(std::time::Duration::from_secs(30));
+    let names_it = |line: &str| line.contains("formatting") && line.contains("has not finished");
+    crate::support::soon("the warning", || cluster.log(0).lines().any(names_it));
+    cluster.kill(0).unwrap();
+}

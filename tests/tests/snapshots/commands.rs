@@ -84,3 +84,13 @@ fn a_failed_mount_leaves_the_snapshot_as_it_was() {
     rig.run(&format!("snapshot attach {snapshot}"));
     assert!(is_attached_after_failure());
 }
+
+#[test]
+fn a_hook_that_takes_long_is_named_and_may_finish() {
+    let rig = CliCluster::start(nodes(1));
+    let mut create = rig.command("snapshot create demo late");
+    let output = create.args(["--before", "sleep 35"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(said.contains("the --before command has not finished"), "{said}");
+}

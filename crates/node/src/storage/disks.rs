@@ -5,6 +5,7 @@ mod division;
 mod inventory;
 mod prepare;
 mod probe;
+mod setup;
 
 pub(crate) use division::{parts_of_new, planned_parts};
 pub(crate) use inventory::{DiskInventory, UnopenedDisk};
@@ -84,6 +85,7 @@ pub(crate) fn format_if_needed(
         other => other,
     };
     let log = DiskSize::of(&prepared.config).map_err(open_failed)?.log(store, parts.into());
+    let _watch = setup::watch("formatting", path);
     let formatted = match parts {
         1 => {
             let mut disk = holdfast_io::open_disk(path, backend, &[]).map_err(open_failed)?;
@@ -230,6 +232,7 @@ pub(crate) fn open(
     let opened = match recovered {
         Err(DiskStoreError::NotFormatted) if prepared.may_format && parts == 1 => {
             let log = extent.log(store, 1);
+            let _watch = setup::watch("formatting", &path);
             disk_format::format(&mut *disk, config, log, &store.overwrite).map_err(unusable)?;
             DiskStore::open(&mut *disk, pool.clone(), options())
         }
@@ -247,10 +250,12 @@ pub(crate) fn open(
     if let Some(device_bytes) = extent.device_bytes {
         disk_store.enlarge(device_bytes, config.capacity_bytes);
     }
+    let watch = setup::watch("resizing the log of", &path);
     // A failure is not fatal, because even a full disk must open.
     if let Err(error) = reconfigure_wal(&mut disk_store, &mut *disk, store, log_disk, &extent) {
         tracing::warn!(path = %path.display(), %error, "cannot reconfigure the write-ahead log; it keeps its size");
     }
+    drop(watch);
     let took = began.elapsed();
     tracing::info!(
         disk = %disk_store.disk_id(), path = %path.display(), backend = disk.describe(),

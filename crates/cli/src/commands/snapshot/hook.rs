@@ -1,6 +1,7 @@
 //! The shell commands that run before and after a snapshot.
 
-use crate::{args::SnapshotCreateArgs, failure::Failure, stop::Interrupts};
+use crate::{args::SnapshotCreateArgs, failure::Failure, print::remark, stop::Interrupts};
+use holdfast_io::waits::{REMINDER_INTERVAL, Reminder};
 use rustix::process::{Pid, Signal, kill_process};
 use std::io;
 use tokio::process::Command;
@@ -11,7 +12,7 @@ const PRELUDE: &str = "trap 'exit 1' HUP INT TERM; ";
 
 /// Runs a hook. Its output goes to standard error, so that it does not mix with JSON.
 pub(super) async fn hook(
-    flag: &str,
+    flag: &'static str,
     command: &str,
     args: &SnapshotCreateArgs,
     succeeded: Option<bool>,
@@ -27,6 +28,10 @@ pub(super) async fn hook(
     let cannot =
         |error: io::Error| Failure::from(format!("the {flag} command cannot run: {error}"));
     let mut child = shell.spawn().map_err(cannot)?;
+    // Killing a hook could leave the application paused.
+    let _reminder = Reminder::every(REMINDER_INTERVAL, move |seconds| {
+        remark(&format!("the {flag} command has not finished after {seconds} s"));
+    });
     let status = match succeeded {
         // The hook after the snapshot undoes the one before it, so a signal must not cut it short.
         Some(_) => child.wait().await.map_err(cannot),

@@ -53,6 +53,9 @@ fn describe(dependency: Dependency) -> (&'static str, &'static str) {
             "Check that the key server is running and reachable from the node. Attached volumes \
              keep serving, but attaching an encrypted volume needs the server.",
         ),
+        Dependency::DiskSetup => {
+            ("disk setup", "Check the device of that path, and the kernel log.")
+        }
         Dependency::File => ("key or access file", "Check the file system that holds the file."),
     }
 }
