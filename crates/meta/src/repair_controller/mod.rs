@@ -47,11 +47,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// before it falls this low.
 const SPARE_BYTES: u64 = 16 << 20;
 
+/// A learner on a hung drive is replaced after this long without progress.
+pub const HUNG_LEARNER_MS: u64 = 30_000;
+
 /// The cluster's runtime state at one moment, which complements the catalogue.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedState {
     /// The available bytes of each working disk on a reachable node.
     pub disks: BTreeMap<DiskId, u64>,
+    /// The drives that complete no operation. They get no new replica.
+    pub hung_drives: BTreeSet<DiskId>,
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
@@ -226,6 +231,7 @@ impl ObservedState {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
             && free >= SPARE_BYTES
+            && !self.hung_drives.contains(&disk.id.drive())
     }
 
     /// Changes the utilisation of all parts of a drive.
@@ -315,6 +321,9 @@ impl VolumePlanner<'_> {
         self.is_leaving(copy)
             || self.observed.lost.contains(&copy.replica)
             || missing_ms.is_some_and(|ms| *ms >= self.rules.replace_after_ms)
+            || missing_ms.is_some_and(|ms| *ms >= HUNG_LEARNER_MS)
+                && self.observed.hung_drives.contains(&copy.disk.drive())
+                && self.volume.set.learners.contains(copy)
     }
 
     /// Whether an engine has snapshot records to log, or may have to demote a clone's member whose

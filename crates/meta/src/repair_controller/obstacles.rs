@@ -40,6 +40,7 @@ impl VolumePlanner<'_> {
         self.observed.disks.contains_key(&disk.id)
             && self.catalogue.scheduling_state(disk.node) == SchedulingState::Full
             && !disk.draining
+            && !self.observed.hung_drives.contains(&disk.id.drive())
             && fullness(space.without(*held), limits, disk.fullness) == Fullness::Normal
     }
 

@@ -100,6 +100,8 @@ pub fn demands(
     if volumes.is_empty() || catalogue.trash().next().is_none() {
         return Vec::new();
     }
+    // A hang may end at any moment, so it justifies no purge.
+    let observed = &ObservedState { hung_drives: Default::default(), ..observed.clone() };
     let (after, emptied) = emptied(catalogue, observed, rules, estimate);
     let next = |planner: &VolumePlanner<'_>| {
         planner.next(&BTreeMap::new(), &BTreeMap::new(), &mut || ReplicaId::from_u128(0))

@@ -9,7 +9,7 @@ use crate::storage::space::SpaceReport;
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
     Catalogue, ReplicaMember, Volume,
-    repair_controller::{DiskUtilization, ObservedState, RepairPolicy},
+    repair_controller::{DiskUtilization, HUNG_LEARNER_MS, ObservedState, RepairPolicy},
 };
 use holdfast_types::{NodeId, ReplicaId, VolumeId};
 use std::{collections::BTreeMap, time::Instant};
@@ -71,6 +71,8 @@ impl Observer {
         }
         let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
         observed.disks = working.map(|disk| (disk.disk, disk.free_bytes)).collect();
+        let paces = answers.vitals.values().flat_map(|it| &it.disk_paces);
+        observed.hung_drives = paces.filter(|it| it.1.is_hung).map(|it| it.0.drive()).collect();
 
         self.silent.retain(|node, _| !reports.contains_key(node));
         for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
@@ -122,13 +124,14 @@ fn request_repair(
     finding: Finding,
     for_ms: u64,
 ) {
+    let hangs = for_ms >= HUNG_LEARNER_MS && observed.hung_drives.contains(&copy.disk.drive());
     let is_lost = match finding {
         Finding::InSync | Finding::Idle => return,
         Finding::Outdated => {
             observed.outdated_ms.insert(copy.replica, for_ms);
             return;
         }
-        Finding::Rebuilding(_) if for_ms < rules.replace_after_ms.max(PAUSE_MS) => return,
+        Finding::Rebuilding(_) if !hangs && for_ms < rules.replace_after_ms.max(PAUSE_MS) => return,
         // The cause may lie with the source or the network, so the replica's data is kept.
         Finding::Rebuilding(_) | Finding::Unreachable => false,
         Finding::Slow => {

@@ -322,3 +322,28 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
         assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
     }
 }
+
+/// Returns the plan after the nodes have given the same answers for `seconds`.
+fn plan_after(world: &World, answers: &Answers, seconds: u64) -> Vec<Command> {
+    let (volume, mut observer, start) = (world.volume(), Observer::default(), Instant::now());
+    let [_, observed] = [start, start + Duration::from_secs(seconds)]
+        .map(|now| observer.observe((&world.catalogue, &[&volume]), (answers, &[]), RULES, now));
+    plan(&world.catalogue, &observed, RULES, ReplicaId::random)
+}
+
+#[test]
+fn a_rebuild_leaves_a_hung_disk_and_chooses_none() {
+    let mut world = World::new(Fault::Engine(ReplicaState::CatchingUp), true, true);
+    world.set_voters(vec![copy(1).replica, copy(2).replica]);
+    let hang = |answers: &mut Answers, member: ReplicaMember| {
+        let pace = crate::peer::DiskPace { is_hung: true, ..Default::default() };
+        answers.vitals.get_mut(&member.node).unwrap().disk_paces = vec![(member.disk, pace)];
+    };
+    let mut answers = world.answers(0);
+    assert_eq!(plan_after(&world, &answers, 30), []);
+    hang(&mut answers, copy(3));
+    assert_eq!(plan_after(&world, &answers, 29), []);
+    assert!(matches!(plan_after(&world, &answers, 30)[..], [Command::AddReplica { .. }]));
+    hang(&mut answers, copy(4));
+    assert_eq!(plan_after(&world, &answers, 3600), []);
+}
