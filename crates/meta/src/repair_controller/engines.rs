@@ -16,7 +16,8 @@ impl VolumePlanner<'_> {
             return self.move_transfer();
         };
         let silent_ms = self.observed.silent_ms.get(&at).copied();
-        let is_lost = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms)
+        let is_silent = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms);
+        let is_lost = (is_silent || self.observed.stuck_engines.contains(&self.volume.id))
             && self.catalogue.relays(self.volume.id).next().is_some();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
             && self.observed.served.contains_key(&self.volume.id);

@@ -68,6 +68,8 @@ pub struct ObservedState {
     pub outdated_ms: BTreeMap<ReplicaId, u64>,
     /// How long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
+    /// The volumes whose engine must fail over although its node responds.
+    pub stuck_engines: BTreeSet<VolumeId>,
     /// The in-sync replicas of each volume that is being served.
     pub served: BTreeMap<VolumeId, BTreeSet<ReplicaId>>,
     /// The utilisation of each disk, where known. A part has the used bytes of its whole drive.

@@ -7,6 +7,7 @@
 mod finding;
 mod observer;
 pub(crate) mod sharing;
+mod stuck;
 
 use super::{
     changes::{ChangeTracker, Pass},
@@ -272,6 +273,7 @@ impl RepairController {
         let unsettled =
             volumes.iter().filter(|it| !is_settled(catalogue, observed, self.rules, it));
         self.unsettled = unsettled.map(|volume| volume.id).collect();
+        self.unsettled.extend(self.observer.awaited.keys());
     }
 
     /// Plans the next steps. Only the destinations of engine moves are checked for keys, because a
@@ -315,7 +317,16 @@ impl RepairController {
             cluster.disk_space(scope),
             cluster.vitals(scope.nodes().collect())
         );
-        let (answers, now) = (Answers { reports, vitals }, Instant::now());
+        let mut answers = Answers { reports, vitals, broken_paths: BTreeSet::new() };
+        if volumes.iter().any(|it| answers.awaits_engine(catalogue, it)) {
+            let nodes: Vec<NodeId> = answers.reports.keys().copied().collect();
+            for (from, faults) in cluster.path_faults(nodes).await {
+                answers
+                    .broken_paths
+                    .extend(faults.iter().filter(|it| it.is_lasting).map(|it| (from, it.to)));
+            }
+        }
+        let now = Instant::now();
         let mut observed =
             self.observer.observe((catalogue, volumes), (&answers, &spaces), self.rules, now);
         // Like a node without the key, a node with a hung store could not start an engine.

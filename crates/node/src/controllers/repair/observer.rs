@@ -17,6 +17,8 @@ use std::{collections::BTreeMap, time::Instant};
 /// A rebuild may pause for this long whatever `--replace-after` is, because it waits for
 /// checkpoints and yields to clients.
 const PAUSE_MS: u64 = 15_000;
+/// An engine on a sick node gets at least this long, in which it may shrink its set and start.
+const STUCK_MS: u64 = 10_000;
 
 /// The timers of one leader.
 #[derive(Default)]
@@ -24,6 +26,8 @@ pub(super) struct Observer {
     troubled: BTreeMap<ReplicaId, Trouble>,
     silent: BTreeMap<NodeId, Instant>,
     unstarted: BTreeMap<VolumeId, Instant>,
+    /// The volumes that wait for their engine, each with the time since which its node is to blame.
+    pub(super) awaited: BTreeMap<VolumeId, Option<Instant>>,
     /// The replicas that the last observation was the first to find slow.
     pub(super) newly_slow: Vec<(VolumeId, NodeId)>,
 }
@@ -84,6 +88,19 @@ impl Observer {
             observed.unstarted_ms.insert(volume.id, elapsed_ms(since));
         }
         self.unstarted.retain(|volume, _| observed.unstarted_ms.contains_key(volume));
+
+        let awaited = std::mem::take(&mut self.awaited);
+        for volume in volumes.iter().filter(|it| answers.awaits_engine(catalogue, it)) {
+            let unfit = answers.unfit_nodes(catalogue, volume);
+            let since = awaited.get(&volume.id).copied().flatten().unwrap_or(now);
+            self.awaited.insert(volume.id, unfit.is_some().then_some(since));
+            if let Some(unfit) = unfit
+                && elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
+            {
+                observed.stuck_engines.insert(volume.id);
+                observed.keyless.extend(unfit.into_iter().map(|node| (volume.id, node)));
+            }
+        }
 
         let earlier = std::mem::take(&mut self.troubled);
         self.newly_slow.clear();

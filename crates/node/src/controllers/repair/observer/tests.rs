@@ -10,7 +10,10 @@ use crate::{
 };
 use holdfast_api::types::ReplicaState;
 use holdfast_meta::{Command, DiskSpec, FillLimits, NodeSpec, repair_controller::plan};
-use holdfast_types::{DiskId, Lsn};
+use holdfast_types::{
+    DiskId, Lsn,
+    waits::{Dependency, OverdueWait},
+};
 use std::time::Duration;
 
 const RULES: RepairPolicy = RepairPolicy {
@@ -346,4 +349,31 @@ fn a_rebuild_leaves_a_hung_disk_and_chooses_none() {
     assert!(matches!(plan_after(&world, &answers, 30)[..], [Command::AddReplica { .. }]));
     hang(&mut answers, copy(4));
     assert_eq!(plan_after(&world, &answers, 3600), []);
+}
+
+#[test]
+fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
+    let (volume, [at, to, third]) = (VOLUME, [1, 2, 3].map(|it| copy(it).node));
+    for is_link in [false, true] {
+        let mut world = World::new(Fault::Behind, true, false);
+        world.is_repaired = true;
+        world.apply(Command::Relay { volume, node: to, relays: true });
+        let (mut slow, mut sick) = (world.answers(0), world.answers(0));
+        slow.reports.get_mut(&at).unwrap().engines.clear();
+        assert_eq!(plan_after(&world, &slow, 3600), []);
+        if is_link {
+            sick.broken_paths.extend([(at, to), (at, third)]);
+        } else {
+            let (dependency, subject) = (Dependency::MetadataStore, String::new());
+            let wait = OverdueWait { dependency, subject, waited_ms: 10_000 };
+            sick.vitals.get_mut(&at).unwrap().overdue.push(wait);
+        }
+        assert_eq!(plan_after(&world, &sick, 3600), [], "a serving engine stays");
+        sick.reports = slow.reports;
+        assert_eq!(plan_after(&world, &sick, 9), []);
+        assert_eq!(plan_after(&world, &sick, 10), [Command::MoveEngine { volume, to }]);
+        world.apply(Command::MoveEngine { volume, to });
+        let epoch = world.volume().epoch;
+        assert_eq!(plan_after(&world, &sick, 10), [Command::HandOver { volume, epoch, to }]);
+    }
 }
