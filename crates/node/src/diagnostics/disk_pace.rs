@@ -59,6 +59,7 @@ impl DiskPaces {
             let operations = work.operations + read / OPERATION_BYTES;
             let meter = meters.entry(disk.disk).or_default();
             meter.add(Interval { length_us, operations, took_us: work.took_us, cpu_wait_us });
+            meter.add_reads(length_us, work.took_us, read);
             // A rebuild saturates a healthy disk with large writes that its peers do not have.
             if is_rebuilding {
                 meter.slow = None;
@@ -96,6 +97,7 @@ struct PaceMeter {
     /// The time in flight since then, without queueing and without waits for a core.
     took_us: u64,
     stalled_us: u64,
+    without_read_us: u64,
     slow: Option<SlowPeriod>,
     /// The time in flight and the number of all operations so far.
     total_us: u64,
@@ -131,6 +133,11 @@ impl PaceMeter {
         }
     }
 
+    fn add_reads(&mut self, length_us: u64, took_us: u64, read_bytes: u64) {
+        let may_hang = read_bytes == 0 && took_us >= length_us / 2;
+        self.without_read_us = if may_hang { self.without_read_us + length_us } else { 0 };
+    }
+
     fn pace(&self) -> DiskPace {
         let has_lasted = |slow: &SlowPeriod| {
             self.measured_us >= slow.since_us + LASTING_US && slow.took_us >= SLOW_TOTAL_US
@@ -140,6 +147,7 @@ impl PaceMeter {
             usual_us: self.usual_us,
             stays_slow: self.slow.as_ref().is_some_and(has_lasted),
             is_hung: self.stalled_us >= HUNG_US,
+            without_read_us: self.without_read_us,
         }
     }
 }
@@ -175,6 +183,17 @@ mod tests {
         assert!(!after(&seconds).stays_slow);
         seconds[12] = (1, 1, 0);
         assert!(!after(&seconds[..13]).stays_slow);
+    }
+
+    #[test]
+    fn the_time_without_a_read_ends_with_a_read_or_a_rest() {
+        let mut meter = PaceMeter::default();
+        for (took_us, read_bytes, expected_us) in
+            [(1000, 0, 1000), (3000, 0, 2000), (1000, 4096, 0), (1000, 0, 1000), (10, 0, 0)]
+        {
+            meter.add_reads(1000, took_us, read_bytes);
+            assert_eq!(meter.pace().without_read_us, expected_us);
+        }
     }
 
     #[test]

@@ -45,6 +45,8 @@ pub(crate) struct DiskPace {
     /// Operations have taken several milliseconds for some seconds, which may be normal for the disk.
     pub(crate) stays_slow: bool,
     pub(crate) is_hung: bool,
+    /// How long the disk has been busy without completing a read. It may have had only writes.
+    pub(crate) without_read_us: u64,
 }
 
 impl Vitals {

@@ -4,14 +4,16 @@
 
 use crate::{
     cluster::{Cluster, SILENT_MS},
-    peer::QueryError,
+    peer::{DiskPace, QueryError},
 };
 use holdfast_types::{Backoff, DiskId, NodeId};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The first check is early enough that a known hang does not shrink the scrub's parts.
 const CHECK_FIRST: Duration = Duration::from_millis(150);
 const CHECK_MAX: Duration = Duration::from_secs(2);
+/// The longest wait for a busy disk that completes writes, but no read.
+const WITHOUT_READ_MAX: Duration = Duration::from_secs(30);
 
 /// Awaits a query to a replica, and fails as soon as its node or its disk is known to hang.
 pub(super) async fn unless_hung<T, E: From<QueryError>>(
@@ -29,6 +31,7 @@ pub(super) async fn unless_hung<T, E: From<QueryError>>(
 
 async fn until_hung(cluster: &Cluster, node: NodeId, drive: DiskId) -> QueryError {
     let mut backoff = Backoff::new(CHECK_FIRST, CHECK_MAX);
+    let began = Instant::now();
     loop {
         tokio::time::sleep(backoff.next_delay()).await;
         let silent_ms = cluster.silent_ms(node).await.unwrap_or(0);
@@ -36,8 +39,30 @@ async fn until_hung(cluster: &Cluster, node: NodeId, drive: DiskId) -> QueryErro
             return QueryError::Silent { silent_ms };
         }
         let vitals = cluster.vitals(vec![node]).await.remove(&node).unwrap_or_default();
-        if vitals.disk_paces.iter().any(|(disk, pace)| *disk == drive && pace.is_hung) {
+        if vitals
+            .disk_paces
+            .iter()
+            .any(|(disk, pace)| *disk == drive && has_stalled(pace, began.elapsed()))
+        {
             return QueryError::Failed("its disk has stalled".to_owned());
         }
+    }
+}
+
+fn has_stalled(pace: &DiskPace, waited: Duration) -> bool {
+    // The disk may have had nothing to read before the query.
+    pace.is_hung || waited.min(Duration::from_micros(pace.without_read_us)) >= WITHOUT_READ_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_completes_only_writes_is_given_up() {
+        let writing = DiskPace { without_read_us: 3_600_000_000, ..DiskPace::default() };
+        assert!(!has_stalled(&writing, CHECK_MAX));
+        assert!(has_stalled(&writing, WITHOUT_READ_MAX));
+        assert!(!has_stalled(&DiskPace::default(), WITHOUT_READ_MAX));
     }
 }

@@ -235,6 +235,7 @@ fn set_pace(evidence: &mut Evidence, number: u128, recent_us: u64) {
         usual_us: Some(200),
         stays_slow: recent_us >= 5000,
         is_hung: false,
+        without_read_us: 0,
     };
     let vitals = evidence.nodes.get_mut(&node(number)).unwrap().vitals.get_or_insert_default();
     vitals.disk_paces = vec![(disk(number), pace)];
