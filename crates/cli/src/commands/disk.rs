@@ -7,7 +7,7 @@ use super::{
     show, unless_gone,
 };
 use crate::{
-    args::{ApiArgs, CallArgs, DiskLimitsArgs, OutputArg, values},
+    args::{ApiArgs, CallArgs, DiskLimitsArgs, Output, OutputArg, values},
     failure::Failure,
     print::remark,
     table::Table,
@@ -128,7 +128,15 @@ pub(crate) enum DiskCommand {
 pub(crate) async fn run(command: &DiskCommand) -> Result<ExitCode, Failure> {
     match command {
         DiskCommand::List { call } => {
-            show(&call.client().await?.disks().await?, call.output, |found| disks(found))?;
+            let client = call.client().await?;
+            let found = client.disks().await?;
+            let health = match call.output {
+                // Earlier releases lack this operation.
+                Output::Table => client.health_summary().await.ok(),
+                Output::Json => None,
+            };
+            let conditions = health.map(|it| it.conditions).unwrap_or_default();
+            show(&found, call.output, |found| disks_with(found, &conditions))?;
         }
         DiskCommand::Add { path, node, capacity, overwrite, take_over, call } => {
             // The path must be absolute, because the node has another working directory.
