@@ -93,6 +93,7 @@ fn a_compute_node_follows_a_recovered_metadata_group() {
     await_log(cluster, 2, "restarting as a new member");
     cluster.until_volume(2, |volume| volume["state"] == "serving");
     assert_eq!(read(cluster, 2, 0..3), [7, 7, 0]);
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

@@ -104,4 +104,5 @@ fn a_group_that_lost_its_majority_is_recovered_from_one_node() {
     cluster.wait_served(0).unwrap();
     cluster.wait_healthy(0).unwrap();
     cluster.identical(0).unwrap();
+    cluster.until_status_is_healthy(0);
 }

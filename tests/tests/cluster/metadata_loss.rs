@@ -47,6 +47,7 @@ fn a_cluster_without_any_metadata_is_recovered_from_its_disks() {
     cluster.identical(1).unwrap();
     let volumes = cluster.show_at(0, "volume list");
     assert_eq!(volumes.as_array().unwrap().len(), 1, "{volumes:#}");
+    cluster.until_status_is_healthy(0);
 }
 
 /// After the export, a replica was replaced and more writes were acknowledged. The export names a

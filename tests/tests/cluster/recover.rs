@@ -203,4 +203,5 @@ fn the_only_replica_is_recovered_without_the_damaged_part_of_its_log() {
     cluster.start(holder).unwrap();
     cluster.wait_served(asked).unwrap();
     assert_eq!(read(cluster, asked, 7..8), [20]);
+    cluster.until_status_is_healthy(0);
 }

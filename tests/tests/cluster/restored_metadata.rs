@@ -120,6 +120,7 @@ fn a_compute_node_does_not_serve_its_volume_from_a_restored_machine() {
     accept_loss(cluster, 0, "node1").exits(0, "continues from");
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..1), [0]);
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]
@@ -170,6 +171,7 @@ fn a_volume_recovery_that_a_recovered_catalogue_has_missed_is_offered() {
     let mut saved = std::fs::read_dir(cluster.dir(2).join("meta")).unwrap().flatten();
     assert!(saved.any(|it| it.file_name().to_string_lossy().starts_with("replaced-")));
     wait_healthy(cluster, 0, 3);
+    cluster.until_status_is_healthy(0);
 }
 
 fn single_node() -> Setup {

@@ -94,6 +94,7 @@ fn a_detached_volume_heals_by_itself_unless_all_its_disks_went_back() {
     cluster.attach(0).unwrap();
     assert_eq!(read(cluster, 0, 0..8), [OLD; 8]);
     wait_healthy(cluster, 0, 3);
+    cluster.until_status_is_healthy(0);
 }
 
 /// The restored node and the lagging one form a majority, and nothing that they have shows what they

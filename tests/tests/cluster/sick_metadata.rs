@@ -72,4 +72,5 @@ fn a_lone_node_with_a_damaged_store_names_a_remedy_that_works() {
     cluster.start(0).unwrap();
     soon("the attachment", || cluster.attach(0).is_ok());
     assert_eq!(read(cluster, 0, 0..8), [1; 8]);
+    cluster.until_status_is_healthy(0);
 }

@@ -213,6 +213,7 @@ fn a_cluster_that_is_recovered_stays_secure_and_reads_its_volume() {
     rig.wait_formed().unwrap();
     soon("the volume", || rig.is_filled(0));
     expect_success(rig.ask(2, "cluster rotate-keys"));
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
@@ -256,4 +257,5 @@ fn a_restored_sole_voter_gets_the_key_of_a_newer_volume_from_an_export() {
     rig.start(0).unwrap();
     rig.wait_served(0).unwrap();
     soon("the volume", || rig.is_filled(0));
+    rig.until_status_is_healthy(0);
 }

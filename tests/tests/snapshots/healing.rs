@@ -185,6 +185,7 @@ fn snapshots_and_clones_survive_the_loss_of_all_metadata() {
     rig.check_snapshot(1, "demo@s2", &states[2]);
     rig.run("volume attach copy");
     rig.check(0, "copy", &states[0]);
+    rig.until_status_is_healthy(0);
 }
 
 #[test]

@@ -106,6 +106,7 @@ fn only_a_stripe_without_a_quorum_waits_and_is_recovered() {
     rig.check_snapshot(0, "demo@first", &first);
     rig.run("backup create demo");
     rig.check_restore("demo", &model);
+    rig.until_status_is_healthy(0);
 }
 
 #[test]
