@@ -16,6 +16,7 @@ mod snapshot_queries;
 pub(crate) mod work;
 
 pub(crate) use clocks::Reading;
+pub(crate) use lag::CurrentSet;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;

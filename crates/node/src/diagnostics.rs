@@ -120,6 +120,9 @@ impl Diagnostics {
             DiagnosticsQuery::CatalogueLags => {
                 DiagnosticsResponse::CatalogueLags(Box::pin(cluster.catalogue_lags()).await)
             }
+            DiagnosticsQuery::CurrentSet(volume) => {
+                DiagnosticsResponse::CurrentSet(Box::pin(cluster.own_current_set(volume)).await)
+            }
             DiagnosticsQuery::LongWaits => {
                 DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
             }

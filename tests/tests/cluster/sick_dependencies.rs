@@ -1,6 +1,7 @@
 //! A log reader, a name server, a key server or a file hangs (ADR 0108).
 
 use super::volume::{admitted, read, wait_healthy, write, write_block};
+use crate::nvme;
 use crate::support::{items, soon};
 use holdfast_tests::{
     cluster::{Cluster, Setup},
@@ -235,8 +236,8 @@ fn a_hung_audit_log_is_named_and_holds_up_no_change() {
 }
 
 /// Returns a cluster whose first node keeps its data directory, but not its disk, on `mount`.
-fn with_data_on(mount: &SmallDisk) -> Cluster {
-    let cluster = Cluster::temporary(Setup::three());
+fn with_data_on(mount: &SmallDisk, setup: Setup) -> Cluster {
+    let cluster = Cluster::temporary(setup);
     let (data, disk) = (mount.path().join("data"), cluster.root().join("disk0"));
     fs::create_dir(&data).unwrap();
     fs::create_dir(&disk).unwrap();
@@ -248,9 +249,24 @@ fn with_data_on(mount: &SmallDisk) -> Cluster {
 
 #[test]
 fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
+    // The engine gives the disk 5 s, and a wait for the local catalogue would add 10 s.
+    lose_a_disk_while_metadata_hangs(14, |_| ());
+}
+
+#[test]
+fn a_rejected_set_change_is_repeated_while_the_engines_metadata_hangs() {
+    lose_a_disk_while_metadata_hangs(40, |cluster| {
+        // The new learner advances the set's generation, and the engine does not learn of it.
+        cluster.run_at(2, "node uncordon node3");
+        cluster.run_at(2, "node drain node2 --no-wait");
+        cluster.until_volume(2, |volume| items(&volume["replicas"]).count() == 3);
+    });
+}
+
+fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
     let dir = tempfile::tempdir().unwrap();
     let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
-    let cluster = &with_data_on(&mount);
+    let cluster = &with_data_on(&mount, Setup::three());
     cluster.kill(1).unwrap();
     let fault = ["--fault", "slow-write=1000..1000000,hold=100000000"];
     cluster.start_with(1, &fault.map(Into::into)).unwrap();
@@ -263,10 +279,10 @@ fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
     let _frozen = Frozen::new(&mount);
     until_named(cluster, 2, 0, "metadata store");
     cluster.run_at(2, "node tag node3 changed");
+    before(cluster);
     tools::block_on(async {
         let client = admitted(cluster, 0, "demo").await;
-        // The engine gives the disk 5 s, and a wait for the local catalogue would add 10 s.
-        let pause_max = std::time::Duration::from_secs(14);
+        let pause_max = std::time::Duration::from_secs(pause_max_s);
         for block in 0..1200 {
             let written = tokio::time::timeout(pause_max, write_block(&client, block, 7)).await;
             written.expect("the write hangs").unwrap();
@@ -281,7 +297,7 @@ fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
 fn an_engine_is_not_handed_to_a_node_whose_metadata_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
-    let cluster = &with_data_on(&mount);
+    let cluster = &with_data_on(&mount, Setup::three());
     cluster.run_at(1, "volume create demo --size 64MiB");
     cluster.attach(1).unwrap();
     wait_healthy(cluster, 1, 3);
@@ -290,4 +306,28 @@ fn an_engine_is_not_handed_to_a_node_whose_metadata_hangs() {
     let moved = format!("{:?}", cluster.ask(1, "volume move demo --node node1"));
     assert!(moved.contains("still on node2") && moved.contains("store of node1"), "{moved}");
     write(cluster, 1, 0..8, 1);
+}
+
+#[test]
+fn a_reservation_is_enforced_through_another_path_while_the_engines_metadata_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
+    let cluster = &with_data_on(&mount, Setup { nvme: true, ..Setup::three() });
+    cluster.run_at(0, "volume create demo --size 64MiB");
+    cluster.attach(0).unwrap();
+    cluster.run_at(0, "volume relay demo node2");
+    wait_healthy(cluster, 0, 3);
+    let nqn = nvme::nqn(cluster, 0);
+    let _frozen = Frozen::new(&mount);
+    until_named(cluster, 1, 0, "metadata store");
+    cluster.run_at(1, "node tag node2 changed");
+    tools::block_on(async {
+        let mut host = nvme::connect(cluster, 1, &nqn).await.unwrap();
+        host.reserve(0x0d, 0, &[0, 1]).await.unwrap();
+        // The command is committed, but may time out before the engine has moved.
+        let _ = host.reserve(0x11, 0x100, &[1, 0]).await;
+        cluster.until_volume(1, |it| it["attached"]["node"] == "node2" && it["state"] == "serving");
+        let mut host = nvme::connect(cluster, 1, &nqn).await.unwrap();
+        host.reserve(0x11, 0x100, &[1, 0]).await.unwrap();
+    });
 }

@@ -111,11 +111,11 @@ fn show(cluster: &Cluster, node: usize) -> serde_json::Value {
     cluster.wait(node, &["volume", "show", VOLUME], COME_UP_MAX, "a served volume", serves).unwrap()
 }
 
-fn nqn(cluster: &Cluster, node: usize) -> String {
+pub(crate) fn nqn(cluster: &Cluster, node: usize) -> String {
     show(cluster, node)["attached"]["nvme"]["nqn"].as_str().unwrap().to_owned()
 }
 
-async fn connect(cluster: &Cluster, node: usize, nqn: &str) -> Result<Controller> {
+pub(crate) async fn connect(cluster: &Cluster, node: usize, nqn: &str) -> Result<Controller> {
     Controller::connect(|| cluster.dial_nvme(node), HOST, nqn).await
 }
 

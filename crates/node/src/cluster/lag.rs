@@ -2,18 +2,57 @@
 
 use super::{Cluster, REPORT_MAX};
 use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse};
-use holdfast_types::{NodeId, waits::Dependency};
+use holdfast_meta::Volume;
+use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId, waits::Dependency};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The time that a node gets to catch up. Its answer must still arrive within [`REPORT_MAX`].
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
+/// A volume's epoch and voters. Nodes exchange it by position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CurrentSet {
+    pub(crate) epoch: Epoch,
+    pub(crate) generation: Generation,
+    pub(crate) members: Vec<ReplicaId>,
+}
+
+impl CurrentSet {
+    pub(crate) fn of(volume: &Volume) -> Self {
+        let members = volume.set.members.iter().map(|member| member.replica).collect();
+        Self { epoch: volume.epoch, generation: volume.set.generation, members }
+    }
+}
+
 impl Cluster {
+    /// Whether this node's metadata store hangs.
+    pub(crate) fn is_store_hung(&self) -> bool {
+        holdfast_io::waits::overdue().iter().any(|it| it.dependency == Dependency::MetadataStore)
+    }
+
+    /// Reads a volume's set linearizably. Returns `None` if this node lags or the volume is gone.
+    pub(crate) async fn own_current_set(&self, volume: VolumeId) -> Option<CurrentSet> {
+        self.meta.read_barrier(CATCH_UP_MAX).await.ok()?;
+        self.catalogue().volume(volume).map(CurrentSet::of)
+    }
+
+    /// Like [`Self::own_current_set`], but asks the other nodes if this one lags.
+    pub(crate) async fn current_set(&self, volume: VolumeId) -> Option<CurrentSet> {
+        if let Some(set) = self.own_current_set(volume).await {
+            return Some(set);
+        }
+        let question = PeerQuery::Diagnostics(DiagnosticsQuery::CurrentSet(volume));
+        let answers = self.query_each(self.node_ids(), question, REPORT_MAX).await;
+        answers.into_values().find_map(|answer| match answer {
+            Ok(PeerResponse::Diagnostics(DiagnosticsResponse::CurrentSet(set))) => set,
+            _ => None,
+        })
+    }
+
     /// Whether this node fails to apply the committed changes promptly.
     pub(crate) async fn catalogue_lags(&self) -> bool {
-        let overdue = holdfast_io::waits::overdue();
-        let hangs = overdue.iter().any(|it| it.dependency == Dependency::MetadataStore);
-        hangs || self.meta.read_barrier(CATCH_UP_MAX).await.is_err()
+        self.is_store_hung() || self.meta.read_barrier(CATCH_UP_MAX).await.is_err()
     }
 
     /// Those of `nodes` that say that their catalogue lags. Releases before 0.8 never do. The set is

@@ -2,10 +2,10 @@
 //! new set until it gets an answer, so a proposal is retried until its outcome is *known*. A
 //! timeout is not an outcome.
 
-use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
+use crate::cluster::{Cluster, CurrentSet, PROPOSE_MAX, name_of};
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
-use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, Volume};
+use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
 use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, VolumeId};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -80,7 +80,9 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
         members: wanted.members.clone(),
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
+        Ok(CommandOutcome::Volume(volume)) => {
+            Some(answer_from(CurrentSet::of(&volume.into()), wanted))
+        }
         Ok(other) => {
             tracing::error!(volume = %wanted.volume, ?other, "unexpected response to a replica set change");
             None
@@ -93,14 +95,11 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
         }
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.volume, %reason, "replica set not changed");
-            // The engine needs the current set, and the local catalogue may lag.
-            cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-            match cluster.volume(wanted.volume) {
-                Some(volume) if is_undecided(&volume, wanted) => {
-                    finalize_refusal(cluster, wanted, &volume).await
-                }
-                Some(volume) => Some(current_set(&volume, wanted)),
-                None => Some(fence_deleted(wanted).await),
+            // If the volume has just been deleted, the next attempt reports that.
+            let set = cluster.current_set(wanted.volume).await?;
+            match is_undecided(&set, wanted) {
+                true => finalize_refusal(cluster, wanted, set).await,
+                false => Some(answer_from(set, wanted)),
             }
         }
         Err(
@@ -119,8 +118,8 @@ async fn fence_deleted(wanted: &ProposedSet) -> SetAnswer {
 }
 
 /// Whether a duplicate of the rejected proposal could still be accepted.
-fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
-    volume.epoch == wanted.epoch && volume.set.generation == wanted.generation
+fn is_undecided(set: &CurrentSet, wanted: &ProposedSet) -> bool {
+    set.epoch == wanted.epoch && set.generation == wanted.generation
 }
 
 /// Makes a rejection final. An earlier attempt that timed out may still be in flight, and the
@@ -130,27 +129,26 @@ fn is_undecided(volume: &Volume, wanted: &ProposedSet) -> bool {
 async fn finalize_refusal(
     cluster: &Cluster,
     wanted: &ProposedSet,
-    volume: &Volume,
+    set: CurrentSet,
 ) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
         volume: wanted.volume,
         epoch: wanted.epoch,
         generation: wanted.generation,
-        members: volume.set.members.iter().map(|member| member.replica).collect(),
+        members: set.members,
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(volume)) => Some(current_set(&volume.into(), wanted)),
+        Ok(CommandOutcome::Volume(volume)) => {
+            Some(answer_from(CurrentSet::of(&volume.into()), wanted))
+        }
         // The caller retries from the start, which determines the outcome.
         Ok(_) | Err(_) => None,
     }
 }
 
-fn current_set(volume: &Volume, wanted: &ProposedSet) -> SetAnswer {
-    if volume.epoch != wanted.epoch {
-        return SetAnswer::Fenced { epoch: volume.epoch };
+fn answer_from(set: CurrentSet, wanted: &ProposedSet) -> SetAnswer {
+    if set.epoch != wanted.epoch {
+        return SetAnswer::Fenced { epoch: set.epoch };
     }
-    SetAnswer::InForce {
-        generation: volume.set.generation,
-        members: volume.set.members.iter().map(|member| member.replica).collect(),
-    }
+    SetAnswer::InForce { generation: set.generation, members: set.members }
 }

@@ -178,6 +178,10 @@ async fn decide(
     volume: VolumeId,
     command: Option<Command>,
 ) -> Result<(), DecisionError> {
+    // This node could not apply the result, so the initiator should use another path.
+    if cluster.is_store_hung() {
+        return Err(DecisionError::Unavailable);
+    }
     let Some(command) = command else { return catch_up(&cluster, volume, 0).await };
     let fence = reserve(&cluster, volume, command).await?;
     // The other paths should raise their unit attentions before the initiator has its answer. Fencing

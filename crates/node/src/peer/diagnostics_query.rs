@@ -35,6 +35,8 @@ pub(crate) enum DiagnosticsQuery {
     CatalogueLags,
     /// Announces the failing paths of an idle compute node, at feature level 8.
     AnnouncePathFaults { from: NodeId, faults: Vec<super::PathFault> },
+    /// Reads a volume's replica set linearizably, for a node whose own catalogue lags.
+    CurrentSet(VolumeId),
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -61,6 +63,8 @@ pub(crate) enum DiagnosticsResponse {
     CatalogueLags(bool),
     /// To a query that returns nothing.
     Done,
+    /// Absent if the node lags too, or if the volume is gone.
+    CurrentSet(Option<crate::cluster::CurrentSet>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

@@ -125,6 +125,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::PathFaults
                 | DiagnosticsQuery::AnnouncePathFaults { .. }
                 | DiagnosticsQuery::LongWaits
+                | DiagnosticsQuery::CurrentSet(_)
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
