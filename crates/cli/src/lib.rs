@@ -144,6 +144,9 @@ fn panics_end_the_process() {
 }
 
 fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
+    if matches!(cli.command, Some(Command::Node(_))) {
+        holdfast_io::heap::limit_arenas();
+    }
     if let Some(Command::Node(node)) = &cli.command
         && let Some(parent) = node.settings.parent
     {

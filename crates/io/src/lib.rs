@@ -14,6 +14,7 @@ pub mod dirlock;
 pub mod disk;
 pub mod fault;
 mod group;
+pub mod heap;
 pub mod limits;
 pub mod loop_device;
 pub mod mountinfo;
