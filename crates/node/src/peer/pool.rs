@@ -23,6 +23,8 @@ use tokio::{io::AsyncWriteExt as _, sync::oneshot, time::timeout};
 /// The limit on idle connections per address. It covers a leader's concurrent requests to one
 /// follower, and one or two API queries.
 const IDLE_MAX: usize = 4;
+/// How long a connection waits for an answer after its caller has given up.
+const LATE_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// The limit on addresses with idle connections, which exceeds any cluster's size. When it is
 /// reached, all idle connections are closed, and are reopened on demand.
 const ADDRESSES_MAX: usize = 2048;
@@ -162,30 +164,48 @@ impl PeerPool {
         needs: FeatureLevel,
         request: impl Buf,
     ) -> Result<Vec<u8>, QueryError> {
-        let frame = plain::encode_meta(request).map_err(GreetingError::from)?;
+        let frame = Bytes::from(plain::encode_meta(request).map_err(GreetingError::from)?);
         // The peer may have restarted, so a failure is retried once on a new connection.
         if let Some(idle) = self.take_idle(to, address) {
-            match self.send(idle, address, needs, &frame).await {
+            match self.send(idle, address, needs, frame.clone()).await {
                 Err(QueryError::Connection(_)) => {}
                 answer => return answer,
             }
         }
-        self.send(self.dial(to, address).await?, address, needs, &frame).await
+        self.send(self.dial(to, address).await?, address, needs, frame).await
     }
 
+    /// Sends a request. If the caller gives up, a late answer still returns the connection to the
+    /// pool. Otherwise a busy peer would have to answer each of Raft's retries with a TLS handshake.
     async fn send(
         &self,
         mut connection: IdleConnection,
         address: &str,
         needs: FeatureLevel,
-        frame: &[u8],
+        frame: Bytes,
     ) -> Result<Vec<u8>, QueryError> {
-        let answer = match connection.level >= needs {
-            true => Ok(round_trip(&mut connection.stream, frame).await?),
-            false => Err(QueryError::Unsupported(needs)),
-        };
-        self.put_idle(address, connection);
-        answer
+        if connection.level < needs {
+            self.put_idle(address, connection);
+            return Err(QueryError::Unsupported(needs));
+        }
+        let (links, address, (mut sender, receiver)) =
+            (self.clone(), address.to_owned(), oneshot::channel());
+        tokio::spawn(async move {
+            let abandoned = async {
+                sender.closed().await;
+                tokio::time::sleep(LATE_ANSWER_MAX).await;
+            };
+            let answer = tokio::select! {
+                answer = round_trip(&mut connection.stream, &frame) => answer,
+                () = abandoned => return,
+            };
+            if answer.is_ok() {
+                links.put_idle(&address, connection);
+            }
+            // The caller may have given up.
+            let _ = sender.send(answer);
+        });
+        receiver.await.map_err(|_| QueryError::ShuttingDown)?
     }
 
     /// Opens a connection. If the caller gives up, the attempt continues and the connection is

@@ -323,3 +323,20 @@ async fn a_member_forwards_requests_while_the_direct_path_hangs() {
     helper.stop().await;
     target.stop().await;
 }
+
+#[tokio::test]
+async fn a_connection_that_answers_after_its_caller_timed_out_is_pooled() {
+    let other = Other::start(2, Some(7), "127.0.0.1:0").await;
+    let links = PeerPool::new(identity(1, Some(7)));
+    let call = |byte: u8| links.call(None, &other.address, FeatureLevel::V1, vec![byte]);
+    call(1).await.unwrap();
+    assert!(futures_util::FutureExt::now_or_never(call(2)).is_none());
+    let kept = async {
+        while links.idle_connections(&other.address) == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(SOON, kept).await.unwrap();
+    assert_eq!(call(3).await.unwrap(), [3], "the late answer reaches no other caller");
+    other.stop().await;
+}
