@@ -86,6 +86,7 @@ impl EngineCore {
             EngineEvent::MemberStopping { member } => {
                 self.set.stopping.announce(member, &self.time)
             }
+            EngineEvent::PathFails { member } => self.members.path_fails(member, &self.time),
             EngineEvent::MemberDown { member } => {
                 let verdict = self.fencer().member_down(member);
                 self.apply_verdict(member, verdict);
@@ -195,6 +196,7 @@ impl EngineCore {
         self.refence(self.members.due_for_fence(self.time.now));
         self.members.update_slow_flags(now, gap, self.set.shrink_after());
         if !self.log.all_is_committed() && !self.set.is_changing() {
+            self.members.clear_leading_members(self.log.commit(), &self.set, &self.time);
             self.members.flag_blocking_member(self.log.commit(), &self.set, &self.time);
         }
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);

@@ -6,9 +6,10 @@
 //!
 //! Lateness is measured relative to the quorum, so no member counts as slow when all of them are.
 //! A member without which there is no quorum, as in a set of two, never trails it. Such a member is
-//! slow once it alone has blocked the commit for `shrink_after`.
+//! slow once it alone has blocked the commit for `shrink_after`. By the same rule, a member that
+//! is ahead of a blocked commit is not slow, whatever it was before.
 
-use super::{LinkState, MemberSet, Members, Quorums, ReplicaSet, Time};
+use super::{LinkState, MemberId, MemberSet, Members, Quorums, ReplicaSet, Time};
 use holdfast_types::Lsn;
 use holdfast_types::mutant::{Mutant, active};
 use std::time::{Duration, Instant};
@@ -21,6 +22,8 @@ const SLOW_FACTOR: u32 = 6;
 /// An engine that awaits an acknowledgement is ticked several times a second. After a longer gap than
 /// this, its own process did not run, and the acknowledgement may have been in the socket all along.
 const TICK_GAP_MAX: Duration = Duration::from_secs(1);
+/// How long the report of a failing path holds. The node repeats it every second.
+const PATH_FAULT_MS: u64 = 3000;
 
 /// Tracks how far a member's acknowledgements trail the quorum.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,6 +35,10 @@ pub(super) struct LagTracker {
     last_late: Option<Instant>,
     /// The commit LSN that only this member keeps from advancing, and since when on the awake clock.
     blocks: Option<(Lsn, u64)>,
+    /// The commit LSN that this slow member is ahead of, and since when on the awake clock.
+    leads: Option<(Lsn, u64)>,
+    /// The boot clock time until which the path to the member is known to fail.
+    path_fails_until_ms: u64,
     is_slow: bool,
 }
 
@@ -90,6 +97,13 @@ impl LagTracker {
     }
 }
 
+/// How long `mark` has been at `commit`.
+fn time_at(mark: &mut Option<(Lsn, u64)>, commit: Lsn, time: &Time) -> Duration {
+    let since_ms = mark.filter(|(at, _)| *at == commit).map_or(time.awake_ms, |(_, since)| since);
+    *mark = Some((commit, since_ms));
+    Duration::from_millis(time.awake_ms - since_ms)
+}
+
 impl Members {
     /// Starts measurements for the members that have not acknowledged the new commit LSN.
     pub(super) fn start_lag_measurements(&mut self, commit: Lsn, now: Option<Instant>) {
@@ -128,11 +142,27 @@ impl Members {
             && Quorums::new(current.without(behind), None).commits_on(ahead, set.minimum());
         let Some(member) = self.get_mut(id).filter(|_| is_only_obstacle) else { return };
         let tracker = &mut member.lag_tracker;
-        let earlier = tracker.blocks.filter(|(at, _)| *at == commit);
-        let since_ms = earlier.map_or(time.awake_ms, |(_, since_ms)| since_ms);
-        tracker.blocks = Some((commit, since_ms));
-        if Duration::from_millis(time.awake_ms - since_ms) >= set.shrink_after() {
+        // The node has already watched a failing path for seconds, so each stripe need not do so again.
+        let divisor = if time.boot_ms < tracker.path_fails_until_ms { LATE_DIVISOR } else { 1 };
+        if time_at(&mut tracker.blocks, commit, time) >= set.shrink_after() / divisor {
             (tracker.is_slow, tracker.last_late) = (true, time.now);
+        }
+    }
+
+    /// Records that the node's probes have found a lasting fault on the path to a member.
+    pub(super) fn path_fails(&mut self, member: MemberId, time: &Time) {
+        if let Some(member) = self.get_mut(member) {
+            member.lag_tracker.path_fails_until_ms = time.boot_ms + PATH_FAULT_MS;
+        }
+    }
+
+    /// Ends the probation of slow members that the quorum now trails, so that they can vote again.
+    pub(super) fn clear_leading_members(&mut self, commit: Lsn, set: &ReplicaSet, time: &Time) {
+        for member in self.iter_mut().filter(|it| it.is_slow() && it.matched > commit) {
+            let tracker = &mut member.lag_tracker;
+            if time_at(&mut tracker.leads, commit, time) >= set.shrink_after() / LATE_DIVISOR {
+                *tracker = LagTracker::default();
+            }
         }
     }
 

@@ -226,6 +226,11 @@ pub enum EngineEvent {
         /// The member that is about to become unreachable.
         member: MemberId,
     },
+    /// The path to a member's node has lost large packets for seconds.
+    PathFails {
+        /// The member that probably cannot receive records.
+        member: MemberId,
+    },
     /// A member has failed permanently.
     MemberLost {
         /// The member that failed.

@@ -226,6 +226,11 @@ impl Shard {
         self.inner.core.borrow().node_is_stopping(node);
     }
 
+    /// Tells this shard's engines that the path to another node loses large packets.
+    pub fn path_fails(&self, node: NodeId) {
+        self.inner.core.borrow().path_fails(node);
+    }
+
     /// See [`super::ShardHandle::set_cluster`].
     pub fn set_cluster(&self, cluster: ClusterId) {
         self.inner.set_cluster(cluster);

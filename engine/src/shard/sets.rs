@@ -26,9 +26,18 @@ pub enum SetAnswer {
 impl ShardCore {
     /// Tells the engines with a member on `node` that it is shutting down.
     pub fn node_is_stopping(&self, node: NodeId) {
+        self.tell_engines(node, |member| EngineEvent::MemberStopping { member });
+    }
+
+    /// Tells the engines with a member on `node` that the path to it loses large packets.
+    pub fn path_fails(&self, node: NodeId) {
+        self.tell_engines(node, |member| EngineEvent::PathFails { member });
+    }
+
+    fn tell_engines(&self, node: NodeId, event: fn(MemberId) -> EngineEvent) {
         for volume in self.attached_volumes.iter() {
             for (member, _) in volume.remotes().filter(|(_, spec)| spec.node == node) {
-                volume.request_queue.queue_event(EngineEvent::MemberStopping { member });
+                volume.request_queue.queue_event(event(member));
             }
         }
     }

@@ -2,11 +2,14 @@
 
 use super::{Cluster, REPORT_MAX};
 use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router,
+    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router, Symptom,
 };
 use holdfast_types::NodeId;
-use std::collections::BTreeMap;
-use tokio::task::JoinSet;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::{task::JoinSet, time::sleep};
+
+/// The interval at which the engines hear of a failing path.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     pub(crate) fn router(&self) -> Router {
@@ -15,6 +18,20 @@ impl Cluster {
 
     pub(crate) fn own_path_faults(&self) -> Vec<PathFault> {
         self.links.path_faults()
+    }
+
+    /// Tells the engines of the paths that lose large packets, which their leases do not reveal.
+    /// Runs until it is dropped.
+    pub(crate) async fn report_paths_to_engines(&self) {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            for PathFault { to, symptom, is_lasting, .. } in self.own_path_faults() {
+                if is_lasting && symptom == Symptom::DropsLargePackets {
+                    // A shard that has stopped has no engines.
+                    let _ = self.shard.each(move |shard| async move { shard.path_fails(to) }).await;
+                }
+            }
+        }
     }
 
     pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {

@@ -55,6 +55,8 @@ pub(super) fn spawn(
         fault: node.data_dir_fault.clone(),
     };
     tasks.spawn(data_dir_monitor.run(data));
+    let reporter = cluster();
+    tasks.spawn(async move { reporter.report_paths_to_engines().await });
     tasks.spawn(dependency_probes::name_servers());
     tasks.spawn(dependency_probes::directory(Dependency::DataDirectory, data.path.clone()));
     tasks.spawn(dependency_probes::directory(Dependency::MetadataStore, data.meta()));

@@ -376,3 +376,29 @@ fn a_hung_member_of_two_is_removed_unless_the_minimum_needs_it() {
         assert_eq!(rig.run_for(60_000), [""; 0]);
     }
 }
+
+#[test]
+fn a_member_of_two_behind_a_failing_path_is_removed_without_a_second_wait() {
+    let mut rig = TestEngine::with(2, |config| config.target.min_replicas = 1).serve();
+    rig.send_write(1, 0, 4096, 7);
+    rig.ack(1, 12);
+    rig.core.handle(EngineEvent::PathFails { member: MemberId(0) });
+    assert_eq!(rig.run_for(400), [""; 0]);
+    assert_eq!(rig.run_for(400), ["propose 1 after generation 1"]);
+}
+
+#[test]
+fn a_slow_learner_is_promoted_early_when_a_voter_hangs() {
+    let mut rig = TestEngine::serving(3);
+    rig.send_write(1, 0, 4096, 7);
+    rig.acks_now([0, 1], 12);
+    rig.turn();
+    assert_eq!(rig.run_for(31_000), ["propose 0 1 after generation 1"]);
+    rig.decided(2, &[0, 1], true);
+    rig.ack(2, 12);
+    assert_eq!(rig.run_for(5000), [""; 0], "the learner is on probation");
+    rig.send_write(2, 0, 4096, 7);
+    rig.acks_now([0, 2], 13);
+    rig.turn();
+    assert_eq!(rig.run_for(800), ["propose 0 1 2 after generation 2"]);
+}

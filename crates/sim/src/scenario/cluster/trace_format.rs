@@ -22,6 +22,7 @@ fn event_words(event: &EngineEvent) -> Option<[u64; 2]> {
         EngineEvent::MemberUp { member } => of(5, *member, 0),
         EngineEvent::MemberDown { member } => of(6, *member, 0),
         EngineEvent::MemberStopping { member } => of(34, *member, 0),
+        EngineEvent::PathFails { member } => of(40, *member, 0),
         EngineEvent::MemberLost { member, .. } => of(7, *member, 0),
         EngineEvent::SetDecided { generation, accepted, .. } => {
             [8 | u64::from(*accepted) << 8, generation.get()]
