@@ -110,7 +110,10 @@ async fn inspect(
             watch.check(cluster, inspections % cluster.len())
         })
         .await?;
-        growth.sample(cluster).await?;
+        // The clients disconnect at the end, which would hide a leak in the last quarter.
+        if Instant::now() < end {
+            growth.sample(cluster).await?;
+        }
         inspections += 1;
     }
     Ok((growth, inspections.div_ceil(INSPECTIONS_PER_SCRUB)))
