@@ -42,12 +42,19 @@ pub(crate) async fn keys(
 /// Why a file or a variable yields no keys.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalError {
-    #[error("{0}; it must be text that the node's user may read, and {remedy}", remedy = KEY_HINT)]
+    #[error("{}", describe_unreadable(.0))]
     Unreadable(std::io::Error),
     #[error("the variable is not set for the node; {}", KEY_HINT)]
     Unset,
     #[error(transparent)]
     Invalid(#[from] KeyFileError),
+}
+
+fn describe_unreadable(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::TimedOut => format!("{error}; check the file system that holds it"),
+        _ => format!("{error}; it must be text that the node's user may read, and {KEY_HINT}"),
+    }
 }
 
 /// Why the text of a key file is refused. Line numbers start at 1.
@@ -152,5 +159,18 @@ impl WrappingKey {
             Ok(key) => LessSafeKey::new(key.into()),
             Err(_) => unreachable!("HKDF can derive 32 bytes"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{KEY_HINT, LocalError};
+    use std::io::ErrorKind;
+
+    #[test]
+    fn a_hung_key_file_is_no_reason_to_make_a_new_key() {
+        let text = |kind: ErrorKind| LocalError::Unreadable(kind.into()).to_string();
+        assert!(!text(ErrorKind::TimedOut).contains(KEY_HINT));
+        assert!(text(ErrorKind::NotFound).contains(KEY_HINT));
     }
 }

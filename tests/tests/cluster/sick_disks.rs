@@ -138,3 +138,42 @@ fn a_format_that_hangs_is_named() {
     crate::support::soon("the warning", || cluster.log(0).lines().any(names_it));
     cluster.kill(0).unwrap();
 }
+
+#[test]
+fn a_hung_disk_holds_up_no_work_on_other_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = ThrottledDisk::new(&dir.path().join("disk"), 1 << 30).unwrap();
+    let cluster = &Cluster::temporary(Setup::three());
+    cluster.exchange_disk(0, disk.path().to_owned());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.run_at(1, "volume create old --size 16MiB --replicas 3");
+    cluster.run_at(1, "volume create demo --size 16MiB --replicas 3");
+    cluster.attach(0).unwrap();
+    wait_healthy(cluster, 0, 3);
+    write_mib(cluster, VOLUME, 4);
+    cluster.run_at(0, "snapshot create demo first");
+    write_mib(cluster, VOLUME, 4);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    let demo = cluster.show_at(1, "volume show demo");
+    let local = replicas(&demo).iter().find(|it| it["node"] == "node1").unwrap().clone();
+    let id = local["disk"].as_str().unwrap();
+    let added = cluster.root().join("added");
+    std::fs::create_dir(&added).unwrap();
+    cluster.run_at(0, &format!("disk add {}", added.display()));
+
+    disk.admit(cluster.pids().unwrap()[0]).unwrap();
+    let _hung = Hung(&disk);
+    disk.hang().unwrap();
+    cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
+    let began = std::time::Instant::now();
+    cluster.run_at(1, "snapshot delete --dry-run demo@first");
+    assert!(began.elapsed() < COME_UP_MAX);
+    cluster.run_at(0, "volume clone demo@first copy --replicas 2");
+    let copy = cluster.show_at(1, "volume show copy");
+    assert!(replicas(&copy).iter().all(|it| it["disk"] != id), "{copy:#}");
+
+    // The drain needs a new replica on the first node, whose deletion of `old` cannot finish.
+    cluster.run_at(1, "volume delete old");
+    cluster.ask(1, &format!("disk drain {id}")).exits(0, "has not deleted its old replicas");
+    cluster.ask(0, &format!("disk remove {id}")).exits(1, "has stalled");
+}

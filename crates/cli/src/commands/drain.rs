@@ -3,7 +3,7 @@
 use crate::{failure::Failure, print::remark};
 use holdfast_api::{
     client::Client,
-    types::{NodeDuty, ReplicaStatus, VolumeStatus},
+    types::{Cause, NodeDuty, ReplicaStatus, VolumePhase, VolumeStatus},
 };
 use holdfast_types::size;
 use std::time::{Duration, Instant};
@@ -17,6 +17,9 @@ const STUCK_MAX: Duration = Duration::from_secs(8);
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
 /// The most volumes that one line names.
 const NAMED_MAX: usize = 5;
+
+/// The last step of a disk's drain.
+const DELETING: &str = "deleting the old replicas";
 
 /// What is drained: a node by its name, or a disk by its id.
 #[derive(Clone, Copy)]
@@ -57,6 +60,23 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
         }
         if !is_draining(client, target).await? {
             return Err(format!("the drain of {name} was cancelled").into());
+        }
+        if let DrainTarget::Disk(id) = target
+            && left == [DELETING]
+            && progressed.elapsed() >= STUCK_MAX
+            && reported.ends_with(DELETING)
+            && status
+                .conditions
+                .iter()
+                .flatten()
+                .any(|it| it.cause == Cause::SlowDisk && it.is_problem() && it.subject.name == id)
+        {
+            remark(&format!(
+                "{name} is drained, but it is slow or has stalled, and has not deleted its old \
+                 replicas. Remove it when it has, or after restarting its node without it \
+                 (holdfast {remove})"
+            ));
+            return Ok(());
         }
         let left = format!("draining {name}: {}", left.join("; "));
         if left != reported {
@@ -111,7 +131,11 @@ async fn data_left(
         DrainTarget::Disk(disk) => replica.disk == disk,
     };
     let held = volumes.iter().filter(|volume| volume.replicas.iter().any(is_here));
-    let held: Vec<&VolumeStatus> = held.collect();
+    let mut held: Vec<&VolumeStatus> = held.collect();
+    if matches!(target, DrainTarget::Disk(_)) {
+        // The replicas of a deleted volume do not move, and count among the old replicas.
+        held.retain(|volume| volume.phase == VolumePhase::Active);
+    }
     let mut left = Vec::from_iter(listed("moving the replicas", &held));
     let rebuilds = held.iter().filter(|volume| volume.replicas.iter().any(|copy| !copy.voter));
     for volume in rebuilds.take(NAMED_MAX) {
@@ -134,7 +158,7 @@ async fn data_left(
         DrainTarget::Disk(id) if left.is_empty() => {
             let disks = client.disks().await?;
             let deletes = disks.iter().any(|disk| disk.id == id && disk.replicas > 0);
-            left.extend(deletes.then(|| "deleting the old replicas".to_owned()));
+            left.extend(deletes.then(|| DELETING.to_owned()));
         }
         DrainTarget::Disk(_) => {}
     }

@@ -5,6 +5,7 @@ use crate::{
     DiskConfig, NodeError, StoreConfig,
     cluster::{Cluster, PROPOSE_MAX},
     context::NodeContext,
+    controllers::hung::hung_drives,
     peer::{PeerQuery, PeerResponse, QueryError},
     security::{self, key_rotation},
     storage::disks,
@@ -413,7 +414,17 @@ async fn unregister_disk(context: &NodeContext, disk: &Disk) -> Result<(), Error
         })?;
         let open: Vec<_> =
             status.disks.iter().filter(|held| here && held.disk.drive() == disk.id).collect();
-        open.iter().try_for_each(|held| refuse_in_use(held, &catalogue))?;
+        let unused = open.iter().try_for_each(|held| refuse_in_use(held, &catalogue));
+        if unused.is_err()
+            && hung_drives(&context.cluster, vec![disk.node]).await.contains(&disk.id)
+        {
+            return Err(ErrorBody::new(
+                ErrorCode::Conflict,
+                "the disk has stalled, so it cannot delete its old replicas",
+                "repair the disk, or restart its node without it; then repeat the command",
+            ));
+        }
+        unused?;
         let removed = context.cluster.propose(Command::RemoveDisk { disk: disk.id }).await;
         removed.map_err(|error| errors::refused(&context.cluster, error))?;
         for part in open {

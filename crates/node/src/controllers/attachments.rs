@@ -324,7 +324,7 @@ impl AttachmentTask {
                     let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
                         match gate.clone() {
                             Some(link) => {
-                                Rc::new(RestoreGate::new(engine, stripe, link, read_only))
+                                Rc::new(RestoreGate::new(id, engine, stripe, link, read_only))
                             }
                             None => engine,
                         }

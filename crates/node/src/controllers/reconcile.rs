@@ -50,6 +50,8 @@ pub(crate) struct Reconciler {
     searched: BTreeSet<ReplicaId>,
     /// Since when the deletion of each replica has waited for a local engine to stop.
     in_use: BTreeMap<ReplicaId, Instant>,
+    /// For each disk, the last task that the loop has stopped waiting for.
+    overdue: BTreeMap<DiskId, AbortHandle>,
 }
 
 impl Reconciler {
@@ -78,6 +80,7 @@ impl Reconciler {
             reported_labels: ReportedLabels::default(),
             searched: BTreeSet::new(),
             in_use: BTreeMap::new(),
+            overdue: BTreeMap::new(),
         }
     }
 

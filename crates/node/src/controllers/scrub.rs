@@ -7,7 +7,6 @@
 
 pub(crate) mod compare;
 mod detached;
-mod hung;
 mod snapshots;
 
 use crate::{ScrubConfig, clock::now_s, cluster::Cluster, peer::ScrubRecord};

@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Cluster, REPORT_MAX},
-    frontends::relay,
+    frontends::{relay, restore_gate},
     peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse},
 };
 use holdfast_engine::runtime::ShardGone;
@@ -18,9 +18,10 @@ const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 /// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
 pub(crate) type LongWaits = BTreeMap<VolumeId, Vec<(NodeId, u64)>>;
 
-/// The long waits at this node's engines and relays, in milliseconds.
+/// The long waits at this node's engines, restore gates and relays, in milliseconds.
 pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(VolumeId, u64)>, ShardGone> {
-    let at_engines = cluster.shard.gather(|shard| shard.long_waits(LONG_WAIT)).await?;
+    let mut at_engines = cluster.shard.gather(|shard| shard.long_waits(LONG_WAIT)).await?;
+    at_engines.extend(cluster.shard.gather(|_| restore_gate::long_waits(LONG_WAIT)).await?);
     let mut at_relays = cluster.shard.gather(|_| relay::long_waits(LONG_WAIT)).await?;
     let catalogue = cluster.catalogue();
     at_relays.retain(|(id, waited, cut_off)| {

@@ -5,10 +5,10 @@ use holdfast_backup::LEAF_SLOTS;
 use holdfast_block::{
     BlockDevice, BlockError, Completion, Extent, Geometry, Op, Reply, Request, Session,
 };
-use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, Stripe};
+use holdfast_types::{BLOCK_BYTES, SLOT_BYTES, Stripe, VolumeId};
 use std::{
     cell::RefCell,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     future::poll_fn,
     ops::Range,
     rc::{Rc, Weak},
@@ -16,7 +16,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -29,6 +29,44 @@ const GROUP_SLOTS: u64 = 4;
 const PRESENT_MAX: usize = 1 << 18;
 /// The pause after the store has failed.
 const RETRY: Duration = Duration::from_millis(500);
+
+thread_local! {
+    /// The requests that wait at the current shard's gates. An entry expires with its wait.
+    static WAITS: RefCell<Vec<Weak<Wait>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A client's request that waits for the backup target.
+struct Wait {
+    volume: VolumeId,
+    session: Weak<Session>,
+    since: Instant,
+}
+
+impl Wait {
+    fn register(volume: VolumeId, session: Weak<Session>) -> Rc<Self> {
+        let wait = Rc::new(Self { volume, session, since: Instant::now() });
+        WAITS.with_borrow_mut(|all| {
+            if all.len() == all.capacity() {
+                all.retain(|it| it.strong_count() > 0);
+            }
+            all.push(Rc::downgrade(&wait));
+        });
+        wait
+    }
+}
+
+/// Lists the volumes with a request that has waited for `at_least` at a gate of the current shard,
+/// with the longest wait.
+pub(crate) fn long_waits(at_least: Duration) -> Vec<(VolumeId, Duration)> {
+    let mut longest = BTreeMap::new();
+    WAITS.with_borrow(|all| {
+        // The oldest wait comes first.
+        for wait in all.iter().filter_map(Weak::upgrade).filter(|it| open(&it.session).is_ok()) {
+            longest.entry(wait.volume).or_insert_with(|| wait.since.elapsed());
+        }
+    });
+    longest.into_iter().filter(|(_, waited)| *waited >= at_least).collect()
+}
 
 /// A request to fetch slots of one leaf on demand. The response lists the slot ranges that must
 /// stay allocated. [`BlockError::TimedOut`] means that the request can be repeated.
@@ -50,6 +88,7 @@ pub(crate) struct GateLink {
 pub(crate) struct RestoreGate(Rc<Gate>);
 
 struct Gate {
+    volume: VolumeId,
     engine: Rc<dyn BlockDevice>,
     /// The stripe that `engine` stores. It is stripe 0 of 1 for a whole volume.
     stripe: Stripe,
@@ -63,13 +102,14 @@ struct Gate {
 
 impl RestoreGate {
     pub(crate) fn new(
+        volume: VolumeId,
         engine: Rc<dyn BlockDevice>,
         stripe: Stripe,
         link: GateLink,
         read_only: bool,
     ) -> Self {
         let (present, proxies) = (RefCell::default(), RefCell::default());
-        Self(Rc::new(Gate { engine, stripe, link, read_only, present, proxies }))
+        Self(Rc::new(Gate { volume, engine, stripe, link, read_only, present, proxies }))
     }
 }
 
@@ -210,6 +250,7 @@ impl Gate {
         bytes: &Range<u64>,
     ) -> Result<Vec<Range<u64>>, BlockError> {
         let groups = groups(bytes);
+        let _wait = Wait::register(self.volume, session.clone());
         loop {
             open(session)?;
             let (done, answer) = oneshot::channel();
@@ -319,21 +360,27 @@ mod tests {
         let ((demands, mut demanded), (requests, mut submitted)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let link = GateLink { cursor: Arc::default(), demands };
+        let volume = VolumeId::random();
         let gate = RestoreGate::new(
+            volume,
             Rc::new(Silent(RefCell::default(), requests)),
             Stripe { index: 0, count: 1 },
             link,
             false,
         );
         let (client, context) =
-            (gate.open(), Context { arrived: std::time::Instant::now(), io_timeout: None });
+            (gate.open(), Context { arrived: Instant::now(), io_timeout: None });
         let discard = async {
             gate.submit(
                 &client,
                 Request { tag: 0, context, op: Op::Discard { offset: 0, len: SLOT } },
             );
-            demanded.recv().await.unwrap().done.send(Ok(Vec::new())).unwrap();
+            let Demand { done, .. } = demanded.recv().await.unwrap();
+            assert_eq!(long_waits(Duration::ZERO)[0].0, volume);
+            assert!(long_waits(Duration::MAX).is_empty());
+            done.send(Ok(Vec::new())).unwrap();
             let proxy = submitted.recv().await.unwrap();
+            assert!(long_waits(Duration::ZERO).is_empty());
             assert!(!proxy.is_closed());
             client.close();
             assert!(proxy.is_closed());

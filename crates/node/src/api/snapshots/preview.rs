@@ -4,6 +4,7 @@ use super::{find, latest, status};
 use crate::{
     cluster::{Cluster, name_of},
     context::NodeContext,
+    controllers::hung::unless_hung,
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};
@@ -93,10 +94,11 @@ async fn usage_of_stripe(
     members.sort_by_key(|it| it.node != cluster.me.id);
     for copy in members {
         let query = SpaceQuery::Freed(copy.disk, deletion(catalogue, &[snapshot], copy.disk));
-        if let freed @ Some(_) = ask(cluster, copy.node, query).await {
+        if let freed @ Some(_) = ask(cluster, copy.node, copy.disk, query).await {
             return (
                 freed,
-                ask(cluster, copy.node, SpaceQuery::Written(copy.disk, snapshot.id)).await,
+                ask(cluster, copy.node, copy.disk, SpaceQuery::Written(copy.disk, snapshot.id))
+                    .await,
             );
         }
     }
@@ -158,9 +160,9 @@ async fn measure(
     let mut asked = JoinSet::new();
     for (node, disk) in disks {
         let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, disk));
-        asked.spawn(
-            async move { (disk, ask(&cluster, node, SpaceQuery::Freed(disk, deletion)).await) },
-        );
+        asked.spawn(async move {
+            (disk, ask(&cluster, node, disk, SpaceQuery::Freed(disk, deletion)).await)
+        });
     }
     asked.join_all().await
 }
@@ -190,9 +192,9 @@ fn deletion(catalogue: &Catalogue, snapshots: &[&Snapshot], disk: DiskId) -> Del
     deletion
 }
 
-async fn ask(cluster: &Cluster, node: NodeId, query: SpaceQuery) -> Option<u64> {
-    let answer =
-        timeout(MEASURE_MAX, cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
+async fn ask(cluster: &Cluster, node: NodeId, disk: DiskId, query: SpaceQuery) -> Option<u64> {
+    let asked = Box::pin(cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
+    let answer = timeout(MEASURE_MAX, unless_hung(cluster, node, disk, asked));
     let unreachable = async {
         tokio::time::sleep(LIVENESS_INTERVAL).await;
         while cluster.summary(node).await.is_ok() {

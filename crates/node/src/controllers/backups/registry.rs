@@ -22,6 +22,8 @@ type Transfers = BTreeMap<(VolumeId, TransferRole), Weak<Transfer>>;
 pub(super) struct Transfer {
     pub(super) progress: Progress,
     pub(super) shipment: Option<Shipment>,
+    /// The time at which a shipper started.
+    started_ms: Option<u64>,
     /// The time of a standby's state, or the time at which a shipper was superseded.
     pub(super) time_ms: Mutex<Option<u64>>,
     /// Asks a standby to catch up at once, and to record its position in the catalogue.
@@ -32,7 +34,7 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub(super) fn shipping(shipment: Shipment) -> Self {
-        Self { shipment: Some(shipment), ..Self::default() }
+        Self { shipment: Some(shipment), started_ms: Some(now_ms()), ..Self::default() }
     }
 
     /// Records an attempt's result. Returns whether the transfer has started or stopped failing.
@@ -47,8 +49,10 @@ impl Transfer {
         let shipping_ms = status.as_ref().map(|it| it.behind_since_ms.unwrap_or(u64::MAX));
         // A date in the future says nothing about the lag.
         let time_ms = self.time_ms.lock().filter(|time_ms| !is_future(*time_ms, now_ms()));
-        let since_ms = time_ms.into_iter().chain(shipping_ms).min();
         let status = status.unwrap_or_default();
+        // Until a shipper reaches the target, the previous engine's last writes may be missing there.
+        let unknown_ms = self.started_ms.filter(|_| status.needs_base && status.until_ms == 0);
+        let since_ms = time_ms.into_iter().chain(shipping_ms).chain(unknown_ms).min();
         // Progress beyond the failed attempt supersedes its error.
         let error = self.error.lock().clone().filter(|(_, at_bytes)| done_bytes <= *at_bytes);
         TransferReport {
@@ -95,5 +99,22 @@ impl Registry {
         let find = |role| self.0.lock().get(&(volume, role)).and_then(Weak::upgrade);
         find(TransferRole::Shipper).iter().flat_map(|it| &it.shipment).for_each(Shipment::flush);
         find(TransferRole::Inflow).iter().for_each(|it| it.flush.notify_one());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_backup::{Owner, ShippingBudget, SystemHost};
+    use holdfast_types::{ClusterId, HistoryId};
+
+    #[test]
+    fn a_shipper_that_has_not_reached_its_target_lags_from_its_start() {
+        let owner = Owner { cluster: ClusterId::random(), volume: VolumeId::random() };
+        let budget = ShippingBudget::new(1 << 20, 1 << 20);
+        let shipment = Shipment::new(owner, HistoryId::random(), 1, Arc::new(SystemHost), budget);
+        let mut transfer = Transfer::shipping(shipment);
+        transfer.started_ms = transfer.started_ms.map(|it| it - 60_000);
+        assert!(transfer.report(owner.volume, TransferRole::Shipper).lag_ms > Some(50_000));
     }
 }

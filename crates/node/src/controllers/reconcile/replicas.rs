@@ -14,9 +14,12 @@ use holdfast_reconcile::{
 };
 use holdfast_replica::VolumeReport;
 use std::time::{Duration, Instant};
+use tokio::{sync::oneshot, time::timeout};
 
 /// The engine of a deleted volume stops within this time, unless something is wrong.
 const ENGINE_STOP_MAX: Duration = Duration::from_secs(10);
+/// How long the loop waits for a disk to create or delete a replica.
+const DISK_STEP_MAX: Duration = Duration::from_secs(2);
 
 impl Reconciler {
     /// Returns whether the metadata group answered, or was not needed.
@@ -65,37 +68,44 @@ impl Reconciler {
         let shard = self.cluster.shard.clone();
         let candidate = Candidate { disk, volume: id, replica };
         match action {
-            ReplicaAction::Create(new) => match shard.create_replica(disk, new).await {
-                Ok(()) => {
-                    tracing::info!(volume = %id, %name, %replica, %disk, "replica created");
+            ReplicaAction::Create(new) => {
+                let create = async move {
+                    let result = shard.create_replica(disk, new).await;
+                    match &result {
+                        Ok(()) => tracing::info!(volume = %id, %name, %replica, %disk, "replica created"),
+                        Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot create a replica"),
+                    }
+                    result.is_ok()
+                };
+                if self.run_on_disk(candidate, create).await == Some(true) {
                     return self.propose(Command::ReplicaReady { volume: id, replica }).await;
                 }
-                Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot create a replica"),
-            },
+            }
             ReplicaAction::CreateClone { new, origin, read_only } => {
                 self.create_clone(disk, new, origin, read_only);
             }
-            ReplicaAction::Delete => match gate::delete(&self.cluster, candidate, |_| true).await {
-                Ok(()) => {
-                    tracing::info!(volume = %id, %name, %replica, %disk, "replica deleted");
-                    return self.propose(Command::ReplicaGone { volume: id, replica }).await;
-                }
-                // The deletion rests on an outdated record, so the replica becomes an orphan.
-                Err(Refusal::Retained(RetainReason::NewerLabel)) => {
-                    return self.cluster.check_catalogue(&ShardStatus::default(), true).await.is_ok()
-                        && self.propose(Command::ReplicaGone { volume: id, replica }).await;
-                }
-                Err(Refusal::Propose(_)) => return false,
-                Err(Refusal::Replica(ReplicaError::Attached(_))) => {
-                    let since = self.in_use.entry(replica).or_insert_with(Instant::now);
-                    if since.elapsed() > ENGINE_STOP_MAX {
-                        tracing::warn!(volume = %id, %name, "cannot delete a replica yet, because its engine has not stopped");
+            ReplicaAction::Delete => {
+                let delete = delete(self.cluster.clone(), candidate, name.to_string());
+                let Some(result) = self.run_on_disk(candidate, delete).await else { return true };
+                match result {
+                    Ok(()) => return self.propose(Command::ReplicaGone { volume: id, replica }).await,
+                    // The deletion rests on an outdated record, so the replica becomes an orphan.
+                    Err(Refusal::Retained(RetainReason::NewerLabel)) => {
+                        return self.cluster.check_catalogue(&ShardStatus::default(), true).await.is_ok()
+                            && self.propose(Command::ReplicaGone { volume: id, replica }).await;
                     }
+                    Err(Refusal::Propose(_)) => return false,
+                    Err(Refusal::Replica(ReplicaError::Attached(_))) => {
+                        let since = self.in_use.entry(replica).or_insert_with(Instant::now);
+                        if since.elapsed() > ENGINE_STOP_MAX {
+                            tracing::warn!(volume = %id, %name, "cannot delete a replica yet, because its engine has not stopped");
+                        }
+                    }
+                    // Another task has deleted it, which the next pass reports.
+                    Err(Refusal::Absent) => {}
+                    Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
                 }
-                // Another task has deleted it, which the next pass reports.
-                Err(Refusal::Absent) => {}
-                Err(error) => tracing::warn!(volume = %id, %name, %error, "cannot delete a replica yet"),
-            },
+            }
             ReplicaAction::Discard => self.discard(disk, id, replica),
             ReplicaAction::Propose(command) => return self.propose(command).await,
             ReplicaAction::BeginHistory { epoch, history } => self.heal(replica, async move {
@@ -117,6 +127,28 @@ impl Reconciler {
             }
         }
         true
+    }
+
+    /// Runs `step` in a task, so that a hung disk cannot stop the loop. Returns `None` if this step
+    /// or an earlier one on the same disk is overdue. A later pass then observes the result.
+    async fn run_on_disk<T: Send + 'static>(
+        &mut self,
+        Candidate { disk, replica, .. }: Candidate,
+        step: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (done, result) = oneshot::channel();
+        self.heal(replica, async move {
+            let _ = done.send(step.await);
+        });
+        self.overdue.retain(|_, task| !task.is_finished());
+        if self.overdue.contains_key(&disk) {
+            return None;
+        }
+        let Ok(result) = timeout(DISK_STEP_MAX, result).await else {
+            self.overdue.extend(self.healing.get(&replica).map(|task| (disk, task.clone())));
+            return None;
+        };
+        result.ok()
     }
 
     /// Logs a replica's fault once.
@@ -167,6 +199,13 @@ impl Reconciler {
             }
         }
     }
+}
+
+async fn delete(cluster: Cluster, candidate: Candidate, name: String) -> Result<(), Refusal> {
+    gate::delete(&cluster, candidate, |_| true).await?;
+    let Candidate { disk, volume, replica } = candidate;
+    tracing::info!(%volume, %name, %replica, %disk, "replica deleted");
+    Ok(())
 }
 
 /// Seals and resets a damaged replica. Returns `false` if its engine or its role has changed since `held`.

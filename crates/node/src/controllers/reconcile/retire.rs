@@ -22,7 +22,10 @@ impl Reconciler {
     pub(super) fn retire(&mut self, catalogue: &Catalogue, status: &ShardStatus) {
         self.retiring.retain(|_, task| !task.is_finished());
         for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-            let retired = candidates(catalogue, disk, &self.cluster);
+            let mut retired = candidates(catalogue, disk, &self.cluster);
+            // A replica that a task is still creating must not be reported as gone.
+            let is_held = |id: ReplicaId| disk.replicas.iter().any(|held| held.replica == id);
+            retired.retain(|it| !self.healing.contains_key(&it.replica) || is_held(it.replica));
             if !retired.is_empty() && !self.retiring.contains_key(&disk.disk) {
                 let task = retire_all(self.cluster.clone(), retired, self.reported.clone());
                 self.retiring.insert(disk.disk, self.tasks.spawn(task.boxed()));

@@ -4,7 +4,7 @@ use super::{
     create::{CreateError, check_space},
     engine_node,
 };
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, controllers::hung::hung_drives};
 use futures_util::future::try_join_all;
 use holdfast_meta::{
     Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
@@ -92,6 +92,11 @@ pub(crate) async fn choose_members(
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
         (!is_tagged, catalogue.is_leaving(it), catalogue.fullness(it.disk), Some(it.node) != near)
     });
+    if holders.len() > usize::from(count) {
+        let nodes = holders.iter().map(|it| it.node).collect();
+        let hung = hung_drives(cluster, nodes).await;
+        holders.sort_by_key(|it| hung.contains(&it.disk.drive()));
+    }
     let new =
         |it: ReplicaMember| ReplicaMember { replica: ReplicaId::random(), ready: false, ..it };
     Ok(holders.into_iter().take(count.into()).map(new).collect())

@@ -16,6 +16,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         measurement(label, time(waited_ms.saturating_mul(1000)))
     });
     let summary = format!("Volume {name} leaves client requests unanswered.");
+    let is_restoring = evidence.backups.iter().any(|it| it.id == volume.id && it.backups.restoring);
+    let target = if is_restoring { "the target that it is being restored from, " } else { "" };
     // The node at which a request waits may be healthy, so the condition blames none.
     let draft = Draft::new(Cause::NotServing, Severity::Critical, Component::Cluster, summary)
         .category("volumes with waiting requests")
@@ -23,8 +25,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         .follows(source)
         .facts(facts)
         .remedy(format!(
-            "Check the disks of its replicas and the network between its nodes, which `holdfast \
-             explain {name}` measures. The requests complete after the repair."
+            "Check {target}the disks of its replicas and the network between its nodes, which \
+             `holdfast explain {name}` measures. The requests complete after the repair."
         ));
     report.add_for(volume, draft);
 }

@@ -1,4 +1,4 @@
-//! Ends a scrub's wait for a replica whose disk or node hangs, so that it reads the others.
+//! Ends a wait for a replica whose disk or node hangs, so that the caller uses the others.
 //!
 //! A short timeout cannot do that, because a healthy disk delays a scrub in favour of its clients.
 
@@ -7,7 +7,10 @@ use crate::{
     peer::{DiskPace, QueryError},
 };
 use holdfast_types::{Backoff, DiskId, NodeId};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 /// The first check is early enough that a known hang does not shrink the scrub's parts.
 const CHECK_FIRST: Duration = Duration::from_millis(150);
@@ -16,7 +19,7 @@ const CHECK_MAX: Duration = Duration::from_secs(2);
 const WITHOUT_READ_MAX: Duration = Duration::from_secs(30);
 
 /// Awaits a query to a replica, and fails as soon as its node or its disk is known to hang.
-pub(super) async fn unless_hung<T, E: From<QueryError>>(
+pub(crate) async fn unless_hung<T, E: From<QueryError>>(
     cluster: &Cluster,
     node: NodeId,
     disk: DiskId,
@@ -27,6 +30,13 @@ pub(super) async fn unless_hung<T, E: From<QueryError>>(
         answer = query => answer,
         error = Box::pin(until_hung(cluster, node, disk.drive())) => Err(error.into()),
     }
+}
+
+/// The drives that `nodes` report as hung.
+pub(crate) async fn hung_drives(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DiskId> {
+    let vitals = cluster.vitals(nodes).await;
+    let paces = vitals.values().flat_map(|it| &it.disk_paces);
+    paces.filter(|it| it.1.is_hung).map(|it| it.0.drive()).collect()
 }
 
 async fn until_hung(cluster: &Cluster, node: NodeId, drive: DiskId) -> QueryError {
