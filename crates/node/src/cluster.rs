@@ -1,8 +1,10 @@
 //! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
+mod broken_paths;
 mod clocks;
 pub(crate) mod events;
 mod failures;
+pub(crate) mod handovers;
 mod lag;
 mod outdated;
 mod paths;
@@ -15,6 +17,7 @@ mod snapshot_changes;
 mod snapshot_queries;
 pub(crate) mod work;
 
+pub(crate) use broken_paths::BrokenPaths;
 pub(crate) use clocks::Reading;
 pub(crate) use lag::CurrentSet;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
@@ -55,6 +58,7 @@ pub(crate) struct Cluster {
     pub(crate) events: EventLog,
     pub(crate) work: Arc<work::WorkCounters>,
     pub(crate) failures: Arc<failures::Failures>,
+    handovers: Arc<parking_lot::Mutex<handovers::Handovers>>,
     progress: Arc<progress::ProgressRecorder>,
     rollback: Arc<rollback::RollbackCheck>,
     outdated: Arc<outdated::CatalogueCheck>,
@@ -81,6 +85,7 @@ impl Cluster {
             events,
             work: Arc::default(),
             failures: Arc::default(),
+            handovers: Arc::default(),
             progress: Arc::default(),
             rollback: Arc::default(),
             outdated: Arc::default(),

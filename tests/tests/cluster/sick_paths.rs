@@ -331,3 +331,22 @@ fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
     drop(frozen);
     cluster.until_status_is_healthy(3);
 }
+
+#[test]
+fn a_partitioned_node_gets_no_engine_and_no_new_replica() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    cluster.network().drop_at(2, LARGE).unwrap();
+    (0..3).for_each(|asked| until_blamed(cluster, asked, 2, "drops large packets"));
+    // The first lasting fault is reported, and the node's other paths follow within a few rounds.
+    sleep(Duration::from_secs(10));
+    let refusal = cluster.ask(0, "volume move demo --node node3").err;
+    assert!(refusal.contains("cannot reach a majority"), "{refusal}");
+    assert_eq!(read(cluster, 0, 0..1), [1]);
+    for name in ["a", "b"] {
+        cluster.run_at(0, &format!("volume create {name} --size 8MiB --replicas 2"));
+        let shown = cluster.show_at(0, &format!("volume show {name}"));
+        assert_eq!(items(&shown["replicas"]).filter(|it| it["node"] != "node3").count(), 2);
+    }
+    heal(cluster);
+}

@@ -22,6 +22,12 @@ pub(super) async fn move_engine(
     let volume = preconditions::volume(cluster, name, expect).await?;
     let to = errors::node(cluster, Some(&wanted.node))?;
     errors::check_key(cluster, to, &volume).await?;
+    if cluster.move_loses_quorum(volume.id, to).await {
+        let node = name_of(cluster, to);
+        let message = format!("node {node} cannot reach a majority of the replicas of {name}");
+        let remedy = "repair its network, or choose another node; see `holdfast status`";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
     let command = Command::MoveEngine { volume: volume.id, to };
     preconditions::propose(cluster, &volume, expect, command).await?;
     let began = Instant::now();

@@ -286,13 +286,23 @@ async fn choose_healthy(
 ) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
     let first = placement::choose_stripes(catalogue, request, stripes, near, &open)?;
     let is_chosen = |node: &NodeId| first.iter().flatten().any(|copy| copy.node == *node);
-    let (chosen, others) = cluster.node_ids().into_iter().partition(is_chosen);
-    let mut healthy = healthy_disks(cluster, chosen).await;
-    if first.iter().flatten().all(|copy| healthy.contains(&copy.disk)) {
+    let (chosen, others): (Vec<NodeId>, Vec<NodeId>) =
+        cluster.node_ids().into_iter().partition(is_chosen);
+    let (mut healthy, mut paths) =
+        tokio::join!(healthy_disks(cluster, chosen.clone()), cluster.broken_paths(chosen));
+    if paths.0.is_empty() && first.iter().flatten().all(|copy| healthy.contains(&copy.disk)) {
         return Ok(first);
     }
-    healthy.extend(healthy_disks(cluster, others).await);
+    let (more_disks, more_paths) =
+        tokio::join!(healthy_disks(cluster, others.clone()), cluster.broken_paths(others));
+    healthy.extend(more_disks);
+    paths.0.extend(more_paths.0);
+    let suspects = paths.suspects();
     let usable = |disk: &Disk| healthy.contains(&disk.id) && open(disk);
+    let connected = |disk: &Disk| usable(disk) && !suspects.contains(&disk.node);
+    if let Ok(sets) = placement::choose_stripes(catalogue, request, stripes, near, &connected) {
+        return Ok(sets);
+    }
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
     Ok(placement::choose_stripes(catalogue, request, stripes, near, &usable).unwrap_or(first))
 }

@@ -206,11 +206,13 @@ impl AttachmentTask {
         let name = name_of(&self.cluster, to);
         self.exports.withdraw(self.volume);
         match handover::hand_over(&self.cluster, self.volume, epoch, to).await {
-            Ok(()) => {
+            Ok(departure) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
-                self.record_event(&format!(
-                    "its engine is moving to {name}; clients stay connected"
-                ));
+                if departure == handover::Departure::HandedOver {
+                    self.record_event(&format!(
+                        "its engine is moving to {name}; clients stay connected"
+                    ));
+                }
                 self.detach().await;
                 // The local catalogue already has the change, so the new desired state arrives
                 // soon.

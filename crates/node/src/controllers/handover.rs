@@ -36,6 +36,8 @@ pub(crate) enum HandoverError {
     TargetDown,
     #[error("the node does not apply metadata changes; its metadata store may hang")]
     TargetLags,
+    #[error("the node cannot reach a majority of the replicas")]
+    TargetCutOff,
     #[error(transparent)]
     Key(#[from] KeyUnavailable),
     #[error("its in-flight requests did not complete in time")]
@@ -48,6 +50,14 @@ pub(crate) enum HandoverError {
     Shard(#[from] ShardGone),
 }
 
+/// How an engine has left this node.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Departure {
+    HandedOver,
+    /// Another change, such as a failover, came first, and may have disconnected the clients.
+    Overtaken,
+}
+
 /// Hands the engine of `epoch` over to `to`. On success, client I/O is still paused. On error, the
 /// engine has resumed.
 pub(crate) async fn hand_over(
@@ -55,12 +65,15 @@ pub(crate) async fn hand_over(
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
-) -> Result<(), HandoverError> {
+) -> Result<Departure, HandoverError> {
     let status = cluster.shard.status_of(Vec::new()).await?;
     if !status.peers.iter().any(|peer| peer.node == to && peer.alive) {
         return Err(HandoverError::TargetDown);
     }
     volume_keys::can_serve(cluster, to, volume).await?;
+    if cluster.move_loses_quorum(volume, to).await {
+        return Err(HandoverError::TargetCutOff);
+    }
     // Check that the metadata group has a quorum before client I/O is paused.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
     if cluster.lagging_among(vec![to]).await.contains(&to) {
@@ -116,7 +129,8 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     }
     let Ok(status) = cluster.shard.status_of(Vec::new()).await else { return };
     let peers: Vec<NodeId> = status.peers.iter().filter(|it| it.alive).map(|it| it.node).collect();
-    let lagging = cluster.lagging_among(peers.clone()).await;
+    let (lagging, paths) =
+        tokio::join!(cluster.lagging_among(peers.clone()), cluster.broken_paths(peers.clone()));
     let alive = |node: NodeId| peers.contains(&node) && !lagging.contains(&node);
     let stays =
         |node: NodeId| alive(node) && catalogue.scheduling_state(node) != SchedulingState::Draining;
@@ -134,9 +148,13 @@ pub(crate) async fn evacuate_engines(cluster: &Cluster) {
         let has_key = |node| !keyless.contains(&(volume.id, node));
         // The catalogue now includes the earlier moves, which spreads the engines across nodes.
         let now = cluster.catalogue();
-        let best = now.next_engine_node(volume, |node| stays(node) && has_key(node));
+        // This node's replica is about to stop, so the new engine needs a quorum among the peers.
+        let is_fit = |node| {
+            has_key(node) && !paths.cut_off(&now, (volume.id, node), |it| peers.contains(&it))
+        };
+        let best = now.next_engine_node(volume, |node| stays(node) && is_fit(node));
         let Some(to) =
-            best.or_else(|| now.next_engine_node(volume, |node| alive(node) && has_key(node)))
+            best.or_else(|| now.next_engine_node(volume, |node| alive(node) && is_fit(node)))
         else {
             continue;
         };
@@ -185,19 +203,48 @@ async fn propose(
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
-) -> Result<(), HandoverError> {
+) -> Result<Departure, HandoverError> {
+    let is_here = || {
+        let attached = cluster.volume(volume).and_then(|now| now.attached);
+        attached.is_some_and(|it| it.node == cluster.me.id)
+    };
+    let was_here = is_here();
     let asked =
         timeout(COMMIT_WAIT_MAX, cluster.propose(Command::HandOver { volume, epoch, to })).await;
-    let reason = match asked {
-        Ok(Ok(_)) => return Ok(()),
-        Ok(Err(error)) => error.into(),
-        Err(_) => HandoverError::CommitTimedOut,
+    let error = match asked {
+        Ok(answer) => answer.err().map(HandoverError::from),
+        Err(_) => Some(HandoverError::CommitTimedOut),
     };
-    match cluster.volume(volume).and_then(|now| now.attached) {
+    departure(was_here, error, is_here())
+}
+
+/// Judges a proposal by its `error`, and by where the volume was attached before and after it.
+fn departure(
+    was_here: bool,
+    error: Option<HandoverError>,
+    is_here: bool,
+) -> Result<Departure, HandoverError> {
+    match error {
         // The proposal may still commit, but clients do not wait for it. If it commits, this engine
         // stops as it does whenever the catalogue names another node.
-        Some(attached) if attached.node == cluster.me.id => Err(reason),
-        // Either this proposal was committed despite the error, or another change was.
-        _ => Ok(()),
+        Some(reason) if is_here => Err(reason),
+        Some(HandoverError::Propose(ProposeError::Rejected(_))) => Ok(Departure::Overtaken),
+        _ if was_here => Ok(Departure::HandedOver),
+        _ => Ok(Departure::Overtaken),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_meta::Rejected;
+
+    #[test]
+    fn a_failover_that_came_first_is_no_handover() {
+        let rejected = ProposeError::Rejected(Rejected::NotAttached(None));
+        assert_eq!(departure(true, Some(rejected.into()), false).unwrap(), Departure::Overtaken);
+        assert_eq!(departure(false, None, false).unwrap(), Departure::Overtaken);
+        assert_eq!(departure(true, None, false).unwrap(), Departure::HandedOver);
+        assert!(departure(true, Some(HandoverError::CommitTimedOut), true).is_err());
     }
 }

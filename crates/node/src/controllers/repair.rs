@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Config,
-    cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
+    cluster::{BrokenPaths, Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::{SpaceReport, blame_snapshots},
 };
@@ -317,14 +317,12 @@ impl RepairController {
             cluster.disk_space(scope),
             cluster.vitals(scope.nodes().collect())
         );
-        let mut answers = Answers { reports, vitals, broken_paths: BTreeSet::new() };
-        if volumes.iter().any(|it| answers.awaits_engine(catalogue, it)) {
+        let mut answers = Answers { reports, vitals, broken_paths: BrokenPaths::default() };
+        if !cluster.own_path_faults().is_empty()
+            || volumes.iter().any(|it| answers.may_move_engine(catalogue, it))
+        {
             let nodes: Vec<NodeId> = answers.reports.keys().copied().collect();
-            for (from, faults) in cluster.path_faults(nodes).await {
-                answers
-                    .broken_paths
-                    .extend(faults.iter().filter(|it| it.is_lasting).map(|it| (from, it.to)));
-            }
+            answers.broken_paths = cluster.broken_paths(nodes).await;
         }
         let now = Instant::now();
         let mut observed =

@@ -55,6 +55,8 @@ pub(super) fn spawn(
         fault: node.data_dir_fault.clone(),
     };
     tasks.spawn(data_dir_monitor.run(data));
+    let tracker = cluster();
+    tasks.spawn(async move { tracker.track_handovers().await });
     let reporter = cluster();
     tasks.spawn(async move { reporter.report_paths_to_engines().await });
     tasks.spawn(dependency_probes::name_servers());

@@ -20,7 +20,7 @@ use crate::{
         long_waits,
     },
 };
-use holdfast_api::types::{ErrorBody, VolumeStatus};
+use holdfast_api::types::{ErrorBody, ReplicaState, VolumeStatus};
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, sync::Arc};
@@ -111,13 +111,18 @@ impl ClusterView {
         let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
         // The paths show whether the silent nodes are down, or this node is cut off from them.
         let answering: Vec<NodeId> = scope.nodes().filter(|it| evidence.is_up(*it)).collect();
-        if answering.len() < view.reports.len() {
+        // They also show why a replica is not created.
+        let is_creating = evidence
+            .volumes
+            .iter()
+            .any(|volume| volume.replicas.iter().any(|it| it.state == ReplicaState::Creating));
+        if is_creating || answering.len() < view.reports.len() {
             let mut path_faults = context.cluster.path_faults(answering).await;
             for (id, node) in &mut evidence.nodes {
                 node.path_faults = path_faults.remove(id).unwrap_or_default();
             }
         }
-        view.with_conditions(Evidence { focus, long_waits, ..evidence })
+        view.with_conditions(&context.cluster, Evidence { focus, long_waits, ..evidence })
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -148,10 +153,17 @@ impl ClusterView {
             node.vitals = vitals.remove(id);
             node.path_faults = path_faults.remove(id).unwrap_or_default();
         }
-        view.with_conditions(Evidence { focus, drains, long_waits, ..evidence })
+        view.with_conditions(cluster, Evidence { focus, drains, long_waits, ..evidence })
     }
 
-    fn with_conditions(self, evidence: Evidence) -> Self {
+    fn with_conditions(self, cluster: &Cluster, mut evidence: Evidence) -> Self {
+        for volume in &mut evidence.volumes {
+            let engine = volume.engine.and_then(|node| evidence.nodes.get(&node));
+            if engine.is_some_and(|it| it.down.is_none()) && cluster.was_just_handed_over(volume.id)
+            {
+                volume.not_serving = None;
+            }
+        }
         Self { conditions: Conditions::of(&evidence), evidence, ..self }
     }
 }

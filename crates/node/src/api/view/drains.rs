@@ -22,7 +22,10 @@ pub(super) async fn unfinished(
         let stuck = preview::drain(catalogue, &observed, context.rules, target).stuck;
         // Ignore volumes whose engine is moving, because a handover makes them briefly unavailable.
         let obstacle = stuck.into_iter().find_map(|(id, reason)| {
-            let volume = catalogue.volume(id).filter(|it| it.engine_move.is_none())?;
+            let has_moved =
+                !observed.served.contains_key(&id) && context.cluster.was_just_handed_over(id);
+            let volume =
+                catalogue.volume(id).filter(|it| it.engine_move.is_none() && !has_moved)?;
             Some(format!("volume {} cannot move: {reason}", volume.name))
         });
         let subject = match target {

@@ -4,7 +4,7 @@ use crate::peer::{MemberReport, NodeReport, ReplicaReport, Vitals};
 use holdfast_api::types::{ReplicaState, VolumeState};
 use holdfast_meta::{Catalogue, ReplicaMember, Volume};
 use holdfast_types::{Lsn, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A streaming replica that lags by at most this many records counts as in sync. It will soon catch
 /// up even if the other replicas fail, and an engine would also accept it as a voter.
@@ -42,8 +42,8 @@ pub(super) type ProgressMark = (Option<Lsn>, u64);
 pub(super) struct Answers {
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     pub(super) vitals: BTreeMap<NodeId, Vitals>,
-    /// The failing paths, from the first node to the second. They are queried only while an engine is awaited.
-    pub(super) broken_paths: BTreeSet<(NodeId, NodeId)>,
+    /// These are queried only while an engine may move, or a path of this node fails.
+    pub(super) broken_paths: crate::cluster::BrokenPaths,
 }
 
 /// Whether a replica streams and is close to `commit`. Under load, the slowest replica always lags

@@ -95,7 +95,10 @@ impl Observer {
             let since = awaited.get(&volume.id).copied().flatten().unwrap_or(now);
             self.awaited.insert(volume.id, unfit.is_some().then_some(since));
             if let Some(unfit) = unfit
-                && elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
+                && (elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
+                    || volume
+                        .engine_move
+                        .is_some_and(|to| answers.vitals.contains_key(&to) && !unfit.contains(&to)))
             {
                 observed.stuck_engines.insert(volume.id);
                 observed.keyless.extend(unfit.into_iter().map(|node| (volume.id, node)));
@@ -125,6 +128,7 @@ impl Observer {
             let in_sync = in_sync.map(|it| it.replica).collect();
             observed.served.insert(engine.volume, in_sync);
         }
+        answers.avoid_broken_paths(catalogue, volumes, &mut observed);
         observed
     }
 }

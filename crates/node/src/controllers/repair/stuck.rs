@@ -3,10 +3,51 @@
 //! A slow start alone causes no failover, because a new engine would only repeat it.
 
 use super::finding::Answers;
-use holdfast_meta::{Catalogue, Volume};
+use holdfast_meta::{Catalogue, SchedulingState, Volume, repair_controller::ObservedState};
 use holdfast_types::NodeId;
 
 impl Answers {
+    /// Whether the planner may have to choose a node for the volume's engine.
+    pub(super) fn may_move_engine(&self, catalogue: &Catalogue, volume: &Volume) -> bool {
+        let must_leave = volume.attached.is_some_and(|it| {
+            !self.reports.contains_key(&it.node)
+                || catalogue.scheduling_state(it.node) == SchedulingState::Draining
+        });
+        must_leave || self.awaits_engine(catalogue, volume)
+    }
+
+    /// Keeps the planner from sending engines and new replicas behind broken paths.
+    pub(super) fn avoid_broken_paths(
+        &self,
+        catalogue: &Catalogue,
+        volumes: &[&Volume],
+        observed: &mut ObservedState,
+    ) {
+        let paths = &self.broken_paths;
+        if paths.0.is_empty() {
+            return;
+        }
+        let is_up = |node: NodeId| self.reports.contains_key(&node);
+        for volume in volumes.iter().filter(|it| it.id.is_whole() && it.attached.is_some()) {
+            let is_cut_off = |node: NodeId| paths.cut_off(catalogue, (volume.id, node), is_up);
+            let other = catalogue.next_engine_node(volume, |node| is_up(node) && !is_cut_off(node));
+            // A volume without an engine has nothing to lose on the only nodes that are left.
+            if other.is_some() || observed.served.contains_key(&volume.id) {
+                let unfit = self.reports.keys().filter(|node| is_cut_off(**node));
+                observed.keyless.extend(unfit.map(|node| (volume.id, *node)));
+            }
+        }
+        // One broken link does not show which of its ends is sick.
+        let mut sick = paths.suspects();
+        sick.retain(|node| paths.lost_peers(*node) > 1);
+        // The planner would replace a learner on a hung drive before `--replace-after`.
+        for learner in volumes.iter().flat_map(|it| &it.set.learners).filter(|it| it.ready) {
+            sick.remove(&learner.node);
+        }
+        let disks = catalogue.disks().filter(|disk| sick.contains(&disk.node));
+        observed.hung_drives.extend(disks.map(|disk| disk.id.drive()));
+    }
+
     /// Whether a relayed volume waits for its engine to start, or to enforce a reservation.
     pub(super) fn awaits_engine(&self, catalogue: &Catalogue, volume: &Volume) -> bool {
         let id = volume.id;
@@ -34,7 +75,7 @@ impl Answers {
         let Some(vitals) = self.vitals.get(&node) else { return false };
         let reaches = |peer: NodeId| {
             self.reports.contains_key(&peer)
-                && !self.broken_paths.contains(&(node, peer))
+                && !self.broken_paths.0.contains(&(node, peer))
                 && vitals.unreachable.iter().all(|it| it.0 != peer)
         };
         let has_quorum = |stripe: &Volume| {

@@ -267,8 +267,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
     let rebuild = rebuilds.find(|it| (it.volume, it.node) == (volume.id, replica.node));
     let severity = volume.severity_of_missing_replica();
     let is_rebuilding = replica.is_rebuilding() && !replica.lacks_space(evidence);
-    let draft = if is_rebuilding && let Some((cause, remedy)) = stoppage(evidence, volume, replica)
-    {
+    let draft = if is_rebuilding && let Some((cause, remedy)) = stoppage(report, volume, replica) {
         let summary = format!("The rebuild of the replica of volume {name} on {node} {cause}.");
         Draft::new(Cause::Replica, severity, component, summary)
             .symptom(is_explained || volume.lacks_quorum() || volume.not_serving.is_some())
@@ -318,7 +317,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &VolumeEvidence, replica: &Repli
 
 /// What stops the rebuild of a replica, if anything does, and the remedy.
 fn stoppage(
-    evidence: &Evidence,
+    report: &Report<'_>,
     volume: &VolumeEvidence,
     replica: &ReplicaEvidence,
 ) -> Option<(&'static str, String)> {
@@ -326,6 +325,13 @@ fn stoppage(
         let remedy = "Make the volume available again. The rebuild then continues by itself.";
         return Some(("waits until an engine serves the volume", remedy.to_owned()));
     }
+    if replica.state == ReplicaState::Creating
+        && report.blames(Component::Node(replica.node), &[Cause::NetworkPartition])
+    {
+        let remedy = "Repair the network of its node, which `holdfast status` describes.";
+        return Some(("waits for a working network", remedy.to_owned()));
+    }
+    let evidence = report.evidence;
     if !has_paused(evidence, volume.id, TaskKind::Rebuild) {
         return None;
     }

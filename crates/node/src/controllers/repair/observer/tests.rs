@@ -362,7 +362,7 @@ fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
         slow.reports.get_mut(&at).unwrap().engines.clear();
         assert_eq!(plan_after(&world, &slow, 3600), []);
         if is_link {
-            sick.broken_paths.extend([(at, to), (at, third)]);
+            sick.broken_paths.0.extend([(at, to), (at, third)]);
         } else {
             let (dependency, subject) = (Dependency::MetadataStore, String::new());
             let wait = OverdueWait { dependency, subject, waited_ms: 10_000 };
@@ -374,6 +374,40 @@ fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
         assert_eq!(plan_after(&world, &sick, 10), [Command::MoveEngine { volume, to }]);
         world.apply(Command::MoveEngine { volume, to });
         let epoch = world.volume().epoch;
-        assert_eq!(plan_after(&world, &sick, 10), [Command::HandOver { volume, epoch, to }]);
+        assert_eq!(plan_after(&world, &sick, 1), [Command::HandOver { volume, epoch, to }]);
     }
+}
+
+#[test]
+fn the_planner_avoids_a_node_behind_broken_paths() {
+    let [at, second, sick] = [1, 2, 3].map(|it| copy(it).node);
+    let mut world = World::new(Fault::Behind, true, false);
+    world.is_repaired = true;
+    let (mut answers, mut observed) = (world.answers(0), ObservedState::default());
+    answers.broken_paths.0.insert((sick, second));
+    let is_cut_off = |gone: Option<NodeId>| {
+        answers.broken_paths.cut_off(&world.catalogue, (VOLUME, sick), |it| Some(it) != gone)
+    };
+    assert!(!is_cut_off(None) && is_cut_off(Some(at)));
+    answers.broken_paths.0.insert((sick, at));
+    let volumes: Vec<_> = world.catalogue.volumes().collect();
+    answers.avoid_broken_paths(&world.catalogue, &volumes, &mut observed);
+    assert_eq!(Vec::from_iter(observed.keyless), [(VOLUME, sick)]);
+    assert_eq!(Vec::from_iter(observed.hung_drives), [copy(3).disk.drive()]);
+}
+
+#[test]
+fn only_a_handover_starts_a_grace_period_and_it_ends() {
+    let (volume, to, now) = (VOLUME, copy(2).node, Instant::now());
+    let mut world = World::new(Fault::Behind, true, false);
+    let mut handovers = crate::cluster::handovers::Handovers::default();
+    let before = world.catalogue.clone();
+    world.apply(Command::MoveEngine { volume, to });
+    handovers.record(&before, &world.catalogue, now);
+    assert!(!handovers.is_recent(volume, now));
+    let epoch = world.volume().epoch;
+    world.apply(Command::HandOver { volume, epoch, to });
+    handovers.record(&before, &world.catalogue, now);
+    assert!(handovers.is_recent(volume, now));
+    assert!(!handovers.is_recent(volume, now + Duration::from_secs(3)));
 }

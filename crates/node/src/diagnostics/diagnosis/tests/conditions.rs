@@ -217,3 +217,12 @@ fn a_node_that_hears_nobody_raises_the_alarm_but_admits_that_it_cannot_know() {
         assert_eq!((found.state, found.reason.contains("cannot know")), (InDanger, is_alone));
     }
 }
+
+#[test]
+fn a_partition_explains_a_replica_that_is_not_created() {
+    let mut evidence = unprobed();
+    set_replica(&mut evidence, 3, "creating");
+    (1..=2).for_each(|from| super::paths::fail(&mut evidence, from, 3, true).is_lasting = true);
+    let found = Conditions::of(&evidence).health(DB);
+    assert!(found.state == Degraded && found.reason.contains("network"), "{found:?}");
+}

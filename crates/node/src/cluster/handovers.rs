@@ -1,0 +1,52 @@
+//! Remembers the engines that have just changed nodes, whose short pause is no fault.
+
+use super::Cluster;
+use holdfast_meta::Catalogue;
+use holdfast_types::VolumeId;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// The time that an engine has to start after a handover, before its volume is reported.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// When the grace period of each stripe ends.
+#[derive(Default)]
+pub(crate) struct Handovers(BTreeMap<VolumeId, Instant>);
+
+impl Handovers {
+    pub(crate) fn record(&mut self, before: &Catalogue, after: &Catalogue, now: Instant) {
+        self.0.retain(|_, end| now < *end);
+        for id in after.changed_volumes(before).filter(|id| id.is_whole()) {
+            let node = |it: &Catalogue| it.volume(id)?.attached.map(|attached| attached.node);
+            let Some((from, to)) = node(before).zip(node(after)) else { continue };
+            // This node may learn of the request and of the handover at once.
+            if before.moves_to(id) == Some(to) || after.relays(id).any(|it| it == from) {
+                self.0.extend(id.stripes().map(|stripe| (stripe, now + GRACE)));
+            }
+        }
+    }
+
+    pub(crate) fn is_recent(&self, volume: VolumeId, now: Instant) -> bool {
+        self.0.get(&volume).is_some_and(|end| now < *end)
+    }
+}
+
+impl Cluster {
+    /// Follows the catalogue. Runs until it is dropped.
+    pub(crate) async fn track_handovers(&self) {
+        let mut catalogues = self.meta.catalogue();
+        let mut before = catalogues.borrow_and_update().clone();
+        while catalogues.changed().await.is_ok() {
+            let after = catalogues.borrow_and_update().clone();
+            self.handovers.lock().record(&before, &after, Instant::now());
+            before = after;
+        }
+        std::future::pending().await
+    }
+
+    pub(crate) fn was_just_handed_over(&self, volume: VolumeId) -> bool {
+        self.handovers.lock().is_recent(volume, Instant::now())
+    }
+}
