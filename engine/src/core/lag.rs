@@ -38,7 +38,7 @@ pub(super) struct LagTracker {
     /// The commit LSN that this slow member is ahead of, and since when on the awake clock.
     leads: Option<(Lsn, u64)>,
     /// The boot clock time until which the path to the member is known to fail.
-    path_fails_until_ms: u64,
+    path_fails_until_ms: Option<u64>,
     is_slow: bool,
 }
 
@@ -116,7 +116,7 @@ impl Members {
     /// Updates the slow flag of every streaming member, `gap` after the previous tick.
     pub(super) fn update_slow_flags(
         &mut self,
-        now: Instant,
+        (now, boot_ms): (Instant, u64),
         gap: Duration,
         shrink_after: Duration,
     ) {
@@ -126,6 +126,11 @@ impl Members {
                 *since += gap;
             }
             member.lag_tracker.update(member.matched, now, shrink_after);
+            // A member needs no probation if its path explained the lateness, and has been repaired.
+            let LagTracker { path_fails_until_ms, awaited, .. } = member.lag_tracker;
+            if path_fails_until_ms.is_some_and(|until| boot_ms >= until) && awaited.is_none() {
+                member.lag_tracker = LagTracker::default();
+            }
         }
     }
 
@@ -143,7 +148,8 @@ impl Members {
         let Some(member) = self.get_mut(id).filter(|_| is_only_obstacle) else { return };
         let tracker = &mut member.lag_tracker;
         // The node has already watched a failing path for seconds, so each stripe need not do so again.
-        let divisor = if time.boot_ms < tracker.path_fails_until_ms { LATE_DIVISOR } else { 1 };
+        let path_fails = tracker.path_fails_until_ms.is_some_and(|until| time.boot_ms < until);
+        let divisor = if path_fails { LATE_DIVISOR } else { 1 };
         if time_at(&mut tracker.blocks, commit, time) >= set.shrink_after() / divisor {
             (tracker.is_slow, tracker.last_late) = (true, time.now);
         }
@@ -152,7 +158,7 @@ impl Members {
     /// Records that the node's probes have found a lasting fault on the path to a member.
     pub(super) fn path_fails(&mut self, member: MemberId, time: &Time) {
         if let Some(member) = self.get_mut(member) {
-            member.lag_tracker.path_fails_until_ms = time.boot_ms + PATH_FAULT_MS;
+            member.lag_tracker.path_fails_until_ms = Some(time.boot_ms + PATH_FAULT_MS);
         }
     }
 

@@ -378,13 +378,17 @@ fn a_hung_member_of_two_is_removed_unless_the_minimum_needs_it() {
 }
 
 #[test]
-fn a_member_of_two_behind_a_failing_path_is_removed_without_a_second_wait() {
+fn a_member_of_two_behind_a_failing_path_leaves_and_returns_without_further_waits() {
     let mut rig = TestEngine::with(2, |config| config.target.min_replicas = 1).serve();
     rig.send_write(1, 0, 4096, 7);
     rig.ack(1, 12);
     rig.core.handle(EngineEvent::PathFails { member: MemberId(0) });
     assert_eq!(rig.run_for(400), [""; 0]);
     assert_eq!(rig.run_for(400), ["propose 1 after generation 1"]);
+    rig.decided(2, &[1], true);
+    rig.turn();
+    rig.ack(0, 12);
+    assert!(rig.run_for(3000).contains(&"propose 0 1 after generation 2".to_owned()));
 }
 
 #[test]
