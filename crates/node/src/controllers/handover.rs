@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 /// The timeout for in-flight requests to complete. Client I/O is paused during this wait.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The timeout for the catalogue to name the new node. Client I/O is still paused.
+/// How long client I/O stays paused for a commit while the metadata group has no leader.
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The timeout for the old engine to stop. It is short because that engine has nothing in flight.
 const RELEASE_WAIT_MAX: Duration = Duration::from_millis(250);
@@ -209,13 +209,26 @@ async fn propose(
         attached.is_some_and(|it| it.node == cluster.me.id)
     };
     let was_here = is_here();
-    let asked =
-        timeout(COMMIT_WAIT_MAX, cluster.propose(Command::HandOver { volume, epoch, to })).await;
-    let error = match asked {
-        Ok(answer) => answer.err().map(HandoverError::from),
-        Err(_) => Some(HandoverError::CommitTimedOut),
-    };
+    let is_pending = || is_here() && cluster.meta.status().leader.is_some();
+    let proposal = Box::pin(cluster.propose(Command::HandOver { volume, epoch, to }));
+    let error = await_commit(proposal, is_pending).await.err();
     departure(was_here, error, is_here())
+}
+
+/// Waits for `proposal`, which has its own deadline, for as long as it is likely to commit. An engine
+/// that resumed before the commit would be fenced with requests in flight, and lose its clients.
+async fn await_commit<T>(
+    mut proposal: impl Future<Output = Result<T, ProposeError>> + Unpin,
+    is_pending: impl Fn() -> bool,
+) -> Result<T, HandoverError> {
+    loop {
+        if let Ok(answer) = timeout(COMMIT_WAIT_MAX, &mut proposal).await {
+            return answer.map_err(HandoverError::from);
+        }
+        if !is_pending() {
+            return Err(HandoverError::CommitTimedOut);
+        }
+    }
 }
 
 /// Judges a proposal by its `error`, and by where the volume was attached before and after it.
@@ -238,6 +251,19 @@ fn departure(
 mod tests {
     use super::*;
     use holdfast_meta::Rejected;
+
+    #[tokio::test]
+    async fn a_late_commit_is_awaited_only_while_it_is_likely() {
+        let late = Box::pin(async {
+            sleep(COMMIT_WAIT_MAX * 3 / 2).await;
+            Ok::<(), ProposeError>(())
+        });
+        let never = std::future::pending::<Result<(), ProposeError>>();
+        let (late, never) =
+            tokio::join!(await_commit(late, || true), await_commit(never, || false));
+        late.unwrap();
+        assert!(matches!(never, Err(HandoverError::CommitTimedOut)));
+    }
 
     #[test]
     fn a_failover_that_came_first_is_no_handover() {
