@@ -264,6 +264,7 @@ impl GroupInner {
             }
             // This node led when it took the proposal, so the entry may survive in a future
             // leader's log.
+            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
             Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
@@ -281,6 +282,7 @@ impl GroupInner {
             Ok(Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_)))) => {
                 GroupResponse::Unsure("too few of the voters answer".to_owned())
             }
+            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
             Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
@@ -315,6 +317,7 @@ impl GroupInner {
         match tokio::time::timeout(LEADER_TIMEOUT, self.raft.change_membership(change, true)).await
         {
             Ok(Ok(_)) => GroupResponse::Joined,
+            Ok(Err(error)) if error.forward_to_leader::<BasicNode>().is_some() => deposed(),
             Ok(Err(error)) => GroupResponse::Unsure(error.to_string()),
             Err(_) => GroupResponse::Unsure("no quorum of voters answered in time".to_owned()),
         }
@@ -408,4 +411,8 @@ pub(super) fn append_request(
     } else {
         Err(RefusalReason::Malformed("the log entries are not consecutive".to_owned()))
     }
+}
+
+fn deposed() -> GroupResponse {
+    GroupResponse::Unsure("the leader lost its role before it could answer".to_owned())
 }
