@@ -4,6 +4,7 @@ mod audit;
 mod backup;
 mod bundle;
 mod cluster;
+mod delays;
 mod deletion;
 mod device;
 mod disk;

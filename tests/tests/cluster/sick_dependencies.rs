@@ -331,3 +331,23 @@ fn a_reservation_is_enforced_through_another_path_while_the_engines_metadata_han
         host.reserve(0x11, 0x100, &[1, 0]).await.unwrap();
     });
 }
+
+#[test]
+fn a_resize_names_the_hung_metadata_store_that_it_waits_for() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
+    let cluster = &with_data_on(&mount, Setup::three());
+    cluster.run_at(0, "volume create demo --size 64MiB");
+    cluster.attach(0).unwrap();
+    wait_healthy(cluster, 0, 3);
+    let frozen = Frozen::new(&mount);
+    until_named(cluster, 1, 0, "metadata store");
+    cluster.run_at(1, "node tag node2 changed");
+    let said = cluster.root().join("said");
+    let mut resize =
+        cluster.cli_command(1, &["volume", "resize", "demo", "--size", "128MiB"]).unwrap();
+    let mut resize = resize.stderr(File::create(&said).unwrap()).spawn().unwrap();
+    soon("the remark", || fs::read_to_string(&said).unwrap().contains("this: The metadata store"));
+    drop(frozen);
+    assert!(resize.wait().unwrap().success());
+}

@@ -45,7 +45,9 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
     match command {
         BackupCommand::Target(command) => target(command).await?,
         BackupCommand::Restore(args) => return restore(args).await,
-        BackupCommand::Create(args) => create(args).await?,
+        BackupCommand::Create(args) => {
+            super::delays::explained(&args.call.api, Box::pin(create(args))).await?;
+        }
         BackupCommand::List { volume, from, url, key_file, output, store, api } => {
             let volume = volume.as_ref().map(ToString::to_string);
             let found = match url.as_ref().zip(key_file.as_ref()) {

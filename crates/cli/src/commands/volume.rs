@@ -103,7 +103,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             args.size.notice().iter().for_each(|notice| remark(notice));
             let resize = ResizeVolume { size_bytes: args.size.bytes };
             let client = args.call.client().await?.expecting(args.expect.expect());
-            changed(client.resize_volume(args.name.as_str(), &resize).await?, args.call.output)?;
+            let resized = Box::pin(client.resize_volume(args.name.as_str(), &resize));
+            changed(super::delays::explained(&args.call.api, resized).await?, args.call.output)?;
         }
         VolumeCommand::Replicas { name, replicas, min_replicas, expect, call } => {
             let set = SetReplicas { replicas: *replicas, min_replicas: *min_replicas };
