@@ -1,15 +1,18 @@
 //! Rules for failing transfers, damaged backups, failed drills, restores and standbys.
 
-use super::{BackupEvidence, Component, Draft, Evidence, Report, tasks::has_paused};
+use super::{
+    BackupEvidence, Component, Draft, Evidence, Report, report::key_of, tasks::has_paused,
+};
 use crate::peer::{Subject, TaskKind};
-use holdfast_api::types::{Cause, ProtectionStatus, Severity, Transfer, TransferKind};
+use holdfast_api::types::{Cause, ProtectionStatus, Severity, SubjectKind, Transfer, TransferKind};
 
 const FOLLOW_ERROR: &str =
     "Do what the error says. `holdfast backup status` shows the cluster's retries.";
 
 pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
     let BackupEvidence { id, name, backups, transfers } = volume;
-    let restore_or_standby = inflow(report.evidence, volume);
+    let evidence = report.evidence;
+    let restore_or_standby = inflow(evidence, volume);
     let mut add = |draft| report.add_about(Subject::Volume(*id), name, draft);
     for (target, damage) in &backups.damage {
         let summary = format!("The backups of volume {name} in target {target} are damaged.");
@@ -42,7 +45,11 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
             "Follow the error's advice, then run `holdfast backup drill run {name} --from {target}`."
         )));
     }
-    transfers.iter().filter_map(transfer).chain(restore_or_standby).for_each(add);
+    transfers
+        .iter()
+        .filter_map(|it| transfer(evidence, it))
+        .chain(restore_or_standby)
+        .for_each(add);
 }
 
 #[track_caller]
@@ -84,7 +91,7 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
     Some(draft.category(category).fact("source", source).remedy(remedy))
 }
 
-fn transfer(transfer: &Transfer) -> Option<Draft> {
+fn transfer(evidence: &Evidence, transfer: &Transfer) -> Option<Draft> {
     let Transfer { kind, volume, target, error, .. } = transfer;
     let cannot_copy =
         || format!("Volume {volume} cannot copy its data from backup target {target}.");
@@ -101,6 +108,16 @@ fn transfer(transfer: &Transfer) -> Option<Draft> {
     let draft = warning(Cause::BackupTransfer, category, summary);
     if let Some(error) = error {
         return Some(draft.fact("error", error).remedy(FOLLOW_ERROR));
+    }
+    // A new engine does not know how far its predecessor was behind, so only an upload ends the alarm.
+    if *kind == TransferKind::Protection && transfer.node.is_some() && transfer.until_ms.is_none() {
+        let key = key_of(SubjectKind::Volume, volume, Cause::BackupTransfer, "", category);
+        if evidence.history.onsets.contains_key(&key) {
+            let draft = draft.fact("lag", "unknown until the engine has reached the target");
+            return Some(
+                draft.remedy("Check that the engine's node runs and can reach the target."),
+            );
+        }
     }
     let is_late = |lag_ms: &u64| {
         *kind == TransferKind::Protection && *lag_ms > ProtectionStatus::CURRENT_LAG_MS

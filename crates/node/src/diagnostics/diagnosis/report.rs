@@ -107,6 +107,17 @@ pub(super) fn measurement(label: impl Into<String>, value: impl ToString) -> Mea
     Measurement { label: label.into(), value: value.to_string() }
 }
 
+/// Identifies a condition in the history.
+pub(super) fn key_of(
+    kind: SubjectKind,
+    name: &str,
+    cause: Cause,
+    node: &str,
+    category: &str,
+) -> String {
+    format!("{kind}/{name}/{cause}/{node}/{category}")
+}
+
 /// The conditions so far.
 pub(super) struct Report<'a> {
     pub(super) evidence: &'a Evidence,
@@ -161,7 +172,7 @@ impl<'a> Report<'a> {
             }
         };
         let node = condition.node.as_deref().unwrap_or_default();
-        let key = format!("{kind}/{name}/{}/{node}/{}", condition.cause, condition.category);
+        let key = key_of(kind, name, condition.cause, node, &condition.category);
         let known = evidence.history.onsets.get(&key).map(|onset| onset.since_ms);
         condition.since_ms = known.unwrap_or(condition.since_ms.min(evidence.now_ms));
         if condition.is_problem() {

@@ -259,3 +259,17 @@ fn every_condition_ends_when_its_cause_is_removed() {
     }
     assert_eq!(covered, places_in_source(), "each condition needs a case in this file");
 }
+
+#[test]
+fn a_protection_alarm_outlasts_an_engine_move() {
+    let (evidence, tasks) = (&mut unprobed(), &Tasks::new());
+    add_transfer(evidence, TransferKind::Protection, 0, None);
+    evidence.backups[0].transfers[0].node = Some("node2".into());
+    for (lag_ms, until_ms, alarms) in
+        [(0, None, 0), (60_000, Some(1), 1), (0, None, 1), (0, Some(2), 0)]
+    {
+        let transfer = &mut evidence.backups[0].transfers[0];
+        (transfer.lag_ms, transfer.until_ms) = (Some(lag_ms), until_ms);
+        assert_eq!(survey(evidence, tasks).len(), alarms, "{lag_ms} {until_ms:?}");
+    }
+}
