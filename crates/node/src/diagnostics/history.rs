@@ -3,6 +3,7 @@
 use super::diagnosis::{Conditions, Evidence};
 use crate::peer::{HealthHistory, Onset, Subject, Task, TaskKind};
 use holdfast_api::types::Cause;
+use holdfast_types::DiskId;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The survey records an event when a condition with one of these causes starts or ends.
@@ -17,6 +18,8 @@ const ANNOUNCED: [Cause; 6] = [
 ];
 /// A longer time between two surveys is a step of the clock.
 const SURVEY_GAP_MS_MAX: u64 = 3_600_000;
+/// A disk gets this time to open before an event calls it failed. Its node records the cause at once.
+const OPENING_MS_MAX: u64 = 30_000;
 
 /// The unfinished work that a survey has found.
 pub(crate) type Tasks = BTreeMap<(Subject, TaskKind), Task>;
@@ -43,10 +46,15 @@ pub(crate) fn advance(
     evidence.history = HealthHistory { at_ms, tasks, onsets: before.onsets.clone() }.into();
     let conditions = Conditions::of(evidence);
     let (mut onsets, mut events) = (BTreeMap::new(), Vec::new());
+    let is_unopened = |id: &DiskId| evidence.disks.get(id).is_some_and(|it| it.is_unopened);
     for entry in conditions.entries() {
         let condition = &entry.condition;
-        let onset = before.onsets.get(&entry.key).cloned().unwrap_or_else(|| {
-            let announced = ANNOUNCED.contains(&condition.cause).then(|| {
+        let known = before.onsets.get(&entry.key).cloned();
+        let mut onset = known.unwrap_or(Onset { since_ms: condition.since_ms, announced: None });
+        let may_be_opening = at_ms.saturating_sub(onset.since_ms) < OPENING_MS_MAX
+            && matches!(&entry.subject, Subject::Disk(id) if is_unopened(id));
+        if onset.announced.is_none() && !may_be_opening {
+            onset.announced = ANNOUNCED.contains(&condition.cause).then(|| {
                 let detail =
                     condition.evidence.first().map(|it| format!(" ({}: {})", it.label, it.value));
                 events.push(format!(
@@ -56,8 +64,7 @@ pub(crate) fn advance(
                 ));
                 (entry.subject.clone(), condition.summary.clone())
             });
-            Onset { since_ms: condition.since_ms, announced }
-        });
+        }
         onsets.insert(entry.key.clone(), onset);
     }
     for (key, onset) in &before.onsets {

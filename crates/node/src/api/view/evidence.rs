@@ -131,6 +131,7 @@ impl ClusterView {
             node: self.catalogue.disk(id).map_or(self.me.id, |disk| disk.node),
             path: disk.path,
             failure: disk.failure,
+            is_unopened: disk.backend.is_none(),
             used_percent: disk.used_percent,
             available_bytes: disk.available_bytes,
             fullness,

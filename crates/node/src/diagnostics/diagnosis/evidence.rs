@@ -86,6 +86,8 @@ pub(crate) struct DiskEvidence {
     pub(crate) node: NodeId,
     pub(crate) path: String,
     pub(crate) failure: Option<String>,
+    /// Its node has not reported it as open.
+    pub(crate) is_unopened: bool,
     pub(crate) used_percent: Option<u8>,
     pub(crate) available_bytes: Option<u64>,
     pub(crate) fullness: DiskFullness,

@@ -273,3 +273,15 @@ fn a_protection_alarm_outlasts_an_engine_move() {
         assert_eq!(survey(evidence, tasks).len(), alarms, "{lag_ms} {until_ms:?}");
     }
 }
+
+#[test]
+fn a_disk_gets_time_to_open_before_an_event_calls_it_failed() {
+    let evidence = &mut unprobed();
+    disk2(evidence).failure = Some("not opened".into());
+    disk2(evidence).is_unopened = true;
+    let events = [(); 4].map(|()| {
+        evidence.now_ms += 20_000;
+        advance(evidence, Tasks::new(), Duration::from_secs(20)).1.len()
+    });
+    assert_eq!(events, [0, 0, 1, 0]);
+}
