@@ -16,6 +16,8 @@ const ECHO: u8 = 2;
 const FORWARD: u8 = 3;
 /// The first byte of a request that turns its connection into a tunnel, at feature level 8.
 const TUNNEL: u8 = 4;
+/// Like [`ECHO`], from a node whose control plane runs late.
+const LATE_ECHO: u8 = 5;
 /// The size limit for decoding a query.
 const QUERY_BYTES_MAX: usize = 64 << 10;
 /// The size limit for decoding a response, which fits a report on a few thousand volumes.
@@ -25,7 +27,7 @@ const RESPONSE_BYTES_MAX: usize = 32 << 20;
 pub(super) enum PeerRequest {
     Meta(Bytes),
     Query(PeerQuery),
-    Echo { padding_bytes: usize },
+    Echo { padding_bytes: usize, is_late: bool },
     Forward { to: NodeId, needs: FeatureLevel, request: Bytes },
     Tunnel { to: NodeId },
     Malformed(String),
@@ -46,8 +48,8 @@ pub(super) fn decode_request(request: Bytes) -> PeerRequest {
             Ok(question) => PeerRequest::Query(question),
             Err(error) => PeerRequest::Malformed(error.to_string()),
         },
-        Some(&ECHO) if request.len() <= QUERY_BYTES_MAX => {
-            PeerRequest::Echo { padding_bytes: request.len() - 1 }
+        Some(&(ECHO | LATE_ECHO)) if request.len() <= QUERY_BYTES_MAX => {
+            PeerRequest::Echo { padding_bytes: request.len() - 1, is_late: request[0] == LATE_ECHO }
         }
         Some(&TUNNEL) => match codec::decode::<NodeId, QUERY_BYTES_MAX>(&request[1..]) {
             Ok(to) => PeerRequest::Tunnel { to },
@@ -58,8 +60,8 @@ pub(super) fn decode_request(request: Bytes) -> PeerRequest {
     }
 }
 
-pub(super) fn encode_echo(padding_bytes: usize) -> Bytes {
-    Bytes::from(vec![ECHO; 1 + padding_bytes])
+pub(super) fn encode_echo(padding_bytes: usize, is_late: bool) -> Bytes {
+    Bytes::from(vec![if is_late { LATE_ECHO } else { ECHO }; 1 + padding_bytes])
 }
 
 pub(super) fn encode_echo_answer(path: ReturnPath, padding_bytes: usize) -> Vec<u8> {
@@ -133,6 +135,8 @@ mod tests {
         assert!(matches!(meta, PeerRequest::Meta(bytes) if bytes[..] == [1, 2, 3]));
         let ask = received(encode_query(&PeerQuery::Report));
         assert!(matches!(ask, PeerRequest::Query(PeerQuery::Report)));
+        let late = received(encode_echo(3, true));
+        assert!(matches!(late, PeerRequest::Echo { padding_bytes: 3, is_late: true }));
         for bad in [vec![], vec![9], vec![QUERY], vec![QUERY, 77], vec![QUERY, 0, 0]] {
             assert!(matches!(received(&bad[..]), PeerRequest::Malformed(_)), "{bad:?}");
         }
@@ -147,7 +151,7 @@ mod tests {
     fn a_request_is_forwarded_only_once() {
         let forward =
             |request: Bytes| encode_forward(NodeId::from_u128(2), FeatureLevel::V8, request);
-        let once = forward(encode_echo(3));
+        let once = forward(encode_echo(3, false));
         assert!(matches!(received(once.clone()), PeerRequest::Forward { .. }));
         assert!(matches!(received(forward(once)), PeerRequest::Malformed(_)));
     }

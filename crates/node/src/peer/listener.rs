@@ -206,7 +206,10 @@ impl PeerListener {
                     let reason = "the node must join the cluster first".to_owned();
                     encoding::encode_response(&super::PeerResponse::Failed(reason))
                 }
-                encoding::PeerRequest::Echo { padding_bytes } => {
+                encoding::PeerRequest::Echo { padding_bytes, is_late } => {
+                    if is_late {
+                        self.links.paths.lock().record_late(hello.from);
+                    }
                     let path = self.links.paths.lock().probed_by(hello.from);
                     encoding::encode_echo_answer(path, padding_bytes)
                 }

@@ -26,6 +26,8 @@ const STRIDE_MAX: usize = 3;
 const THOROUGH_EVERY: usize = 2;
 /// The faults that an idle compute node announces are forgotten after this many rounds.
 const ANNOUNCED_ROUNDS: usize = 4;
+/// A late control plane excuses the failures of the current round and of the next.
+const LATE_ROUNDS: usize = 2;
 
 /// How a node that answers a probe reaches the sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +106,8 @@ struct Failure {
     last: Outcome,
     /// A probe from the peer has arrived since the last round.
     was_heard: bool,
+    /// A probe has failed while neither end ran late.
+    is_confirmed: bool,
     alive_rounds: u32,
     silent_rounds: u32,
 }
@@ -116,6 +120,8 @@ pub(super) struct PathTable {
     paths: BTreeMap<NodeId, Path>,
     /// The faults of idle compute nodes, with the round in which each node last announced them.
     announced: BTreeMap<NodeId, (usize, Vec<PathFault>)>,
+    /// The nodes whose control planes run late, with the round in which that last showed.
+    late: BTreeMap<NodeId, usize>,
     round: usize,
 }
 
@@ -137,6 +143,7 @@ impl PathTable {
         self.voters = voters;
         self.round += 1;
         self.announced.retain(|_, (round, _)| self.round - *round < ANNOUNCED_ROUNDS);
+        self.late.retain(|_, round| self.round - *round < LATE_ROUNDS);
         let working: Vec<NodeId> =
             self.paths.keys().copied().filter(|it| self.works(*it)).collect();
         let candidate = working.get(self.round % working.len().max(1)).copied();
@@ -156,20 +163,35 @@ impl PathTable {
         probes
     }
 
+    /// Records that the control plane of `node`, which may be this one, runs late.
+    pub(super) fn record_late(&mut self, node: NodeId) {
+        self.late.insert(node, self.round);
+    }
+
+    pub(super) fn is_late(&self, node: NodeId) -> bool {
+        self.late.contains_key(&node)
+    }
+
+    /// A round in which either end ran late can find a detour or end a fault, but counts towards no
+    /// lasting fault and no isolation.
     pub(super) fn record(&mut self, node: NodeId, outcome: Outcome) {
+        let is_evidence = !self.is_late(self.me) && !self.is_late(node);
+        let weight = u32::from(is_evidence);
         let Some(path) = self.paths.get_mut(&node) else { return };
         let said = outcome.large.or(outcome.small).unwrap_or_default();
         let (before, rounds) = path.return_path;
-        path.return_path = (said, if said == before { rounds.saturating_add(1) } else { 1 });
+        path.return_path =
+            (said, if said == before { rounds.saturating_add(weight) } else { weight });
         if outcome.large.is_some() {
             path.failure = None;
             return;
         }
         let failure = path.failure.get_or_insert_default();
         failure.last = outcome;
+        failure.is_confirmed |= is_evidence;
         let was_heard = std::mem::take(&mut failure.was_heard);
         if was_heard || outcome.small.is_some() || outcome.detour.is_some() {
-            failure.alive_rounds = failure.alive_rounds.saturating_add(1);
+            failure.alive_rounds = failure.alive_rounds.saturating_add(weight).max(1);
             failure.silent_rounds = 0;
         } else {
             failure.silent_rounds = failure.silent_rounds.saturating_add(1);
@@ -194,7 +216,7 @@ impl PathTable {
             return ReturnPath::Works;
         };
         failure.was_heard = true;
-        match reaches_majority && failure.last.detour.is_none() {
+        match reaches_majority && failure.is_confirmed && failure.last.detour.is_none() {
             true => ReturnPath::Isolated,
             false => ReturnPath::Fails,
         }

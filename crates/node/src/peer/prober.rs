@@ -9,20 +9,38 @@ use holdfast_io::net::{Stream, names};
 use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The length of a round, and the timeout of its probes. It allows for two retransmissions.
 const ROUND: Duration = Duration::from_secs(1);
 /// The padding of a large probe and of its answer, which exceeds a jumbo frame.
 const PADDING_BYTES: usize = 10 << 10;
+/// The interval of the timer that shows whether the control plane runs late.
+const TICK: Duration = Duration::from_millis(200);
+/// A probe needs several turns of the control plane, so this delay in each can make it time out.
+const LATE: Duration = Duration::from_millis(250);
 
 /// Keeps the pool's paths up to date. Runs until it is dropped.
 pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
+    tokio::join!(watch_lateness(&links), run_rounds(&links, &meta));
+}
+
+async fn watch_lateness(links: &PeerPool) {
+    loop {
+        let began = Instant::now();
+        sleep(TICK).await;
+        if began.elapsed() >= TICK + LATE {
+            links.paths.lock().record_late(links.identity.node);
+        }
+    }
+}
+
+async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
     loop {
         let (next_round, status) = (sleep(ROUND), meta.status());
-        let peers = peers(&links, &meta, status.leader.is_some());
-        announce_faults(&links, &meta, &peers);
-        run_round(&links, peers, status.voters).await;
+        let peers = peers(links, meta, status.leader.is_some());
+        announce_faults(links, meta, &peers);
+        run_round(links, peers, status.voters).await;
         let is_isolated = links.paths.lock().is_isolated();
         meta.set_isolated(is_isolated);
         next_round.await;
@@ -123,12 +141,13 @@ pub(super) async fn passes(links: &PeerPool, to: NodeId, via: Option<NodeId>) ->
     if via.is_none() {
         return echo(links, &next, PADDING_BYTES).await.is_some();
     }
-    let request = encoding::encode_echo(PADDING_BYTES);
+    let request = encoding::encode_echo(PADDING_BYTES, false);
     answer(links.exchange_via(&next, to, FeatureLevel::V8, request)).await.is_some()
 }
 
 async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {
-    let request = encoding::encode_echo(padding_bytes);
+    let is_late = links.paths.lock().is_late(links.identity.node);
+    let request = encoding::encode_echo(padding_bytes, is_late);
     answer(links.exchange_directly(Some(to.0), &to.1, FeatureLevel::V8, request)).await
 }
 

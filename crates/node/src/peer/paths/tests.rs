@@ -107,3 +107,20 @@ fn a_failed_lookup_is_a_fault_only_while_the_peer_is_running() {
     run(table, SILENT_ROUNDS, unresolved, WORKS);
     assert!(table.faults().is_empty());
 }
+
+#[test]
+fn a_round_in_which_either_end_runs_late_is_no_evidence() {
+    let isolated = Outcome { large: Some(ReturnPath::Isolated), ..LOST };
+    let failed = Outcome { small: isolated.large, ..LOST };
+    for late in [ME, A] {
+        let table = &mut PathTable::new(ME);
+        for _ in 0..100 {
+            table.record_late(late);
+            run(table, 1, failed, isolated);
+        }
+        assert!(!table.faults()[0].is_lasting && !table.is_isolated());
+        assert_eq!(table.probed_by(A), ReturnPath::Fails);
+        run(table, LASTING_ROUNDS, failed, isolated);
+        assert!(table.faults()[0].is_lasting && table.is_isolated());
+    }
+}
