@@ -5,6 +5,7 @@ mod backup;
 mod bench;
 mod bundle;
 mod cluster;
+mod delays;
 mod deletion;
 mod device;
 mod disk;

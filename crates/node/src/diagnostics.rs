@@ -114,8 +114,15 @@ impl Diagnostics {
             DiagnosticsQuery::PathFaults => {
                 DiagnosticsResponse::PathFaults(cluster.own_path_faults())
             }
+            DiagnosticsQuery::AnnouncePathFaults { from, faults } => {
+                cluster.record_announced_faults(from, faults);
+                DiagnosticsResponse::Done
+            }
             DiagnosticsQuery::CatalogueLags => {
                 DiagnosticsResponse::CatalogueLags(Box::pin(cluster.catalogue_lags()).await)
+            }
+            DiagnosticsQuery::CurrentSet(stripe) => {
+                DiagnosticsResponse::CurrentSet(Box::pin(cluster.own_current_set(stripe)).await)
             }
             DiagnosticsQuery::LongWaits => {
                 DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)

@@ -86,6 +86,7 @@ impl EngineCore {
             EngineEvent::MemberStopping { member } => {
                 self.set.stopping.announce(member, &self.time)
             }
+            EngineEvent::PathFails { member } => self.members.path_fails(member, &self.time),
             EngineEvent::MemberDown { member } => {
                 let verdict = self.fencer().member_down(member);
                 self.apply_verdict(member, verdict);
@@ -126,6 +127,8 @@ impl EngineCore {
         if self.state.name() != StateName::Serving || !self.set.is_steady(&self.members) {
             self.set.stopping.expire(&self.time);
             self.choose_after_waiting()?;
+            let late = self.catch_up_driver().bypass_late_holders();
+            late.iter().for_each(|holder| self.leave(holder, LinkState::Down));
             self.catch_up_driver().drive_catch_up();
             self.recovery().begin_to_serve();
             let votes = self.set_changer().change_set();
@@ -191,8 +194,9 @@ impl EngineCore {
     #[inline(never)]
     fn review_members(&mut self, now: Instant, gap: Duration) {
         self.refence(self.members.due_for_fence(self.time.now));
-        self.members.update_slow_flags(now, gap, self.set.shrink_after());
+        self.members.update_slow_flags((now, self.time.boot_ms), gap, self.set.shrink_after());
         if !self.log.all_is_committed() && !self.set.is_changing() {
+            self.members.clear_leading_members(self.log.commit(), &self.set, &self.time);
             self.members.flag_blocking_member(self.log.commit(), &self.set, &self.time);
         }
         let (voters, throttle) = (self.set.quorums().voters(), &mut self.requests.throttle);

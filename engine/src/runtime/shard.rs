@@ -222,7 +222,13 @@ impl Shard {
 
     /// Tells this shard's engines that another node is shutting down.
     pub fn node_is_stopping(&self, node: NodeId) {
+        self.inner.expect_stop(node);
         self.inner.core.borrow().node_is_stopping(node);
+    }
+
+    /// Tells this shard's engines that the path to another node loses large packets.
+    pub fn path_fails(&self, node: NodeId) {
+        self.inner.core.borrow().path_fails(node);
     }
 
     /// See [`super::ShardHandle::set_cluster`].

@@ -93,6 +93,18 @@ fn a_compute_node_follows_a_recovered_metadata_group() {
     await_log(cluster, 2, "restarting as a new member");
     cluster.until_volume(2, |volume| volume["state"] == "serving");
     assert_eq!(read(cluster, 2, 0..3), [7, 7, 0]);
+    cluster.until_status_is_healthy(0);
+}
+
+#[test]
+fn a_forgotten_compute_node_returns_as_a_storage_node() {
+    let cluster = &started(1, 1);
+    cluster.stop(1).unwrap();
+    cluster.until_at(0, "node list", |nodes| node(nodes, "node2").is_null());
+    cluster.start(1).unwrap();
+    cluster.wait_formed().unwrap();
+    assert_eq!(node(&cluster.show_at(0, "node list"), "node2")["compute"], false);
+    cluster.until_status_is_healthy(0);
 }
 
 #[test]

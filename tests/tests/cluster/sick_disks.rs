@@ -118,6 +118,7 @@ fn an_idle_disk_that_hangs_is_named() {
     disk.hang().unwrap();
     cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
     assert!(cluster.ask(1, "status").out.contains("SLOW"));
+    crate::support::soon("the state", || cluster.run_at(1, "disk list").contains("SLOW"));
     for name in ["a", "b", "c"] {
         cluster.run_at(1, &format!("volume create {name} --size 16MiB --replicas 2"));
         let volume = cluster.show_at(1, &format!("volume show {name}"));
@@ -125,4 +126,54 @@ fn an_idle_disk_that_hangs_is_named() {
     }
     drop(hung);
     cluster.until_status_is_healthy(1);
+}
+
+#[test]
+fn a_format_that_hangs_is_named() {
+    let cluster = &Cluster::temporary(Setup { nodes: 1, ..Setup::three() });
+    cluster.start_with(0, &["--fault", "slow-sync=1/1,hold=100000000"].map(Into::into)).unwrap();
+    // The step is overdue only after this time.
+    std::thread::sleep(std::time::Duration::from_secs(30));
+    let names_it = |line: &str| line.contains("formatting") && line.contains("has not finished");
+    crate::support::soon("the warning", || cluster.log(0).lines().any(names_it));
+    cluster.kill(0).unwrap();
+}
+
+#[test]
+fn a_hung_disk_holds_up_no_work_on_other_disks() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = ThrottledDisk::new(&dir.path().join("disk"), 1 << 30).unwrap();
+    let cluster = &Cluster::temporary(Setup::three());
+    cluster.exchange_disk(0, disk.path().to_owned());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.run_at(1, "volume create old --size 16MiB --replicas 3");
+    cluster.run_at(1, "volume create demo --size 16MiB --replicas 3");
+    cluster.attach(0).unwrap();
+    wait_healthy(cluster, 0, 3);
+    write_mib(cluster, VOLUME, 4);
+    cluster.run_at(0, "snapshot create demo first");
+    write_mib(cluster, VOLUME, 4);
+    cluster.wait_applied(0, COME_UP_MAX).unwrap();
+    let demo = cluster.show_at(1, "volume show demo");
+    let local = replicas(&demo).iter().find(|it| it["node"] == "node1").unwrap().clone();
+    let id = local["disk"].as_str().unwrap();
+    let added = cluster.root().join("added");
+    std::fs::create_dir(&added).unwrap();
+    cluster.run_at(0, &format!("disk add {}", added.display()));
+
+    disk.admit(cluster.pids().unwrap()[0]).unwrap();
+    let _hung = Hung(&disk);
+    disk.hang().unwrap();
+    cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
+    let began = std::time::Instant::now();
+    cluster.run_at(1, "snapshot delete --dry-run demo@first");
+    assert!(began.elapsed() < COME_UP_MAX);
+    cluster.run_at(0, "volume clone demo@first copy --replicas 2");
+    let copy = cluster.show_at(1, "volume show copy");
+    assert!(replicas(&copy).iter().all(|it| it["disk"] != id), "{copy:#}");
+
+    // The drain needs a new replica on the first node, whose deletion of `old` cannot finish.
+    cluster.run_at(1, "volume delete old");
+    cluster.ask(1, &format!("disk drain {id}")).exits(0, "has not deleted its old replicas");
+    cluster.ask(0, &format!("disk remove {id}")).exits(1, "has stalled");
 }

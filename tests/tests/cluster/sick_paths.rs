@@ -16,12 +16,6 @@ const LARGE: &str = "meta length > 1200";
 /// The time in which new nodes open the connections of their probes, which no command shows.
 const PROBES_STARTED: Duration = Duration::from_secs(5);
 
-/// Drops the packets that arrive at `node` and match an nft(8) expression, until the network heals.
-fn drop_at(cluster: &Cluster, node: usize, packets: &str) {
-    let rule = format!("add rule inet cut in iifname eth0 {packets} drop");
-    tools::succeed(cluster.network().command(node, "nft").arg(rule)).unwrap();
-}
-
 fn leader(cluster: &Cluster) -> usize {
     let find = |status: &Value| {
         let leader = items(&status["nodes"]).find(|node| node["role"] == "leader")?;
@@ -56,7 +50,7 @@ fn heal(cluster: &Cluster) {
 #[test]
 fn an_idle_node_that_receives_no_large_packets_is_named_by_every_node() {
     let cluster = &Cluster::formed(Setup::three().in_namespaces());
-    drop_at(cluster, 2, LARGE);
+    cluster.network().drop_at(2, LARGE).unwrap();
     (0..3).for_each(|asked| until_blamed(cluster, asked, 2, "drops large packets"));
     heal(cluster);
 }
@@ -69,7 +63,7 @@ fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     write(cluster, 0, 0..1, 1);
     let from_engine = format!("ip saddr {} {LARGE}", cluster.network().address(0));
-    (1..3).for_each(|node| drop_at(cluster, node, &from_engine));
+    (1..3).for_each(|node| cluster.network().drop_at(node, &from_engine).unwrap());
     let began = Instant::now();
     let repaired = scope(|scope| {
         let writer = scope.spawn(|| write(cluster, 0, 0..1, 2));
@@ -96,7 +90,7 @@ fn a_leader_behind_a_firewall_gives_way_to_the_majority() {
     cluster.run_at(0, "volume detach demo");
     let old = leader(cluster);
     let other = (old + 1) % 3;
-    drop_at(cluster, old, &format!("tcp dport {PEER_PORT}"));
+    cluster.network().drop_at(old, &format!("tcp dport {PEER_PORT}")).unwrap();
     cluster.until_at(other, "status", |status| {
         items(&status["nodes"]).any(|it| it["role"] == "leader" && it["name"] != cluster.name(old))
     });
@@ -128,6 +122,28 @@ fn a_follower_without_a_link_to_the_leader_stays_current_and_stops_campaigning()
 }
 
 #[test]
+fn the_far_end_of_a_cut_link_is_never_called_down() {
+    let cluster = &Cluster::formed(Setup::three().in_namespaces());
+    sleep(PROBES_STARTED);
+    cluster.network().cut(0, 1).unwrap();
+    cluster.until_at(0, "status", |status| {
+        assert!(items(&status["conditions"]).all(|it| it["cause"] != "node-down"), "{status}");
+        items(&status["conditions"]).any(|it| it["cause"] == "network-partition")
+    });
+    heal(cluster);
+}
+
+#[test]
+fn a_node_that_cannot_connect_lists_the_volumes_of_others_as_unknown() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    cluster.network().drop_at(2, &format!("tcp sport {PEER_PORT}")).unwrap();
+    cluster.until_at(2, "volume show demo", |volume| volume["health"]["state"] == "unknown");
+    cluster.until_at(2, "volume list", |all| all.to_string().contains("health is unknown"));
+    heal(cluster);
+}
+
+#[test]
 fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     cluster.run_at(0, "volume relay demo node3");
@@ -135,7 +151,7 @@ fn a_request_that_waits_at_a_relay_makes_its_volume_unhealthy() {
     let mut client = nbd(cluster, 2, VOLUME);
     cluster.run_at(0, "volume qos demo --max-iops 1000");
     let from_relay = format!("ip saddr {} {LARGE}", cluster.network().address(2));
-    (0..2).for_each(|node| drop_at(cluster, node, &from_relay));
+    (0..2).for_each(|node| cluster.network().drop_at(node, &from_relay).unwrap());
     let began = Instant::now();
     scope(|scope| {
         scope.spawn(|| assert_eq!(client.write(0, &[3; 4096]), 0));
@@ -175,7 +191,10 @@ fn a_firewall_that_blocks_only_new_connections_is_named() {
     let cluster = &demo_cluster(Setup::three().in_namespaces());
     let sick = leader(cluster);
     sleep(PROBES_STARTED);
-    drop_at(cluster, sick, &format!("tcp dport {PEER_PORT} tcp flags & (syn | ack) == syn"));
+    cluster
+        .network()
+        .drop_at(sick, &format!("tcp dport {PEER_PORT} tcp flags & (syn | ack) == syn"))
+        .unwrap();
     // The summary says "is cut" if a starved node has lost its established connections too.
     (0..3).for_each(|asked| until_blamed(cluster, asked, sick, "network"));
     cluster.run_at((sick + 1) % 3, "node tag node1 changed");
@@ -188,7 +207,7 @@ fn a_wrong_mtu_is_named_although_it_stops_tls_handshakes() {
     let cluster = &Cluster::formed(Setup { secure: true, ..Setup::three().in_namespaces() });
     sleep(PROBES_STARTED);
     for port in ["sport", "dport"] {
-        drop_at(cluster, 2, &format!("tcp {port} {PEER_PORT} meta length > 400"));
+        cluster.network().drop_at(2, &format!("tcp {port} {PEER_PORT} meta length > 400")).unwrap();
     }
     until_blamed(cluster, 0, 2, "drops large packets");
     heal(cluster);
@@ -201,7 +220,10 @@ fn a_relay_takes_a_detour_until_its_link_is_repaired() {
         cluster.run_at(0, "volume relay demo node3");
         block_on(async { drop(admitted(cluster, 2, VOLUME).await) });
         write(cluster, 2, 0..1, 1);
-        drop_at(cluster, at, &format!("ip saddr {} {packets}", cluster.network().address(from)));
+        cluster
+            .network()
+            .drop_at(at, &format!("ip saddr {} {packets}", cluster.network().address(from)))
+            .unwrap();
         let began = Instant::now();
         write(cluster, 2, 0..1, 2);
         println!("the write took {:?}", began.elapsed());
@@ -228,7 +250,7 @@ fn forget_connections(cluster: &Cluster, node: usize) {
         .filter_map(|it| it.split_whitespace().nth(2)?.rsplit(':').next())
         .collect();
     assert!(!ports.is_empty(), "{listed}");
-    drop_at(cluster, node, &format!("tcp dport {{ {} }}", ports.join(", ")));
+    cluster.network().drop_at(node, &format!("tcp dport {{ {} }}", ports.join(", "))).unwrap();
 }
 
 #[test]
@@ -279,6 +301,17 @@ fn a_compute_node_without_a_link_to_the_leader_attaches_a_volume() {
 }
 
 #[test]
+fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let leader = start_with_compute_node(cluster);
+    cluster.until_status_is_healthy(3);
+    cluster.network().cut(leader, 3).unwrap();
+    (0..3).for_each(|asked| until_blamed(cluster, asked, 3, "is cut"));
+    heal(cluster);
+}
+
+#[test]
 fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());
@@ -297,4 +330,23 @@ fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
     cluster.until_at(3, "node list", |nodes| nodes.to_string().contains("while-frozen"));
     drop(frozen);
     cluster.until_status_is_healthy(3);
+}
+
+#[test]
+fn a_partitioned_node_gets_no_engine_and_no_new_replica() {
+    let cluster = &demo_cluster(Setup::three().in_namespaces());
+    write(cluster, 0, 0..1, 1);
+    cluster.network().drop_at(2, LARGE).unwrap();
+    (0..3).for_each(|asked| until_blamed(cluster, asked, 2, "drops large packets"));
+    // The first lasting fault is reported, and the node's other paths follow within a few rounds.
+    sleep(Duration::from_secs(10));
+    let refusal = cluster.ask(0, "volume move demo --node node3").err;
+    assert!(refusal.contains("cannot reach a majority"), "{refusal}");
+    assert_eq!(read(cluster, 0, 0..1), [1]);
+    for name in ["a", "b"] {
+        cluster.run_at(0, &format!("volume create {name} --size 8MiB --replicas 2"));
+        let shown = cluster.show_at(0, &format!("volume show {name}"));
+        assert_eq!(items(&shown["replicas"]).filter(|it| it["node"] != "node3").count(), 2);
+    }
+    heal(cluster);
 }

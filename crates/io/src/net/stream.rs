@@ -40,10 +40,10 @@ use tokio::{
 /// The idle time before the first keepalive probe. It is short, so that [`Stream::silence`] is
 /// meaningful for idle connections.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-/// The interval between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between unanswered keepalive probes. It costs a healthy connection no packets.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of unanswered probes after which the kernel drops the connection.
-const KEEPALIVE_PROBES: u32 = 6;
+const KEEPALIVE_PROBES: u32 = 30;
 /// The send buffer of a Unix socket, which does not grow by itself as TCP's does. With the default
 /// size, the sender and the receiver of a large reply take turns instead of running in parallel.
 const UNIX_SEND_BYTES: usize = 1 << 20;
@@ -90,7 +90,7 @@ impl Stream {
         })
     }
 
-    /// Connects to `host:port`, trying each resolved address in order. The lookup runs on a
+    /// Connects to `host:port`, at the first resolved address to answer. The lookup runs on a
     /// separate thread, so a slow name server does not block the runtime. The caller must apply a
     /// timeout. Dropping the future cancels the attempt.
     ///
@@ -101,7 +101,7 @@ impl Stream {
             io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
         };
         let resolved = super::names::resolve(address).await.map_err(named)?;
-        TcpStream::connect(&resolved[..]).await.and_then(Self::tcp).map_err(named)
+        super::staggered::connect(resolved).await.and_then(Self::tcp).map_err(named)
     }
 
     /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects

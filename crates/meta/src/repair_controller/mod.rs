@@ -49,11 +49,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// before it falls this low.
 const SPARE_BYTES: u64 = 16 << 20;
 
+/// A learner on a hung drive is replaced after this long without progress.
+pub const HUNG_LEARNER_MS: u64 = 30_000;
+
 /// The cluster's runtime state at one moment, which complements the catalogue.
 #[derive(Clone, Debug, Default)]
 pub struct ObservedState {
     /// The available bytes of each working disk on a reachable node.
     pub disks: BTreeMap<DiskId, u64>,
+    /// The drives that complete no operation. They get no new replica.
+    pub hung_drives: BTreeSet<DriveId>,
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
@@ -65,6 +70,8 @@ pub struct ObservedState {
     pub outdated_ms: BTreeMap<ReplicaId, u64>,
     /// How long each unresponsive node has been silent.
     pub silent_ms: BTreeMap<NodeId, u64>,
+    /// The volumes whose engine must fail over although its node responds.
+    pub stuck_engines: BTreeSet<VolumeId>,
     /// The in-sync replicas of each volume that is being served.
     pub served: BTreeMap<StripeId, BTreeSet<ReplicaId>>,
     /// The utilisation of each disk, where known. A part has the used bytes of its whole drive.
@@ -180,10 +187,11 @@ impl ObservedState {
     fn is_open(&self, catalogue: &Catalogue, disk: PartRef<'_>, within_node: bool) -> bool {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
+            && !self.hung_drives.contains(&disk.id.drive())
             && self.has_room(disk)
     }
 
-    /// Like [`Self::is_open`], whatever the state of the disk's node.
+    /// Like [`Self::is_open`], whatever the state of the disk's node, and even if its drive hangs.
     fn has_room(&self, disk: PartRef<'_>) -> bool {
         !disk.drive.draining
             && disk.fullness == Fullness::Normal
@@ -275,6 +283,9 @@ impl StripePlanner<'_> {
         self.is_leaving(copy)
             || self.observed.lost.contains(&copy.replica)
             || missing_ms.is_some_and(|ms| *ms >= self.rules.replace_after_ms)
+            || missing_ms.is_some_and(|ms| *ms >= HUNG_LEARNER_MS)
+                && self.observed.hung_drives.contains(&copy.disk.drive())
+                && self.stripe.set.learners.contains(copy)
     }
 
     /// Whether an engine has snapshot records to log, or may have to demote a clone's member whose

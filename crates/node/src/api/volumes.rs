@@ -2,7 +2,7 @@
 
 use super::{creation, default_replicas, errors, placement_rules, preconditions, stripes};
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, Scope, name_of},
+    cluster::{BrokenPaths, Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     security::volume_keys,
     storage::space::utilizations,
@@ -271,7 +271,7 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
 }
 
 /// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
-/// are asked, unless one of their disks fails or is short of space.
+/// are asked, unless one of their disks or paths fails, or a disk is short of space.
 async fn choose_healthy(
     context: &NodeContext,
     catalogue: &Catalogue,
@@ -289,12 +289,16 @@ async fn choose_healthy(
     let (chosen, others): (Vec<_>, Vec<_>) = cluster.node_ids().into_iter().partition(is_chosen);
     // No measurement can find room for a replica that is larger than every disk.
     let may_fit = catalogue.drives().any(|disk| request.size_bytes <= disk.capacity_bytes);
-    let mut healthy = BTreeSet::new();
+    let (mut healthy, mut paths) = (BTreeSet::new(), BrokenPaths::default());
     for nodes in [chosen, others] {
         let scope = Scope::disks(nodes.clone());
-        let (working, spaces) =
-            tokio::join!(healthy_disks(cluster, nodes), cluster.disk_space(&scope));
+        let (working, spaces, broken) = tokio::join!(
+            healthy_disks(cluster, nodes.clone()),
+            cluster.disk_space(&scope),
+            cluster.broken_paths(nodes)
+        );
         healthy.extend(working);
+        paths.0.extend(broken.0);
         observed.spaces.extend(utilizations(&spaces));
         let has_room = |disk: DiskId| {
             let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
@@ -302,13 +306,21 @@ async fn choose_healthy(
             let limits = catalogue.fill_limits(disk.drive()).unwrap_or(limits);
             observed.spaces.get(&disk).is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
         };
-        if members.iter().all(|it| healthy.contains(&it.disk) && (!may_fit || has_room(it.disk))) {
+        if paths.0.is_empty()
+            && members
+                .iter()
+                .all(|it| healthy.contains(&it.disk) && (!may_fit || has_room(it.disk)))
+        {
             return Ok(first);
         }
     }
+    let suspects = paths.suspects();
     let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
-    let second =
-        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, &usable);
+    let connected = |disk: PartRef<'_>| usable(disk) && !suspects.contains(&disk.drive.node);
+    let place = |open: &dyn Fn(PartRef<'_>) -> bool| {
+        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, open)
+    };
+    let second = place(&connected).or_else(|_| place(&usable));
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
     Ok(second.unwrap_or(first))
 }

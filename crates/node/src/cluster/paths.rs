@@ -2,10 +2,14 @@
 
 use super::{Cluster, REPORT_MAX};
 use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router,
+    DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router, Symptom,
 };
 use holdfast_types::NodeId;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::{task::JoinSet, time::sleep};
+
+/// The interval at which the engines hear of a failing path.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
     pub(crate) fn router(&self) -> Router {
@@ -16,9 +20,43 @@ impl Cluster {
         self.links.path_faults()
     }
 
+    /// Tells the engines of the paths that lose large packets, which their leases do not reveal.
+    /// Runs until it is dropped.
+    pub(crate) async fn report_paths_to_engines(&self) {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            for PathFault { to, symptom, is_lasting, .. } in self.own_path_faults() {
+                if is_lasting && symptom == Symptom::DropsLargePackets {
+                    // A shard that has stopped has no engines.
+                    let _ = self.shard.each(move |shard| async move { shard.path_fails(to) }).await;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
+        if self.catalogue().is_compute(from) {
+            self.links.record_announced_faults(from, faults);
+        }
+    }
+
+    pub(crate) fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+        self.links.announced_faults()
+    }
+
     /// Whether another node forwards this node's requests to `node`.
     pub(crate) fn has_detour(&self, node: NodeId) -> bool {
         self.own_path_faults().iter().any(|fault| fault.to == node && fault.detour.is_some())
+    }
+
+    /// Looks for detours to `nodes`, which have not answered. Returns whether it has found any.
+    pub(crate) async fn find_detours(&self, nodes: Vec<NodeId>) -> bool {
+        let mut searches = JoinSet::new();
+        for node in nodes {
+            let links = self.links.clone();
+            searches.spawn(async move { links.find_detour(node).await });
+        }
+        searches.join_all().await.contains(&true)
     }
 
     /// Whether the path to `node` has a lasting fault and no detour.

@@ -31,7 +31,7 @@ use holdfast_engine::{
     runtime::{AttachError, DetachError, ReplicaList, Shard, ShardGone},
     shard::ReadZones,
 };
-use holdfast_meta::{Catalogue, Volume};
+use holdfast_meta::{Catalogue, LifecyclePhase, Volume};
 use holdfast_reconcile::{AttachMode, DesiredAttachment, DesiredStripe, attach_spec};
 use holdfast_types::{
     AttachmentNo, BLOCK_BYTES, Backoff, DiskId, Epoch, NodeId, StripeId, StripePlace, VolumeId,
@@ -131,7 +131,10 @@ impl AttachmentTask {
                 }
             }
         }
-        self.cluster.record_last_progress().await;
+        // The replicas of a deleted volume need no record, and their deletion waits for the engine.
+        if self.cluster.volume(self.volume).is_some_and(|it| it.phase == LifecyclePhase::Active) {
+            self.cluster.record_last_progress().await;
+        }
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
@@ -202,11 +205,13 @@ impl AttachmentTask {
         let name = name_of(&self.cluster, to);
         self.exports.withdraw(self.volume);
         match handover::hand_over(&self.cluster, self.volume, epoch, to).await {
-            Ok(()) => {
+            Ok(departure) => {
                 tracing::info!(volume = %self.volume, node = name, "engine is moving to another node");
-                self.record_event(&format!(
-                    "its engine is moving to {name}; clients stay connected"
-                ));
+                if departure == handover::Departure::HandedOver {
+                    self.record_event(&format!(
+                        "its engine is moving to {name}; clients stay connected"
+                    ));
+                }
                 self.detach().await;
                 // The local catalogue already has the change, so the new desired state arrives
                 // soon.
@@ -318,7 +323,7 @@ impl AttachmentTask {
                     let gated = |engine, stripe| -> Rc<dyn BlockDevice> {
                         match gate.clone() {
                             Some(link) => {
-                                Rc::new(RestoreGate::new(engine, stripe, link, read_only))
+                                Rc::new(RestoreGate::new(id, engine, stripe, link, read_only))
                             }
                             None => engine,
                         }

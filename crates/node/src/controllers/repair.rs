@@ -7,6 +7,7 @@
 mod finding;
 mod observer;
 pub(crate) mod sharing;
+mod stuck;
 
 use super::{
     changes::{ChangeTracker, Pass},
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::{
     Config,
-    cluster::{Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
+    cluster::{BrokenPaths, Cluster, PROPOSE_MAX, SCOPE_VOLUMES_MAX, Scope, name_of, work::Work},
     security::{key_holders::KeyHolders, volume_keys},
     storage::space::{SpaceReport, blame_snapshots},
 };
@@ -278,6 +279,7 @@ impl RepairController {
         let unsettled =
             stripes.iter().filter(|it| !is_settled(catalogue, observed, self.rules, **it));
         self.unsettled = unsettled.map(|stripe| stripe.id).collect();
+        self.unsettled.extend(self.observer.awaited.keys().flat_map(|volume| volume.stripes()));
     }
 
     /// Plans the next steps. Only the destinations of engine moves are checked for keys, because a
@@ -321,7 +323,14 @@ impl RepairController {
             cluster.disk_space(scope),
             cluster.vitals(scope.nodes().collect())
         );
-        let (answers, now) = (Answers { reports, vitals }, Instant::now());
+        let mut answers = Answers { reports, vitals, broken_paths: BrokenPaths::default() };
+        if !cluster.own_path_faults().is_empty()
+            || stuck::volumes_of(stripes).any(|it| answers.may_move_engine(catalogue, it))
+        {
+            let nodes: Vec<NodeId> = answers.reports.keys().copied().collect();
+            answers.broken_paths = cluster.broken_paths(nodes).await;
+        }
+        let now = Instant::now();
         let mut observed =
             self.observer.observe((catalogue, stripes), (&answers, &spaces), self.rules, now);
         // Like a node without the key, a node with a hung store could not start an engine.

@@ -2,10 +2,10 @@
 //! new set until it gets an answer, so a proposal is retried until its outcome is *known*. A
 //! timeout is not an outcome.
 
-use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
+use crate::cluster::{Cluster, CurrentSet, PROPOSE_MAX, name_of};
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
-use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected, VolumeSummary};
+use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};
 use holdfast_types::{Backoff, Epoch, Generation, ReplicaId, StripeId};
 use std::time::Duration;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -16,6 +16,8 @@ pub(crate) const PROPOSALS_MAX: usize = 1024;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum delay, which is short because the volume waits for the answer.
 const RETRY_MAX: Duration = Duration::from_millis(200);
+/// The time for this node to learn of a volume's deletion and to detach it.
+const DETACH_WAIT: Duration = Duration::from_secs(1);
 
 /// What an engine proposes.
 struct ProposedSet {
@@ -84,7 +86,7 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
         members: wanted.members.clone(),
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(stripe)) => Some(current_set(&stripe, wanted)),
+        Ok(CommandOutcome::Volume(stripe)) => Some(answer_from(CurrentSet::of(&stripe), wanted)),
         Ok(other) => {
             tracing::error!(volume = %wanted.stripe, ?other, "unexpected response to a replica set change");
             None
@@ -93,19 +95,15 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
             Some(SetAnswer::Fenced { epoch: held })
         }
         Err(ProposeError::Rejected(Rejected::NoVolume(_) | Rejected::Deleting(_))) => {
-            // The volume was deleted, so its engine must stop as if it were fenced.
-            Some(SetAnswer::Fenced { epoch: wanted.epoch.next() })
+            Some(fence_deleted(wanted).await)
         }
         Err(ProposeError::Rejected(reason)) => {
             tracing::debug!(volume = %wanted.stripe, %reason, "replica set not changed");
-            // The engine needs the current set, and the local catalogue may lag.
-            cluster.meta.read_barrier(PROPOSE_MAX).await.ok()?;
-            match cluster.catalogue().stripe(wanted.stripe).map(|it| it.summary()) {
-                Some(stripe) if is_undecided(&stripe, wanted) => {
-                    finalize_refusal(cluster, wanted, &stripe).await
-                }
-                Some(stripe) => Some(current_set(&stripe, wanted)),
-                None => Some(SetAnswer::Fenced { epoch: wanted.epoch.next() }),
+            // If the volume has just been deleted, the next attempt reports that.
+            let set = cluster.current_set(wanted.stripe).await?;
+            match is_undecided(&set, wanted) {
+                true => finalize_refusal(cluster, wanted, set).await,
+                false => Some(answer_from(set, wanted)),
             }
         }
         Err(
@@ -117,9 +115,15 @@ async fn propose_once(cluster: &Cluster, wanted: &ProposedSet) -> Option<SetAnsw
     }
 }
 
+/// Stops the engine of a deleted volume as if it were fenced, unless it is detached first.
+async fn fence_deleted(wanted: &ProposedSet) -> SetAnswer {
+    tokio::time::sleep(DETACH_WAIT).await;
+    SetAnswer::Fenced { epoch: wanted.epoch.next() }
+}
+
 /// Whether a duplicate of the rejected proposal could still be accepted.
-fn is_undecided(stripe: &VolumeSummary, wanted: &ProposedSet) -> bool {
-    stripe.epoch == wanted.epoch && stripe.set.generation == wanted.generation
+fn is_undecided(set: &CurrentSet, wanted: &ProposedSet) -> bool {
+    set.epoch == wanted.epoch && set.generation == wanted.generation
 }
 
 /// Makes a rejection final. An earlier attempt that timed out may still be in flight, and the
@@ -129,27 +133,24 @@ fn is_undecided(stripe: &VolumeSummary, wanted: &ProposedSet) -> bool {
 async fn finalize_refusal(
     cluster: &Cluster,
     wanted: &ProposedSet,
-    stripe: &VolumeSummary,
+    set: CurrentSet,
 ) -> Option<SetAnswer> {
     let command = Command::ChangeSet {
         stripe: wanted.stripe,
         epoch: wanted.epoch,
         generation: wanted.generation,
-        members: stripe.set.members.iter().map(|member| member.replica).collect(),
+        members: set.members,
     };
     match cluster.meta.commit(command, PROPOSE_MAX).await {
-        Ok(CommandOutcome::Volume(stripe)) => Some(current_set(&stripe, wanted)),
+        Ok(CommandOutcome::Volume(stripe)) => Some(answer_from(CurrentSet::of(&stripe), wanted)),
         // The caller retries from the start, which determines the outcome.
         Ok(_) | Err(_) => None,
     }
 }
 
-fn current_set(stripe: &VolumeSummary, wanted: &ProposedSet) -> SetAnswer {
-    if stripe.epoch != wanted.epoch {
-        return SetAnswer::Fenced { epoch: stripe.epoch };
+fn answer_from(set: CurrentSet, wanted: &ProposedSet) -> SetAnswer {
+    if set.epoch != wanted.epoch {
+        return SetAnswer::Fenced { epoch: set.epoch };
     }
-    SetAnswer::InForce {
-        generation: stripe.set.generation,
-        members: stripe.set.members.iter().map(|member| member.replica).collect(),
-    }
+    SetAnswer::InForce { generation: set.generation, members: set.members }
 }

@@ -33,6 +33,10 @@ pub(crate) enum DiagnosticsQuery {
     LongWaits,
     /// Checks whether the node fails to apply the committed changes of the catalogue promptly.
     CatalogueLags,
+    /// Announces the failing paths of an idle compute node, at feature level 8.
+    AnnouncePathFaults { from: NodeId, faults: Vec<super::PathFault> },
+    /// Reads a stripe's replica set linearizably, for a node whose own catalogue lags.
+    CurrentSet(StripeId),
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -57,6 +61,10 @@ pub(crate) enum DiagnosticsResponse {
     /// The longest wait of each volume, in milliseconds.
     LongWaits(Vec<(StripeId, u64)>),
     CatalogueLags(bool),
+    /// To a query that returns nothing.
+    Done,
+    /// Absent if the node lags too, or if the volume is gone.
+    CurrentSet(Option<crate::cluster::CurrentSet>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

@@ -2,9 +2,8 @@
 //! which avoids head-of-line blocking. While the path to a node fails, another node forwards them.
 
 use super::{
-    NodeIdentity, PeerQuery, PeerResponse, QueryError, level_of,
+    NodeIdentity, PeerQuery, PeerResponse, QueryError, encoding, level_of,
     paths::{Endpoint, PathFault, PathTable},
-    query,
     routes::Routes,
 };
 use bytes::{Buf, Bytes};
@@ -24,6 +23,8 @@ use tokio::{io::AsyncWriteExt as _, sync::oneshot, time::timeout};
 /// The limit on idle connections per address. It covers a leader's concurrent requests to one
 /// follower, and one or two API queries.
 const IDLE_MAX: usize = 4;
+/// How long a connection waits for an answer after its caller has given up.
+const LATE_ANSWER_MAX: Duration = Duration::from_secs(1);
 /// The limit on addresses with idle connections, which exceeds any cluster's size. When it is
 /// reached, all idle connections are closed, and are reopened on demand.
 const ADDRESSES_MAX: usize = 2048;
@@ -74,6 +75,16 @@ impl PeerPool {
         self.paths.lock().faults()
     }
 
+    /// Remembers the failing paths of an idle compute node for a few seconds.
+    pub(crate) fn record_announced_faults(&self, from: NodeId, faults: Vec<PathFault>) {
+        self.paths.lock().record_announced(from, faults);
+    }
+
+    /// The failing paths that idle compute nodes have recently announced.
+    pub(crate) fn announced_faults(&self) -> Vec<(NodeId, Vec<PathFault>)> {
+        self.paths.lock().announced()
+    }
+
     /// Sends a query to `node` at `address`.
     ///
     /// # Errors
@@ -85,11 +96,11 @@ impl PeerPool {
         question: &PeerQuery,
         within: Duration,
     ) -> Result<PeerResponse, QueryError> {
-        let request = query::encode_query(question);
+        let request = encoding::encode_query(question);
         match timeout(within, self.exchange(Some(node), address, question.minimum_level(), request))
             .await
         {
-            Ok(answer) => query::decode_response(&answer?),
+            Ok(answer) => encoding::decode_response(&answer?),
             Err(_) => Err(QueryError::TimedOut { within_ms: within.as_millis() }),
         }
     }
@@ -117,20 +128,20 @@ impl PeerPool {
         needs: FeatureLevel,
         request: impl Buf,
     ) -> Result<Vec<u8>, QueryError> {
-        let request = query::encode_forward(to, needs, request);
+        let request = encoding::encode_forward(to, needs, request);
         let answer = self.exchange_directly(Some(via.0), &via.1, FeatureLevel::V8, request).await?;
-        query::decode_forwarded(&answer)
+        encoding::decode_forwarded(&answer)
     }
 
     /// Returns a stream whose bytes `via` passes to and from the peer address of the node `to`.
     pub(super) async fn open_tunnel(&self, via: NodeId, to: NodeId) -> Result<Stream, QueryError> {
         let (_, address) = self.paths.lock().endpoint(via).ok_or(QueryError::NoNode(via))?;
-        let frame = plain::encode_meta(query::encode_tunnel(to)).map_err(GreetingError::from)?;
+        let frame = plain::encode_meta(encoding::encode_tunnel(to)).map_err(GreetingError::from)?;
         let mut connection = self.dial(Some(via), &address).await?;
         if connection.level < FeatureLevel::V8 {
             return Err(QueryError::Unsupported(FeatureLevel::V8));
         }
-        query::decode_forwarded(&round_trip(&mut connection.stream, &frame).await?)?;
+        encoding::decode_forwarded(&round_trip(&mut connection.stream, &frame).await?)?;
         Ok(connection.stream)
     }
 
@@ -153,30 +164,48 @@ impl PeerPool {
         needs: FeatureLevel,
         request: impl Buf,
     ) -> Result<Vec<u8>, QueryError> {
-        let frame = plain::encode_meta(request).map_err(GreetingError::from)?;
+        let frame = Bytes::from(plain::encode_meta(request).map_err(GreetingError::from)?);
         // The peer may have restarted, so a failure is retried once on a new connection.
         if let Some(idle) = self.take_idle(to, address) {
-            match self.send(idle, address, needs, &frame).await {
+            match self.send(idle, address, needs, frame.clone()).await {
                 Err(QueryError::Connection(_)) => {}
                 answer => return answer,
             }
         }
-        self.send(self.dial(to, address).await?, address, needs, &frame).await
+        self.send(self.dial(to, address).await?, address, needs, frame).await
     }
 
+    /// Sends a request. If the caller gives up, a late answer still returns the connection to the
+    /// pool. Otherwise a busy peer would have to answer each of Raft's retries with a TLS handshake.
     async fn send(
         &self,
         mut connection: IdleConnection,
         address: &str,
         needs: FeatureLevel,
-        frame: &[u8],
+        frame: Bytes,
     ) -> Result<Vec<u8>, QueryError> {
-        let answer = match connection.level >= needs {
-            true => Ok(round_trip(&mut connection.stream, frame).await?),
-            false => Err(QueryError::Unsupported(needs)),
-        };
-        self.put_idle(address, connection);
-        answer
+        if connection.level < needs {
+            self.put_idle(address, connection);
+            return Err(QueryError::Unsupported(needs));
+        }
+        let (links, address, (mut sender, receiver)) =
+            (self.clone(), address.to_owned(), oneshot::channel());
+        tokio::spawn(async move {
+            let abandoned = async {
+                sender.closed().await;
+                tokio::time::sleep(LATE_ANSWER_MAX).await;
+            };
+            let answer = tokio::select! {
+                answer = round_trip(&mut connection.stream, &frame) => answer,
+                () = abandoned => return,
+            };
+            if answer.is_ok() {
+                links.put_idle(&address, connection);
+            }
+            // The caller may have given up.
+            let _ = sender.send(answer);
+        });
+        receiver.await.map_err(|_| QueryError::ShuttingDown)?
     }
 
     /// Opens a connection. If the caller gives up, the attempt continues and the connection is
@@ -269,7 +298,7 @@ impl Transport for PeerPool {
     ) -> BoxFuture<'static, std::io::Result<Vec<u8>>> {
         let (links, address) = (self.clone(), address.to_owned());
         Box::pin(async move {
-            let answer = links.exchange(to, &address, needs, query::wrap_meta(request)).await;
+            let answer = links.exchange(to, &address, needs, encoding::wrap_meta(request)).await;
             answer.map_err(std::io::Error::other)
         })
     }

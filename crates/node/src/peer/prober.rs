@@ -1,28 +1,46 @@
 //! Probes the paths to the other nodes with full-sized packets, in both directions (ADR 0107).
 
 use super::{
-    PeerPool, QueryError,
+    DiagnosticsQuery, PeerPool, PeerQuery, QueryError, encoding,
     paths::{Endpoint, Outcome, Probe, ReturnPath},
-    query,
 };
 use futures_util::future::join_all;
 use holdfast_io::net::{Stream, names};
 use holdfast_meta::{FeatureLevel, MetaGroup};
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The length of a round, and the timeout of its probes. It allows for two retransmissions.
 const ROUND: Duration = Duration::from_secs(1);
 /// The padding of a large probe and of its answer, which exceeds a jumbo frame.
 const PADDING_BYTES: usize = 10 << 10;
+/// The interval of the timer that shows whether the control plane runs late.
+const TICK: Duration = Duration::from_millis(200);
+/// A probe needs several turns of the control plane, so this delay in each can make it time out.
+const LATE: Duration = Duration::from_millis(250);
 
 /// Keeps the pool's paths up to date. Runs until it is dropped.
 pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
+    tokio::join!(watch_lateness(&links), run_rounds(&links, &meta));
+}
+
+async fn watch_lateness(links: &PeerPool) {
+    loop {
+        let began = Instant::now();
+        sleep(TICK).await;
+        if began.elapsed() >= TICK + LATE {
+            links.paths.lock().record_late(links.identity.node);
+        }
+    }
+}
+
+async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
     loop {
         let (next_round, status) = (sleep(ROUND), meta.status());
-        let peers = peers(&links, &meta, status.leader.is_some());
-        run_round(&links, peers, status.voters).await;
+        let peers = peers(links, meta, status.leader.is_some());
+        announce_faults(links, meta, &peers);
+        run_round(links, peers, status.voters).await;
         let is_isolated = links.paths.lock().is_isolated();
         meta.set_isolated(is_isolated);
         next_round.await;
@@ -47,6 +65,24 @@ fn peers(links: &PeerPool, meta: &MetaGroup, has_leader: bool) -> BTreeMap<NodeI
         .filter(|node| !(node.is_compute && me.is_compute) || shares_volume(node.id))
         .map(|node| (node.id, node.peer.clone()))
         .collect()
+}
+
+/// Nobody probes or queries an idle compute node, so it tells its peers about its failing paths.
+fn announce_faults(links: &PeerPool, meta: &MetaGroup, peers: &BTreeMap<NodeId, String>) {
+    let catalogue = meta.catalogue().borrow().clone();
+    let (from, faults) = (links.identity.node, links.path_faults());
+    let is_idle = catalogue.node(from).is_some_and(|me| catalogue.is_idle(me));
+    if !is_idle || !faults.iter().any(|it| it.is_lasting) {
+        return;
+    }
+    let question = PeerQuery::Diagnostics(DiagnosticsQuery::AnnouncePathFaults { from, faults });
+    for (node, address) in peers.clone() {
+        let (links, question) = (links.clone(), question.clone());
+        tokio::spawn(async move {
+            // The next round repeats an announcement that is lost.
+            let _ = links.query(node, &address, &question, ROUND).await;
+        });
+    }
 }
 
 pub(super) async fn run_round(
@@ -105,16 +141,17 @@ pub(super) async fn passes(links: &PeerPool, to: NodeId, via: Option<NodeId>) ->
     if via.is_none() {
         return echo(links, &next, PADDING_BYTES).await.is_some();
     }
-    let request = query::encode_echo(PADDING_BYTES);
+    let request = encoding::encode_echo(PADDING_BYTES, false);
     answer(links.exchange_via(&next, to, FeatureLevel::V8, request)).await.is_some()
 }
 
 async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {
-    let request = query::encode_echo(padding_bytes);
+    let is_late = links.paths.lock().is_late(links.identity.node);
+    let request = encoding::encode_echo(padding_bytes, is_late);
     answer(links.exchange_directly(Some(to.0), &to.1, FeatureLevel::V8, request)).await
 }
 
 async fn answer(exchange: impl Future<Output = Result<Vec<u8>, QueryError>>) -> Option<ReturnPath> {
     let bytes = timeout(ROUND, exchange).await.ok()?.ok()?;
-    query::decode_echo_answer(&bytes)
+    encoding::decode_echo_answer(&bytes)
 }

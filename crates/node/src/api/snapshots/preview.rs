@@ -4,6 +4,7 @@ use super::{find, latest, status};
 use crate::{
     cluster::{Cluster, name_of},
     context::NodeContext,
+    controllers::hung::unless_hung,
     peer::{PeerQuery, PeerResponse, SpaceQuery, SpaceResponse},
 };
 use holdfast_api::types::{DeletionPreview, ErrorBody, ErrorCode, FreedOnDisk, SnapshotRange};
@@ -93,12 +94,13 @@ async fn usage_of_stripe(
             copy.disk,
             deletion(catalogue, &[snapshot], stripe.id.place(), copy.disk),
         );
-        if let freed @ Some(_) = ask(cluster, copy.node, query).await {
+        if let freed @ Some(_) = ask(cluster, copy.node, copy.disk, query).await {
             return (
                 freed,
                 ask(
                     cluster,
                     copy.node,
+                    copy.disk,
                     SpaceQuery::Written(copy.disk, snapshot.id.on(stripe.id.place())),
                 )
                 .await,
@@ -167,9 +169,9 @@ async fn measure(
     let mut asked = JoinSet::new();
     for (node, disk) in disks {
         let (cluster, deletion) = (cluster.clone(), deletion(catalogue, snapshots, place, disk));
-        asked.spawn(
-            async move { (disk, ask(&cluster, node, SpaceQuery::Freed(disk, deletion)).await) },
-        );
+        asked.spawn(async move {
+            (disk, ask(&cluster, node, disk, SpaceQuery::Freed(disk, deletion)).await)
+        });
     }
     asked.join_all().await
 }
@@ -207,9 +209,9 @@ fn deletion(
     deletion
 }
 
-async fn ask(cluster: &Cluster, node: NodeId, query: SpaceQuery) -> Option<u64> {
-    let answer =
-        timeout(MEASURE_MAX, cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
+async fn ask(cluster: &Cluster, node: NodeId, disk: DiskId, query: SpaceQuery) -> Option<u64> {
+    let asked = Box::pin(cluster.query(node, PeerQuery::SharedSpace(query), MEASURE_MAX));
+    let answer = timeout(MEASURE_MAX, unless_hung(cluster, node, disk, asked));
     let unreachable = async {
         tokio::time::sleep(LIVENESS_INTERVAL).await;
         while cluster.summary(node).await.is_ok() {

@@ -42,6 +42,8 @@ pub(super) type ProgressMark = (Option<Lsn>, u64);
 pub(super) struct Answers {
     pub(super) reports: BTreeMap<NodeId, NodeReport>,
     pub(super) vitals: BTreeMap<NodeId, Vitals>,
+    /// These are queried only while an engine may move, or a path of this node fails.
+    pub(super) broken_paths: crate::cluster::BrokenPaths,
 }
 
 /// Whether a replica streams and is close to `commit`. Under load, the slowest replica always lags

@@ -4,19 +4,24 @@
 #[cfg(test)]
 mod tests;
 
-use super::finding::{Answers, Finding, ProgressMark, is_in_sync};
+use super::{
+    finding::{Answers, Finding, ProgressMark, is_in_sync},
+    stuck::volumes_of,
+};
 use crate::storage::space::{SpaceReport, utilizations};
 use holdfast_api::types::VolumeState;
 use holdfast_meta::{
     Catalogue, ReplicaMember, StripeRef,
-    repair_controller::{ObservedState, RepairPolicy},
+    repair_controller::{HUNG_LEARNER_MS, ObservedState, RepairPolicy},
 };
-use holdfast_types::{NodeId, ReplicaId, StripeId};
+use holdfast_types::{NodeId, ReplicaId, StripeId, VolumeId};
 use std::{collections::BTreeMap, time::Instant};
 
 /// A rebuild may pause for this long whatever `--replace-after` is, because it waits for
 /// checkpoints and yields to clients.
 const PAUSE_MS: u64 = 15_000;
+/// An engine on a sick node gets at least this long, in which it may shrink its set and start.
+const STUCK_MS: u64 = 10_000;
 
 /// The timers of one leader.
 #[derive(Default)]
@@ -24,6 +29,8 @@ pub(super) struct Observer {
     troubled: BTreeMap<ReplicaId, Trouble>,
     silent: BTreeMap<NodeId, Instant>,
     unstarted: BTreeMap<StripeId, Instant>,
+    /// The volumes that wait for their engine, each with the time since which its node is to blame.
+    pub(super) awaited: BTreeMap<VolumeId, Option<Instant>>,
     /// The replicas that the last observation was the first to find slow.
     pub(super) newly_slow: Vec<(StripeId, NodeId)>,
 }
@@ -66,6 +73,8 @@ impl Observer {
         observed.held_bytes.extend(spaces.iter().flat_map(|it| it.replicas.iter().copied()));
         let working = reports.values().flat_map(|it| &it.disks).filter(|it| it.failure.is_none());
         observed.disks = working.map(|disk| (disk.disk, disk.free_bytes)).collect();
+        let paces = answers.vitals.values().flat_map(|it| &it.disk_paces);
+        observed.hung_drives = paces.filter(|it| it.1.is_hung).map(|it| it.0).collect();
 
         self.silent.retain(|node, _| !reports.contains_key(node));
         for node in catalogue.active_nodes().filter(|node| !reports.contains_key(&node.id)) {
@@ -77,6 +86,22 @@ impl Observer {
             observed.unstarted_ms.insert(stripe.id, elapsed_ms(since));
         }
         self.unstarted.retain(|stripe, _| observed.unstarted_ms.contains_key(stripe));
+
+        let awaited = std::mem::take(&mut self.awaited);
+        for volume in volumes_of(stripes).filter(|it| answers.awaits_engine(catalogue, it)) {
+            let unfit = answers.unfit_nodes(volume);
+            let since = awaited.get(&volume.id).copied().flatten().unwrap_or(now);
+            self.awaited.insert(volume.id, unfit.is_some().then_some(since));
+            if let Some(unfit) = unfit
+                && (elapsed_ms(since) >= rules.take_over_after_ms.max(STUCK_MS)
+                    || volume
+                        .engine_move
+                        .is_some_and(|to| answers.vitals.contains_key(&to) && !unfit.contains(&to)))
+            {
+                observed.stuck_engines.insert(volume.id);
+                observed.keyless.extend(unfit.into_iter().map(|node| (volume.id, node)));
+            }
+        }
 
         let earlier = std::mem::take(&mut self.troubled);
         self.newly_slow.clear();
@@ -103,6 +128,7 @@ impl Observer {
             let in_sync = in_sync.map(|it| it.replica).collect();
             observed.served.insert(engine.volume, in_sync);
         }
+        answers.avoid_broken_paths(catalogue, stripes, &mut observed);
         observed
     }
 }
@@ -119,13 +145,14 @@ fn request_repair(
     finding: Finding,
     for_ms: u64,
 ) {
+    let hangs = for_ms >= HUNG_LEARNER_MS && observed.hung_drives.contains(&copy.disk.drive());
     let is_lost = match finding {
         Finding::InSync | Finding::Idle => return,
         Finding::Outdated => {
             observed.outdated_ms.insert(copy.replica, for_ms);
             return;
         }
-        Finding::Rebuilding(_) if for_ms < rules.replace_after_ms.max(PAUSE_MS) => return,
+        Finding::Rebuilding(_) if !hangs && for_ms < rules.replace_after_ms.max(PAUSE_MS) => return,
         // The cause may lie with the source or the network, so the replica's data is kept.
         Finding::Rebuilding(_) | Finding::Unreachable => false,
         Finding::Slow => {

@@ -29,7 +29,8 @@ pub(super) fn nodes(report: &mut Report<'_>) {
     let lost: Vec<NodeId> = voters().filter(|voter| !is_running(*voter)).collect();
     // A node that is cut off from the leader sees no leader, although the others have a quorum.
     let is_cut_off = voters().any(|voter| !evidence.is_up(voter) && is_running(voter))
-        || paths::faults(evidence).any(|(_, it)| it.to == evidence.me && it.is_lasting);
+        || paths::faults(evidence).any(|(_, it)| it.to == evidence.me && it.is_lasting)
+        || paths::faults(evidence).any(|(from, it)| from == evidence.me && it.detour.is_some());
     let has_quorum =
         (evidence.stale.is_none() || is_cut_off) && lost.len() * 2 < voters().count().max(1);
     for (&id, node) in &evidence.nodes {
@@ -229,8 +230,9 @@ fn partitions(report: &mut Report<'_>, is_running: impl Fn(NodeId) -> bool) {
 }
 
 /// Explains bad links by as few nodes as possible, and returns each with the other ends of its
-/// links. Of two equally suspect nodes, it blames the one that could not be reached, then the
-/// one that does not run the subject's engine, and then the one to which this node's path fails.
+/// links. Of two equally suspect nodes, it blames an idle compute node, then the one that could not
+/// be reached, then the one that does not run the subject's engine, and then the one to which this
+/// node's path fails.
 pub(super) fn common_ends(
     evidence: &Evidence,
     links: impl Iterator<Item = (NodeId, NodeId)>,
@@ -247,7 +249,8 @@ pub(super) fn common_ends(
             let inbound = links.iter().filter(|(_, to)| to == node).count();
             let own = evidence.nodes.get(&evidence.me);
             let is_far_end = own.is_some_and(|me| me.path_faults.iter().any(|it| it.to == *node));
-            (others(*node).len(), inbound, Some(*node) != engine, is_far_end)
+            let is_idle = evidence.idle_nodes.contains_key(node);
+            (others(*node).len(), is_idle, inbound, Some(*node) != engine, is_far_end)
         };
         let Some(node) = ends.max_by_key(suspicion) else { return blamed };
         blamed.push((node, others(node)));

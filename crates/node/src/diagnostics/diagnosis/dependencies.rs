@@ -15,7 +15,11 @@ pub(super) fn nodes(report: &mut Report<'_>) {
                 continue;
             }
             let (part, remedy) = describe(wait.dependency);
-            let summary = format!("The {part} of node {} hangs or is very slow.", node.name);
+            let state = match wait.dependency {
+                Dependency::NameServer => "hangs or is very slow, or answers with errors",
+                _ => "hangs or is very slow",
+            };
+            let summary = format!("The {part} of node {} {state}.", node.name);
             let draft =
                 Draft::new(Cause::Dependency, Severity::Warning, Component::Node(id), summary)
                     .category(&format!("nodes that wait for their {part}"))
@@ -49,6 +53,9 @@ fn describe(dependency: Dependency) -> (&'static str, &'static str) {
             "Check that the key server is running and reachable from the node. Attached volumes \
              keep serving, but attaching an encrypted volume needs the server.",
         ),
+        Dependency::DiskSetup => {
+            ("disk setup", "Check the device of that path, and the kernel log.")
+        }
         Dependency::File => ("key or access file", "Check the file system that holds the file."),
     }
 }

@@ -251,6 +251,7 @@ fn set_pace(evidence: &mut Evidence, number: u128, recent_us: u64) {
         usual_us: Some(200),
         stays_slow: recent_us >= 5000,
         is_hung: false,
+        without_read_us: 0,
     };
     let vitals = evidence.nodes.get_mut(&node(number)).unwrap().vitals.get_or_insert_default();
     vitals.disk_paces = vec![(disk(number), pace)];
@@ -298,6 +299,18 @@ fn slow_links_are_blamed_on_their_common_node() {
     assert_problems(&evidence, &[(SlowNetwork, "node2")]);
     set_round_trips(&mut evidence, |_, _| 30_000);
     assert_problems(&evidence, &[(SlowNetwork, "")]);
+}
+
+#[test]
+fn a_slow_link_must_stand_out_from_the_delays_of_a_busy_cpu() {
+    let mut evidence = healthy();
+    (1..=3).for_each(|number| probe(&mut evidence, number).loop_delay_us = 4000);
+    set_round_trips(&mut evidence, |_, to| if to == node(2) { 40_000 } else { 300 });
+    assert_problems(&evidence, &[(SlowNetwork, "node2")]);
+    set_round_trips(&mut evidence, |_, to| if to == node(2) { 20_000 } else { 300 });
+    assert_problems(&evidence, &[]);
+    evidence.nodes.get_mut(&node(2)).unwrap().probe = None;
+    assert_problems(&evidence, &[]);
 }
 
 #[test]

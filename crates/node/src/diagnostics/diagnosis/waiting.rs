@@ -17,6 +17,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         measurement(label, time(waited_ms.saturating_mul(1000)))
     });
     let summary = format!("Volume {name} leaves client requests unanswered.");
+    let is_restoring =
+        evidence.backups.iter().any(|it| it.id == volume.id.volume() && it.backups.restoring);
+    let target = if is_restoring { "the target that it is being restored from, " } else { "" };
     // The node at which a request waits may be healthy, so the condition blames none.
     let draft = Draft::new(Cause::NotServing, Severity::Critical, Component::Cluster, summary)
         .category("volumes with waiting requests")
@@ -24,7 +27,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         .follows(source)
         .facts(facts)
         .remedy(format!(
-            "Check the disks of its replicas and the network between its nodes, which \
+            "Check {target}the disks of its replicas and the network between its nodes, which \
              `{explain}` measures. The requests complete after the repair.",
             explain = advice::explain(&name)
         ));

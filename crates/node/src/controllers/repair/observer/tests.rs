@@ -10,7 +10,10 @@ use crate::{
 };
 use holdfast_api::types::ReplicaState;
 use holdfast_meta::{Command, DiskSpec, FillLimits, NodeSpec, repair_controller::plan};
-use holdfast_types::{DiskId, Lsn};
+use holdfast_types::{
+    DiskId, Lsn,
+    waits::{Dependency, OverdueWait},
+};
 use std::time::Duration;
 
 const RULES: RepairPolicy = RepairPolicy {
@@ -346,4 +349,92 @@ fn a_lost_replica_is_kept_while_the_voters_have_no_quorum() {
         );
         assert_eq!(plan(&world.catalogue, &observed, RULES, ReplicaId::random), []);
     }
+}
+
+/// Returns the plan after the nodes have given the same answers for `seconds`.
+fn plan_after(world: &World, answers: &Answers, seconds: u64) -> Vec<Command> {
+    let (volume, mut observer, start) = (world.volume(), Observer::default(), Instant::now());
+    let [_, observed] = [start, start + Duration::from_secs(seconds)].map(|now| {
+        observer.observe((&world.catalogue, &[volume.lowest_stripe()]), (answers, &[]), RULES, now)
+    });
+    plan(&world.catalogue, &observed, RULES, ReplicaId::random)
+}
+
+#[test]
+fn a_rebuild_leaves_a_hung_disk_and_chooses_none() {
+    let mut world = World::new(Fault::Engine(ReplicaState::CatchingUp), true, true);
+    world.set_voters(vec![copy(1).replica, copy(2).replica]);
+    let hang = |answers: &mut Answers, member: ReplicaMember| {
+        let pace = crate::peer::DiskPace { is_hung: true, ..Default::default() };
+        answers.vitals.get_mut(&member.node).unwrap().disk_paces =
+            vec![(member.disk.drive(), pace)];
+    };
+    let mut answers = world.answers(0);
+    assert_eq!(plan_after(&world, &answers, 30), []);
+    hang(&mut answers, copy(3));
+    assert_eq!(plan_after(&world, &answers, 29), []);
+    assert!(matches!(plan_after(&world, &answers, 30)[..], [Command::AddReplica { .. }]));
+    hang(&mut answers, copy(4));
+    assert_eq!(plan_after(&world, &answers, 3600), []);
+}
+
+#[test]
+fn an_engine_that_cannot_start_on_a_sick_node_fails_over() {
+    let (volume, [at, to, third]) = (VOLUME, [1, 2, 3].map(|it| copy(it).node));
+    for is_link in [false, true] {
+        let mut world = World::new(Fault::Behind, true, false);
+        world.is_repaired = true;
+        world.apply(Command::Relay { volume, node: to, relays: true });
+        let (mut slow, mut sick) = (world.answers(0), world.answers(0));
+        slow.reports.get_mut(&at).unwrap().engines.clear();
+        assert_eq!(plan_after(&world, &slow, 3600), []);
+        if is_link {
+            sick.broken_paths.0.extend([(at, to), (at, third)]);
+        } else {
+            let (dependency, subject) = (Dependency::MetadataStore, String::new());
+            let wait = OverdueWait { dependency, subject, waited_ms: 10_000 };
+            sick.vitals.get_mut(&at).unwrap().overdue.push(wait);
+        }
+        assert_eq!(plan_after(&world, &sick, 3600), [], "a serving engine stays");
+        sick.reports = slow.reports;
+        assert_eq!(plan_after(&world, &sick, 9), []);
+        assert_eq!(plan_after(&world, &sick, 10), [Command::MoveEngine { volume, to }]);
+        world.apply(Command::MoveEngine { volume, to });
+        let epoch = world.volume().epoch;
+        assert_eq!(plan_after(&world, &sick, 1), [Command::HandOver { volume, epoch, to }]);
+    }
+}
+
+#[test]
+fn the_planner_avoids_a_node_behind_broken_paths() {
+    let [at, second, sick] = [1, 2, 3].map(|it| copy(it).node);
+    let mut world = World::new(Fault::Behind, true, false);
+    world.is_repaired = true;
+    let (mut answers, mut observed) = (world.answers(0), ObservedState::default());
+    answers.broken_paths.0.insert((sick, second));
+    let is_cut_off = |gone: Option<NodeId>| {
+        answers.broken_paths.cut_off(&world.catalogue, (VOLUME, sick), |it| Some(it) != gone)
+    };
+    assert!(!is_cut_off(None) && is_cut_off(Some(at)));
+    answers.broken_paths.0.insert((sick, at));
+    let stripes: Vec<_> = world.catalogue.stripes().collect();
+    answers.avoid_broken_paths(&world.catalogue, &stripes, &mut observed);
+    assert_eq!(Vec::from_iter(observed.keyless), [(VOLUME, sick)]);
+    assert_eq!(Vec::from_iter(observed.hung_drives), [copy(3).disk.drive()]);
+}
+
+#[test]
+fn only_a_handover_starts_a_grace_period_and_it_ends() {
+    let (volume, to, now) = (VOLUME, copy(2).node, Instant::now());
+    let mut world = World::new(Fault::Behind, true, false);
+    let mut handovers = crate::cluster::handovers::Handovers::default();
+    let before = world.catalogue.clone();
+    world.apply(Command::MoveEngine { volume, to });
+    handovers.record(&before, &world.catalogue, now);
+    assert!(!handovers.is_recent(volume, now));
+    let epoch = world.volume().epoch;
+    world.apply(Command::HandOver { volume, epoch, to });
+    handovers.record(&before, &world.catalogue, now);
+    assert!(handovers.is_recent(volume, now));
+    assert!(!handovers.is_recent(volume, now + Duration::from_secs(3)));
 }

@@ -206,3 +206,23 @@ fn a_partitioned_node_does_not_judge_an_engine_that_it_cannot_see() {
     evidence.long_waits.insert(DB.first_stripe(), vec![(node(3), 15_000)]);
     assert_eq!(Conditions::of(&evidence).state(DB), InDanger);
 }
+
+#[test]
+fn a_node_that_hears_nobody_raises_the_alarm_but_admits_that_it_cannot_know() {
+    let mut evidence = Evidence { me: node(3), ..unprobed() };
+    evidence.volumes[0].not_serving = Some("unreachable".to_owned());
+    for (number, is_alone) in [(1, false), (2, true)] {
+        silence(&mut evidence, number);
+        let found = Conditions::of(&evidence).health(DB);
+        assert_eq!((found.state, found.reason.contains("cannot know")), (InDanger, is_alone));
+    }
+}
+
+#[test]
+fn a_partition_explains_a_replica_that_is_not_created() {
+    let mut evidence = unprobed();
+    set_replica(&mut evidence, 3, "creating");
+    (1..=2).for_each(|from| super::paths::fail(&mut evidence, from, 3, true).is_lasting = true);
+    let found = Conditions::of(&evidence).health(DB);
+    assert!(found.state == Degraded && found.reason.contains("network"), "{found:?}");
+}

@@ -264,3 +264,29 @@ fn every_condition_ends_when_its_cause_is_removed() {
     }
     assert_eq!(covered, places_in_source(), "each condition needs a case in this file");
 }
+
+#[test]
+fn a_protection_alarm_outlasts_an_engine_move() {
+    let (evidence, tasks) = (&mut unprobed(), &Tasks::new());
+    add_transfer(evidence, TransferKind::Protection, 0, None);
+    evidence.backups[0].transfers[0].node = Some("node2".into());
+    for (lag_ms, until_ms, alarms) in
+        [(0, None, 0), (60_000, Some(1), 1), (0, None, 1), (0, Some(2), 0)]
+    {
+        let transfer = &mut evidence.backups[0].transfers[0];
+        (transfer.lag_ms, transfer.until_ms) = (Some(lag_ms), until_ms);
+        assert_eq!(survey(evidence, tasks).len(), alarms, "{lag_ms} {until_ms:?}");
+    }
+}
+
+#[test]
+fn a_disk_gets_time_to_open_before_an_event_calls_it_failed() {
+    let evidence = &mut unprobed();
+    disk2(evidence).failure = Some("not opened".into());
+    disk2(evidence).is_unopened = true;
+    let events = [(); 4].map(|()| {
+        evidence.now_ms += 20_000;
+        advance(evidence, Tasks::new(), Duration::from_secs(20)).1.len()
+    });
+    assert_eq!(events, [0, 0, 1, 0]);
+}
