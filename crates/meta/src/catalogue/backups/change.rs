@@ -204,7 +204,9 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
-            Self::Branch { .. } => FeatureLevel::V8,
+            Self::Branch { .. } | Self::SetGuard { to: crate::InflowGuard::Resumed, .. } => {
+                FeatureLevel::V8
+            }
             Self::NoteListing { .. } | Self::OpenForCopies(_) => FeatureLevel::V7,
             Self::NoteCheck { .. } => FeatureLevel::V6,
             Self::PutSchedule { .. } | Self::Drill { .. } => FeatureLevel::V6,

@@ -28,7 +28,9 @@ impl Volume {
     /// Forgets the progress of the inflow, because the replicas may have lost their last writes.
     pub(in crate::catalogue) fn rewind_inflow(&mut self) {
         // The stripes may have no marker in common any more, which must not end the inflow.
-        if self.id.is_striped() && self.inflow_guard() != InflowGuard::Doubtful {
+        if self.id.is_striped()
+            && !matches!(self.inflow_guard(), InflowGuard::Doubtful | InflowGuard::Resumed)
+        {
             self.set_inflow_guard(InflowGuard::Unmarked);
         }
         match self.inflow_stage_mut() {
@@ -168,6 +170,7 @@ impl Catalogue {
         let guard = match volume.inflow_guard() {
             InflowGuard::Unmarked | InflowGuard::Doubtful => InflowGuard::Doubtful,
             InflowGuard::Marked | InflowGuard::Released => InflowGuard::Marked,
+            InflowGuard::Resumed => InflowGuard::Resumed,
         };
         volume.set_inflow_guard(guard);
         // Raise the level to exclude nodes of release 0.5, which would ignore the guard and
@@ -181,5 +184,27 @@ impl Catalogue {
         let volume = self.active(id)?;
         volume.check_epoch(epoch)?;
         Ok(volume)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Command, VolumeSource, VolumeSummary, catalogue::tests::create};
+    use holdfast_types::SnapshotId;
+
+    #[test]
+    fn a_recovery_does_not_mark_the_finished_stripes_of_a_resumed_restore() {
+        let Command::CreateVolume(mut new) = create("db", 1, Vec::new()) else { unreachable!() };
+        new.volume.id = new.volume.id.with_stripes(2);
+        let mut volume = Volume::from(VolumeSummary::from(new.volume));
+        let source = VolumeSource::Copy(volume.id, SnapshotId::from_u128(2), String::new());
+        volume.change_role(RoleChange::BeginInflow(source.inflow().unwrap().0)).unwrap();
+        let rewound = [InflowGuard::Marked, InflowGuard::Resumed].map(|guard| {
+            volume.set_inflow_guard(guard);
+            volume.rewind_inflow();
+            volume.inflow_guard()
+        });
+        assert_eq!(rewound, [InflowGuard::Unmarked, InflowGuard::Resumed]);
     }
 }

@@ -23,6 +23,9 @@ pub enum InflowGuard {
     Doubtful,
     /// The operator wants the standby promoted with the data that it has, without its target.
     Released,
+    /// Like `Marked`, for a restore that has ended on the stripes without a marker. No recovery marks
+    /// those again, because clients may have discarded their blocks. It needs feature level 8.
+    Resumed,
 }
 
 impl Inflow {

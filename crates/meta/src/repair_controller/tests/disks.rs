@@ -117,3 +117,35 @@ fn a_drain_is_stuck_without_a_disk_and_a_cancelled_one_keeps_the_replicas() {
     rest(&mut world, rng, 0);
     assert_eq!((replicas_on(&world, disk), replicas_on(&world, new)), (4, 0));
 }
+
+#[test]
+fn the_trash_makes_no_room_for_a_replica_that_only_a_hung_disk_holds_up() {
+    let mut world = RepairFixture { late: LATE_TICKS, ..RepairFixture::default() };
+    (0..3).for_each(|_| world.add_node());
+    (0..2).for_each(|_| world.add_volume(1, GIB));
+    let [live, deleted] = [1, 2].map(VolumeId::from_u128);
+    world.apply(&Command::attach(live, world.drives[0].node)).unwrap();
+    rest(&mut world, &mut ChaCha8Rng::seed_from_u64(1), 0);
+    let mut observed = world.look();
+    let full = world.catalogue.volume(deleted).unwrap().stripes[0].set.members[0].disk;
+    let empty = world.drives.iter().find(|it| replicas_on(&world, it.id) == 0).unwrap().id;
+    let put = crate::TrashChange::Put { volume: deleted, now_s: 0, keep_s: 60 };
+    world.apply(&Command::Trash(put)).unwrap();
+    world.apply(&Command::SetReplicas { volume: live, replicas: 2, min_replicas: 1 }).unwrap();
+    observed.spaces.insert(full, DiskUtilization { used_bytes: 99 * GIB, free_bytes: GIB });
+    let demands = |observed: &ObservedState| {
+        let stripes = Vec::from_iter(world.catalogue.stripes());
+        let found = trash::demands(
+            &world.catalogue,
+            observed,
+            RULES,
+            &stripes,
+            trash::Estimate::UpperBound,
+        );
+        Vec::from_iter(found.iter().map(|it| it.disk))
+    };
+    observed.hung_drives.insert(empty.drive());
+    assert!(demands(&observed).is_empty());
+    observed.disks.remove(&empty);
+    assert_eq!(demands(&observed), [full], "a failed disk justifies the purge");
+}

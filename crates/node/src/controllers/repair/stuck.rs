@@ -60,8 +60,9 @@ impl Answers {
         let id = volume.id;
         let report = volume.attached.and_then(|it| self.reports.get(&it.node));
         let Some(report) = report else { return false };
-        let is_ready = report.engine(id.first_stripe()).is_some_and(|it| it.serving)
-            && catalogue.enforces(id, catalogue.reservations(id).fence);
+        let is_ready =
+            volume.stripes().all(|stripe| report.engine(stripe.id).is_some_and(|it| it.serving))
+                && catalogue.enforces(id, catalogue.reservations(id).fence);
         !is_ready && catalogue.relays(id).next().is_some()
     }
 

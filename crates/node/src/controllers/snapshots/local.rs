@@ -220,8 +220,22 @@ impl LocalEngine<'_> {
                 .propose(Command::Backup(BackupChange::SetGuard { volume, from, to }))
                 .await?;
         } else {
+            if is_partial {
+                self.note_resumed().await?;
+            }
             self.cluster.events.record(event);
         }
         Ok(true)
+    }
+
+    /// Records that the restore continues only on the stripes that have a marker.
+    pub(crate) async fn note_resumed(&self) -> Result<(), StepError> {
+        if self.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8 {
+            let (volume, from, to) = (self.volume, InflowGuard::Marked, InflowGuard::Resumed);
+            self.cluster
+                .propose(Command::Backup(BackupChange::SetGuard { volume, from, to }))
+                .await?;
+        }
+        Ok(())
     }
 }

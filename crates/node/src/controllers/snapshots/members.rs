@@ -92,7 +92,10 @@ pub(crate) async fn choose_members(
     if holders.len() > usize::from(count) {
         let nodes = holders.iter().map(|it| it.node).collect();
         let hung = hung_drives(cluster, nodes).await;
-        holders.sort_by_key(|it| hung.contains(&it.disk.drive()));
+        // The further stripes follow the first to its nodes, where they may use other drives.
+        holders.sort_by_key(|holder| {
+            volume.voters().any(|it| it.node == holder.node && hung.contains(&it.disk.drive()))
+        });
     }
     let new =
         |it: ReplicaMember| ReplicaMember { replica: ReplicaId::random(), ready: false, ..it };

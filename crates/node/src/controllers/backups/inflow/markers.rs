@@ -51,13 +51,20 @@ impl Task<'_> {
         let is_partly_marked = snapshots.are_marked.contains(&true);
         match from {
             _ if !found.is_empty() => {}
-            InflowGuard::Marked if is_partly_marked && !volume.is_standby() => {
+            InflowGuard::Marked | InflowGuard::Resumed
+                if is_partly_marked && !volume.is_standby() =>
+            {
+                if from == InflowGuard::Marked {
+                    replicas.note_resumed().await?;
+                }
                 let unmarked =
                     volume.id.stripes().zip(&snapshots.are_marked).filter(|(_, it)| !**it);
                 *self.finished.lock() = unmarked.map(|(id, _)| id.place()).collect();
             }
             InflowGuard::Unmarked => self.mark(self.first_stage()).await?,
-            InflowGuard::Marked | InflowGuard::Released => return Ok(Start::Ended),
+            InflowGuard::Marked | InflowGuard::Released | InflowGuard::Resumed => {
+                return Ok(Start::Ended);
+            }
             InflowGuard::Doubtful
                 if volume.is_standby()
                     && !is_partly_marked
