@@ -52,13 +52,27 @@ export const setPlacement = (volume) => ({
       name: 'local', label: 'Keep a replica on the attached node', type: 'checkbox',
       value: volume.placement?.local ? 'on' : '',
     },
+    {
+      name: 'group', label: 'Spread group', optional: true, value: volume.placement?.spread_group ?? '',
+      hint: 'The volumes of a group avoid each other’s nodes and zones.',
+    },
+    {
+      name: 'reserve', label: 'Reserve its space', type: 'checkbox', value: volume.placement?.reserve ? 'on' : '',
+      hint: 'The volume can then be filled and overwritten, whatever other volumes do.',
+    },
   ],
   typed: ({ tags }) => ({ tags }),
   plan: ({ zones, ...values }, { tags = [] }) => {
     const local = values.local !== '';
+    const group = values.group.trim() || 'none';
+    const spread_group = group === (volume.placement?.spread_group ?? 'none') ? undefined : group;
+    const isReserved = values.reserve !== '';
+    const reserve = isReserved === Boolean(volume.placement?.reserve) ? undefined : isReserved;
     return {
-      command: command('volume place', [volume.name], { tags: values.tags.trim() || 'none', zones, local: String(local) }),
-      request: { path: { name: volume.name }, body: { tags, zones, local } },
+      command: command('volume place', [volume.name], {
+        tags: values.tags.trim() || 'none', zones, local: String(local), 'spread-group': spread_group, reserve: reserve?.toString(),
+      }),
+      request: { path: { name: volume.name }, body: { tags, zones, local, spread_group, reserve } },
       done: `Changed the placement of ${volume.name}.`,
     };
   },

@@ -29,7 +29,7 @@ export const createVolume = () => ({
   verb: 'Create volume',
   icon: 'plus',
   title: 'Create a volume',
-  about: 'The volume starts out detached, and takes space only when it is written.',
+  about: 'The volume starts out detached, and takes space only when it is written or reserved.',
   operation: 'POST /v1/volumes',
   fields: [
     { name: 'name', label: 'Name', type: 'name' },
@@ -46,16 +46,28 @@ export const createVolume = () => ({
       name: 'tags', label: 'Tags', optional: true,
       hint: 'Replicas go only to disks with all these tags, such as ssd,room-2.',
     },
+    {
+      name: 'group', label: 'Spread group', optional: true,
+      hint: 'The volumes of a group avoid each other’s nodes and zones.',
+    },
+    {
+      name: 'reserve', label: 'Reserve its space', type: 'checkbox',
+      hint: 'The volume can then be filled and overwritten, whatever other volumes do.',
+    },
     { name: 'encrypted', label: 'Encrypt the volume', type: 'checkbox', hint: 'The nodes need a wrapping key.' },
   ],
   typed: ({ size, tags }) => ({ size, tags }),
   plan: ({ name, size, replicas, stripes, ...values }, { size_bytes, tags }) => {
     const encrypted = values.encrypted !== '';
-    const options = { size: size || 'SIZE', replicas, stripes, tags: values.tags.trim(), encrypted };
+    const spread_group = values.group.trim() || undefined;
+    const reserve = values.reserve !== '' || undefined;
+    const options = {
+      size: size || 'SIZE', replicas, stripes, tags: values.tags.trim(), 'spread-group': spread_group, reserve, encrypted,
+    };
     const counts = { replicas: Number(replicas) || undefined, stripes: Number(stripes) || undefined };
     return {
       command: command('volume create', [name || 'NAME'], options),
-      request: { body: { name, size_bytes, ...counts, tags, encrypted } },
+      request: { body: { name, size_bytes, ...counts, tags, spread_group, reserve, encrypted } },
       done: `Created ${name}.`,
       next: volumeLink(name),
     };

@@ -70,9 +70,11 @@ export function Capacity({ disk, isBrief }) {
       <small class="muted">
         ${isBrief ? `${bytes(available_bytes)} free` : html`
           ${bytes(used_bytes)} used${snapshot_bytes ? ` (${bytes(snapshot_bytes)} by snapshots)` : ''},
+          ${disk.reserved_bytes ? ` ${bytes(disk.reserved_bytes)} of it reserved,` : ''}
           ${' '}${bytes(available_bytes)} free
           ${other_bytes ? html`, <span title="Other files on the file system, and reserves">${bytes(other_bytes)} other</span>` : ''}`}
         , of ${bytes(capacity_bytes)}
+        ${isBrief || disk.provisionable_bytes == null ? '' : `; the overcommit limit leaves ${bytes(disk.provisionable_bytes)}`}
       </small>
     </div>`;
 }

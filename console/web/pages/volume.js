@@ -102,6 +102,8 @@ function facts(volume) {
     ['Placement', placement && [
       ZONE_RULES[placement.zones], ...placement.tags.map((tag) => `tag ${tag}`), placement.local && 'a local replica',
     ].filter(Boolean).join(', ')],
+    ['Spread group', placement?.spread_group],
+    ['Space', placement?.reserve && 'Reserved'],
     ['Limits', [
       qos?.max_iops && `${count(qos.max_iops)} IOPS`,
       qos?.max_bytes_per_s && rate(qos.max_bytes_per_s),

@@ -54,7 +54,8 @@ pub(crate) use kubernetes::{
 };
 pub(crate) use node::{DiskArgs, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
-    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, RebalanceArgs, RequiredTags, TagList, ZonesArg,
+    DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, ProvisioningArgs, RebalanceArgs, RequiredTags,
+    TagList, ZonesArg,
 };
 pub(crate) use qos::QosArgs;
 pub(crate) use quick_start::{QuickStartArgs, SingleArgs};

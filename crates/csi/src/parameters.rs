@@ -16,9 +16,9 @@ const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 /// The parameters that a class accepts. `MUTABLE` lists those that can be changed later.
 const KNOWN: &str = "replicas, minReplicas, tags, zones, local, blockSize, mkfsOptions, encryption, \
                      nfsOptions, snapshotSchedules, backupTarget, backupSchedules, protectionRetention, \
-                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads";
+                     maxIops, maxBandwidth, burstSeconds, weight, stripes, crossZoneReads, reserve";
 const MUTABLE: &str = "replicas, minReplicas, tags, zones, local, maxIops, maxBandwidth, burstSeconds, weight, \
-     crossZoneReads";
+     crossZoneReads, reserve";
 /// The parameter and volume context key that holds options for `mkfs`.
 pub(crate) const MAKE_OPTIONS: &str = "mkfsOptions";
 /// Further options for the nodes' mounts of a ReadWriteMany file system.
@@ -36,6 +36,7 @@ pub(crate) struct Parameters {
     pub(crate) block_bytes: Option<u32>,
     pub(crate) stripes: Option<u8>,
     pub(crate) local: Option<bool>,
+    pub(crate) reserve: Option<bool>,
     pub(crate) encryption: Encryption,
     pub(crate) qos: SetQos,
     pub(crate) snapshot_schedules: Vec<SetSchedule>,
@@ -105,6 +106,10 @@ impl Parameters {
             "crossZoneReads" => {
                 let allowed = value.parse().map_err(|_| refused(name, value, "true or false"))?;
                 self.qos.cross_zone_reads = Some(allowed);
+            }
+            "reserve" => {
+                self.reserve =
+                    Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
             }
             "local" => {
                 self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)

@@ -1,5 +1,5 @@
 //! Labels each volume with its Kubernetes namespace, claim and pods, for the console and the CLI,
-//! and with the [`Record`] from which a restore recreates its objects.
+//! and with the [`Record`] from which a restore recreates its objects. The same rounds assign spread groups.
 //!
 //! The CSI calls cannot do this: they miss volumes that exist already or are bound again, and no call
 //! reports the pods of a lost node as gone.
@@ -7,6 +7,7 @@
 use crate::{
     DRIVER, Error, persist,
     record::{self, Record},
+    spread_groups::{self, Groups},
     succession,
     watch_cache::WatchCache,
 };
@@ -57,10 +58,14 @@ pub(crate) async fn run(kube: &kube::Client, client: &Client) -> Infallible {
         let mut known = Vec::new();
         await_round(&bound, &mut known, Duration::ZERO).await;
         loop {
-            let mut stored = persist(POLL_INTERVAL, async || stored_labels(client).await).await;
+            let volumes = persist(POLL_INTERVAL, async || Ok(client.volumes().await?)).await;
+            let (mut groups, mut stored) = (Groups::of(&volumes), stored_labels(volumes));
             for _ in 0..ROUNDS_PER_LIST {
                 let began = Instant::now();
-                persist(POLL_INTERVAL, async || reconcile(kube, client, &mut stored).await).await;
+                persist(POLL_INTERVAL, async || {
+                    reconcile(kube, client, &mut stored, &mut groups).await
+                })
+                .await;
                 await_round(&bound, &mut known, began.elapsed()).await;
             }
         }
@@ -88,27 +93,27 @@ async fn await_round(bound: &WatchCache<()>, known: &mut Vec<String>, last_round
 }
 
 /// The labels in the catalogue, by CSI handle.
-async fn stored_labels(client: &Client) -> Result<BTreeMap<String, Labels>, Error> {
-    let volumes = client.volumes().await?.into_iter();
-    let labelled = volumes.map(|mut volume| {
+fn stored_labels(volumes: Vec<VolumeStatus>) -> BTreeMap<String, Labels> {
+    let labelled = volumes.into_iter().map(|mut volume| {
         if !is_bound(&volume.labels) {
             // The record of a released volume never changes, so it is not compared.
             volume.labels.remove(record::LABEL);
         }
         (format!("{}.{}", volume.name, volume.id), KEYS.map(|key| volume.labels.remove(key)))
     });
-    Ok(labelled.filter(|(_, labels)| labels[1].is_some() || labels[4].is_some()).collect())
+    labelled.filter(|(_, labels)| labels[1].is_some() || labels[4].is_some()).collect()
 }
 
 async fn reconcile(
     kube: &kube::Client,
     client: &Client,
     stored: &mut BTreeMap<String, Labels>,
+    groups: &mut Groups,
 ) -> Result<(), Error> {
     let cached = ListParams::default().match_any();
     let volumes = Api::<PersistentVolume>::all(kube.clone()).list(&cached).await?;
     let claims: Vec<_> = volumes.iter().filter_map(|it| Some((bound_claim(it)?, it))).collect();
-    let mut wanted = BTreeMap::new();
+    let (mut wanted, mut wishes) = (BTreeMap::new(), Vec::new());
     for (handle, successor) in succession::observe(&volumes.items) {
         wanted.insert(handle, [None, None, None, None, serde_json::to_string(&successor).ok()]);
     }
@@ -119,6 +124,7 @@ async fn reconcile(
             listed => listed?.items,
         };
         let users = pods_by_claim(&pods);
+        let templates = spread_groups::templates(&pods);
         let objects = Api::<PersistentVolumeClaim>::namespaced(kube.clone(), namespace);
         let objects = objects.list(&cached).await?;
         let objects: BTreeMap<_, _> = objects
@@ -128,6 +134,10 @@ async fn reconcile(
         for (claim, volume) in claims.iter().filter(|(claim, _)| claim.namespace == namespace) {
             let pods = users.get(claim.name).map(join);
             let object = objects.get(&volume.name_any()).filter(|it| it.name_any() == claim.name);
+            wishes.extend(
+                object
+                    .map(|it| (claim.handle, spread_groups::wish(it, &templates, pods.is_some()))),
+            );
             let record = object.and_then(|it| Record::of(volume, it)?.to_label());
             let labels = [Some(namespace.into()), Some(claim.name.into()), pods, record, None];
             wanted.insert(claim.handle, labels);
@@ -150,6 +160,9 @@ async fn reconcile(
             Some(labels) => stored.insert(handle, labels.clone()),
             None => stored.remove(&handle),
         };
+    }
+    for (handle, wish) in wishes {
+        groups.assign(client, handle, wish).await?;
     }
     Ok(())
 }

@@ -38,6 +38,7 @@ mod scheduling;
 mod seeds;
 mod shares;
 mod spread;
+mod spread_groups;
 mod standby;
 mod stored_succession;
 mod succession;

@@ -385,6 +385,8 @@ pub enum Command {
         /// Whether they may.
         allowed: bool,
     },
+    /// Changes a spread group, reserved space or the limit on overcommitment.
+    Provisioning(crate::ProvisioningChange),
     /// Turns a volume's deletion protection on or off.
     SetDeletionProtection {
         /// The volume that the setting applies to.

@@ -115,7 +115,10 @@ impl Command {
             | Self::ForgetNode { .. } => FeatureLevel::V7,
             Self::Snapshot(_) => FeatureLevel::V4,
             Self::LabelVolume { .. } | Self::SetQos { .. } => FeatureLevel::V5,
-            Self::Progress(_) | Self::Trash(_) | Self::SetCrossZoneReads { .. } => FeatureLevel::V8,
+            Self::Progress(_)
+            | Self::Trash(_)
+            | Self::Provisioning(_)
+            | Self::SetCrossZoneReads { .. } => FeatureLevel::V8,
             Self::Backup(change) => change.minimum_level(),
             // The command needs the level that it sets, so an ordinary proposal cannot raise the
             // level.

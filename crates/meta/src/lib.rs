@@ -45,7 +45,7 @@ pub use catalogue::{
     VolumeRole,
 };
 pub use catalogue::{Destruction, DiskClaim, FoundReplica, REINSTALLED_TAG};
-pub use catalogue::{Doubt, NewerReplica, ProgressChange};
+pub use catalogue::{Doubt, NewerReplica, ProgressChange, ProvisioningChange};
 pub use catalogue::{
     DrillChange, DrillJob, DrillState, DrillSuccess, RECOVERED_LABEL, ScheduleAction, ScheduleKey,
     ScheduleOptions, ScheduleSpec, Schedules,

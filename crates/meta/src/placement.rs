@@ -3,9 +3,9 @@
 
 use crate::{
     Catalogue, FillLimits, Fullness, PartRef, PlacementRules, Rejected, ReplicaMember,
-    SchedulingState, StripeRef, ZonePolicy,
+    SchedulingState, StripeRef, Tag, Volume, ZonePolicy,
     catalogue::check_numbers,
-    planner::{self, PartAt, Planner, Stage},
+    planner::{self, PartAt, Planner, Rule, Stage},
     repair_controller::{Adapter, ObservedState},
     tag::listed,
 };
@@ -26,9 +26,20 @@ pub struct PlacementRequest<'a> {
     pub rules: &'a PlacementRules,
 }
 
+/// What a volume asks for beyond its [`PlacementRules`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Wishes<'a> {
+    /// The node that should get one replica of each stripe.
+    pub near: Option<NodeId>,
+    /// The volume's spread group.
+    pub group: Option<&'a Tag>,
+    /// Whether its disks must have the free space for all of it.
+    pub reserve: bool,
+}
+
 /// Returns the members of each stripe of a new volume, with fresh replica ids and not yet ready.
-/// It considers only `usable` disks, such as those of reachable nodes, and places one member on
-/// `near` if possible. The size in `request` is that of one stripe. A disk whose space has not been
+/// It considers only `usable` disks, such as those of reachable nodes.
+/// The size in `request` is that of one stripe. A disk whose space has not been
 /// `observed` counts as empty, and `limits` apply to disks without their own.
 ///
 /// # Errors
@@ -38,17 +49,19 @@ pub fn place_volume(
     (observed, limits): (&ObservedState, FillLimits),
     request: PlacementRequest<'_>,
     count: u8,
-    near: Option<NodeId>,
+    wishes: Wishes<'_>,
     usable: &dyn Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<Vec<ReplicaMember>>, Rejected> {
     check(catalogue, request, usable)?;
     check_numbers(request.replicas, 1)?;
-    let (adapter, mut cluster) = Adapter::new(catalogue, observed, limits, usable);
+    let (mut adapter, mut cluster) = Adapter::new(catalogue, observed, limits, usable);
+    let settings = adapter.settings(request.replicas, request.size_bytes, request.rules, wishes);
+    adapter.add_groups(&mut cluster, catalogue);
     let index = cluster.volumes.len();
     cluster.volumes.push(planner::Volume {
         stage: Stage::New,
         stripes: vec![planner::Stripe::default(); count.into()],
-        ..adapter.settings(request.replicas, request.size_bytes, request.rules, near)
+        ..settings
     });
     let layout = Planner::new(cluster).create(index).map_err(|refusal| {
         Rejected::NoPlacement(format!("{refusal}; add a disk, or delete volumes"))
@@ -63,6 +76,24 @@ pub fn place_volume(
         }
     };
     Ok(layout.iter().map(|parts| parts.iter().map(member).collect()).collect())
+}
+
+/// The rules of spread groups and of locality that the volumes' replicas do not meet.
+#[must_use]
+pub fn unmet(catalogue: &Catalogue) -> Vec<(&Volume, Rule)> {
+    let has_wishes =
+        |it: &&Volume| it.is_provisioned() && (it.keep_local || it.spread_group.is_some());
+    let volumes = Vec::from_iter(catalogue.volumes().filter(has_wishes));
+    let (mut adapter, mut cluster) =
+        Adapter::new(catalogue, &ObservedState::default(), FillLimits::default(), &|_| true);
+    for &volume in &volumes {
+        adapter.add_fixed(&mut cluster, catalogue, volume);
+    }
+    let (planner, mut found) = (Planner::new(cluster), Vec::new());
+    for (index, volume) in volumes.into_iter().enumerate() {
+        found.extend(planner.unmet(index).into_iter().map(|rule| (volume, rule)));
+    }
+    found
 }
 
 /// Checks that enough nodes and zones have a `usable` disk with the requested tags.
@@ -223,7 +254,7 @@ pub(crate) fn choose_stripes(
         (&ObservedState::default(), FillLimits::default()),
         request,
         count,
-        near,
+        Wishes { near, ..Wishes::default() },
         usable,
     )
 }

@@ -24,6 +24,7 @@ pub(crate) mod nodes;
 mod orphans;
 mod placement_rules;
 mod preconditions;
+mod provisioning;
 mod qos;
 mod read_only;
 mod readiness;

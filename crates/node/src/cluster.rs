@@ -1,6 +1,7 @@
 //! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
 mod broken_paths;
+mod claims;
 mod clocks;
 pub(crate) mod events;
 mod failures;
@@ -20,6 +21,7 @@ mod start;
 pub(crate) mod work;
 
 pub(crate) use broken_paths::BrokenPaths;
+pub(crate) use claims::Claims;
 pub(crate) use clocks::Reading;
 pub(crate) use lag::CurrentSet;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};

@@ -12,6 +12,7 @@ pub(crate) mod hung;
 pub(crate) mod reconcile;
 pub(crate) mod registration;
 pub(crate) mod repair;
+pub(crate) mod reserved_space;
 pub(crate) mod schedules;
 pub(crate) mod scrub;
 pub(crate) mod set_proposals;

@@ -44,7 +44,9 @@ pub(crate) use reports::{
 };
 pub(crate) use routes::Router;
 pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
-pub(crate) use space_query::{Room, SpaceQuery, SpaceResponse};
+pub(crate) use space_query::{
+    ClaimState, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
+};
 
 use holdfast_link::gate::PeerGate;
 use holdfast_meta::{FeatureLevel, MetaGroup};

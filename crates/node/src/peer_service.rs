@@ -1,6 +1,7 @@
 //! Answers other nodes' requests, and this node's queries to itself.
 
 mod reports;
+mod reserved;
 mod snapshots;
 
 use crate::{

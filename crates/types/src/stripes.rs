@@ -54,6 +54,14 @@ impl StripePlace {
         })
     }
 
+    /// The bytes that this stripe owns in a volume of `size_bytes`.
+    #[must_use]
+    pub fn share_of(self, size_bytes: u64) -> u64 {
+        let row = STRIPE_UNIT_BYTES * u64::from(self.count);
+        let rest = (size_bytes % row).saturating_sub(STRIPE_UNIT_BYTES * u64::from(self.index));
+        size_bytes / row * STRIPE_UNIT_BYTES + rest.min(STRIPE_UNIT_BYTES)
+    }
+
     /// What this stripe's `lsn` adds to the volume's *position*. That sum over all stripes orders
     /// the volume's states in a backup target. For an ordinary volume it is the LSN.
     #[must_use]

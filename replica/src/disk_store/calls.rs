@@ -1,5 +1,6 @@
 //! The methods of [`DiskStore`](super::DiskStore) that have files of their own.
 
+pub(super) mod earmarks;
 mod memory;
 mod open;
 mod queries;

@@ -41,10 +41,12 @@ pub use api::{
     FormatOptions, HOLD_MS_MAX, NewVolume, ReadError, ReadSegments, RecoveryReport, SlotDigest,
     SpareSpace, Tag, VolumeReport, WantedLog,
 };
+pub use calls::earmarks::ClaimBalance;
 pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
 pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
 pub(crate) use sharing::DriveLoads;
+pub use state::earmarks::ClaimPurpose;
 pub(crate) use state::log::history_matches;
 
 use self::{

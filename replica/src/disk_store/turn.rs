@@ -155,6 +155,7 @@ impl DiskStore {
             self.storage.space.short_wal_quota_grew();
         }
         self.storage.tick(now_ms);
+        self.storage.review_earmarks(&self.replicas);
         self.share_failure();
     }
 
@@ -411,6 +412,7 @@ impl DiskStore {
     /// Finishes a checkpoint after both superblocks have become durable.
     fn checkpoint_done(&mut self) {
         self.apply_pass.checkpoint_done(self.clock.now_ms());
+        self.storage.review_earmarks(&self.replicas);
         self.snapshot_handler().confirm_clones();
         if self.health.is_damaged() {
             for control in self.controls.take_checkpointed() {

@@ -46,6 +46,8 @@ pub(super) struct Growth {
     wanted: bool,
     /// The free slots that are reserved, and so do not count as free space.
     pub(super) reserved_slots: u64,
+    /// The free slots that volumes with reserved space may need, including those for their maps.
+    pub(super) earmarked_slots: u64,
 }
 
 /// The range that a growth step allocates.
@@ -76,6 +78,7 @@ impl Growth {
             exhausted: false,
             wanted: false,
             reserved_slots: 0,
+            earmarked_slots: 0,
         }
     }
 
@@ -153,7 +156,7 @@ impl SlotStore {
     }
 
     /// Returns the size of the next growth step in slots.
-    pub(super) fn growth_step(&self) -> u64 {
+    pub(crate) fn growth_step(&self) -> u64 {
         self.growth.step(self.slots())
     }
 
@@ -167,6 +170,14 @@ impl SlotStore {
     /// Sets the number of free slots that are reserved, so that growth stays ahead of them.
     pub(crate) fn set_reserved_slots(&mut self, slots: u64) {
         self.growth.reserved_slots = slots;
+    }
+
+    /// Keeps enough backing space to promise `slots`, beyond the usual steps.
+    pub(crate) fn set_earmarked_slots(&mut self, slots: u64) {
+        let slots = Self::needed_to_promise(slots);
+        if slots < std::mem::replace(&mut self.growth.earmarked_slots, slots) {
+            self.reclaim_state.rescan(&self.slots);
+        }
     }
 
     /// Requests a growth step even though slots are free, because they are all reserved.
@@ -186,7 +197,9 @@ impl SlotStore {
         let step = self.growth_step();
         // Most reservations for shared slots are never used, so they count towards the second
         // growth step of headroom.
-        let needed = self.kept_free() + (STEPS_AHEAD * step).max(step + self.growth.reserved_slots);
+        let needed = self.kept_free()
+            + self.growth.earmarked_slots
+            + (STEPS_AHEAD * step).max(step + self.growth.reserved_slots);
         let plenty = self.slots.total(SlotState::Free) > needed;
         if self.growth.is_running() || !self.can_grow() || plenty && !self.growth.wanted {
             return;

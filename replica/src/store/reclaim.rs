@@ -100,7 +100,10 @@ impl SlotStore {
         if mutant::active(Mutant::GivenBackBeforeCheckpoint) && !self.deferred.is_empty() {
             return u64::from(RUN_SLOTS_MAX);
         }
-        let kept = STEPS_KEPT * self.growth_step() + self.kept_free() + reserved_slots;
+        let kept = STEPS_KEPT * self.growth_step()
+            + self.kept_free()
+            + reserved_slots
+            + self.growth.earmarked_slots;
         match self.reclaim_state.possible {
             true => self.slots.total(SlotState::Free).saturating_sub(kept),
             false => 0,

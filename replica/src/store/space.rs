@@ -178,6 +178,12 @@ impl SlotStore {
         slots / of * promised + slots % of * promised / of
     }
 
+    /// The inverse of [`Self::promised`].
+    pub(super) fn needed_to_promise(slots: u64) -> u64 {
+        let (promised, of) = PROMISED_OF;
+        (slots * of).div_ceil(promised)
+    }
+
     /// Returns the number of backed slots that are not free.
     pub(crate) fn taken_slots(&self) -> u64 {
         self.slots().saturating_sub(self.slots.total(SlotState::Free))

@@ -7,7 +7,7 @@ use super::{
     forest::{MapId, Retention, Volumes},
     snapshot::ALL_LSNS,
 };
-use holdfast_types::{IdMap, ReplicaId, SnapshotId, StripeId};
+use holdfast_types::{IdMap, ReplicaId, SLOT_BLOCKS, SnapshotId, StripeId};
 use std::cell::LazyCell;
 
 /// The maximum number of layers reported for a replica. Newer layers count as the replica's own
@@ -88,6 +88,13 @@ impl SlotStore {
             Some((self.volume(*volume)?.replica, unsigned(blocks)))
         };
         volumes.iter().filter_map(used).collect()
+    }
+
+    /// Returns a lower bound on the slots that a replica shares with no snapshot.
+    pub(crate) fn writable_slots(&self, volume: StripeId) -> u64 {
+        let Some(head) = self.volumes.named(volume) else { return 0 };
+        let owned = head.counts.known().map_or(0, |it| unsigned(it.owned));
+        owned.saturating_sub(head.redirected) / SLOT_BLOCKS as u64
     }
 
     /// Returns the blocks that are new in a snapshot since its parent.

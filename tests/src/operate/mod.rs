@@ -21,6 +21,7 @@ mod large_backup;
 mod layout;
 mod model;
 mod multipath;
+mod provisioning;
 mod recovery;
 mod refusals;
 mod reports;

@@ -35,6 +35,7 @@ mod sick_dependencies;
 mod sick_disks;
 mod sick_metadata;
 mod sick_paths;
+mod spread_groups;
 mod stale;
 mod starting;
 mod successor;

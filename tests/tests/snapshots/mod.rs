@@ -6,6 +6,7 @@ mod commands;
 mod contents;
 mod healing;
 mod images;
+mod reserved;
 mod rig;
 mod space;
 mod trash;

@@ -71,6 +71,9 @@ pub struct VolumeDefaults {
     /// Whether the cluster has reached feature level 8, which the trash needs.
     #[serde(default)]
     pub has_trash: bool,
+    /// The limit on the combined size of each disk's replicas, in percent of its capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overcommit_percent: Option<u32>,
 }
 
 /// The defaults to change. At least one field is required, and the others stay as they are.
@@ -83,6 +86,10 @@ pub struct SetDefaults {
     /// How long a deleted volume stays in the trash, up to a year. Zero deletes volumes for good.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_s: Option<u64>,
+    /// The limit on the combined size of each disk's replicas, in percent of its capacity. It is at
+    /// least 100, or zero for no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overcommit_percent: Option<u32>,
 }
 
 /// The caller of a request, as the responding node has authenticated it.

@@ -189,6 +189,14 @@ pub struct CreateVolume {
     /// The volume's limits and weight. A clone does not inherit those of its source.
     #[serde(default, skip_serializing_if = "SetQos::is_empty")]
     pub qos: SetQos,
+    /// The group whose members avoid each other's nodes and zones. Its name has the form of a tag.
+    /// A clone does not inherit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread_group: Option<String>,
+    /// Keeps the space to fill and overwrite the volume, whatever other volumes do. A clone does
+    /// not inherit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reserve: bool,
 }
 
 /// The node that a volume is attached to or shared with, and its access mode.

@@ -224,6 +224,12 @@ pub enum Cause {
     Orphans,
     /// A node's log reader, name server, key server, metadata store or another of its files hangs.
     Dependency,
+    /// Members of a spread group share a node or a zone.
+    SpreadGroup,
+    /// A volume lacks the replica that it should have on the node that uses it.
+    Locality,
+    /// A disk lacks some of its reserved space.
+    Reservation,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

@@ -66,6 +66,12 @@ pub struct DiskStatus {
     /// The data of the volumes in the trash, if the disk has any and is full or nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_bytes: Option<u64>,
+    /// The combined size of its replicas with reserved space, which `used_bytes` includes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_bytes: Option<u64>,
+    /// The size of further replicas that the limit on overcommitment allows, if there is a limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub provisionable_bytes: Option<u64>,
 }
 
 /// What recovery found.

@@ -28,6 +28,12 @@ pub struct Placement {
     pub local: bool,
     /// Why the placement rules are not met, and the remedy; absent if they are met or soon will be.
     pub problem: Option<String>,
+    /// The group whose members avoid each other's nodes and zones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread_group: Option<String>,
+    /// Whether the disks keep the space to fill and overwrite the volume. It counts as used.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reserve: bool,
 }
 
 /// A change of a volume's placement rules. Omitted fields are unchanged.
@@ -44,6 +50,12 @@ pub struct SetPlacement {
     /// Whether a replica moves to the node that uses the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<bool>,
+    /// The spread group to join, or `none` to leave it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread_group: Option<String>,
+    /// Whether the disks keep the space to fill and overwrite the volume.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserve: Option<bool>,
 }
 
 /// A change of the tags of a node or a disk.

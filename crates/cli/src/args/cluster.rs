@@ -45,6 +45,9 @@ pub(crate) enum ClusterCommand {
         /// for good.
         #[arg(long, value_name = "TIME", value_parser = super::values::trash_time)]
         trash: Option<u64>,
+        /// Limit the combined size of each disk's replicas to this share of its capacity, such as 200.
+        #[arg(long, value_name = "PERCENT|none", value_parser = super::placement::overcommit)]
+        overcommit: Option<u32>,
         #[command(flatten)]
         call: CallArgs,
     },

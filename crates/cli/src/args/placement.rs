@@ -142,9 +142,43 @@ impl FromStr for TagList {
     }
 }
 
+/// How a new volume shares disks with others.
+#[derive(Debug, Args)]
+pub(crate) struct ProvisioningArgs {
+    /// Group of volumes that avoid each other's nodes and zones, such as those of one replicated
+    /// database [default: none]
+    #[arg(long, value_name = "NAME", value_parser = group_name)]
+    pub(crate) spread_group: Option<String>,
+    /// Keep the space to fill and overwrite the volume, whatever other volumes do.
+    #[arg(long)]
+    pub(crate) reserve: bool,
+}
+
+/// An empty name is refused, because it is usually an unset variable.
+fn group_name(text: &str) -> Result<String, &'static str> {
+    let name = trim(text);
+    match name == "none" || name.parse::<Tag>().is_ok() {
+        true => Ok(name.to_owned()),
+        false => {
+            Err("use 1 to 63 of a-z, A-Z, 0-9, '-', '_' and '.', beginning with a letter or digit")
+        }
+    }
+}
+
+/// Parses a limit on overcommitment. Zero stands for none.
+pub(super) fn overcommit(text: &str) -> Result<u32, &'static str> {
+    if holdfast_values::is_keyword(text, "none") {
+        return Ok(0);
+    }
+    let percent = trim(text).trim_end_matches('%').trim_end().parse::<u32>().ok();
+    percent
+        .filter(|it| *it >= 100)
+        .ok_or("write a percentage of at least 100, such as 200, or none")
+}
+
 /// `holdfast volume place`
 #[derive(Debug, Args)]
-#[group(id = "rule", required = true, multiple = true, args = ["tags", "zones", "local"])]
+#[group(id = "rule", required = true, multiple = true, args = ["tags", "zones", "local", "spread_group", "reserve"])]
 pub(crate) struct PlaceVolumeArgs {
     /// Name of the volume whose placement rules change.
     pub(crate) name: VolumeName,
@@ -158,6 +192,12 @@ pub(crate) struct PlaceVolumeArgs {
     /// local.
     #[arg(long, value_name = "true|false")]
     pub(crate) local: Option<bool>,
+    /// Group of volumes that avoid each other's nodes and zones, or `none`.
+    #[arg(long, value_name = "NAME|none", value_parser = group_name)]
+    pub(crate) spread_group: Option<String>,
+    /// Whether the disks keep the space to fill and overwrite the volume.
+    #[arg(long, value_name = "true|false", num_args = 0..=1, default_missing_value = "true")]
+    pub(crate) reserve: Option<bool>,
     #[command(flatten)]
     pub(crate) expect: super::ExpectArgs,
     #[command(flatten)]

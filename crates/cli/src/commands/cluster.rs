@@ -44,6 +44,7 @@ pub(super) fn write_output(file: Option<&Path>, text: &str) -> Result<ExitCode, 
 pub(crate) async fn defaults(
     min_replicas: Option<u8>,
     trash_s: Option<u64>,
+    overcommit_percent: Option<u32>,
     api: &ApiArgs,
     output: Output,
 ) -> Result<ExitCode, Failure> {
@@ -52,11 +53,14 @@ pub(crate) async fn defaults(
         // A node of an earlier release would ignore the field.
         client.deleted_volumes().await.map_err(super::deletion::needs_trash)?;
     }
-    let set = SetDefaults { min_replicas, trash_s };
+    let set = SetDefaults { min_replicas, trash_s, overcommit_percent };
     let defaults = match set == SetDefaults::default() {
         true => client.defaults().await?,
         false => client.set_defaults(&set).await?,
     };
+    if overcommit_percent.is_some_and(|it| it != defaults.overcommit_percent.unwrap_or(0)) {
+        return Err("the node has ignored --overcommit; upgrade it first".to_owned().into());
+    }
     show(&defaults, output, |it: &VolumeDefaults| {
         let trash = match it.trash_s {
             None => String::new(),
@@ -65,8 +69,11 @@ pub(crate) async fn defaults(
                 format!("deleted volumes stay in the trash for {}\n", super::duration(keep_s))
             }
         };
+        let limit = it.overcommit_percent.map_or_else(String::new, |percent| {
+            format!("each disk takes replicas of up to {percent} % of its capacity\n")
+        });
         format!(
-            "new volumes with three or more replicas get a minimum of {}\n{trash}",
+            "new volumes with three or more replicas get a minimum of {}\n{trash}{limit}",
             it.min_replicas
         )
     })?;

@@ -52,6 +52,8 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
                 stripes: args.stripes,
                 replicas: args.replicas,
                 qos: args.qos.into(),
+                spread_group: args.provisioning.spread_group.clone(),
+                reserve: args.provisioning.reserve,
                 source: Some(match &args.source {
                     DataSource::Volume(name) => VolumeSource::Volume(name.to_string()),
                     DataSource::Snapshot(name) => VolumeSource::Snapshot(name.to_string()),
@@ -113,7 +115,13 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         }
         VolumeCommand::Place(args) => {
             let tags = args.tags.as_ref().map(|tags| tags.0.clone());
-            let set = SetPlacement { tags, zones: args.zones.map(Into::into), local: args.local };
+            let set = SetPlacement {
+                tags,
+                zones: args.zones.map(Into::into),
+                local: args.local,
+                spread_group: args.spread_group.clone(),
+                reserve: args.reserve,
+            };
             let client = args.call.client().await?.expecting(args.expect.expect());
             changed(client.set_placement(args.name.as_str(), &set).await?, args.call.output)?;
         }

@@ -118,6 +118,8 @@ fn describe_placement(placement: &Placement) -> Option<String> {
     if placement.local {
         parts.push("one replica on the attached node".to_owned());
     }
+    parts.extend(placement.spread_group.iter().map(|name| format!("spread group {name}")));
+    parts.extend(placement.reserve.then(|| "space reserved".to_owned()));
     if let Some(problem) = &placement.problem {
         parts.push(format!("NOT SATISFIED: {problem}"));
     }

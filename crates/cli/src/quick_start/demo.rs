@@ -95,6 +95,8 @@ impl NodeClients {
                 encrypted: false,
                 allow_degraded: false,
                 source: None,
+                spread_group: None,
+                reserve: false,
                 qos: Default::default(),
             };
             match client.create_volume(&create).await {

@@ -9,18 +9,48 @@ const REPLICAS: usize = 3;
 /// The catalogue's limit on the size of a volume. The scheduler compares each claim's size with the
 /// reported maximum, whatever its source. A maximum that followed the free space would therefore
 /// block clones, which copy nothing, and restores of volumes that are mostly empty.
-pub(super) const VOLUME_BYTES_MAX: u64 = 64 << 40;
+const VOLUME_BYTES_MAX: u64 = 64 << 40;
 
 /// Returns the space for the data of volumes with these parameters, each of whose replicas is in a
-/// separate node or zone. Volumes are thinly provisioned, so more than that can be created.
+/// separate node or zone. Without a limit on overcommitment, larger thin volumes can be created.
 pub(super) fn available_bytes(
     nodes: &[NodeStatus],
     disks: &[DiskStatus],
     asked: &Parameters,
 ) -> u64 {
+    let room = |disk: &DiskStatus, free: u64| free.min(disk.provisionable_bytes.unwrap_or(free));
+    let (domains, copies) = domains(nodes, disks, asked, room);
+    divide(&domains, copies)
+}
+
+/// Returns the size of the largest volume that a reservation and the limit on overcommitment allow.
+pub(super) fn largest_bytes(nodes: &[NodeStatus], disks: &[DiskStatus], asked: &Parameters) -> u64 {
+    let reserves = asked.reserve == Some(true);
+    if !reserves && disks.iter().all(|it| it.provisionable_bytes.is_none()) {
+        return VOLUME_BYTES_MAX;
+    }
+    let room = |disk: &DiskStatus, free: u64| {
+        let allowed = disk.provisionable_bytes.unwrap_or(u64::MAX).min(VOLUME_BYTES_MAX);
+        if reserves { allowed.min(free) } else { allowed }
+    };
+    let (domains, copies) = domains(nodes, disks, asked, room);
+    // Each replica of a stripe must fit on one disk.
+    let mut best: Vec<u64> = domains.iter().filter_map(|it| it.iter().max().copied()).collect();
+    best.sort_unstable();
+    let stripe = best.into_iter().nth_back(copies - 1).unwrap_or(0);
+    let whole = stripe * u64::from(asked.stripes.unwrap_or(1).max(1));
+    whole.min(divide(&domains, copies)).min(VOLUME_BYTES_MAX)
+}
+
+/// Returns the `room` of the usable disks in each failure domain, and the number of copies.
+fn domains(
+    nodes: &[NodeStatus],
+    disks: &[DiskStatus],
+    asked: &Parameters,
+    room: impl Fn(&DiskStatus, u64) -> u64,
+) -> (Vec<Vec<u64>>, usize) {
     let by_zone = asked.zones == Some(ZoneRule::Hard);
-    // The free space of each failure domain.
-    let mut domains: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut domains: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for disk in disks {
         let Some(node) = nodes.iter().find(|node| node.name == disk.node) else { continue };
         let tagged = |tag: &String| disk.tags.contains(tag) || node.tags.contains(tag);
@@ -31,7 +61,10 @@ pub(super) fn available_bytes(
             && disk.fullness == DiskFullness::Room
             && asked.tags.iter().flatten().all(tagged);
         let Some(free) = disk.available_bytes.filter(|_| usable) else { continue };
-        *domains.entry(if by_zone { &node.zone } else { &node.name }).or_default() += free;
+        domains
+            .entry(if by_zone { &node.zone } else { &node.name })
+            .or_default()
+            .push(room(disk, free));
     }
     // Count fewer copies if there are too few failure domains, because the volume then starts
     // degraded (see `CreateVolume::allow_degraded`).
@@ -41,10 +74,15 @@ pub(super) fn available_bytes(
         .map_or(1, usize::from)
         .min(nodes.iter().filter(|it| !it.compute).count());
     let copies = domains.len().max(least).min(wanted).max(1);
+    (domains.into_values().collect(), copies)
+}
+
+/// Returns the data that fits `copies` times into separate domains.
+fn divide(domains: &[Vec<u64>], copies: usize) -> u64 {
     if domains.len() < copies {
         return 0;
     }
-    let mut all: Vec<u64> = domains.into_values().collect();
+    let mut all: Vec<u64> = domains.iter().map(|it| it.iter().sum()).collect();
     all.sort_unstable();
     // A failure domain holds at most one copy of each volume, so it cannot use space beyond an
     // equal share.
@@ -96,6 +134,8 @@ mod tests {
             space_warning: None,
             shards: None,
             trash_bytes: None,
+            reserved_bytes: None,
+            provisionable_bytes: None,
             backend: None,
             free_bytes: Some(1),
             available_bytes: Some(free),
@@ -122,6 +162,19 @@ mod tests {
         assert_eq!(available(&[true, true, false]), 50);
         assert_eq!(available(&[true, false, false]), 0);
         assert_eq!(available(&[true]), 100);
+    }
+
+    #[test]
+    fn a_reservation_and_the_limit_on_overcommitment_bound_the_largest_volume() {
+        let nodes = [node("a", ""), node("b", "")];
+        let mut disks = [disk("a", 100), disk("b", 50), disk("b", 40)];
+        let thin = Parameters::default();
+        let reserved = Parameters { reserve: Some(true), ..Parameters::default() };
+        assert_eq!(largest_bytes(&nodes, &disks, &thin), VOLUME_BYTES_MAX);
+        assert_eq!(largest_bytes(&nodes, &disks, &reserved), 50);
+        disks.iter_mut().for_each(|it| it.provisionable_bytes = Some(70));
+        assert_eq!(largest_bytes(&nodes, &disks, &thin), 70);
+        assert_eq!(available_bytes(&nodes, &disks, &thin), 70);
     }
 
     #[test]

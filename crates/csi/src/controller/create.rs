@@ -107,6 +107,8 @@ impl VolumeRequest {
             encrypted: parameters.encryption == Encryption::Holdfast,
             allow_degraded: true,
             source: None,
+            spread_group: None,
+            reserve: parameters.reserve == Some(true),
             qos: parameters.qos,
         };
         Ok(Self { create, size, usages, parameters, source })
@@ -159,6 +161,12 @@ impl ControllerService {
         if local || is_restored && volume.placement.local {
             let set = SetPlacement { local: Some(local), ..SetPlacement::default() };
             self.client.set_placement(name, &set).await.map_err(|error| of_api(&error))?;
+        }
+        // A restore reserves nothing. The code is retryable, because the volume exists by now.
+        if asked.create.reserve && !volume.placement.reserve {
+            let set = SetPlacement { reserve: Some(true), ..SetPlacement::default() };
+            let reserved = self.client.set_placement(name, &set).await;
+            reserved.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         // QoS is set separately, because neither a restore nor an existing volume takes it from the
         // create request.

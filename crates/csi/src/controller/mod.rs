@@ -172,9 +172,15 @@ impl ControllerService {
         if !to.qos.is_empty() {
             self.only(Some(volume.id)).set_qos(&volume.name, &to.qos).await.map_err(failed)?;
         }
-        if to.tags.is_some() || to.zones.is_some() || to.local.is_some() {
+        if to.tags.is_some() || to.zones.is_some() || to.local.is_some() || to.reserve.is_some() {
             let tags = to.tags.map(|tags| tags.into_iter().collect());
-            let set = SetPlacement { tags, zones: to.zones, local: to.local };
+            let set = SetPlacement {
+                tags,
+                zones: to.zones,
+                local: to.local,
+                reserve: to.reserve,
+                spread_group: None,
+            };
             self.client.set_placement(&volume.name, &set).await.map_err(failed)?;
         }
         if to.replicas.is_some() || to.min_replicas.is_some() {
@@ -290,8 +296,8 @@ impl Controller for ControllerService {
         let node = asked.accessible_topology.as_ref().and_then(topology::node);
         let is_member = node.is_none_or(|name| status.nodes.iter().any(|it| it.name == *name));
         let available = capacity::available_bytes(&status.nodes, &status.disks, &parameters);
-        let (available, largest) =
-            if usable && is_member { (available, capacity::VOLUME_BYTES_MAX) } else { (0, 0) };
+        let largest = capacity::largest_bytes(&status.nodes, &status.disks, &parameters);
+        let (available, largest) = if usable && is_member { (available, largest) } else { (0, 0) };
         Ok(Response::new(proto::GetCapacityResponse {
             available_capacity: available.cast_signed(),
             maximum_volume_size: Some(largest.cast_signed()),

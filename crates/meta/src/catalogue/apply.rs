@@ -39,6 +39,7 @@ impl Catalogue {
             Command::RemoveDisk { disk } => self.remove_disk(*disk),
             Command::CreateVolume(new) => self.create(new),
             Command::DeleteVolume { volume } => self.delete_volume(*volume),
+            Command::Provisioning(change) => self.change_provisioning(change),
             Command::Trash(change) => self.change_trash(change),
             Command::ReplicaReady { stripe, replica } => self.replica_ready(*stripe, *replica),
             Command::ReplicaGone { stripe, replica } => self.replica_gone(*stripe, *replica),

@@ -4,8 +4,8 @@ use super::limits::{check_block, check_size, check_tags};
 use super::repair_state::check_numbers;
 use crate::{
     BackupChange, Catalogue, Command, CommandOutcome, Inflow, InflowStage, NewVolume,
-    PlacementRules, Rejected, ReplicaMember, ReplicaSet, RestorePoint, ScheduleKey, ScheduleSpec,
-    Stripe, TargetName, Volume, VolumeSummary,
+    PlacementRules, ProvisioningChange, Rejected, ReplicaMember, ReplicaSet, RestorePoint,
+    ScheduleKey, ScheduleSpec, Stripe, Tag, TargetName, Volume, VolumeSummary,
 };
 use holdfast_types::{Qos, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,10 @@ pub enum InitialSetting {
     Protection(TargetName, u64),
     /// See [`Volume::cross_zone_reads`].
     CrossZoneReads,
+    /// See [`Volume::spread_group`].
+    SpreadGroup(Tag),
+    /// See [`Volume::reserve`].
+    Reserve,
 }
 
 impl InitialSetting {
@@ -83,6 +87,10 @@ impl InitialSetting {
             Self::DefaultMinimum => Command::SetReplicasWithDefaultMinimum { volume, replicas },
             Self::Qos(qos) => Command::SetQos { volume, qos },
             Self::CrossZoneReads => Command::SetCrossZoneReads { volume, allowed: true },
+            Self::SpreadGroup(name) => {
+                Command::Provisioning(ProvisioningChange::SpreadGroup(volume, Some(name)))
+            }
+            Self::Reserve => Command::Provisioning(ProvisioningChange::Reserve(volume, true)),
             Self::KeepLocal => Command::KeepLocal { volume, local: true },
             Self::Labels(labels) => {
                 let changes = labels.into_iter().map(|(key, value)| (key, Some(value))).collect();
@@ -192,6 +200,7 @@ impl Catalogue {
         check_numbers(replicas, min_replicas)?;
         self.check_first_sets(&volume, new.degraded)?;
         self.check_room_for_stripes(volume.stripes.len())?;
+        self.check_overcommit(&volume, volume.replica_bytes())?;
         Ok(self.store(volume))
     }
 

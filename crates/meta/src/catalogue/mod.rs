@@ -23,6 +23,7 @@ mod outdated;
 mod placement_state;
 mod preconditions;
 mod progress;
+mod provisioning;
 mod range;
 mod recover;
 mod repair_state;
@@ -73,6 +74,7 @@ pub use placement_state::{
 pub use preconditions::Precondition;
 pub use progress::{Doubt, ProgressChange};
 pub(crate) use progress::{NodeProgress, VolumeProgress};
+pub use provisioning::ProvisioningChange;
 pub(crate) use repair_state::check_numbers;
 pub use repair_state::{DroppedReplica, SchedulingState};
 pub use reservations::VolumeReservations;

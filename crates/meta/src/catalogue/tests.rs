@@ -8,6 +8,7 @@ mod limits;
 mod minimum;
 mod placement_state;
 mod preconditions;
+mod provisioning;
 pub(crate) mod random;
 mod readers;
 mod recover;

@@ -57,6 +57,12 @@ pub(super) enum IndexKey {
     DrillOf(VolumeId),
     /// The volume is in the trash, and its entry has this number.
     Trash(u64),
+    /// The volume is provisioned, and belongs to this spread group.
+    Group(Arc<crate::Tag>),
+    /// The stripe has reserved space, and a replica on this disk.
+    Reserved(DiskId),
+    /// The stripe has a replica on this disk, but its volume is not provisioned.
+    Unprovisioned(DiskId),
 }
 
 /// The entries of a volume's stripes, and its own, which are filed under its lowest stripe.
@@ -68,6 +74,15 @@ fn index_keys(volume: &Volume) -> BTreeSet<(IndexKey, StripeId)> {
             .set
             .all()
             .flat_map(|it| [IndexKey::Replica(it.replica), IndexKey::Disk(it.disk)]);
+        for copy in stripe.set.all() {
+            keys.extend(
+                volume.has_reserved_space().then_some((IndexKey::Reserved(copy.disk), stripe.id)),
+            );
+            keys.extend(
+                (!volume.is_provisioned())
+                    .then_some((IndexKey::Unprovisioned(copy.disk), stripe.id)),
+            );
+        }
         let moves = stripe.replica_moves.keys().copied().map(IndexKey::Moving);
         let engine = volume.engine_move.or(volume.attached.map(|it| it.node));
         keys.extend(
@@ -93,6 +108,7 @@ fn volume_keys(volume: &Volume) -> BTreeSet<IndexKey> {
         keys.extend(volume.revert.or(volume.reverted_to).is_none().then_some(IndexKey::Unreverted));
     }
     keys.extend(volume.trash_entry().map(|it| IndexKey::Trash(it.number)));
+    keys.extend(volume.active_group().map(|it| IndexKey::Group(Arc::new(it.clone()))));
 
     let engine = volume.attached.map(|attached| attached.node);
     keys.extend(volume.nodes().map(IndexKey::Node));
@@ -189,7 +205,7 @@ impl VolumeTable {
         entries.filter_map(|(key, id)| Some((key, self.by_id.get(id.volume())?.stripe(*id)?)))
     }
 
-    /// The totals of the entries that have a `Disk`, `Engine`, `StripeEngine` or `Encrypted` key.
+    /// The totals of the entries that have the key of a disk or an engine, or `Encrypted`.
     pub(super) fn totals(&self, key: &IndexKey) -> VolumeTotals {
         self.totals.get(key).copied().unwrap_or_default()
     }
@@ -212,6 +228,8 @@ impl VolumeTable {
             if matches!(
                 key,
                 IndexKey::Disk(_)
+                    | IndexKey::Reserved(_)
+                    | IndexKey::Unprovisioned(_)
                     | IndexKey::Engine(_)
                     | IndexKey::StripeEngine(_)
                     | IndexKey::Encrypted

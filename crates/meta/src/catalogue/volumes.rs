@@ -201,7 +201,9 @@ impl Catalogue {
         if size_bytes < held.size_bytes {
             return Err(Rejected::Shrinks { held_bytes: held.size_bytes });
         }
+        let before = held.replica_bytes();
         held.size_bytes = size_bytes;
+        self.check_overcommit(&held, held.replica_bytes() - before)?;
         Ok(self.store(held))
     }
 }

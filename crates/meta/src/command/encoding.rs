@@ -99,6 +99,7 @@ tags! {
     67 => Trash(change),
     70 => CreateVolume(new),
     71 => SetCrossZoneReads { volume, allowed },
+    80 => Provisioning(change),
 }
 
 tags! {

@@ -154,6 +154,8 @@ pub struct Volume {
     pub group: Option<GroupIndex>,
     /// The node that should have a replica of each stripe.
     pub local: Option<NodeIndex>,
+    /// Its replica on that node need not avoid its spread group.
+    pub is_local_exempt: bool,
     /// The node of its engine, whose replica moves last because it serves the fastest reads.
     pub engine: Option<NodeIndex>,
     /// Whether it moves for reasons that its own settings do not require.

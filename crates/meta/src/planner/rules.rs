@@ -38,17 +38,23 @@ pub enum Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let show =
+            |bytes: &i128| holdfast_types::size::show(u64::try_from(*bytes).unwrap_or(u64::MAX));
         match self {
             Self::SameNode | Self::Closed => f.write_str("no further disk accepts a replica"),
             Self::Constraints => f.write_str("no further disk satisfies the tags and zones"),
             Self::Space => f.write_str("no further disk has enough free space"),
             Self::Reserved { needed_bytes, available_bytes } => write!(
                 f,
-                "a replica needs {needed_bytes} bytes, but only {available_bytes} are unreserved"
+                "a replica needs {}, but only {} is unreserved",
+                show(needed_bytes),
+                show(available_bytes)
             ),
             Self::Overcommitted { needed_bytes, available_bytes } => write!(
                 f,
-                "a replica has {needed_bytes} bytes, but the limit on overcommitment leaves {available_bytes}"
+                "a replica has {}, but the limit on overcommitment leaves {}",
+                show(needed_bytes),
+                show(available_bytes)
             ),
         }
     }
@@ -251,7 +257,8 @@ impl Planner {
         cost[Rule::Zones] = self.replicas_in_zone(at, self.zone(to));
         cost[Rule::Constraints] = i64::from(!self.pool(at.volume).contains[to.drive])
             + i64::from(volume.has_hard_zones) * cost[Rule::Zones];
-        if let Some(group) = volume.group {
+        let is_exempt = volume.is_local_exempt && volume.local == Some(drive.node);
+        if let Some(group) = volume.group.filter(|_| !is_exempt) {
             cost[Rule::GroupNodes] =
                 self.group_nodes.get(&(group, drive.node)).unwrap_or(&0) - on_node;
             cost[Rule::GroupZones] = self.fellows_in_zone(at.volume, self.zone(to));

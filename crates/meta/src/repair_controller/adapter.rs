@@ -4,7 +4,8 @@
 use super::{ObservedState, StripePlanner, space::clear_of};
 use crate::{
     Catalogue, FillLimits, Fullness, LifecyclePhase, PartRef, PlacementRules, ReplicaMember,
-    SchedulingState, StripeRef, Tags, ZonePolicy,
+    SchedulingState, StripeRef, Tag, Tags, Volume, ZonePolicy,
+    placement::Wishes,
     planner::{
         self, Admission, Balancing, Cluster, Mobility, NodeIndex, PartAt, ReplicaState, Stage,
         StripeAt,
@@ -25,6 +26,7 @@ pub(crate) struct Adapter<'a> {
     volumes: Vec<Vec<StripeRef<'a>>>,
     stripes: BTreeMap<StripeId, StripeAt>,
     layers: BTreeMap<SnapshotId, usize>,
+    groups: BTreeMap<Tag, usize>,
 }
 
 /// Numbers keys in the order of their first appearance.
@@ -46,7 +48,11 @@ impl<'a> Adapter<'a> {
         is_open: &dyn Fn(PartRef<'_>) -> bool,
     ) -> (Self, Cluster) {
         let (mut this, mut zones) = (Self::default(), BTreeMap::new());
-        let mut cluster = Cluster { moves_within_nodes: observed.disk_moves, ..Cluster::default() };
+        let mut cluster = Cluster {
+            moves_within_nodes: observed.disk_moves,
+            overcommit_percent: catalogue.overcommit_percent(),
+            ..Cluster::default()
+        };
         for node in catalogue.nodes() {
             let admission = match node.scheduling_state {
                 SchedulingState::Full => Admission::Open,
@@ -83,7 +89,13 @@ impl<'a> Adapter<'a> {
                     layers: BTreeMap::new(),
                 });
             }
+            if cluster.overcommit_percent.is_some() {
+                provisioned_bytes = catalogue.provisioned_bytes(id).into();
+            }
+            // A measurement counts reserved space as used.
+            let is_measured = parts.iter().any(|it| it.space.is_some());
             cluster.drives.push(planner::Drive {
+                reserved_bytes: if is_measured { 0 } else { catalogue.reserved_bytes(id).into() },
                 node,
                 tags: words(&catalogue.disk_tags(disks[0].id)),
                 capacity_bytes: disks[0].drive.capacity_bytes,
@@ -108,19 +120,62 @@ impl<'a> Adapter<'a> {
 
     /// The settings that a new volume and an existing one have in common.
     pub(crate) fn settings(
-        &self,
+        &mut self,
         replicas: u8,
         stripe_bytes: u64,
         rules: &PlacementRules,
-        local: Option<NodeId>,
+        Wishes { near, group, reserve }: Wishes<'_>,
     ) -> planner::Volume {
         planner::Volume {
             replicas: replicas.into(),
             stripe_bytes,
             tags: words(&rules.tags),
             has_hard_zones: rules.zones == ZonePolicy::Hard,
-            local: local.and_then(|node| self.nodes.get(&node).copied()),
+            local: near.and_then(|node| self.nodes.get(&node).copied()),
+            // Such a volume survives the loss of a node that it shares with its group.
+            is_local_exempt: replicas > 1,
+            group: group.map(|it| number(&mut self.groups, it.clone())),
+            reserved_bytes: if reserve { stripe_bytes } else { 0 },
             ..planner::Volume::default()
+        }
+    }
+
+    fn settings_of(&mut self, catalogue: &Catalogue, volume: &Volume) -> planner::Volume {
+        let wishes = Wishes {
+            near: catalogue.local_replica_node(volume),
+            group: volume.active_group(),
+            reserve: volume.has_reserved_space(),
+        };
+        let is_uncounted = catalogue.overcommit_percent().is_some() && !volume.is_provisioned();
+        let bytes = if is_uncounted { 0 } else { volume.replica_bytes() };
+        self.settings(volume.replicas, bytes, &volume.rules, wishes)
+    }
+
+    /// Describes where a volume's replicas stay, without planning for it.
+    pub(crate) fn add_fixed(
+        &mut self,
+        cluster: &mut Cluster,
+        catalogue: &Catalogue,
+        volume: &'a Volume,
+    ) {
+        let mut whole = self.settings_of(catalogue, volume);
+        for stripe in &volume.stripes {
+            let staying = stripe.set.all().filter(|it| !catalogue.is_leaving(it));
+            let parts = staying.filter_map(|it| self.part(it.disk));
+            let replicas =
+                parts.map(|part| planner::Replica { part, state: ReplicaState::Staying }).collect();
+            whole.stripes.push(planner::Stripe { replicas, ..planner::Stripe::default() });
+        }
+        self.volumes.push(volume.stripes().collect());
+        cluster.volumes.push(whole);
+    }
+
+    /// Describes the remaining members of the spread groups that have been named so far.
+    pub(crate) fn add_groups(&mut self, cluster: &mut Cluster, catalogue: &'a Catalogue) {
+        for volume in self.groups.clone().into_keys().flat_map(|it| catalogue.spread_group(it)) {
+            if !self.stripes.contains_key(&volume.lowest_stripe().id) {
+                self.add_fixed(cluster, catalogue, volume);
+            }
         }
     }
 
@@ -137,12 +192,11 @@ impl<'a> Adapter<'a> {
                 false => Balancing::Off,
             };
             let is_transient = volume.is_in_trash() || volume.name.is_snapshot_view();
-            let local = catalogue.local_replica_node(volume);
             let mut whole = planner::Volume {
                 engine: catalogue.engine_node(volume).and_then(|it| self.nodes.get(&it).copied()),
                 balancing,
                 stage: if is_transient { Stage::Transient } else { Stage::Live },
-                ..self.settings(volume.replicas, volume.replica_bytes(), &volume.rules, local)
+                ..self.settings_of(catalogue, volume)
             };
             let records: Vec<_> = volume.stripes().collect();
             for (stripe, record) in records.iter().copied().enumerate() {

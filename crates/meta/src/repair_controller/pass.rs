@@ -53,6 +53,7 @@ impl<'a> Pass<'a> {
         for case in &cases {
             adapter.add(&mut cluster, case, may_move(case.stripe));
         }
+        adapter.add_groups(&mut cluster, catalogue);
         adapter.add_activity(&mut cluster, catalogue, observed, stripes);
         cases.sort_by_cached_key(|case| {
             let (stripe, present) = (case.stripe, case.present().count());

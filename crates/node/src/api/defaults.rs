@@ -3,13 +3,14 @@
 use super::errors;
 use crate::cluster::Cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, SetDefaults, VolumeDefaults};
-use holdfast_meta::{Command, FeatureLevel, TrashChange};
+use holdfast_meta::{Command, FeatureLevel, ProvisioningChange, TrashChange};
 
 pub(super) fn show(cluster: &Cluster) -> VolumeDefaults {
     let catalogue = cluster.catalogue();
     VolumeDefaults {
         min_replicas: 1 + u8::from(catalogue.defaults_to_two_copies()),
         trash_s: catalogue.default_trash_s(),
+        overcommit_percent: catalogue.overcommit_percent(),
         has_trash: cluster.meta.feature_level() >= FeatureLevel::V8,
     }
 }
@@ -19,7 +20,7 @@ pub(super) async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDef
         return Err(ErrorBody::new(
             ErrorCode::Invalid,
             "the request changes no default",
-            "give min_replicas or trash_s",
+            "give min_replicas, trash_s or overcommit_percent",
         ));
     }
     if set.min_replicas.is_some_and(|it| !(1..=2).contains(&it)) {
@@ -27,16 +28,27 @@ pub(super) async fn set(cluster: &Cluster, set: SetDefaults) -> Result<VolumeDef
         let remedy = "set a higher minimum on each volume that needs it";
         return Err(ErrorBody::new(ErrorCode::Invalid, message, remedy));
     }
-    // The trash comes first, because only its command can still be refused.
+    let percent = set.overcommit_percent.map(|it| (it > 0).then_some(it));
+    if percent.flatten().is_some_and(|it| it < 100) {
+        let message = "the limit on overcommitment must be at least 100 %";
+        return Err(ErrorBody::new(
+            ErrorCode::Invalid,
+            message,
+            "give 200 to allow twice a disk's capacity",
+        ));
+    }
+    let limit = percent.map(|it| Command::Provisioning(ProvisioningChange::Overcommit(it)));
+    // The commands that can still be refused come first.
     let trash = set.trash_s.map(|keep_s| Command::Trash(TrashChange::SetDefault(keep_s)));
     let minimum = set.min_replicas.map(|it| Command::SetDefaults { two_copies: it == 2 });
-    for command in trash.into_iter().chain(minimum) {
+    for command in trash.into_iter().chain(limit).chain(minimum) {
         cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     }
     let shown = show(cluster);
     Ok(VolumeDefaults {
         min_replicas: set.min_replicas.unwrap_or(shown.min_replicas),
         trash_s: set.trash_s.or(shown.trash_s),
+        overcommit_percent: percent.unwrap_or(shown.overcommit_percent),
         ..shown
     })
 }

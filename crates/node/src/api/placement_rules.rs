@@ -1,6 +1,6 @@
 //! Manages tags, placement rules and disk fill limits, and plans rebalances and drains.
 
-use super::{errors, preconditions};
+use super::{errors, preconditions, provisioning};
 use crate::{
     cluster::{Cluster, PROPOSE_MAX, name_of},
     context::NodeContext,
@@ -116,7 +116,12 @@ pub(super) async fn set_placement(
         rules.tags = tags(words)?;
     }
     rules.zones = set.zones.map_or(rules.zones, zones);
+    let sets_rules = set.tags.is_some() || set.zones.is_some() || set.local.is_some();
+    if !sets_rules && set != SetPlacement::default() {
+        return provisioning::set(cluster, &volume, expect, &set).await;
+    }
     check_placement(cluster, &volume, volume.replicas, &rules)?;
+    provisioning::set(cluster, &volume, expect, &set).await?;
     if let Some(local) = set.local {
         let command = Command::KeepLocal { volume: volume.id, local };
         preconditions::propose(cluster, &volume, expect, command).await?;

@@ -205,6 +205,9 @@ pub(super) fn failed(cluster: &Cluster, error: CreateError) -> ErrorBody {
             let remedy = "delete snapshots or add disks; see `holdfast disk list`";
             ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::NoSpace)
         }
+        CreateError::Reserved(_) => {
+            ErrorBody::new(ErrorCode::Conflict, message, "").because(Reason::NoSpace)
+        }
         CreateError::TooManyReplicas(_) => {
             ErrorBody::new(ErrorCode::Conflict, message, "delete other volumes")
                 .because(Reason::NoPlace)

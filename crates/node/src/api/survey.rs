@@ -2,6 +2,7 @@
 //! events, and caches cluster-wide metrics so that a scrape queries no other node (ADRs 0057 and
 //! 0072).
 
+mod provisioning;
 mod tasks;
 
 use super::{

@@ -186,9 +186,10 @@ async fn undelete(
         .because(Reason::Exists));
     }
     let command = Command::Trash(TrashChange::Undelete { volume: volume.id, name: name.clone() });
+    let thinned = super::provisioning::reclaim(cluster, &volume, &command).await?;
     cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     let renamed = if name == volume.name { String::new() } else { format!(" as {name}") };
-    let notice = lost_targets(&catalogue, &volume);
+    let notice = super::volumes::both(lost_targets(&catalogue, &volume), thinned);
     let lost = notice.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
     cluster
         .events

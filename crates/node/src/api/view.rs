@@ -230,6 +230,8 @@ impl ClusterView {
             draining: disk.draining,
             snapshot_bytes: self.snapshot_bytes.get(&disk.id).copied(),
             trash_bytes: self.trash_bytes.get(&disk.id).copied(),
+            reserved_bytes: Some(self.catalogue.reserved_bytes(disk.id)).filter(|it| *it > 0),
+            provisionable_bytes: self.catalogue.provisionable_bytes(disk),
             space_warning: self.space_warning(disk),
             shards: disk.id.is_divided().then(|| disk.id.parts().len() as u8),
         }
@@ -365,6 +367,8 @@ impl ClusterView {
                 ZonePolicy::Hard => ZoneRule::Hard,
             },
             local: self.catalogue.is_local(volume.id),
+            spread_group: volume.spread_group.as_ref().map(ToString::to_string),
+            reserve: volume.reserve,
             problem: volume.stripes().find_map(|it| placement::obstacle(&self.catalogue, it)),
         }
     }

@@ -1,6 +1,8 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
-use super::{creation, default_replicas, errors, placement_rules, preconditions, stripes};
+use super::{
+    creation, default_replicas, errors, placement_rules, preconditions, provisioning, stripes,
+};
 use crate::{
     cluster::{BrokenPaths, Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
@@ -54,6 +56,7 @@ pub(super) async fn create_from(
     let count = stripes::count(&context.cluster, create.stripes).await?;
     let zones = placement_rules::zones(create.zones.unwrap_or_default());
     let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
+    settings.extend(provisioning::initial(&context.cluster, &create).await?);
     // Placement needs the current catalogue, and this node's copy may lag.
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
@@ -103,7 +106,9 @@ pub(super) async fn create_from(
     let request = request(replicas);
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
-    let mut further = choose_healthy(context, &catalogue, request, count, near, open)
+    let group = provisioning::group(create.spread_group.as_deref())?;
+    let wishes = placement::Wishes { near, group: group.as_ref(), reserve: create.reserve };
+    let mut further = choose_healthy(context, &catalogue, request, count, wishes, open)
         .await
         .map_err(|rejected| {
             let refused = errors::refused(&context.cluster, rejected.into());
@@ -242,6 +247,12 @@ pub(super) fn check_same(
         if create.encrypted { "is not encrypted" } else { "is encrypted" }.to_owned()
     } else if rules != catalogue.placement_rules(held.id) {
         "has different placement rules".to_owned()
+    } else if create.reserve && !held.reserve {
+        "has no reserved space".to_owned()
+    } else if create.spread_group.is_some()
+        && provisioning::group(create.spread_group.as_deref())? != held.spread_group
+    {
+        "has a different spread group".to_owned()
     } else {
         return Ok(());
     };
@@ -277,13 +288,15 @@ async fn choose_healthy(
     catalogue: &Catalogue,
     request: placement::PlacementRequest<'_>,
     stripes: u8,
-    near: Option<NodeId>,
+    wishes: placement::Wishes<'_>,
     open: impl Fn(PartRef<'_>) -> bool,
 ) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
     let (cluster, limits) = (&context.cluster, context.rules.fill_limits);
     let mut observed = ObservedState::default();
+    // Only the disks refuse a reservation, because they have the numbers and can purge their trash.
+    let thin = placement::Wishes { reserve: false, ..wishes };
     let first =
-        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, &open)?;
+        placement::place_volume(catalogue, (&observed, limits), request, stripes, thin, &open)?;
     let members = first.concat();
     let is_chosen = |node: &NodeId| members.iter().any(|copy| copy.node == *node);
     let (chosen, others): (Vec<_>, Vec<_>) = cluster.node_ids().into_iter().partition(is_chosen);
@@ -318,7 +331,7 @@ async fn choose_healthy(
     let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
     let connected = |disk: PartRef<'_>| usable(disk) && !suspects.contains(&disk.drive.node);
     let place = |open: &dyn Fn(PartRef<'_>) -> bool| {
-        placement::place_volume(catalogue, (&observed, limits), request, stripes, near, open)
+        placement::place_volume(catalogue, (&observed, limits), request, stripes, wishes, open)
     };
     let second = place(&connected).or_else(|_| place(&usable));
     // If too few disks are healthy, fall back to the first choice, whose disks may return.
@@ -450,7 +463,10 @@ pub(super) async fn resize(
     check_size(resize.size_bytes)?;
     let volume = preconditions::volume(cluster, name, expect).await?;
     let command = Command::Resize { volume: volume.id, size_bytes: resize.size_bytes };
-    preconditions::propose(cluster, &volume, expect, command).await?;
+    match volume.reserve {
+        true => provisioning::claim_and_propose(cluster, &volume, expect, command).await?,
+        false => drop(preconditions::propose(cluster, &volume, expect, command).await?),
+    }
     let overcommit = stripes::overcommit_warning(cluster, volume.id, resize.size_bytes);
     Ok(both(overcommit, Some(wait_resized(cluster, &volume, resize.size_bytes).await.to_owned())))
 }

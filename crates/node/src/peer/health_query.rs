@@ -126,6 +126,12 @@ pub(crate) enum TaskKind {
     Upgrade,
     ClockSkew,
     FutureTime,
+    /// The only replica of a volume shares a node with its spread group.
+    SharedNode,
+    /// A spread group is unmet in a way that no single node's loss turns into data loss.
+    SpreadGroup,
+    Locality,
+    Reservation,
 }
 
 /// Work that was requested and has not finished.

@@ -135,7 +135,8 @@ impl PeerQuery {
                 | DiagnosticsQuery::MapCaches,
             ) => FeatureLevel::V6,
             Self::Backup(_) | Self::Diagnostics(_) => FeatureLevel::V5,
-            Self::Stopping { .. } | Self::SharedSpace(super::SpaceQuery::MakeRoom(..)) => {
+            Self::Stopping { .. }
+            | Self::SharedSpace(super::SpaceQuery::MakeRoom(..) | super::SpaceQuery::Reserved(_)) => {
                 FeatureLevel::V8
             }
             Self::AddDisk { .. } | Self::SharedSpace(_) | Self::Portals => FeatureLevel::V6,

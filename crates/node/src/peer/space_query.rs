@@ -1,9 +1,10 @@
 //! The queries about shared space, which need feature level 6. Their encoding is positional, so a
 //! released variant never changes.
 
-use holdfast_replica::{Deletion, ReplicaLayers};
-use holdfast_types::{DiskId, SnapshotId, StripeId};
+use holdfast_replica::{ClaimPurpose, Deletion, ReplicaLayers};
+use holdfast_types::{DiskId, DriveId, SnapshotId, StripeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A query to a node's disks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,49 @@ pub(crate) enum SpaceQuery {
     Written(DiskId, SnapshotId),
     /// Asks the trash to make room for the named volume. It needs feature level 8.
     MakeRoom(DiskId, Room, holdfast_meta::VolumeName),
+    /// It needs feature level 8.
+    Reserved(ReservedQuery),
+}
+
+/// A query about reserved space (ADR 0111).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ReservedQuery {
+    /// Makes or renews a claim, if it fits.
+    Claim(SpaceClaim),
+    Release(SpaceClaim),
+    /// Lists the reserved bytes that each disk lacks.
+    Shortfalls,
+}
+
+/// The space that one volume needs on one drive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SpaceClaim {
+    pub(crate) drive: DriveId,
+    #[serde(with = "EncodedPurpose")]
+    pub(crate) purpose: ClaimPurpose,
+    /// The bytes of each full replica on each part.
+    pub(crate) parts: BTreeMap<DiskId, Vec<(StripeId, u64)>>,
+}
+
+/// A drive's answer to a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ClaimState {
+    Held,
+    /// The space exists, and is being allocated.
+    Growing,
+    Short {
+        needed_bytes: u64,
+        missing_bytes: u64,
+    },
+    /// The drive has failed, or cannot be measured.
+    Unknown,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ClaimPurpose")]
+enum EncodedPurpose {
+    Size,
+    Snapshot,
 }
 
 /// What waits for the trash to give way.
@@ -25,6 +69,8 @@ pub(crate) enum Room {
     Replica(u64),
     /// A snapshot, a clone or a revert of this stripe, or the marker of its restore.
     Snapshot(StripeId),
+    /// A claim of reserved space that lacks this many bytes.
+    Reservation(u64),
 }
 
 /// The response to a [`SpaceQuery`].
@@ -32,6 +78,8 @@ pub(crate) enum Room {
 pub(crate) enum SpaceResponse {
     Layers(Vec<(DiskId, Vec<ReplicaLayers>)>),
     Bytes(Option<u64>),
+    Claim(ClaimState),
+    Shortfalls(Vec<(DiskId, u64)>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -56,6 +56,7 @@ pub(super) async fn space(
     let shard = &cluster.shard;
     Ok(match query {
         SpaceQuery::Layers => SpaceResponse::Layers(shard.read_disks(|it| it.layers()).await?),
+        SpaceQuery::Reserved(query) => super::reserved::answer(cluster, query).await?,
         SpaceQuery::Freed(disk, deletion) => {
             SpaceResponse::Bytes(Some(shard.preview_deletion(disk, deletion).await??))
         }

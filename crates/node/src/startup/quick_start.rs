@@ -57,6 +57,8 @@ pub(crate) async fn start(
             encrypted: false,
             allow_degraded: false,
             source: None,
+            spread_group: None,
+            reserve: false,
             qos: Default::default(),
         };
         api::volumes::create(context, create).await.map_err(failed)?;

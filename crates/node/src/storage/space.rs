@@ -47,7 +47,8 @@ pub(crate) async fn of_disks(
     let disks = shard.gather(move |shard| shard.space(only.as_deref())).await?;
     let mut found = Vec::new();
     for (disk, path, space) in disks {
-        let growth_bytes = space.growth_bytes.min(file_system_free_bytes(path.into()).await);
+        let growth_bytes =
+            space.growth_bytes.min(file_system_free_bytes(path.into()).await.unwrap_or(0));
         found.push(SpaceReport {
             disk,
             used_bytes: space.used_bytes,
@@ -85,13 +86,13 @@ pub(crate) fn by_drive(mut parts: Vec<SpaceReport>) -> Vec<SpaceReport<DriveId>>
 }
 
 /// The free bytes of a disk's file system. A block device has no such limit, and returns
-/// `u64::MAX`.
-async fn file_system_free_bytes(path: PathBuf) -> u64 {
+/// `u64::MAX`. A file system that hangs returns `None`.
+pub(crate) async fn file_system_free_bytes(path: PathBuf) -> Option<u64> {
     let measure = |path: &Path| match path.metadata() {
         Ok(found) if !found.is_dir() => u64::MAX,
         _ => size_and_free(path).map_or(0, |(_, free)| free),
     };
-    in_time(path, measure).await.unwrap_or(0)
+    in_time(path, measure).await
 }
 
 /// Runs one measurement of a path at a time, so that a hung file system takes one thread and not the

@@ -3,17 +3,19 @@
 use crate::disk_store::DiskStore;
 use crate::store::SlotStore;
 use holdfast_types::{BLOCK_BYTES, ReplicaId, SLOT_BYTES, SnapshotId, StripeId};
+use std::collections::BTreeMap;
 
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes used by data and maps, or reserved for logged records.
+    /// Bytes used by data and maps, or kept for logged records and for reserved volumes.
     pub used_bytes: u64,
     /// Bytes available for new data without growing.
     pub free_bytes: u64,
     /// Bytes that growth could add, if the underlying storage has them.
     pub growth_bytes: u64,
-    /// The applied data of each replica and its snapshots. Shared data counts once.
+    /// The applied data of each replica and its snapshots, and the rest of its reservation. Shared
+    /// data counts once.
     pub replicas: Vec<(ReplicaId, u64)>,
 }
 
@@ -78,11 +80,22 @@ impl DiskStore {
     pub fn disk_space_of(&self, volumes: &[StripeId]) -> DiskSpace {
         let store = &self.storage.store;
         let used = store.used_blocks(volumes).into_iter();
+        let owed = self.storage.earmarks.owed().iter();
+        let owed: BTreeMap<_, _> = owed
+            .filter_map(|(id, slots)| Some((store.volume(*id)?.replica, slot_bytes(*slots))))
+            .collect();
+        let (earmarked, backed) =
+            (self.unwritten_earmarks(), self.storage.available_or_earmarked());
+        let free =
+            if self.creditor().grants_slots() { backed.saturating_sub(earmarked) } else { 0 };
+        let growth = SlotStore::promised(store.available_growth_slots());
         DiskSpace {
-            used_bytes: slot_bytes(store.taken_slots() + self.storage.space.reserved()),
-            free_bytes: slot_bytes(self.creditor().credits_now().slots),
-            growth_bytes: slot_bytes(SlotStore::promised(store.available_growth_slots())),
-            replicas: used.map(|(replica, blocks)| (replica, bytes(blocks))).collect(),
+            used_bytes: slot_bytes(store.taken_slots() + self.storage.space.reserved() + earmarked),
+            free_bytes: slot_bytes(free),
+            growth_bytes: slot_bytes(growth.saturating_sub(earmarked.saturating_sub(backed))),
+            replicas: used
+                .map(|(id, blocks)| (id, bytes(blocks) + owed.get(&id).unwrap_or(&0)))
+                .collect(),
         }
     }
 
@@ -127,7 +140,8 @@ impl DiskStore {
         let all = store.volumes().filter_map(|state| {
             let (own, layers) = store.layers(state.volume)?;
             let layers = layers.into_iter().map(|(id, blocks)| (id, bytes(blocks)));
-            Some((state.replica, bytes(own), layers.collect()))
+            let owed = self.storage.earmarks.owed().get(&state.volume).copied().unwrap_or(0);
+            Some((state.replica, bytes(own) + slot_bytes(owed), layers.collect()))
         });
         all.collect()
     }
@@ -137,6 +151,6 @@ fn bytes(blocks: u64) -> u64 {
     blocks.saturating_mul(BLOCK_BYTES as u64)
 }
 
-fn slot_bytes(slots: u64) -> u64 {
+pub(super) fn slot_bytes(slots: u64) -> u64 {
     slots.saturating_mul(SLOT_BYTES as u64)
 }

@@ -404,10 +404,11 @@ impl FillHandler<'_> {
                 continue;
             }
             // Even a tombstone may need space for a new map page.
-            let has_space = self.storage.available() > 0 || here.is_some();
+            let has_slot = self.storage.unclaimed_for(task.target.map) > 0;
+            let has_space = has_slot || self.storage.available() > 0 || here.is_some();
             let plan = match copy.mask | copy.kept {
                 0 => has_space.then_some(SlotFillPlan::Tombstone),
-                _ if self.storage.unclaimed() > 0 || frees && self.storage.can_exchange() => {
+                _ if has_slot || frees && self.storage.can_exchange() => {
                     self.storage.store.alloc_run(1).map(|run| SlotFillPlan::Move(run.start))
                 }
                 _ => None,

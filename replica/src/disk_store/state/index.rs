@@ -200,6 +200,11 @@ impl SlotIndex {
             .map(|node| node.lsn)
     }
 
+    /// Returns the number of entries.
+    pub(crate) fn slot_count(&self) -> u64 {
+        self.slots.len() as u64
+    }
+
     /// Iterates over the entries. A slot has none if its only records discard all of it.
     pub(crate) fn slots(&self) -> impl Iterator<Item = (SlotNo, &SlotEntry)> {
         self.slots.iter().map(|(slot, entry)| (*slot, entry))

@@ -522,6 +522,10 @@ impl Replica {
             let pages = super::snapshot_ops::pages_shared_by(op, self.volume, &storage.store);
             self.snapshot_ops.push(lsn, op, pages);
             storage.space.expect_pages(pages);
+            if self.snapshot_ops.last_barrier() == Some(lsn) {
+                // From here on, the barrier itself keeps the slots earmarked.
+                storage.earmarks.release((self.volume, super::earmarks::ClaimPurpose::Snapshot));
+            }
             storage.store.enable_snapshots();
         }
         let (Some(range), Some(effect)) = (op.range(), op.effect()) else { return };

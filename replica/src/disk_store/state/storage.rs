@@ -4,6 +4,7 @@
 use crate::disk_store::{
     SpareSpace,
     state::{
+        earmarks::Earmarks,
         health::DiskStoreHealth,
         output::OutputQueues,
         reclaim::ReclaimTimer,
@@ -30,6 +31,7 @@ pub(crate) struct Storage {
     pub(crate) store: SlotStore,
     pub(crate) space: SlotReservations,
     pub(crate) reserves: ReserveCalls,
+    pub(crate) earmarks: Earmarks,
     pub(crate) waiters: Waiters,
     /// The available slots that remote engines hold as credits.
     pub(crate) lent: u64,
@@ -51,6 +53,7 @@ impl Storage {
             reserves: ReserveCalls::default(),
             waiters: Waiters::default(),
             lent: 0,
+            earmarks: Earmarks::default(),
             deleted: Vec::new(),
             is_surplus_awaited: false,
             reclaim_timer: ReclaimTimer::new(spare),
@@ -92,9 +95,33 @@ impl Storage {
         self.waiters.add(map, self.store.leaf_no(map, slot), slot, waiter);
     }
 
-    /// Returns the number of free slots that are not reserved.
+    /// Returns the number of free slots that are neither reserved nor earmarked.
     pub(crate) fn available(&self) -> u64 {
+        self.store.free_slots().saturating_sub(self.reserved_slots() + self.earmarks.withheld())
+    }
+
+    /// Like [`Self::available`], but includes the earmarked slots.
+    pub(crate) fn available_or_earmarked(&self) -> u64 {
         self.store.free_slots().saturating_sub(self.reserved_slots())
+    }
+
+    /// Like [`Self::unclaimed`], but includes the earmarked slots if `map` may take them.
+    pub(crate) fn unclaimed_for(&self, map: MapId) -> u64 {
+        match map {
+            MapId::Head(volume) if self.earmarks.covers(volume) => {
+                self.available_or_earmarked().saturating_sub(self.claimed())
+            }
+            _ => self.unclaimed(),
+        }
+    }
+
+    /// Updates the earmarks. Call this before the slots that a checkpoint has freed are given away.
+    pub(crate) fn review_earmarks(&mut self, replicas: &ReplicaTable) {
+        self.earmarks.count(replicas, &self.store);
+        // Other volumes keep half a step while the data area grows.
+        let spare = self.available_or_earmarked().saturating_sub(self.store.growth_step() / 2);
+        self.earmarks.withhold(if self.store.is_at_limit() { u64::MAX } else { spare });
+        self.store.set_earmarked_slots(self.earmarks.wanted());
     }
 
     /// Returns the available slots that are not lent to any engine.
@@ -121,7 +148,7 @@ impl Storage {
 
     /// Whether an apply pass may redirect the blocks of one more slot.
     pub(crate) fn can_redirect(&self) -> bool {
-        self.store.can_redirect(self.reserved_slots() + self.claimed())
+        self.store.can_redirect(self.reserved_slots() + self.claimed() + self.earmarks.withheld())
     }
 
     fn reserved_slots(&self) -> u64 {
@@ -217,6 +244,7 @@ impl Storage {
     pub(crate) fn tick(&mut self, now_ms: u64) {
         self.reclaim_timer.tick();
         self.reserves.tick(now_ms);
+        self.earmarks.expire(now_ms);
         self.store.tick(now_ms);
         if now_ms.saturating_sub(self.growth_tried_ms) >= RETRY_GROWTH_MS {
             self.growth_tried_ms = now_ms;

@@ -10,7 +10,7 @@ use crate::disk_store::{
     },
     write::append::Appender,
 };
-use crate::store::MapLookup;
+use crate::store::{MapId, MapLookup};
 use holdfast_types::SLOT_BLOCKS;
 use holdfast_wire::{
     Credits, ENCRYPTED_DISCARD_SLOTS_MAX, Record, RecordOp, Refusal, snapshot::SnapshotOp,
@@ -119,9 +119,10 @@ impl Appender<'_> {
                 lacking.insert((barriers, slot));
             }
         }
-        if lacking.len() as u64 > self.storage.unclaimed() {
+        let head = MapId::Head(replica.volume);
+        if lacking.len() as u64 > self.storage.unclaimed_for(head) {
             self.storage.review_reserved(self.replicas);
-            if lacking.len() as u64 > self.storage.unclaimed() {
+            if lacking.len() as u64 > self.storage.unclaimed_for(head) {
                 return Err(self.storage.space.refuse());
             }
         }

@@ -48,11 +48,15 @@ impl CreditCalculator<'_> {
             wal_bytes = wal_bytes.max(Credits::discard_wal_bytes(DISCARD_BLOCKS_MAX));
         }
         let dead = self.health.is_dead();
-        let is_starved = self.health.full.is_starved(unapplied);
         Credits {
-            slots: if dead || is_starved { 0 } else { self.storage.available() },
+            slots: if self.grants_slots() { self.storage.available() } else { 0 },
             wal_bytes: if dead { 0 } else { wal_bytes },
         }
+    }
+
+    /// Whether the disk can use its free slots.
+    pub(crate) fn grants_slots(&self) -> bool {
+        !self.health.is_dead() && !self.health.full.is_starved(self.replicas.totals().unapplied)
     }
 
     /// Returns the credits of one volume. Several engines may spend theirs concurrently, so the WAL

@@ -8,8 +8,12 @@ use crate::disk_store::{
         replicas::ReplicaTable, reserve_calls::ReserveCall, storage::Storage, waiters::Waiter,
     },
 };
-use crate::store::MapLookup;
+use crate::store::{MapId, MapLookup};
 use holdfast_types::{BlockRange, StripeId};
+
+/// A volume with reserved space waits for this many times as many checkpoints. Its slots exist, but
+/// the calls before it may take what each checkpoint returns.
+const EARMARKED_PATIENCE: u8 = 32;
 
 /// Handles reservation calls.
 pub(crate) struct ReserveHandler<'a> {
@@ -62,13 +66,14 @@ impl ReserveHandler<'_> {
                             self.storage.store.is_writable(replica.volume, &map)
                         }
                     };
-            if !has_phys && self.storage.unclaimed() == 0 {
+            let volume = replica.volume;
+            if !has_phys && self.storage.unclaimed_for(MapId::Head(volume)) == 0 {
                 self.note_granted(number, granted);
-                if self.may_find_space(number) {
+                if self.may_find_space(number, volume) {
                     return self.storage.reserves.short.push(number);
                 }
                 self.storage.review_reserved(self.replicas);
-                if self.storage.unclaimed() == 0 {
+                if self.storage.unclaimed_for(MapId::Head(volume)) == 0 {
                     return self.park_or_deny(number);
                 }
             }
@@ -91,9 +96,10 @@ impl ReserveHandler<'_> {
     }
 
     /// Whether waiting can help: something is being freed, or the disk can grow.
-    fn may_find_space(&mut self, number: usize) -> bool {
+    fn may_find_space(&mut self, number: usize, volume: StripeId) -> bool {
         let Some(call) = self.storage.reserves.calls.get_mut(number) else { return false };
-        let checkpoints = call.checkpoints;
+        let patience = if self.storage.earmarks.covers(volume) { EARMARKED_PATIENCE } else { 1 };
+        let checkpoints = call.checkpoints / patience;
         let applying = self.apply_phase.is_under_way(self.replicas);
         self.storage.may_free_space(self.health, applying, checkpoints)
     }

@@ -97,6 +97,19 @@ def snapshots(test):
     test.do("attach_volume", "db", node="node1")
 
 
+def provisioning(test):
+    test.do("set_defaults", overcommit_percent=100)
+    test.do("create_volume", name="huge", size_bytes=64 << 40, stripes=stripes, refused=409)
+    test.do("set_defaults", overcommit_percent=0)
+    test.do("create_volume", name="kept", size_bytes=12 * MIB, stripes=stripes, spread_group="pg", reserve=True)
+    test.until(is_healthy, "show_volume", "kept")
+    test.do("resize_volume", "kept", size_bytes=24 * MIB)
+    test.do("set_placement", "kept", spread_group="none", reserve=False)
+    test.do("set_placement", "kept", spread_group="a b", refused=400)
+    test.do("set_placement", "kept", spread_group="other", reserve=True)
+    delete(test, "kept")
+
+
 def backups(test):
     def has_ended(transfers):
         return all(it["kind"] != "restore" for it in transfers)
@@ -184,4 +197,4 @@ def nodes(test):
     test.do("forget_node", lambda it: it.get("list_removed_nodes")[0]["id"])
 
 
-CHAPTERS = [volumes, snapshots, backups, trash, disks, nodes, security]
+CHAPTERS = [volumes, snapshots, provisioning, backups, trash, disks, nodes, security]

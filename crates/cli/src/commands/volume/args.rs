@@ -2,8 +2,8 @@
 
 use crate::{
     args::{
-        ApiArgs, CallArgs, DataSource, ExpectArgs, PlaceVolumeArgs, ProtectArgs, QosArgs,
-        RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed,
+        ApiArgs, CallArgs, DataSource, ExpectArgs, PlaceVolumeArgs, ProtectArgs, ProvisioningArgs,
+        QosArgs, RebalanceArgs, RequiredTags, RestoreArgs, VolumeSize, ZonesArg, typed,
         values::{block_size, volume_or_view},
     },
     commands::{
@@ -121,7 +121,7 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         call: CallArgs,
     },
-    /// Set a volume's placement rules: tags, zones and a local replica.
+    /// Set a volume's tags, zones, local replica, spread group and reserved space.
     ///
     /// Replicas that violate the rules move online. The change is refused if too few disks satisfy
     /// the rules.
@@ -249,7 +249,7 @@ impl VolumeOnNodeArgs {
 pub(crate) struct VolumeCreateArgs {
     /// The volume's name: 1 to 63 characters of a-z, 0-9 and '-', starting with a letter or digit.
     pub(crate) name: VolumeName,
-    /// The volume's size, such as 10GiB. Space is allocated only when it is written.
+    /// The volume's size, such as 10GiB. Without --reserve, only written data takes space.
     #[arg(long, value_name = "SIZE", allow_hyphen_values = true)]
     pub(crate) size: VolumeSize,
     #[command(flatten)]
@@ -285,6 +285,8 @@ pub(crate) struct VolumeOptions {
     #[arg(long)]
     pub(crate) encrypted: bool,
     #[command(flatten)]
+    pub(crate) provisioning: ProvisioningArgs,
+    #[command(flatten)]
     pub(crate) qos: QosArgs,
 }
 
@@ -300,6 +302,8 @@ impl VolumeOptions {
             tags: self.tags.as_ref().map(|tags| tags.0.clone()).unwrap_or_default(),
             zones: (self.zones == ZonesArg::Hard).then_some(ZoneRule::Hard),
             encrypted: self.encrypted,
+            spread_group: self.provisioning.spread_group.clone(),
+            reserve: self.provisioning.reserve,
             qos: self.qos.into(),
             ..CreateVolume::default()
         }
@@ -323,6 +327,8 @@ pub(crate) struct CloneArgs {
     /// background instead of sharing it [default: as for the source]
     #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=holdfast_types::STRIPES_MAX.into()))]
     pub(crate) stripes: Option<u8>,
+    #[command(flatten)]
+    pub(crate) provisioning: ProvisioningArgs,
     #[command(flatten)]
     pub(crate) qos: QosArgs,
     #[command(flatten)]

@@ -24,6 +24,8 @@ pub(crate) struct Cluster {
     pub(crate) defaults_to_two_copies: bool,
     /// See [`crate::Catalogue::default_trash_s`].
     pub(crate) default_trash_s: Option<u64>,
+    /// See [`crate::Catalogue::overcommit_percent`].
+    pub(crate) overcommit_percent: Option<u32>,
     /// See [`crate::Catalogue::last_gap`].
     pub(crate) outdated_at: crate::Incarnation,
 }
@@ -43,5 +45,6 @@ fields!(Cluster {
         17 => forgotten,
         40 => outdated_at,
         57 => default_trash_s,
+        80 => overcommit_percent,
     }
 });

@@ -83,6 +83,10 @@ pub struct Volume {
     pub qos: Qos,
     /// Whether reads may overflow from a busy replica to one in another zone.
     pub cross_zone_reads: bool,
+    /// The group whose members avoid each other's nodes and zones. Its name has the form of a tag.
+    pub spread_group: Option<crate::Tag>,
+    /// Whether the user has asked for reserved space. See [`Self::has_reserved_space`].
+    pub reserve: bool,
     /// Whether the catalogue rejects the volume's deletion.
     pub deletion_protection: bool,
     /// Rises whenever the volume enters or leaves the trash, or gets a new term, and is odd while
@@ -138,6 +142,8 @@ impl From<VolumeSummary> for Volume {
             jobs: ViewJobs::default(),
             qos: Qos::default(),
             cross_zone_reads: false,
+            spread_group: None,
+            reserve: false,
             deletion_protection: false,
             trash_version: 0,
             nvme_paths: BTreeSet::new(),

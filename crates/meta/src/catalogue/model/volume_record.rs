@@ -122,6 +122,8 @@ impl Volume {
         write_optional(out, 69, &self.backups.branch);
         write_optional(out, 70, &self.backups.epoch_offset);
         write_optional(out, 71, &self.cross_zone_reads);
+        write_optional(out, 80, &self.spread_group);
+        write_optional(out, 81, &self.reserve);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -169,6 +171,8 @@ impl Volume {
             labels: records.optional(31)?,
             qos: records.optional(39)?,
             cross_zone_reads: records.optional(71)?,
+            spread_group: records.optional(80)?,
+            reserve: records.optional(81)?,
             deletion_protection: records.optional(56)?,
             trash_version: records.optional(59)?,
             nvme_paths: records.optional(57)?,

@@ -359,6 +359,8 @@ fn build_create_request(
         encrypted: request.encrypted.unwrap_or(stored.encrypted),
         allow_degraded: true,
         source: None,
+        spread_group: None,
+        reserve: false,
         qos: Default::default(),
     })
 }

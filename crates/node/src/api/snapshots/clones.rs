@@ -69,6 +69,7 @@ async fn create_new(
         };
         return Box::pin(create_copy(context, create, &volume, snapshot)).await;
     }
+    let settings = crate::api::provisioning::initial(&context.cluster, create).await?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
         None => take_snapshot(&context.cluster, &volume, &SnapshotLabel::default()).await?,
@@ -87,6 +88,7 @@ async fn create_new(
         }
         let new = NewClone { snapshot: snapshot.id, volume: with_members(wanted, members), rules };
         let mut new = new.creation();
+        new.settings.extend(settings);
         new.settings
             .extend(has_default_minimum.then_some(holdfast_meta::InitialSetting::DefaultMinimum));
         new.settings.extend(crate::api::qos::initial(create.qos));

@@ -38,6 +38,7 @@ struct Finder<'a> {
 
 pub(super) async fn unfinished(context: &NodeContext, view: &ClusterView) -> Tasks {
     let blockers = context.cluster.meta.level_blockers().await;
+    let shortfalls = super::provisioning::shortfalls(&context.cluster).await;
     let (catalogue, evidence) = (&*view.catalogue, &view.evidence);
     let mut finder = Finder { context, catalogue, evidence, tasks: Tasks::new() };
     let blockers: Vec<_> = blockers.iter().map(ToString::to_string).collect();
@@ -62,6 +63,13 @@ pub(super) async fn unfinished(context: &NodeContext, view: &ClusterView) -> Tas
     finder.snapshots();
     catalogue.volumes().filter(|it| !it.is_internal()).for_each(|volume| finder.steps(volume));
     finder.future_times();
+    for (drive, bytes) in shortfalls {
+        let state = format!("it lacks {}", holdfast_types::size::show(bytes));
+        finder.add(Subject::Disk(drive), TaskKind::Reservation, state, ());
+    }
+    for (volume, kind, state) in super::provisioning::unmet(catalogue) {
+        finder.add(Subject::Volume(volume), kind, state, ());
+    }
     // Nodes of earlier releases copy the tasks, and cannot decode these kinds.
     if catalogue.feature_level() < FeatureLevel::V7 {
         finder.tasks.retain(|(_, kind), _| *kind <= TaskKind::Upgrade);

@@ -161,6 +161,7 @@ impl ClusterView {
             relays: stripe.volume.relays.iter().copied().collect(),
             is_shown: !stripe.volume.is_internal() && !stripe.volume.is_in_trash(),
             is_writable: stripe.volume.attached.is_some_and(|attached| !attached.read_only),
+            is_reserved: stripe.volume.has_reserved_space(),
             awaits_revert: stripe.volume.revert.is_some(),
             missing_stripes: stripe.volume.missing_stripes().map(|it| it.place().index).collect(),
             not_serving: self.why_not_serving(stripe),

@@ -13,7 +13,7 @@ use holdfast_meta::{
     Catalogue, ProposeError, Rejected, Snapshot, SnapshotChange, SnapshotLabel, SnapshotPart,
     SnapshotRejection, SnapshotStage, Volume, VolumeName,
 };
-use holdfast_replica::REPLICAS_PER_DISK_MAX;
+use holdfast_replica::{ClaimPurpose, REPLICAS_PER_DISK_MAX};
 use holdfast_types::{Backoff, Epoch, Lsn, SnapshotId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::{
@@ -38,6 +38,8 @@ pub(crate) enum CreateError {
     Propose(#[from] ProposeError),
     #[error("too few disks of volume {0} have enough free space")]
     NoSpace(VolumeName),
+    #[error("cannot take the snapshot: {0}")]
+    Reserved(String),
     #[error("a majority of the replicas of volume {0} is not available: {1}")]
     NoQuorum(VolumeName, SnapshotCallError),
     #[error("the engine of volume {0} did not take the snapshot: {1}")]
@@ -89,15 +91,39 @@ async fn attempt(
     let volume = |id: &VolumeId| catalogue.volume(*id).cloned().ok_or(Rejected::NoVolume(*id));
     let volumes = ids.iter().map(volume).collect::<Result<Vec<_>, _>>()?;
     let existing = existing(&catalogue, &volumes, label)?;
-    let mut snapshots: Vec<_> = existing.iter().map(|it| it.id).collect();
+    let snapshots: Vec<_> = existing.iter().map(|it| it.id).collect();
     if existing.is_empty() {
         volumes.iter().try_for_each(|volume| catalogue.check_new_snapshot(volume, label))?;
     } else if existing.iter().all(|it| it.lsn().is_some()) {
         return Ok(snapshots);
     }
+    let mut claims = Vec::new();
+    let result = async {
+        for volume in &volumes {
+            let claimed = cluster.claim(volume, ClaimPurpose::Snapshot).await;
+            claims.push(claimed.map_err(CreateError::Reserved)?);
+        }
+        take(cluster, &volumes, label, snapshots).await
+    };
+    let result = result.await;
+    if result.is_err() {
+        for claim in claims {
+            claim.release(cluster).await;
+        }
+    }
+    result
+}
+
+/// Completes the intents in `snapshots`, or new ones if there are none.
+async fn take(
+    cluster: &Cluster,
+    volumes: &[Volume],
+    label: &SnapshotLabel,
+    mut snapshots: Vec<SnapshotId>,
+) -> Result<Vec<SnapshotId>, CreateError> {
     each(volumes.iter().map(|volume| check_space(cluster.clone(), volume.clone()))).await?;
     if snapshots.is_empty() {
-        snapshots = begin(cluster, &volumes, label).await?;
+        snapshots = begin(cluster, volumes, label).await?;
     }
     let result = complete(cluster, &snapshots).await;
     if result.is_err() {

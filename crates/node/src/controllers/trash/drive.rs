@@ -138,6 +138,7 @@ impl DriveTrash {
                 Room::Replica(bytes) => {
                     (shortfall_bytes(space, measured.limits, bytes), "a new replica")
                 }
+                Room::Reservation(bytes) => (bytes, "the reservation"),
                 // A disk that is not full refuses a snapshot for a reason that no purge removes.
                 Room::Snapshot(_) => (u64::from(is_full), "a snapshot"),
             };

@@ -105,7 +105,7 @@ async fn open_requests(cluster: &Cluster) -> RoomRequests {
     for (disk, (room, name, at)) in requests {
         let is_open = match room {
             _ if at.elapsed() >= REQUEST_MAX => false,
-            Room::Replica(_) => true,
+            Room::Replica(_) | Room::Reservation(_) => true,
             Room::Snapshot(volume) => {
                 matches!(cluster.shard.has_space_for_snapshot(disk, volume).await, Ok(false))
             }

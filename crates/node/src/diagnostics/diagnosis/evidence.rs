@@ -108,6 +108,7 @@ pub(crate) struct StripeEvidence {
     pub(crate) is_shown: bool,
     /// Whether the volume is attached for writing.
     pub(crate) is_writable: bool,
+    pub(crate) is_reserved: bool,
     pub(crate) awaits_revert: bool,
     /// The indexes of the volume's stripes of which no replica has been found.
     pub(crate) missing_stripes: Vec<u8>,

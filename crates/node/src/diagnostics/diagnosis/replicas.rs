@@ -209,8 +209,13 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
 fn space(report: &mut Report<'_>, volume: &StripeEvidence) {
     let evidence = report.evidence;
     let voters = || volume.replicas.iter().filter(|replica| replica.voter);
-    let full = || voters().filter(|replica| replica.lacks_space(evidence));
-    let usable = voters().filter(|it| it.is_available() && !it.lacks_space(evidence)).count();
+    let lacks_space = |it: &ReplicaEvidence| {
+        let shortfall = (crate::peer::Subject::Disk(it.disk), crate::peer::TaskKind::Reservation);
+        it.lacks_space(evidence)
+            && (!volume.is_reserved || evidence.history.tasks.contains_key(&shortfall))
+    };
+    let full = || voters().filter(|it| lacks_space(it));
+    let usable = voters().filter(|it| it.is_available() && !lacks_space(it)).count();
     if !volume.is_writable || full().next().is_none() || usable * 2 > voters().count() {
         return;
     }

@@ -68,6 +68,38 @@ fn rule(kind: TaskKind) -> Option<Rule> {
             summary: "The replicas of volume {} are not moving to where they should be.",
             remedy: see_volume,
         },
+        TaskKind::SharedNode | TaskKind::SpreadGroup => Rule {
+            cause: Cause::SpreadGroup,
+            after_s: STEP_S / 2,
+            category: "volumes that are not spread",
+            summary: "Volume {} is not apart from the other members of its spread group.",
+            remedy: |_| {
+                "Add or uncordon a node with free space, in another zone if the cluster has zones. \
+                 The replicas then move by themselves."
+                    .to_owned()
+            },
+        },
+        TaskKind::Locality => Rule {
+            cause: Cause::Locality,
+            after_s: STEP_S / 2,
+            category: "volumes without a local replica",
+            summary: "Volume {} has no replica on the node that uses it.",
+            remedy: |_| {
+                "Use the volume on a node that has a disk with free space, and that its tags, zones \
+                 and spread group allow. Until then, its reads cross the network."
+                    .to_owned()
+            },
+        },
+        TaskKind::Reservation => Rule {
+            cause: Cause::Reservation,
+            after_s: STEP_S / 2,
+            category: "disks that lack reserved space",
+            summary: "Disk {} cannot keep all of its reserved space.",
+            remedy: |_| {
+                "Delete volumes, snapshots or other files on its file system, or add a disk."
+                    .to_owned()
+            },
+        },
         TaskKind::EngineMove => Rule {
             cause: Cause::Stalled,
             after_s: STEP_S,
@@ -225,6 +257,11 @@ pub(super) fn stalled(report: &mut Report<'_>) {
     for ((subject, kind), task) in &evidence.history.tasks {
         let Some(rule) = rule(*kind) else { continue };
         let severity = match kind {
+            TaskKind::SpreadGroup | TaskKind::Locality
+                if idle_s(evidence, task) >= rule.after_s =>
+            {
+                Severity::Info
+            }
             _ if idle_s(evidence, task) >= rule.after_s => Severity::Warning,
             TaskKind::Upgrade => Severity::Info,
             _ => continue,

@@ -8,6 +8,7 @@ use crate::controllers::{
 };
 use holdfast_backup::{Error, Result};
 use holdfast_meta::{BackupChange, Inflow, InflowGuard, InflowStage};
+use holdfast_replica::ClaimPurpose;
 use holdfast_types::{SnapshotId, advice};
 
 /// The state of an inflow according to the replicas' markers.
@@ -101,6 +102,8 @@ impl Task<'_> {
         let (id, replicas) =
             (SnapshotId::random().on(self.engine.volume.first_stripe().place()), self.replicas());
         replicas.check_space().await?;
+        let volume = replicas.record()?;
+        replicas.cluster.claim(&volume, ClaimPurpose::Snapshot).await.map_err(Error::Volume)?;
         // The marker is noted first, so that it is deleted even if this call is cancelled.
         self.markers.lock().push_back(id);
         replicas.create(id, Inflow { stage, ..self.inflow.clone() }.to_marker()).await?;

@@ -189,9 +189,9 @@ fn tasks() -> Vec<(Subject, TaskKind)> {
         }};
     }
     subjects! {
-        DiskIo => Subject::Disk(disk(2)),
+        DiskIo | Reservation => Subject::Disk(disk(2)),
         Rebuild | Placement | EngineMove | Deletion | Confirmation | Snapshot | Schedule | Backup
-            | Restore | Standby => Subject::Volume(DB),
+            | Restore | Standby | SharedNode | SpreadGroup | Locality => Subject::Volume(DB),
         TargetAccess | TargetCheck => Subject::Target("s3".to_owned()),
         KeyChange | Upgrade | FutureTime => Subject::Cluster,
         ClockSkew => Subject::Node(node(2)),

@@ -1,0 +1,133 @@
+//! Spread groups, reserved space and the limit on overcommitment (ADR 0111).
+
+use super::{Catalogue, IndexKey};
+use crate::{CommandOutcome, Drive, LifecyclePhase, Rejected, StripeRef, Tag, Volume};
+use holdfast_types::{DiskId, DriveId, VolumeId, size};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// A change of how volumes share disks. Log entries encode it by position, so variants are appended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProvisioningChange {
+    /// Sets [`Volume::spread_group`].
+    SpreadGroup(VolumeId, Option<Tag>),
+    /// Sets [`Volume::reserve`]. The proposer has claimed the space on the volume's disks.
+    Reserve(VolumeId, bool),
+    /// Sets [`Catalogue::overcommit_percent`].
+    Overcommit(Option<u32>),
+}
+
+impl Volume {
+    /// Whether the volume may still be filled, unlike a deleted volume or a snapshot view.
+    #[must_use]
+    pub fn is_provisioned(&self) -> bool {
+        self.phase == LifecyclePhase::Active && !self.is_retained() && !self.name.is_snapshot_view()
+    }
+
+    /// Whether its disks keep the space to fill and overwrite it.
+    #[must_use]
+    pub fn has_reserved_space(&self) -> bool {
+        self.reserve && self.is_provisioned()
+    }
+
+    /// The spread group in which the volume counts.
+    #[must_use]
+    pub fn active_group(&self) -> Option<&Tag> {
+        self.spread_group.as_ref().filter(|_| self.is_provisioned())
+    }
+}
+
+impl StripeRef<'_> {
+    /// The data of one replica when the volume is full.
+    #[must_use]
+    pub fn full_bytes(&self) -> u64 {
+        self.id.place().share_of(self.volume.size_bytes)
+    }
+}
+
+impl Catalogue {
+    /// The volumes that count in a spread group.
+    pub fn spread_group(&self, name: Tag) -> impl Iterator<Item = &Volume> {
+        self.volumes.find(IndexKey::Group(Arc::new(name)))
+    }
+
+    /// The stripes for which a disk keeps space.
+    pub fn reserved_on(&self, disk: DiskId) -> impl Iterator<Item = StripeRef<'_>> {
+        self.volumes.find_stripes(IndexKey::Reserved(disk))
+    }
+
+    /// The combined size of a drive's reserved replicas.
+    #[must_use]
+    pub fn reserved_bytes(&self, drive: DriveId) -> u64 {
+        self.bytes_on(drive, IndexKey::Reserved)
+    }
+
+    /// The combined size of a drive's replicas of [provisioned](Volume::is_provisioned) volumes.
+    #[must_use]
+    pub fn provisioned_bytes(&self, drive: DriveId) -> u64 {
+        self.bytes_on(drive, IndexKey::Disk) - self.bytes_on(drive, IndexKey::Unprovisioned)
+    }
+
+    fn bytes_on(&self, drive: DriveId, key: fn(DiskId) -> IndexKey) -> u64 {
+        let bytes: u128 = drive.parts().map(|it| self.volumes.totals(&key(it)).size_bytes).sum();
+        bytes.try_into().unwrap_or(u64::MAX)
+    }
+
+    /// The limit on each drive's provisioned bytes, in percent of its capacity.
+    #[must_use]
+    pub fn overcommit_percent(&self) -> Option<u32> {
+        self.cluster.overcommit_percent
+    }
+
+    /// The size that the limit on overcommitment still allows on a drive, if there is a limit.
+    #[must_use]
+    pub fn provisionable_bytes(&self, drive: &Drive) -> Option<u64> {
+        let limit = u128::from(drive.capacity_bytes) * u128::from(self.overcommit_percent()?) / 100;
+        Some(
+            u64::try_from(limit)
+                .unwrap_or(u64::MAX)
+                .saturating_sub(self.provisioned_bytes(drive.id)),
+        )
+    }
+
+    /// Checks that each replica of `volume` may add `bytes` to what its drive has provisioned.
+    pub(super) fn check_overcommit(&self, volume: &Volume, bytes: u64) -> Result<(), Rejected> {
+        let Some(percent) = self.overcommit_percent().filter(|_| volume.is_provisioned()) else {
+            return Ok(());
+        };
+        let mut added = BTreeMap::<DriveId, u64>::new();
+        volume.copies().for_each(|it| *added.entry(it.disk.drive()).or_default() += bytes);
+        for (drive, needed) in added.into_iter().filter_map(|it| Some((self.drive(it.0)?, it.1))) {
+            if let Some(left) = self.provisionable_bytes(drive).filter(|left| *left < needed) {
+                return Err(Rejected::NoPlacement(format!(
+                    "volume {} would add {} to disk {} of {}, but the limit on overcommitment of \
+                     {percent} % leaves {}; delete volumes, or raise the limit",
+                    volume.name,
+                    size::show(needed),
+                    drive.path,
+                    self.known_node(drive.node)?.name,
+                    size::show(left)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn change_provisioning(
+        &mut self,
+        change: &ProvisioningChange,
+    ) -> Result<CommandOutcome, Rejected> {
+        match change {
+            ProvisioningChange::SpreadGroup(id, name) => {
+                self.update(*id, |it| it.spread_group.clone_from(name))
+            }
+            ProvisioningChange::Reserve(id, reserve) => {
+                self.update(*id, |it| it.reserve = *reserve)
+            }
+            ProvisioningChange::Overcommit(percent) => {
+                self.cluster_mut().overcommit_percent = *percent;
+                Ok(CommandOutcome::Done)
+            }
+        }
+    }
+}

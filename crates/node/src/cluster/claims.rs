@@ -1,0 +1,205 @@
+//! Claims space on the drives of a reserved volume before a change that needs it (ADR 0111).
+
+use super::{Cluster, REPORT_MAX, Scope, name_of};
+use crate::peer::{
+    ClaimState, PeerQuery, PeerResponse, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
+};
+use holdfast_meta::{Command, Rejected, Volume, repair_controller::trash::may_free_nothing};
+use holdfast_replica::ClaimPurpose;
+use holdfast_types::{DriveId, NodeId, VolumeId, size};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// How long a drive may be short before that counts. It applies its log and ends deletions meanwhile.
+const SHORT_MAX: Duration = Duration::from_secs(3);
+/// How long a claim waits for a busy node, or for an allocation, which then continues by itself.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// How long it waits for the trash to give way, which takes a commit and a checkpoint.
+const TRASH_WAIT_MAX: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The claims that one change has made. They end by themselves when it takes effect.
+#[derive(Default)]
+pub(crate) struct Claims(Vec<(NodeId, SpaceClaim)>);
+
+struct Shortage {
+    drive: DriveId,
+    needed_bytes: u64,
+    missing_bytes: u64,
+}
+
+impl Claims {
+    fn of(volume: &Volume, purpose: ClaimPurpose) -> Self {
+        let mut drives = BTreeMap::new();
+        for stripe in volume.stripes() {
+            for copy in stripe.set.all() {
+                let (drive, parts) = (copy.disk.drive(), BTreeMap::new());
+                let (_, claim) = drives
+                    .entry(drive)
+                    .or_insert((copy.node, SpaceClaim { drive, purpose, parts }));
+                claim.parts.entry(copy.disk).or_default().push((stripe.id, stripe.full_bytes()));
+            }
+        }
+        Self(drives.into_values().collect())
+    }
+
+    async fn send(
+        &self,
+        cluster: &Cluster,
+        query: fn(SpaceClaim) -> ReservedQuery,
+    ) -> BTreeMap<DriveId, ClaimState> {
+        let mut asked = JoinSet::new();
+        for (node, claim) in self.0.clone() {
+            let (cluster, drive) = (cluster.clone(), claim.drive);
+            let query = PeerQuery::SharedSpace(SpaceQuery::Reserved(query(claim)));
+            asked.spawn(async move {
+                match cluster.query(node, query, REPORT_MAX).await {
+                    Ok(PeerResponse::SharedSpace(SpaceResponse::Claim(state))) => (drive, state),
+                    _ => (drive, ClaimState::Unknown),
+                }
+            });
+        }
+        asked.join_all().await.into_iter().collect()
+    }
+
+    /// Returns the space at once, because the change has failed.
+    pub(crate) async fn release(self, cluster: &Cluster) {
+        self.send(cluster, ReservedQuery::Release).await;
+    }
+}
+
+impl Cluster {
+    /// Claims the space that volume `id` will have reserved after `command`.
+    pub(crate) async fn claim_for(
+        &self,
+        id: VolumeId,
+        command: &Command,
+    ) -> Result<Claims, Rejected> {
+        let before = self.catalogue();
+        let mut after = (*before).clone();
+        after.apply(command)?;
+        let reserved = |it: &Volume| it.has_reserved_space().then_some(it.size_bytes);
+        let known = before.volume(id).and_then(reserved);
+        match after.volume(id) {
+            Some(volume) if reserved(volume) > known => {
+                self.claim(volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
+            }
+            _ => Ok(Claims::default()),
+        }
+    }
+
+    /// Claims space if `volume` is reserved. A majority of each stripe's voters must confirm it, and
+    /// no drive may be short. The error is a message with the numbers.
+    pub(crate) async fn claim(
+        &self,
+        volume: &Volume,
+        purpose: ClaimPurpose,
+    ) -> Result<Claims, String> {
+        if !volume.has_reserved_space() {
+            return Ok(Claims::default());
+        }
+        let claims = Claims::of(volume, purpose);
+        if let Err(message) = Box::pin(self.await_claims(volume, &claims)).await {
+            claims.release(self).await;
+            return Err(message);
+        }
+        Ok(claims)
+    }
+
+    async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
+        let (began, mut short_since, mut awaits_trash) = (Instant::now(), None, false);
+        loop {
+            let states = claims.send(self, ReservedQuery::Claim).await;
+            let short = shortages(&states);
+            if short.is_empty() {
+                short_since = None;
+                let is_late = began.elapsed() >= ANSWER_MAX;
+                let is_growing = states.values().any(|it| *it == ClaimState::Growing);
+                if is_confirmed(volume, &states) && (is_late || !is_growing) {
+                    return Ok(());
+                } else if is_late {
+                    return Err(format!(
+                        "too few disks of volume {} are available to reserve its space",
+                        volume.name
+                    ));
+                }
+            } else if short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
+                // A volume that is being undeleted displaces nothing, least of all itself.
+                let is_deleted = self.volume(volume.id).is_some_and(|it| it.is_retained());
+                if !is_deleted && is_confirmed(volume, &states) && self.trash_covers(&short).await {
+                    awaits_trash = true;
+                    for it in &short {
+                        let room = Room::Reservation(it.missing_bytes);
+                        self.request_room(it.drive.first_part(), room, &volume.name).await;
+                    }
+                }
+                if !awaits_trash || began.elapsed() >= TRASH_WAIT_MAX {
+                    return Err(self.describe_shortage(volume, &short[0]));
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether purges would end every shortage, so that no volume is purged in vain.
+    async fn trash_covers(&self, short: &[Shortage]) -> bool {
+        let catalogue = self.catalogue();
+        let (mut nodes, mut trash) = (BTreeSet::new(), BTreeSet::new());
+        for stripe in catalogue.expendable_stripes() {
+            for copy in stripe.set.all() {
+                if short.iter().any(|it| it.drive == copy.disk.drive())
+                    && !may_free_nothing(&catalogue, stripe.volume.id)
+                {
+                    nodes.insert(copy.node);
+                    trash.insert(copy.replica);
+                }
+            }
+        }
+        let spaces = self.disk_space(&Scope::everything(nodes)).await;
+        short.iter().all(|shortage| {
+            let parts = spaces.iter().filter(|it| it.disk.drive() == shortage.drive);
+            let held = parts.flat_map(|it| &it.replicas).filter(|it| trash.contains(&it.0));
+            // A disk promises eight ninths of its free space.
+            held.map(|it| it.1).sum::<u64>() / 9 * 8 >= shortage.missing_bytes
+        })
+    }
+
+    fn describe_shortage(&self, volume: &Volume, shortage: &Shortage) -> String {
+        let Shortage { drive, needed_bytes, missing_bytes } = *shortage;
+        let catalogue = self.catalogue();
+        let disk =
+            catalogue.drive(drive).map(|it| format!("{} of {}", it.path, name_of(self, it.node)));
+        format!(
+            "the reservation of volume {} would need {} more on disk {}, but only {} is free and \
+             unreserved; add disks, or delete volumes or snapshots",
+            volume.name,
+            size::show(if needed_bytes == 0 { missing_bytes } else { needed_bytes }),
+            disk.unwrap_or_else(|| drive.to_string()),
+            size::show(needed_bytes.saturating_sub(missing_bytes))
+        )
+    }
+}
+
+fn shortages(states: &BTreeMap<DriveId, ClaimState>) -> Vec<Shortage> {
+    let short = states.iter().filter_map(|(&drive, state)| match *state {
+        ClaimState::Short { needed_bytes, missing_bytes } => {
+            Some(Shortage { drive, needed_bytes, missing_bytes })
+        }
+        _ => None,
+    });
+    short.collect()
+}
+
+/// Whether a majority of each stripe's voters has answered.
+fn is_confirmed(volume: &Volume, states: &BTreeMap<DriveId, ClaimState>) -> bool {
+    volume.stripes.iter().map(|it| &it.set.members).all(|voters| {
+        let known = voters.iter().filter(|it| states[&it.disk.drive()] != ClaimState::Unknown);
+        2 * known.count() > voters.len()
+    })
+}

@@ -1,0 +1,129 @@
+//! The calls that keep space for reserved volumes (ADR 0111). Each size is that of a full replica,
+//! in bytes.
+
+use super::usage::slot_bytes;
+use crate::disk_store::{
+    DiskStore,
+    state::earmarks::{ClaimPurpose, Earmarks},
+};
+use crate::store::SlotStore;
+use holdfast_types::{SLOT_BYTES, StripeId};
+
+/// How a disk stands with a claim, whether or not it has been made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClaimBalance {
+    /// What the claim adds to the reservations.
+    pub needed_bytes: u64,
+    /// What the data area lacks for all reservations, including the claim.
+    pub lacking_bytes: u64,
+    /// What growth could supply. The parts of a drive share this.
+    pub growth_bytes: u64,
+    /// Whether all reserved space is allocated, and withheld from other volumes.
+    pub is_withheld: bool,
+}
+
+fn slots(bytes: u64) -> u64 {
+    bytes.div_ceil(SLOT_BYTES as u64)
+}
+
+impl DiskStore {
+    /// Replaces the reserved replicas, which need not exist yet. The disk does not store the list.
+    pub fn set_reserved_space(&mut self, sizes: &[(StripeId, u64)]) {
+        let sizes = sizes.iter().map(|&(volume, bytes)| (volume, slots(bytes))).collect();
+        let before = self.storage.earmarks.wanted();
+        self.change_earmarks(|it| it.set_sizes(sizes));
+        if self.storage.earmarks.wanted() > before {
+            // A disk that has just opened has the slots already, and may be unable to grow.
+            let backed = self.storage.available_or_earmarked();
+            self.storage.earmarks.withhold(backed);
+        }
+    }
+
+    /// Computes the effect of [`Self::claim_space`], given the free space of the file system.
+    #[must_use]
+    pub fn claim_balance(
+        &self,
+        purpose: ClaimPurpose,
+        sizes: &[(StripeId, u64)],
+        underlying_bytes: u64,
+    ) -> ClaimBalance {
+        let (store, earmarks) = (&self.storage.store, &self.storage.earmarks);
+        let (mut with, mut without, mut is_made) = (earmarks.clone(), earmarks.clone(), false);
+        for &(volume, bytes) in sizes {
+            with.claim((volume, purpose), slots(bytes), 0);
+            is_made |= without.release((volume, purpose));
+        }
+        with.count(&self.replicas, store);
+        without.count(&self.replicas, store);
+        let lacking = with.wanted().saturating_sub(self.storage.available_or_earmarked());
+        let growth = match is_made && !store.can_grow() {
+            true => 0,
+            false => store.available_growth_slots().min(underlying_bytes / SLOT_BYTES as u64),
+        };
+        ClaimBalance {
+            needed_bytes: slot_bytes(with.total_owed() - without.total_owed()),
+            lacking_bytes: slot_bytes(lacking),
+            growth_bytes: slot_bytes(SlotStore::promised(growth)),
+            is_withheld: lacking == 0 && earmarks.withheld() >= with.wanted(),
+        }
+    }
+
+    /// Keeps space until `purpose` is fulfilled, or for a minute. Check [`Self::claim_balance`] first.
+    pub fn claim_space(&mut self, purpose: ClaimPurpose, sizes: &[(StripeId, u64)]) {
+        let (now_ms, mut is_new) = (self.clock.now_ms(), false);
+        self.change_earmarks(|earmarks| {
+            for &(volume, bytes) in sizes {
+                is_new |= earmarks.claim((volume, purpose), slots(bytes), now_ms);
+            }
+        });
+        if is_new {
+            self.storage.store.retry_growth();
+        }
+        if self.storage.earmarks.withheld() < self.storage.earmarks.wanted() {
+            self.storage.store.want_growth();
+        }
+    }
+
+    /// Undoes [`Self::claim_space`].
+    pub fn release_claim(&mut self, purpose: ClaimPurpose, sizes: &[(StripeId, u64)]) {
+        self.change_earmarks(|earmarks| {
+            for &(volume, _) in sizes {
+                earmarks.release((volume, purpose));
+            }
+        });
+    }
+
+    /// Starts an apply pass, because logged writes take more space than they will keep.
+    pub fn settle_space(&mut self) {
+        if self.replicas.has_appliable() {
+            let _ = self.storage.space.refuse();
+        }
+    }
+
+    /// Returns the reserved bytes that the disk neither has nor can grow into.
+    #[must_use]
+    pub fn reservation_shortfall(&self) -> u64 {
+        let store = &self.storage.store;
+        let owed = SlotStore::promised(self.storage.earmarks.total_owed());
+        if store.is_at_limit() { slot_bytes(owed.saturating_sub(store.free_slots())) } else { 0 }
+    }
+
+    /// Estimates the earmarked slots that no logged write has taken yet.
+    pub(super) fn unwritten_earmarks(&self) -> u64 {
+        let logged = self.storage.earmarks.owed().iter().filter_map(|(volume, owed)| {
+            let replica = self.replicas.get(self.replicas.number(*volume)?)?;
+            Some(replica.index.slot_count().min(*owed))
+        });
+        self.storage.earmarks.wanted() - logged.sum::<u64>()
+    }
+
+    fn change_earmarks(&mut self, change: impl FnOnce(&mut Earmarks)) {
+        self.storage.review_earmarks(&self.replicas);
+        let earmarks = &mut self.storage.earmarks;
+        let before = earmarks.wanted();
+        change(earmarks);
+        earmarks.count(&self.replicas, &self.storage.store);
+        earmarks.await_increase(before);
+        self.storage.review_earmarks(&self.replicas);
+    }
+}

@@ -1,0 +1,114 @@
+//! Reserved space beside a neighbour that takes all it can, and the limit on overcommitment.
+
+use super::rig::{CliCluster, MIB};
+use holdfast_testkit::nbd::{ENOSPC, TRIM};
+use holdfast_tests::cluster::{Setup, VOLUME};
+
+const DISK_MIB: usize = 256;
+
+fn one_disk() -> Setup {
+    Setup { nodes: 1, ..Setup::three().with(["--capacity", "256MiB"]) }
+}
+
+/// The thin volume `demo` is as large as the disk.
+fn start(setup: Setup) -> CliCluster {
+    let rig = CliCluster::prepare(setup);
+    rig.serve(DISK_MIB * MIB);
+    rig
+}
+
+fn create(rig: &CliCluster, name: &str, options: &str) {
+    rig.run(&format!("volume create {name} {options}"));
+    rig.run(&format!("volume attach {name}"));
+}
+
+/// Writes up to `mib` MiB, and returns how many of them had space.
+fn fill(rig: &CliCluster, volume: &str, mib: usize, byte: u8) -> usize {
+    let (mut client, data) = (rig.connect(0, volume), vec![byte; MIB]);
+    let fits = |at: &usize| match client.write((at * MIB) as u64, &data) {
+        0 => true,
+        ENOSPC => false,
+        error => panic!("error {error}"),
+    };
+    (0..mib).take_while(fits).count()
+}
+
+fn outlast_a_neighbour(setup: Setup, stripes: u8) {
+    let rig = &start(setup);
+    create(rig, "db", &format!("--size 48MiB --reserve --stripes {stripes}"));
+    let compete = |byte| {
+        assert!(fill(rig, VOLUME, DISK_MIB, byte) < DISK_MIB - 48);
+        assert_eq!(fill(rig, "db", 48, byte), 48, "round {byte}");
+    };
+    assert_eq!(fill(rig, "db", 16, 1), 16);
+    rig.run("snapshot create db first");
+    compete(2);
+    rig.refuses("snapshot create db second", "would need 48MiB more");
+    assert_eq!(rig.connect(0, "db").call(TRIM, 0, 0, 32 << 20).error, 0);
+    compete(3);
+    assert_eq!(rig.connect(0, "db").call(TRIM, 0, 0, 32 << 20).error, 0);
+    rig.kill(0).unwrap();
+    rig.start_with(0, &[]).unwrap();
+    for volume in [VOLUME, "db"] {
+        rig.until(&format!("volume show {volume}"), |it| it["state"] == "serving");
+    }
+    compete(4);
+    rig.check(0, "db", &vec![4; 48 * MIB]);
+    assert_eq!(rig.show("volume show db")["health"]["state"], "healthy");
+}
+
+#[test]
+fn a_reserved_volume_is_filled_and_overwritten_on_a_full_disk() {
+    outlast_a_neighbour(one_disk(), 1);
+}
+
+#[test]
+fn reserved_stripes_keep_their_space_on_a_divided_drive() {
+    outlast_a_neighbour(one_disk().striped(2), 2);
+}
+
+#[test]
+fn what_would_break_a_reservation_is_refused_with_the_numbers() {
+    let rig = &start(one_disk());
+    create(rig, "db", "--size 128MiB --reserve");
+    assert_eq!(rig.show("disk list")[0]["reserved_bytes"], 128 * MIB);
+    rig.refuses("volume create other --size 120MiB --reserve", "would need 120MiB more");
+    rig.refuses("volume resize db --size 250MiB", "would need 122MiB more");
+    rig.refuses("volume clone db copy --reserve", "would need 128MiB more");
+    rig.refuses("volume place demo --reserve true", "is free and unreserved");
+    rig.run("volume resize db --size 140MiB");
+    rig.run("volume place db --reserve false");
+    rig.run("volume create other --size 120MiB --reserve");
+}
+
+#[test]
+fn the_trash_gives_way_only_to_a_reservation_that_then_fits() {
+    let rig = &start(one_disk());
+    rig.run("cluster defaults --trash 1h");
+    assert_eq!(fill(rig, VOLUME, 128, 1), 128);
+    rig.run("volume detach demo");
+    rig.run("volume delete demo");
+    rig.refuses("volume create db --size 250MiB --reserve", "would need 250MiB more");
+    assert!(rig.run("volume list --deleted").contains("demo"));
+    rig.run("volume create db --size 128MiB --reserve");
+
+    rig.run("volume delete db");
+    rig.until("disk list", |it| {
+        it[0]["used_percent"].as_u64() < Some(20) && it[0]["fullness"] == "room"
+    });
+    rig.run("volume create other --size 128MiB --reserve");
+    rig.run("volume undelete db");
+    assert!(rig.show("volume show db")["placement"]["reserve"].is_null());
+}
+
+#[test]
+fn the_limit_on_overcommitment_refuses_creations_clones_and_growth() {
+    let rig = &start(one_disk());
+    assert_eq!(rig.show("cluster defaults --overcommit 150")["overcommit_percent"], 150);
+    for line in ["create big --size 200MiB", "clone demo copy", "resize demo --size 1GiB"] {
+        rig.refuses(&format!("volume {line}"), "limit on overcommitment");
+    }
+    rig.run("volume create small --size 64MiB");
+    rig.run("cluster defaults --overcommit none");
+    rig.run("volume create big --size 200MiB");
+}
