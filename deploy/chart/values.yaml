@@ -66,6 +66,9 @@ node:
 
 # The nodes on the machines that `node.selector` leaves out. Their other settings are those of `node`.
 compute:
+  # Whether these nodes can reach only their own volumes: true, false or auto. With auto, `helm install` restricts
+  # them, and an upgrade changes nothing. Argo CD and `helm template` need true. See docs/restricted-nodes.md.
+  restricted: auto
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 

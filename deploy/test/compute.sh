@@ -28,7 +28,7 @@ step_compute() {
     local victim=${spares[0]}
     k label nodes "${nodes[@]}" "$MARK-" >/dev/null
     join_machine "$victim"
-    eventually member_is "$victim" '.compute and .online'
+    eventually member_is "$victim" '.restricted and .online'
     have_examples "$victim"
     idle_volume remote holdfast
     await_health
@@ -50,14 +50,18 @@ step_compute() {
     verify_idle remote "$refuge"
 }
 
-# A label turns a compute node into a storage node under the examples. The steps in docs/kubernetes-nodes.md then
-# turn it back. This follows the step `pools`.
+# Under the examples, a compute node is converted both ways, and a label turns it into a storage node. The steps in
+# docs/kubernetes-nodes.md then turn it back. This follows the step `pools`.
 step_roles() {
     local victim=${spares[-1]}
     k label nodes "${nodes[@]}" "$MARK-" >/dev/null
     join_machine "$victim"
     eventually member_is "$victim" '.compute and .online'
     have_examples "$victim"
+    with_values "compute node trusted" "compute: {restricted: false}"
+    eventually member_is "$victim" '.online and .restricted == false'
+    with_values "compute node restricted" "compute: {restricted: true}"
+    eventually member_is "$victim" '.online and .restricted'
     undisturbed "compute node given storage" give_storage
     single_replica promoted
 

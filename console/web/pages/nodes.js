@@ -31,7 +31,7 @@ export function Nodes() {
 function Node({ node, disks, activity, conditions }) {
   const load = node.online ? activity?.nodes.find((it) => it.name === node.name) : undefined;
   const state = node.scheduling_state;
-  const role = node.compute ? 'compute node' : `metadata ${node.role}`;
+  const role = node.compute ? `${node.restricted ? 'restricted' : 'compute'} node` : `metadata ${node.role}`;
   const about = [node.zone && `Zone ${node.zone}`, role, node.peer, node.version, ...(node.tags ?? [])];
   const figures = [
     ['Engines', count(load?.engines)],

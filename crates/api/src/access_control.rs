@@ -89,6 +89,14 @@ pub trait AccessControl: Send + Sync + 'static {
     /// The token is missing or invalid, or the address is rate limited.
     fn identify(&self, origin: RequestOrigin, token: Option<&str>) -> Result<Caller, ErrorBody>;
 
+    /// Checks that this kind of node has the operation with this id.
+    ///
+    /// # Errors
+    /// It does not, whoever calls it.
+    fn offers(&self, _operation: &str) -> Result<(), ErrorBody> {
+        Ok(())
+    }
+
     /// Waits briefly for the part of the node's start that an operation needs, and otherwise says
     /// what the node is waiting for.
     fn wait_for_start(&self, _needs: Needs) -> ServiceFuture<'_, ()> {

@@ -58,7 +58,27 @@ pub(crate) async fn node(settings: NodeSettings) -> Result<ExitCode, Failure> {
         )
         .into());
     }
+    if settings.role == NodeRoleArg::Restricted {
+        return restricted(node_config(settings)?).await;
+    }
     run(node_config(settings)?, announce_node).await
+}
+
+/// Serves until a signal arrives. A restricted node has nothing to flush or to hand over.
+async fn restricted(config: Config) -> Result<ExitCode, Failure> {
+    if !config.security.wrapping_keys.is_empty() {
+        tracing::warn!(
+            "a restricted node ignores --wrapping-key; delete the key from this machine"
+        );
+    }
+    let mut signals = StopSignals::new()?;
+    tokio::select! {
+        ended = Box::pin(holdfast_node::run_restricted(config, announce_node)) => {
+            ended.map_err(|error| printable(&error.to_string()).into_owned())?;
+        }
+        () = signals.next() => {}
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Serves until a signal arrives. A second signal exits at once, which loses no acknowledged write.
@@ -164,7 +184,7 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
             network.listen
         ));
     }
-    let is_compute = settings.role == NodeRoleArg::Compute;
+    let is_compute = settings.role != NodeRoleArg::Storage;
     if is_compute && !settings.disks.disk.is_empty() {
         return usage("a compute node has no disks; remove --disk or --role".to_owned());
     }

@@ -12,7 +12,7 @@ use crate::{
     commands::connect_to_target,
     failure::Failure,
     print::{print, remark},
-    stop::StopSignals,
+    stop::{Interrupts, StopSignals},
 };
 use holdfast_kubernetes::{
     Check, Error, EvictionMethod, FailoverConfig, Guards, Machines, NodeData, Outcome, Prepare,
@@ -68,6 +68,11 @@ pub(crate) async fn run(command: KubernetesCommand) -> Result<ExitCode, Failure>
                 ended = tokens.maintain(&client) => match ended? {},
                 () = stop.next() => {}
             }
+        }
+        KubernetesCommand::RequestToken { node, join_token_file, data_dir } => {
+            let has_joined = holdfast_node::has_joined_as_restricted(&data_dir);
+            let request = holdfast_kubernetes::request_token(&node, &join_token_file, has_joined);
+            Interrupts::new()?.run(async { request.await.map_err(Failure::from) }).await?;
         }
         KubernetesCommand::Targets { target, secrets, ready_file, api } => {
             let mut stop = StopSignals::new()?;
@@ -216,7 +221,7 @@ async fn control(args: ControlArgs) -> Result<(), Failure> {
     let shares = args.shares.then(|| SharePlacement { client: client.clone(), gone_after });
     let mut stop = StopSignals::new()?;
     tokio::select! {
-        ended = holdfast_kubernetes::control(&client, lost, machines, spread, shares, trash) => match ended? {},
+        ended = holdfast_kubernetes::control(&client, lost, machines, spread, shares, trash, args.restricted) => match ended? {},
         () = stop.next() => Ok(()),
     }
 }

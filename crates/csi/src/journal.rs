@@ -15,8 +15,6 @@ use holdfast_api::{
     types::{ChangeLabels, Expect, VolumeStatus},
 };
 
-const LABEL: &str = "csi.holdfast.internal/journal-replayed";
-
 /// Whether a read-only mount of this volume needs the journal replay that this module describes. A
 /// copy that is already attached read-only skips it, because that attachment cannot become
 /// writable.
@@ -27,7 +25,9 @@ pub(crate) fn needs_replay(volume: &VolumeStatus) -> bool {
 
 /// Whether a node has replayed the journal under the current attachment.
 pub(crate) fn is_replayed(volume: &VolumeStatus) -> bool {
-    volume.attached.is_some() && volume.labels.get(LABEL) == Some(&value(volume))
+    let wanted = ChangeLabels::journal_replayed(&volume.id, volume.attachment).labels;
+    volume.attached.is_some()
+        && wanted.iter().all(|(key, value)| volume.labels.get(key) == value.as_ref())
 }
 
 /// Labels the journal as replayed, which lets other nodes attach. This fails if the attachment has
@@ -38,12 +38,6 @@ pub(crate) async fn record_replay(
 ) -> Result<(), ClientError> {
     let (if_id, if_attachment) = (Some(volume.id.clone()), Some(volume.attachment));
     let client = client.expecting(Expect { if_id, if_attachment, ..Expect::default() });
-    let labels = [(LABEL.to_owned(), Some(value(volume)))].into();
-    client.label_volume(&volume.name, &ChangeLabels { labels }).await
-}
-
-/// The label's value for the current attachment. It includes the volume id, because a restore can
-/// bring the label from another cluster.
-fn value(volume: &VolumeStatus) -> String {
-    format!("{}/{}", volume.id, volume.attachment)
+    let change = ChangeLabels::journal_replayed(&volume.id, volume.attachment);
+    client.label_volume(&volume.name, &change).await
 }

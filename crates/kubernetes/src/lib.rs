@@ -2,6 +2,7 @@
 //!
 //! - [`prepare()`]: a node's settings, before it starts in its pod.
 //! - [`TokenStore`]: keeps the tokens of a secure cluster in a Secret.
+//! - [`request_token`]: gets a restricted node a join token that is bound to its machine.
 //! - [`control`]: fails over the pods of lost nodes, guards nodes against drains and scale-downs,
 //!   removes the nodes of deleted and reinstalled machines, and labels volumes with their claims
 //!   and pods.
@@ -34,6 +35,7 @@ mod prepare;
 mod rebind;
 mod record;
 mod restore;
+mod restricted;
 mod scheduling;
 mod seeds;
 mod shares;
@@ -60,6 +62,7 @@ pub use prepare::{Prepare, prepare};
 pub use rebind::{ExistingObjects, Rebind, RebindError, Rebound};
 pub use record::{recorded_attribute, recorded_claim};
 pub use restore::{Outcome, Restore, RestoredClaim};
+pub use restricted::request_token;
 pub use shares::{ShareRecord, Shares, agent::serve_shares, placement::SharePlacement};
 pub use spread::Spread;
 pub use standby::{Proof, Standby, StandbyError, await_standby};
@@ -126,6 +129,7 @@ pub async fn control(
     spread: Option<Spread>,
     shares: Option<SharePlacement>,
     trash: TrashDefault,
+    grants_restricted: bool,
 ) -> Result<Infallible, Error> {
     let kube = kube::Client::try_default().await?;
     tokio::select! {
@@ -134,6 +138,7 @@ pub async fn control(
         Some(never) = async { Some(spread?.run(&kube).await) } => Ok(never),
         Some(never) = async { Some(shares?.run(&kube).await) } => Ok(never),
         never = attachments::run(&kube, client) => Ok(never),
+        never = restricted::run(&kube, client), if grants_restricted => Ok(never),
         never = claims::run(&kube, client) => Ok(never),
         never = stored_succession::run(&kube, client) => Ok(never),
         never = trash.run(&kube, client) => Ok(never),

@@ -96,8 +96,8 @@ impl TokenStore {
             let create = CreateToken {
                 name: Some(name.clone()),
                 role,
-                volume: None,
                 lasts_s: Some(lasts_s),
+                ..CreateToken::default()
             };
             let token = client.create_token(&create).await?.token.0;
             let data = secret.data.get_or_insert_default();

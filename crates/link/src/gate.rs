@@ -3,6 +3,7 @@
 
 pub mod admission;
 mod connections;
+pub mod restricted;
 
 use crate::greeting::{self, GREETING_MAX, GreetingError};
 use admission::{AdmissionReply, AdmissionRequest, Applicant};
@@ -77,6 +78,8 @@ pub enum InboundPeer {
     Node(Hello),
     /// A peer with this key that requests the cluster's keys, and waits for an [`AdmissionReply`].
     Applicant(Fingerprint, Option<Box<Applicant>>),
+    /// The holder of this key, which may be unknown, with its request as a restricted node.
+    Restricted(Fingerprint, Vec<u8>),
 }
 
 impl From<TrustError> for GreetingError {
@@ -362,6 +365,9 @@ impl PeerGate {
                         AdmissionRequest::ComputeApplication(mut applicant) => {
                             applicant.is_compute = true;
                             return Ok(InboundPeer::Applicant(key, Some(applicant)));
+                        }
+                        AdmissionRequest::Restricted(request) => {
+                            return Ok(InboundPeer::Restricted(key, request));
                         }
                         AdmissionRequest::Node(claimed) => {
                             self.confirm(stream, claimed).map(|()| key)

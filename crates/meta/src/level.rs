@@ -64,6 +64,13 @@ impl Command {
     pub fn minimum_level(&self) -> FeatureLevel {
         let released = || Released::of(self).as_ref().map(Released::level);
         match self {
+            Self::Attach { access: crate::Access::Restricted { .. }, .. }
+            | Self::Compute(crate::ComputeChange::Restrict { .. }) => FeatureLevel::V8,
+            Self::Security(crate::SecurityChange::Grant(_, grant))
+                if matches!(grant.right, holdfast_trust::Right::Restricted(_)) =>
+            {
+                FeatureLevel::V8
+            }
             Self::CreateVolume(_) => released().unwrap_or(FeatureLevel::V8),
             Self::Attach { .. } | Self::Release { .. } | Self::Security(_) => {
                 released().unwrap_or(FeatureLevel::V7)

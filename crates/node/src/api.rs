@@ -30,6 +30,7 @@ mod read_only;
 mod readiness;
 mod rebuild_progress;
 mod recover;
+pub(crate) mod restricted;
 mod schedules;
 mod snapshots;
 mod stripes;

@@ -18,7 +18,8 @@
 //!
 //! The modules are layers, and each imports only from those before it (`tests/nodes/layers.rs`):
 //! `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
-//! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`.
+//! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`,
+//! `agent`.
 
 /// Whether this build has the `dev` profile, whose control plane is not optimised.
 pub const IS_DEVELOPMENT_BUILD: bool = cfg!(debug_assertions);
@@ -29,6 +30,7 @@ const _: () = assert!(
     "mutants must not be compiled into a release build"
 );
 
+mod agent;
 mod api;
 mod clock;
 mod cluster;
@@ -47,6 +49,7 @@ mod startup;
 mod storage;
 pub mod uri;
 
+pub use agent::{has_joined_as_restricted, run_restricted};
 pub use api::stored_volume;
 pub use config::{
     Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, NvmeConfig, PlacementConfig,

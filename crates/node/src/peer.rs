@@ -16,6 +16,7 @@ mod prober;
 mod query;
 mod records;
 mod reports;
+pub(crate) mod restricted;
 mod routes;
 mod snapshot_query;
 mod space_query;
@@ -47,6 +48,7 @@ pub(crate) use snapshot_query::{SnapshotQuery, SnapshotResponse};
 pub(crate) use space_query::{
     ClaimState, ReservedQuery, Room, SpaceClaim, SpaceQuery, SpaceResponse,
 };
+pub(crate) use tunnel::splice;
 
 use holdfast_link::gate::PeerGate;
 use holdfast_meta::{FeatureLevel, MetaGroup};

@@ -2,11 +2,12 @@
 
 mod reports;
 mod reserved;
+mod restricted;
 mod snapshots;
 
 use crate::{
     context::NodeContext,
-    frontends::{connection_limiter::ConnectionLimiter, relay},
+    frontends::{acceptor::Acceptor, relay},
     peer::{PeerHandler, PeerQuery, PeerResponse, RelayOrigin},
     security::enrol,
 };
@@ -20,8 +21,8 @@ use std::net::SocketAddr;
 
 pub(crate) struct NodePeerHandler {
     pub(crate) context: NodeContext,
-    /// The node's client connection limit, which incoming relays count towards.
-    pub(crate) connections: ConnectionLimiter,
+    /// Serves restricted nodes. Incoming relays count towards its connection limit too.
+    pub(crate) acceptor: Acceptor,
 }
 
 impl PeerHandler for NodePeerHandler {
@@ -50,6 +51,19 @@ impl PeerHandler for NodePeerHandler {
         Box::pin(enrol::answer(&self.context.security, key, applicant, from))
     }
 
+    fn serve_restricted(
+        &self,
+        stream: Stream,
+        sender: (Fingerprint, SocketAddr),
+        request: Vec<u8>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = restricted::serve(self, stream, sender, request).await {
+                tracing::debug!(peer = %sender.1, %error, "a restricted node's connection ended");
+            }
+        })
+    }
+
     fn admit_relay(
         &self,
         stream: Stream,
@@ -59,7 +73,7 @@ impl PeerHandler for NodePeerHandler {
         Box::pin(relay::admit(
             &self.context.cluster,
             &self.context.exports,
-            &self.connections,
+            &self.acceptor.control.connections,
             stream,
             from,
             volume,

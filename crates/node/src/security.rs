@@ -10,6 +10,7 @@ pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod key_holders;
 pub(crate) mod key_rotation;
+pub(crate) mod restricted;
 pub(crate) mod volume_keys;
 pub(crate) mod wrapping_keys;
 
@@ -44,7 +45,7 @@ use std::{
 use tokio::{task::spawn_blocking, time::timeout};
 
 /// The key store's file.
-const FILE: &str = "keys";
+pub(crate) const FILE: &str = "keys";
 /// Polling is needed because grants expire and unknown peers connect without a catalogue change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a read barrier.
@@ -57,6 +58,7 @@ pub(crate) struct Security {
     pub(crate) audit: AuditLog,
     pub(crate) exposure: Exposure,
     certified: CertifiedConnections,
+    pub(crate) restricted: restricted::RestrictedConnections,
     keyring: Keyring,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
@@ -137,6 +139,7 @@ impl Security {
             audit: AuditLog::new(data.join(audit::DIR), cluster.me.name.clone()),
             exposure,
             certified: CertifiedConnections::default(),
+            restricted: restricted::RestrictedConnections::default(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
             tries: Mutex::default(),
             file: data.join(FILE),
@@ -231,6 +234,7 @@ pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
     security
         .certified
         .disconnect_revoked(catalogue.grants(), security.cluster.clock.read().reached_s());
+    security.restricted.disconnect_ended(&security.cluster);
     let follow = |key_store: &mut KeyStore| {
         if catalogue.trust_store().version() > key_store.trust_store().version() {
             key_store.follow(security.cluster.me.id, catalogue.trust_store());

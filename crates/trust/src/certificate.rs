@@ -6,7 +6,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -54,6 +54,15 @@ impl Authority {
     #[must_use]
     pub fn pem(&self) -> String {
         pem(&self.root)
+    }
+
+    /// Returns the key in a result of [`Self::pem`].
+    ///
+    /// # Errors
+    /// The text is not a certificate.
+    pub fn key_in(pem: &str) -> Result<Fingerprint, TrustError> {
+        let der = CertificateDer::from_pem_slice(pem.as_bytes());
+        crate::key_of(&[der.map_err(|_| TrustError::new("the CA certificate is not valid PEM"))?])
     }
 }
 

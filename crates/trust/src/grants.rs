@@ -35,6 +35,8 @@ pub enum Right {
         /// Whether writes are forbidden.
         read_only: bool,
     },
+    /// Join as the restricted node of this name. The proof is [bound](Fingerprint::bound_to) to it.
+    Restricted(String),
 }
 
 /// A permission and the credential that holds it.
@@ -133,6 +135,18 @@ impl Grants {
     /// Removes the grants of all join tokens.
     pub fn revoke_joins(&mut self) {
         self.0.retain(|_, held| held.right != Right::Join);
+    }
+
+    /// Removes the grants of a restricted node's tokens.
+    pub fn revoke_restricted(&mut self, node: &str) {
+        self.0.retain(|_, held| !matches!(&held.right, Right::Restricted(it) if it == node));
+    }
+
+    /// Returns the name and grant of a restricted node's token, even if it has expired.
+    #[must_use]
+    pub fn of_restricted(&self, token: Fingerprint, node: &str) -> Option<(&str, &Grant)> {
+        let (proof, right) = (token.bound_to(node), Right::Restricted(node.to_owned()));
+        self.iter().find(|(_, held)| held.proof == proof && held.right == right)
     }
 
     /// Returns the name and grant of a token.

@@ -18,6 +18,25 @@ impl Fingerprint {
         hash.copy_from_slice(digest(&SHA256, bytes).as_ref());
         Self(hash)
     }
+
+    /// Returns the proof of a token that is valid for only one restricted node. A machine may choose
+    /// its token's hash, and must not be able to shadow another grant with it.
+    #[must_use]
+    pub fn bound_to(self, node: &str) -> Self {
+        Self::of(&[&b"restricted node\0"[..], &self.0, node.as_bytes()].concat())
+    }
+
+    /// Returns all 64 hexadecimal digits.
+    #[must_use]
+    pub fn to_hex(self) -> String {
+        hex::encode(self.0)
+    }
+
+    /// Parses the result of [`Self::to_hex`].
+    #[must_use]
+    pub fn from_hex(text: &str) -> Option<Self> {
+        hex::decode(text).ok()?.try_into().ok().map(Self)
+    }
 }
 
 impl PartialEq for Fingerprint {

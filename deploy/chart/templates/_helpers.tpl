@@ -53,6 +53,34 @@ labelled because they run a storage node. Takes the root and further expressions
 nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: {{ include "holdfast.storageTerms" (list .) }}}}
 {{- end }}
 
+{{- define "holdfast.offStorage" -}}
+nodeAffinity:
+  requiredDuringSchedulingIgnoredDuringExecution:
+    nodeSelectorTerms:
+      {{- range $key, $value := .Values.node.selector }}
+      - matchExpressions:
+          - {key: {{ quote $key }}, operator: NotIn, values: [{{ quote $value }}]}
+          - {key: csi.holdfast.internal/storage, operator: DoesNotExist}
+      {{- end }}
+{{- end }}
+
+{{/* The feature level is the newest of this release, for the policy in takeover.yaml. */}}
+{{- define "holdfast.nodeAnnotations" -}}
+{kubectl.kubernetes.io/default-container: node, csi.holdfast.internal/feature-level: "8"}
+{{- end }}
+
+{{/* Not empty if compute nodes are restricted. `auto` keeps the role of an existing installation, and must assume
+that there is one if it cannot see the cluster. */}}
+{{- define "holdfast.restricted" -}}
+{{- $switch := toString (.Values.compute).restricted }}
+{{- if eq $switch "true" }}true
+{{- else if ne $switch "false" }}
+{{- $isNew := and (lookup "v1" "Namespace" "" "kube-system") (not (lookup "v1" "ConfigMap" .Release.Namespace "holdfast-founder")) }}
+{{- $fits := and .Values.secure (not .Values.tokenSecret) (ne (toString .Values.devices.kind) "nvme") }}
+{{- if or (and $isNew $fits) (lookup "v1" "ConfigMap" .Release.Namespace "holdfast-restricted") }}true{{ end }}
+{{- end }}
+{{- end }}
+
 {{- define "holdfast.freePod" -}}
 {{ include "holdfast.pod" . }}
 tolerations: {{ toJson .Values.tolerations }}

@@ -15,7 +15,7 @@ kind: RoleBinding
 metadata: {{- include "holdfast.metadata" (list . "privileged") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "system:openshift:scc:privileged"}
 subjects:
-  {{- range list "holdfast-node" "holdfast-controller" "holdfast-devices" "holdfast-driver" "holdfast-shares" "default" }}
+  {{- range list "holdfast-node" "holdfast-controller" "holdfast-devices" "holdfast-driver" "holdfast-shares" "holdfast-restricted" "default" }}
   - {kind: ServiceAccount, name: {{ . }}, namespace: {{ quote $.Release.Namespace }}}
   {{- end }}
 {{- end }}

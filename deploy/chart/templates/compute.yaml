@@ -21,6 +21,7 @@ spec:
   publishNotReadyAddresses: true
   ports:
     - {name: peers, port: 10819}
+{{- if not (include "holdfast.restricted" .) }}
 ---
 # Prometheus finds the engines on compute nodes through this Service.
 apiVersion: v1
@@ -34,4 +35,5 @@ spec:
   selector: {{ include "holdfast.labels" "compute" }}
   ports:
     - {name: api, port: 10829, targetPort: api}
+{{- end }}
 {{- end }}

@@ -58,6 +58,9 @@ spec:
             - --controllers=holdfast-controller
             - --nodes=holdfast-node
             - --config-map=holdfast-founder
+            {{- if and .Values.node.selector (include "holdfast.restricted" .) }}
+            - --restricted
+            {{- end }}
             {{- with .Values.trash }}
             - --trash={{ . }}
             {{- end }}

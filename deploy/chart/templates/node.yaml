@@ -11,9 +11,7 @@
 {{- fail "attach the network with node.podAnnotations first, and set node.replicationSubnet when that rollout has finished" }}
 {{- end }}
 {{- end }}
-{{- $annotations := dict "kubectl.kubernetes.io/default-container" "node" }}
-{{- /* The newest feature level of this release, for the policy in takeover.yaml. */}}
-{{- $_ := set $annotations "csi.holdfast.internal/feature-level" "8" }}
+{{- $annotations := include "holdfast.nodeAnnotations" . | fromYaml }}
 {{- /* A cloud's webhook gives a pod its identity only when the pod is created. */}}
 {{- with .Values.node.serviceAccountAnnotations }}
 {{- $_ := set $annotations "checksum/service-account" (toJson . | sha256sum) }}
@@ -29,7 +27,8 @@ apiVersion: v1
 kind: Secret
 metadata: {{- include "holdfast.metadata" (list . "managed-tokens") | nindent 2 }}
 {{- end }}
-{{- range $component := empty .Values.node.selector | ternary (list "node") (list "node" "compute") }}
+{{- /* restricted.yaml has the pods of restricted nodes. */}}
+{{- range $component := or (empty .Values.node.selector) (eq (include "holdfast.restricted" .) "true") | ternary (list "node") (list "node" "compute") }}
 {{- $stores := eq $component "node" }}
 {{- $devices := and $stores $anyDevices }}
 {{- $confined := and $stores $.Values.node.ioUring (not $devices) }}
@@ -55,15 +54,7 @@ spec:
     spec:
       {{- include "holdfast.machinePod" . | nindent 6 }}
       {{- if not $stores }}
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-              {{- range $key, $value := .Values.node.selector }}
-              - matchExpressions:
-                  - {key: {{ quote $key }}, operator: NotIn, values: [{{ quote $value }}]}
-                  - {key: csi.holdfast.internal/storage, operator: DoesNotExist}
-              {{- end }}
+      affinity: {{- include "holdfast.offStorage" . | nindent 8 }}
       {{- else if .Values.node.selector }}
       affinity: { {{- include "holdfast.onStorage" . -}} }
       {{- end }}

@@ -84,6 +84,9 @@ metadata: {{- include "holdfast.metadata" (list $ .) | nindent 2 }}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
   - {apiGroups: [apps], resources: [daemonsets/status], resourceNames: [holdfast-node, holdfast-compute], verbs: [get, patch]}
   - {apiGroups: [apps], resources: [deployments], resourceNames: [holdfast-controller, holdfast-guard], verbs: [get]}
+{{- if and .Values.node.selector (include "holdfast.restricted" .) }}
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-restricted], verbs: [get, patch, update]}
+{{- end }}
 {{- if .Values.guard.enabled }}
   - {apiGroups: [apps], resources: [deployments/scale], resourceNames: [holdfast-guard], verbs: [patch]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [holdfast-guard, holdfast-guard-open], verbs: [get, patch]}

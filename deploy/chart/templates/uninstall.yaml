@@ -17,6 +17,10 @@ spec:
       labels: {{ include "holdfast.labels" "uninstall" }}
     spec:
       {{- include "holdfast.freePod" . | nindent 6 }}
+      {{- if and .Values.node.selector (include "holdfast.restricted" .) }}
+      # The viewer token must not reach a restricted machine.
+      affinity: { {{- include "holdfast.onStorage" . -}} }
+      {{- end }}
       automountServiceAccountToken: false
       restartPolicy: Never
       containers:

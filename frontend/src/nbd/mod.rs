@@ -44,6 +44,7 @@ pub use inflight::{IN_FLIGHT_BYTES_MAX, IN_FLIGHT_REQUESTS_MAX};
 pub use negotiate::{
     HandshakeLimits, HandshakeProgress, Negotiated, Negotiation, StartTls, negotiate, negotiate_tls,
 };
+pub use option::named;
 pub use proto::PAYLOAD_BYTES_MAX;
 pub use serve::{serve, serve_until};
 pub use starttls::Tls;

@@ -86,7 +86,8 @@ impl<'a> MetaRequest<'a> {
 }
 
 /// Returns the export name in an option, if the option has a well-formed one.
-pub(super) fn named(option: u32, data: &[u8]) -> Option<&str> {
+#[must_use]
+pub fn named(option: u32, data: &[u8]) -> Option<&str> {
     match option {
         option::EXPORT_NAME => text(data),
         option::INFO | option::GO | option::LIST_META_CONTEXT | option::SET_META_CONTEXT => {

@@ -39,3 +39,28 @@ func TestEachMachineRunsEitherAStorageNodeOrAComputeNode(t *testing.T) {
 		}
 	}
 }
+
+func TestRestrictedMachinesGetNoSecret(t *testing.T) {
+	t.Parallel()
+	values := []string{"node.selector.a=x", "encryption.secret=keys", "node.env[0].name=VAULT_TOKEN", "node.env[0].value=x"}
+	hasSecret := func(pod core.PodTemplateSpec) bool {
+		isSecret := func(it core.EnvVar) bool {
+			return it.Name == "VAULT_TOKEN" || it.ValueFrom != nil && it.ValueFrom.SecretKeyRef != nil
+		}
+		return pod.Spec.ServiceAccountName == "holdfast-node" ||
+			slices.ContainsFunc(pod.Spec.Volumes, func(it core.Volume) bool { return it.Secret != nil }) ||
+			slices.ContainsFunc(pod.Spec.Containers, func(it core.Container) bool { return slices.ContainsFunc(it.Env, isSecret) })
+	}
+	if _, pods := render(t, values...); !hasSecret(pods["compute"]) {
+		t.Error("a rendering that cannot see the cluster would convert its compute nodes")
+	}
+	_, pods := render(t, append(values, "compute.restricted=true")...)
+	for name, pod := range pods {
+		if hasSecret(pod) && (pod.Spec.Affinity == nil || admits(pod, map[string]string{"csi.holdfast.internal/shares": "true"})) {
+			t.Error(name, "brings a secret to a restricted machine")
+		}
+	}
+	if !slices.Contains(pods["compute"].Spec.Containers[0].Args, "--role=restricted") {
+		t.Error("the compute nodes are not restricted")
+	}
+}

@@ -10,6 +10,7 @@ mod members;
 mod monitoring;
 mod nbd;
 mod nodes;
+mod restricted;
 mod rig;
 mod rolling;
 mod secrets;

@@ -298,6 +298,16 @@ pub struct ChangeLabels {
     pub labels: BTreeMap<String, Option<String>>,
 }
 
+impl ChangeLabels {
+    /// The label that says that a node has replayed the file system's journal under an attachment.
+    /// It includes the volume's id, because a restore can bring the label from another cluster.
+    #[must_use]
+    pub fn journal_replayed(volume_id: &str, attachment: u64) -> Self {
+        let key = "csi.holdfast.internal/journal-replayed".to_owned();
+        Self { labels: [(key, Some(format!("{volume_id}/{attachment}")))].into() }
+    }
+}
+
 /// Selects a page of volumes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]

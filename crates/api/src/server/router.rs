@@ -99,6 +99,7 @@ impl Target {
     async fn invoke(self, service: &dyn Service, call: &Call<'_>) -> Result<Response, ErrorBody> {
         match self {
             Self::Operation(operation) => {
+                service.offers(operation.id)?;
                 service.wait_for_start(call.route.needs).await?;
                 (operation.invoke)(service, call).await
             }

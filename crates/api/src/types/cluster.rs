@@ -43,6 +43,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Whether the responding node is restricted, and so can neither attach nor detach a volume.
+    #[must_use]
+    pub fn is_restricted(&self) -> bool {
+        self.nodes.iter().any(|node| node.restricted && node.name == self.name)
+    }
+
     /// Removes what `caller` may not see. A `user` token sees only the nodes and its own volume.
     #[must_use]
     pub fn visible_to(mut self, caller: &Caller) -> Self {
@@ -105,6 +111,9 @@ pub struct NodeStatus {
     /// Whether it is a compute node, which uses volumes, but has no disks and never votes.
     #[serde(default)]
     pub compute: bool,
+    /// Whether it is a compute node that can reach only the volumes that are attached to it.
+    #[serde(default)]
+    pub restricted: bool,
     /// The node's scheduling state.
     #[serde(default)]
     pub duty: NodeDuty,

@@ -60,6 +60,8 @@ pub enum Role {
     Viewer,
     /// Views, attaches and detaches one volume.
     User,
+    /// Lets one machine join as a restricted node. The API does not accept it.
+    Restricted,
 }
 
 impl Role {
@@ -72,6 +74,7 @@ impl Role {
             Self::Operator => "operator",
             Self::Viewer => "viewer",
             Self::User => "user",
+            Self::Restricted => "restricted",
         }
     }
 }
@@ -91,6 +94,12 @@ pub struct CreateToken {
     /// The field may also be named `lifetime_s`.
     #[serde(alias = "lifetime_s")]
     pub lasts_s: Option<u64>,
+    /// The name of the node that a `restricted` token is for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The hexadecimal hash of a `restricted` token that its node has made. No token is returned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
 }
 
 /// The parameters of a new client certificate.
@@ -132,6 +141,9 @@ pub struct GrantStatus {
     /// The generation of the cluster's keys at its creation. Its holder trusts that generation's
     /// certificate authority.
     pub generation: u64,
+    /// The name of the node that a `restricted` token is for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// A new token.

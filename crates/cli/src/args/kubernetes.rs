@@ -75,6 +75,18 @@ pub(crate) enum KubernetesCommand {
         #[command(flatten)]
         api: ApiArgs,
     },
+    /// Make a restricted node's join token, and ask the controller to grant it for this machine.
+    RequestToken {
+        /// The name of this Kubernetes node.
+        #[arg(long, value_name = "NAME")]
+        node: String,
+        /// The file from which the node in this pod reads its join token.
+        #[arg(long, value_name = "FILE")]
+        join_token_file: PathBuf,
+        /// The node's data directory, which shows whether it has joined.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
     /// Add backup targets from mounted Secrets, and again when a Secret changes. Runs until SIGTERM
     /// or Ctrl-C.
     Targets {
@@ -202,6 +214,9 @@ pub(crate) struct ControlArgs {
     /// heartbeat is also overdue.
     #[arg(long, value_name = "TIME", default_value = "10s")]
     pub(crate) gone_after: DurationArg,
+    /// Grant the join tokens that restricted nodes request.
+    #[arg(long)]
+    pub(crate) restricted: bool,
     /// How to handle lost nodes.
     #[arg(long, value_enum, default_value_t = LostNodes::OutOfService)]
     pub(crate) lost_nodes: LostNodes,

@@ -167,6 +167,8 @@ pub(crate) enum NodeRoleArg {
     Storage,
     /// only use volumes.
     Compute,
+    /// only use the volumes that are attached to it, and hold no secret of the cluster.
+    Restricted,
 }
 
 /// See [`BootstrapMode`].

@@ -40,6 +40,8 @@ pub(crate) enum RoleArg {
     Viewer,
     /// shows, attaches and detaches one volume.
     User,
+    /// lets one machine join as a restricted node.
+    Restricted,
 }
 
 impl From<RoleArg> for Role {
@@ -50,6 +52,7 @@ impl From<RoleArg> for Role {
             RoleArg::Operator => Self::Operator,
             RoleArg::Viewer => Self::Viewer,
             RoleArg::User => Self::User,
+            RoleArg::Restricted => Self::Restricted,
         }
     }
 }
@@ -67,6 +70,9 @@ pub(crate) enum TokenCommand {
         /// The volume that a token with the role `user` may access.
         #[arg(long, value_name = "NAME")]
         volume: Option<VolumeName>,
+        /// The name under which a token with the role `restricted` lets a node join.
+        #[arg(long, value_name = "NAME")]
+        node: Option<String>,
         /// Lifetime, such as 30m, 90d or `never` [default: 1h for join, otherwise 365d]
         #[arg(long, value_name = "TIME")]
         expires: Option<DurationArg>,

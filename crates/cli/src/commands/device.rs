@@ -123,7 +123,9 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     DeviceSpec::check_listener(client.target(), &status).await?;
     let is_snapshot = matches!(args.name, DataSource::Snapshot(_));
     let read_only = args.read_only || is_snapshot;
-    let volume = if is_snapshot {
+    let volume = if status.is_restricted() {
+        given_volume(&client, name, read_only).await
+    } else if is_snapshot {
         // A snapshot is read-only, so any number of machines may use its export.
         let attach = AttachVolume { node: None, read_only };
         client.attach_snapshot(name, &attach).await.map(|it| it.volume).map_err(Into::into)
@@ -150,6 +152,20 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
         holdfast_device::mount(&attached.device, &mount).await?;
     }
     Ok(find(name).unwrap_or(attached.device))
+}
+
+/// Returns a volume that an operator has attached to a restricted node.
+async fn given_volume(
+    client: &Client,
+    name: &str,
+    read_only: bool,
+) -> Result<VolumeStatus, AttachFailure> {
+    let volume = client.volume(name).await?;
+    if volume.attached.as_ref().is_some_and(|it| it.read_only != read_only) {
+        let why = format!("--read-only must match the mode in which volume {name} is attached");
+        return Err(AttachFailure::Fatal(why.into()));
+    }
+    Ok(volume)
 }
 
 /// The attachment number that a device presents. A reader of a shared volume uses the number of one
@@ -257,6 +273,10 @@ async fn release_attachment(device: &ListedDevice, token: &TokenArg) -> Result<(
     let freeing = async {
         let client = order.api.parse::<Endpoint>()?.client(token)?;
         let client = client.ok_or_else(|| "no node is known".to_owned())?;
+        if client.status().await.is_ok_and(|status| status.is_restricted()) {
+            remark("a restricted node keeps its attachments until an operator ends them");
+            return Ok(());
+        }
         let volume = unless_gone(client.volume(name).await, GONE)?;
         if let Some(volume) = volume
             && volume.attached.is_some()

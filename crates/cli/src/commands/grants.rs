@@ -22,17 +22,17 @@ fn lasts_s(expires: Option<DurationArg>) -> Option<u64> {
 
 pub(crate) async fn token(command: TokenCommand) -> Result<ExitCode, Failure> {
     match command {
-        TokenCommand::Create { name, role, volume, expires, call } => {
+        TokenCommand::Create { name, role, volume, node, expires, call } => {
             let (role, volume, lasts_s) = (role.into(), volume.map(Into::into), lasts_s(expires));
             let new = call
                 .client()
                 .await?
-                .create_token(&CreateToken { name, role, volume, lasts_s })
+                .create_token(&CreateToken { name, role, volume, lasts_s, node, hash: None })
                 .await?;
             show(&new, call.output, |new| format!("{}\n", new.token.0))?;
             let (name, expires) =
                 (new.grant.name, new.grant.expires.unwrap_or_else(|| "never".to_owned()));
-            let how = if role == Role::Join {
+            let how = if matches!(role, Role::Join | Role::Restricted) {
                 "--join-token-file or HOLDFAST_JOIN_TOKEN"
             } else {
                 "--token-file or HOLDFAST_TOKEN"
@@ -95,7 +95,7 @@ async fn other(kind: GrantKind, command: GrantCommand) -> Result<(), Failure> {
 
 fn table(grants: &[GrantStatus]) -> String {
     let mut table =
-        Table::new(&["NAME", "ROLE", "VOLUMES", "GENERATION", "CREATED", "EXPIRES"], &[3]);
+        Table::new(&["NAME", "ROLE", "VOLUMES", "GENERATION", "CREATED", "EXPIRES", "NODE"], &[3]);
     for grant in grants {
         let access = if grant.read_only { "read-only" } else { "read-write" };
         let expires = grant.expires.as_deref().unwrap_or("never");
@@ -106,6 +106,7 @@ fn table(grants: &[GrantStatus]) -> String {
             grant.generation.to_string(),
             grant.created.clone(),
             format!("{expires}{}", if grant.expired { " (expired)" } else { "" }),
+            grant.node.clone().unwrap_or_default(),
         ]);
     }
     table.to_string()

@@ -100,7 +100,8 @@ pub(crate) enum NodeCommand {
         /// The node's name or id.
         #[arg(value_name = "NODE")]
         node: String,
-        /// The node is permanently lost: also drop its non-voting replicas.
+        /// The node is permanently lost: also drop its non-voting replicas. For a restricted node,
+        /// detach its volumes.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -199,6 +200,7 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> String {
             NodeRole::Leader => "leader",
             NodeRole::Voter => "voter",
             NodeRole::Learner => "learner",
+            NodeRole::None if node.restricted => "restricted",
             NodeRole::None if node.compute => "compute",
             NodeRole::None => "none",
         };
@@ -261,6 +263,7 @@ mod tests {
         let text = String::new;
         NodeStatus {
             compute: false,
+            restricted: false,
             id: text(),
             name: "n".to_owned(),
             zone: text(),

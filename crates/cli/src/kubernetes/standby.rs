@@ -2,7 +2,7 @@
 
 use crate::{
     LOG_ENV,
-    args::{Cli, Command, StandbyArgs},
+    args::{Cli, Command, NodeRoleArg, StandbyArgs},
     config_file::{self, ParseFailure},
     failure::Failure,
     foreground::node_config,
@@ -63,6 +63,7 @@ async fn check_node(command: &[OsString]) -> Result<Option<Successor>, String> {
         ParseFailure::File(message) => message,
     })?;
     let Some(Command::Node(node)) = cli.command else { return Ok(None) };
+    let role = node.settings.role;
     let config = node_config(node.settings).map_err(|failure| failure.to_string())?;
     // The chart passes `node.settings` as variables, and a node ignores those that it does not know.
     let (all, keys) = (Cli::command(), &config.security.wrapping_keys);
@@ -74,6 +75,10 @@ async fn check_node(command: &[OsString]) -> Result<Option<Successor>, String> {
     let mut names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     if let Some(name) = names.find(|name| name.starts_with("HOLDFAST_") && !is_known(name)) {
         return Err(format!("{name} is not a setting; see `holdfast node --help`"));
+    }
+    if role == NodeRoleArg::Restricted {
+        // It takes over no disk, key or catalogue.
+        return Ok(None);
     }
     holdfast_node::check_settings(&config).await.map_err(|error| error.to_string())?;
     Ok(Some(Successor::new(config)))

@@ -110,6 +110,7 @@ mod tests {
             iscsi: String::new(),
             role: NodeRole::Voter,
             compute: false,
+            restricted: false,
             duty: NodeDuty::Full,
             online: true,
             error: None,

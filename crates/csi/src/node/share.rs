@@ -8,6 +8,7 @@ use crate::{
     proto,
     status::{missing, of_api, of_device},
 };
+use holdfast_api::{client::ClientError, types::ErrorCode};
 use holdfast_io::mountinfo;
 use holdfast_share::{Error, SIZE_LABEL, client};
 use std::{net::SocketAddr, path::Path, time::Duration};
@@ -83,7 +84,13 @@ impl NodeService {
     ) -> Result<u64, Status> {
         let until = Instant::now() + GROWTH_MAX;
         while Instant::now() < until {
-            let status = self.client.volume(&volume.name).await.map_err(|error| of_api(&error))?;
+            let status = match self.client.volume(&volume.name).await {
+                // A restricted node cannot see the server's volume, and the server needs no request.
+                Err(ClientError::Refused(it)) if it.code == ErrorCode::Forbidden => {
+                    return Ok(least.max(0).cast_unsigned());
+                }
+                status => status.map_err(|error| of_api(&error))?,
+            };
             let grown = status.labels.get(SIZE_LABEL).and_then(|bytes| bytes.parse::<u64>().ok());
             if let Some(bytes) = grown.filter(|bytes| bytes.cast_signed() >= least) {
                 return Ok(bytes);

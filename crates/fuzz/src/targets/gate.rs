@@ -79,6 +79,10 @@ fn run(input: &[u8], labels: &mut Labels) {
             assert_eq!(Some(known_by), key);
             applicant.map_or("asks for keys", |_| "asks to join")
         }
+        Ok(InboundPeer::Restricted(known_by, _)) => {
+            assert_eq!(Some(known_by), key);
+            "asks as a restricted node"
+        }
         Err(GreetingError::Refused(_)) => "refused",
         Err(_) => "not understood",
     };

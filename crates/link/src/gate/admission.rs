@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 const REQUEST_BYTES_MAX: usize = 2048;
 /// The limit on a reply, several times the trust store of the largest cluster.
 const REPLY_BYTES_MAX: usize = 1 << 20;
+/// The limit on a reply to a restricted node, which can describe thousands of volumes.
+const RESTRICTED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The first message from the dialling side.
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,6 +25,8 @@ pub enum AdmissionRequest {
     Application(Option<Box<Applicant>>),
     /// The sender wants to join as a compute node.
     ComputeApplication(Box<Applicant>),
+    /// A request of a restricted node, in JSON. The connection never proceeds to the greeting.
+    Restricted(Vec<u8>),
 }
 
 /// A node that wants to join.
@@ -84,6 +88,15 @@ pub async fn opening(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Admiss
 /// Fails on an I/O error, or if the message is too long or is not a reply.
 pub async fn reply(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<AdmissionReply> {
     receive::<_, REPLY_BYTES_MAX>(stream).await
+}
+
+/// Receives the reply to an [`AdmissionRequest::Restricted`], in JSON.
+///
+/// # Errors
+///
+/// Fails on an I/O error, or if the message is too long.
+pub async fn restricted_reply(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    receive::<_, RESTRICTED_REPLY_BYTES_MAX>(stream).await
 }
 
 async fn receive<T: DeserializeOwned, const MAX: usize>(

@@ -168,8 +168,15 @@ impl Catalogue {
         Ok(self.store(volume))
     }
 
+    /// A peer. Every command that gives a node an engine, a relay or a disk looks it up here.
     pub(super) fn known_node(&self, id: NodeId) -> Result<&Node, Rejected> {
-        self.node(id).ok_or(Rejected::NoNode(id))
+        match self.node(id) {
+            Some(node) if node.is_restricted() => Err(Rejected::Text(format!(
+                "node {} is restricted, so volumes can only be attached to it",
+                node.name
+            ))),
+            node => node.ok_or(Rejected::NoNode(id)),
+        }
     }
 
     pub(super) fn update_node<T>(

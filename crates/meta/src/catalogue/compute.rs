@@ -14,6 +14,18 @@ pub enum ComputeChange {
     /// Deletes an idle compute node and its key. Unlike a removed node, it may register again, and
     /// the join tokens stay valid.
     Forget(NodeId),
+    /// Lists the key of a restricted node. A compute node of this name keeps its id and its
+    /// attachments, and loses its previous key.
+    Restrict {
+        /// The id of a node that is new.
+        id: NodeId,
+        /// The name to which the token is bound.
+        name: String,
+        /// The node's key.
+        key: Fingerprint,
+        /// The hash of the token.
+        token: Fingerprint,
+    },
 }
 
 impl Catalogue {
@@ -53,6 +65,9 @@ impl Catalogue {
                     self.cluster_mut().trust_store.enrol(node.id, *key)?;
                 }
                 self.put_node(node, true)
+            }
+            ComputeChange::Restrict { id, name, key, token } => {
+                self.join_restricted(*id, name, *key, *token)
             }
             ComputeChange::Forget(id) => {
                 let Some(node) = self.node(*id) else { return Ok(CommandOutcome::Gone) };

@@ -74,7 +74,10 @@ impl Catalogue {
                         | SnapshotChange::SetSchedule { .. }
                 )
                 | Command::Attach {
-                    access: Access::Shared { .. } | Access::Reader | Access::NvmePath,
+                    access: Access::Shared { .. }
+                        | Access::Reader
+                        | Access::NvmePath
+                        | Access::Restricted { shared: true, .. },
                     ..
                 }
         );

@@ -28,6 +28,7 @@ mod range;
 mod recover;
 mod repair_state;
 mod reservations;
+mod restricted;
 mod retired;
 mod routes;
 mod schedules;
@@ -129,9 +130,9 @@ impl Catalogue {
         self.cluster.id
     }
 
-    /// Every node, by id.
+    /// Every peer, by id. [`Self::all_nodes`] also has the restricted nodes.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.nodes.values()
+        self.nodes.values().filter(|node| !node.is_restricted())
     }
 
     /// The node with this id.

@@ -40,6 +40,13 @@ impl Catalogue {
         if self.was_removed(node.id) {
             return Err(Rejected::Removed(node.id));
         }
+        if self.node(node.id).is_none_or(Node::is_restricted) {
+            let is_replaced =
+                |it: &&Node| it.is_restricted() && (it.id == node.id || it.name == node.name);
+            for old in Vec::from_iter(self.all_nodes().filter(is_replaced).cloned()) {
+                self.unrestrict(&old, node.id);
+            }
+        }
         let namesake = self.nodes.values().find(|n| n.name == node.name && n.id != node.id);
         let replaced = match namesake {
             None => None,
@@ -51,7 +58,7 @@ impl Catalogue {
             }
         };
         if self.node(node.id).is_none_or(|held| held.is_compute != is_compute) {
-            let alike = self.nodes().filter(|it| it.is_compute == is_compute).count();
+            let alike = self.all_nodes().filter(|it| it.is_compute == is_compute).count();
             check_capacity(alike, NODES_MAX, if is_compute { "compute nodes" } else { "nodes" })?;
         }
         if let Some(mut old) = replaced {
@@ -72,6 +79,9 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         if self.node(node).is_none() {
             return Ok(CommandOutcome::Gone);
+        }
+        if let Some(restricted) = self.node(node).filter(|it| it.is_restricted()).cloned() {
+            return self.remove_restricted(&restricted, force);
         }
         let holds = |volume: &&Volume| {
             volume.attached.is_some_and(|at| at.node == node)
@@ -105,6 +115,8 @@ impl Catalogue {
 
     pub(super) fn forget_node(&mut self, node: NodeId) -> Result<CommandOutcome, Rejected> {
         if self.node(node).is_some() {
+            // Nobody can query a restricted node, so the proposer cannot know that it is down.
+            self.known_node(node)?;
             self.remove_node(node, true)?;
             self.cluster_mut().forgotten.push(node);
         }

@@ -88,6 +88,9 @@ impl Catalogue {
             Command::Attach { node, access: Access::Shared { read_only }, .. } => {
                 is(true, read_only) && self.users(held).contains_key(&node)
             }
+            Command::Attach {
+                node, access: Access::Restricted { shared, read_only, .. }, ..
+            } => is(shared, read_only) && held.restricted_users.contains(&node),
             Command::Attach { node, access: Access::NvmePath, .. } => {
                 held.serving_nodes().any(|it| it == node)
             }

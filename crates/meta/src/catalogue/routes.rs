@@ -92,7 +92,8 @@ impl Catalogue {
             }
             held.attached = Some(Attachment { node: to, read_only });
             held.relays.remove(&to);
-            let keeps_clients = held.shared_attachments.is_empty()
+            let keeps_clients = (held.shared_attachments.is_empty()
+                && held.restricted_users.is_empty())
                 || held.shared_attachments.contains_key(&from)
                 || held.readers.contains(&from);
             held.set_relay(from, keeps_clients);

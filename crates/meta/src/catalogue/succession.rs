@@ -34,7 +34,8 @@ impl Catalogue {
     /// whose data directory turns up again gets its name back in the same way.
     #[must_use]
     pub fn name_release(&self, old: &Node, new: NodeId) -> Vec<Command> {
-        if self.is_idle(old) {
+        // A restricted node is replaced by the registration itself, which also revokes its token.
+        if self.is_idle(old) && !old.is_restricted() {
             return vec![Command::Compute(super::ComputeChange::Forget(old.id))];
         }
         let is_replaced = old.is_reinstalled() || self.node(new).is_some_and(Node::is_reinstalled);

@@ -37,7 +37,7 @@ impl Catalogue {
     #[must_use]
     pub fn local_replica_node(&self, volume: &Volume) -> Option<NodeId> {
         let users = self.is_local(volume.id).then(|| self.users(volume))?;
-        users.keys().next().copied().filter(|_| users.len() == 1)
+        users.keys().next().copied().filter(|it| users.len() == 1 && !self.is_restricted(*it))
     }
 
     /// Adds a user to a volume that is detached, or shared with the same access mode.
@@ -69,15 +69,18 @@ impl Catalogue {
         if left.remove(&node).is_none() {
             return Ok(CommandOutcome::Volume(held.summary()));
         }
-        let (Some(&next), Some(at)) = (left.keys().next(), held.attached) else {
+        let Some(at) = held.attached.filter(|_| !left.is_empty()) else {
             return self.detach(held.id);
         };
-        if at.node == node || held.engine_move == Some(node) {
+        if (at.node == node || held.engine_move == Some(node))
+            && let Some(next) = self.engine_refuge(&held, node)
+        {
             self.move_engine(held.id, next)?;
         }
         self.update(held.id, |held| {
             held.set_relay(node, false);
             held.shared_attachments = left;
+            held.restricted_users.remove(&node);
         })
     }
 }

@@ -111,7 +111,7 @@ fn volume_keys(volume: &Volume) -> BTreeSet<IndexKey> {
     keys.extend(volume.active_group().map(|it| IndexKey::Group(Arc::new(it.clone()))));
 
     let engine = volume.attached.map(|attached| attached.node);
-    keys.extend(volume.nodes().map(IndexKey::Node));
+    keys.extend(volume.nodes().chain(volume.restricted_users.iter().copied()).map(IndexKey::Node));
     keys.extend(volume.engine_move.or(engine).map(IndexKey::Engine));
     keys.extend(volume.wrapped_key.as_ref().map(|_| IndexKey::Encrypted));
     keys.extend(volume.origin.as_ref().map(|origin| IndexKey::Origin(origin.snapshot)));

@@ -136,6 +136,9 @@ impl Catalogue {
             Access::Exclusive { read_only } => self.attach_exclusive(volume, at(read_only), true),
             Access::Unnumbered { read_only } => self.attach_exclusive(volume, at(read_only), false),
             Access::Shared { read_only } => self.attach_shared(volume, at(read_only)),
+            Access::Restricted { engine, shared, read_only } => {
+                self.attach_restricted(volume, node, Attachment { node: engine, read_only }, shared)
+            }
             Access::Reader => self.attach_reader(volume, node),
             Access::NvmePath => {
                 self.set_relay(volume, node, true)?;
@@ -152,14 +155,25 @@ impl Catalogue {
         attachment: Attachment,
         numbered: bool,
     ) -> Result<CommandOutcome, Rejected> {
+        self.attach_for(attachment.node, volume, attachment, numbered)
+    }
+
+    /// Like [`Self::attach_exclusive`], for a `holder` that need not run the engine.
+    pub(super) fn attach_for(
+        &mut self,
+        holder: NodeId,
+        volume: VolumeId,
+        attachment: Attachment,
+        numbered: bool,
+    ) -> Result<CommandOutcome, Rejected> {
         self.known_node(attachment.node)?;
         let mut held = self.active(volume)?;
         held.check_attachable(attachment)?;
         let continues = held.attached.is_some()
             && held.shared_attachments.is_empty()
-            && held.attachment_generation.is_some_and(|last| last.node == attachment.node);
+            && held.attachment_generation.is_some_and(|last| last.node == holder);
         if !continues && (numbered || self.last_attachment_no != AttachmentNo::ZERO) {
-            self.begin_attachment(&mut held, attachment.node);
+            self.begin_attachment(&mut held, holder);
         }
         held.maintenance_node = None;
         held.replace_attachment(Some(attachment));
@@ -237,6 +251,7 @@ impl Volume {
         self.readers.clear();
         self.nvme_paths.clear();
         self.shared_attachments.clear();
+        self.restricted_users.clear();
     }
 
     pub(super) fn check_epoch(&self, expected: Epoch) -> Result<(), Rejected> {

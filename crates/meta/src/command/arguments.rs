@@ -1,7 +1,7 @@
 //! The arguments of the commands that create and attach volumes.
 
 use crate::{LifecyclePhase, ReplicaMember, ReplicaSet, VolumeName, VolumeSummary};
-use holdfast_types::{Epoch, HistoryId, VolumeId};
+use holdfast_types::{Epoch, HistoryId, NodeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
 /// The identity, geometry and first replica set of a volume. Log entries encode these fields by
@@ -85,4 +85,13 @@ pub enum Access {
     Reader,
     /// The node relays an attached volume for an NVMe host that has connected to it.
     NvmePath,
+    /// Like [`Self::Exclusive`] or [`Self::Shared`], for a restricted node.
+    Restricted {
+        /// The node that runs the engine, unless the volume is shared already.
+        engine: NodeId,
+        /// Whether the node joins those that share the volume.
+        shared: bool,
+        /// Whether writes are refused.
+        read_only: bool,
+    },
 }

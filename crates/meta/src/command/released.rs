@@ -145,7 +145,7 @@ impl Released {
                         volume == checked && expected == Precondition::attachment(attachment);
                     return fits.then_some(Self::AttachReader { volume, node, attachment });
                 }
-                Access::Unnumbered { .. } => return None,
+                Access::Unnumbered { .. } | Access::Restricted { .. } => return None,
             },
             Command::Detach { volume } => (volume, Change::Detach),
             Command::DeleteVolume { volume } => (volume, Change::Delete),

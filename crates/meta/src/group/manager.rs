@@ -141,7 +141,7 @@ impl GroupInner {
             if self.leads() {
                 self.name_cluster(tuning).await;
                 let mut others: BTreeSet<_> = self.members().into_keys().collect();
-                others.extend(self.catalogue.borrow().nodes().map(|node| node.id));
+                others.extend(self.catalogue.borrow().all_nodes().map(|node| node.id));
                 others.remove(&self.me());
                 silences.count(&self.shared.responders, others, Instant::now());
                 self.change_group(&silences).await;

@@ -264,6 +264,11 @@ impl MetaGroup {
         self.inner.shared.config.is_compute
     }
 
+    /// Records a restricted node's report, if this node leads.
+    pub fn note_presence(&self, node: NodeId, version: String) {
+        self.inner.note_observer(node, version);
+    }
+
     /// What the leader has heard from each node. It is empty if no leader answers `within` the time.
     pub async fn presence(&self, within: Duration) -> BTreeMap<NodeId, Presence> {
         self.inner.fetch_presence(within).await

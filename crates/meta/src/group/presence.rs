@@ -43,7 +43,7 @@ impl GroupInner {
         {
             let mut presence = self.presence.lock();
             presence.retain(|node, _| catalogue.node(*node).is_some());
-            for node in catalogue.nodes() {
+            for node in catalogue.all_nodes() {
                 presence.entry(node.id).or_default().silent_ms =
                     silences.lasting(node.id).as_millis() as u64;
             }
@@ -57,7 +57,7 @@ impl GroupInner {
                 && catalogue.is_idle(node)
                 && !members.contains_key(&node.id)
         };
-        for node in Vec::from_iter(catalogue.nodes().filter(is_overdue).take(FORGOTTEN_MAX)) {
+        for node in Vec::from_iter(catalogue.all_nodes().filter(is_overdue).take(FORGOTTEN_MAX)) {
             let forget = Command::Compute(ComputeChange::Forget(node.id));
             if let Err(error) = self.propose(forget, LEADER_TIMEOUT).await {
                 return tracing::debug!(%error, "cannot forget a compute node yet");

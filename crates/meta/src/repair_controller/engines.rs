@@ -18,7 +18,7 @@ impl StripePlanner<'_> {
         let silent_ms = self.observed.silent_ms.get(&at).copied();
         let is_silent = silent_ms.is_some_and(|ms| ms >= self.rules.take_over_after_ms);
         let is_lost = (is_silent || self.observed.stuck_engines.contains(&self.stripe.volume.id))
-            && self.catalogue.relays(self.stripe.volume.id).next().is_some();
+            && self.stripe.volume.has_remote_clients();
         let is_drained = self.catalogue.scheduling_state(at) == SchedulingState::Draining
             && self.observed.served.contains_key(&self.stripe.id);
         let target = self.catalogue.moves_to(self.stripe.volume.id).filter(|to| self.works(*to));

@@ -3,11 +3,12 @@
 use super::{
     errors, preconditions,
     read_only::{self, ReadOnlyOutcome},
+    restricted,
     volumes::PollDeadline,
 };
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, name_of},
-    peer::NodeReport,
+    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, name_of},
+    peer::{NodeReport, PeerQuery},
 };
 use holdfast_api::types::{AttachVolume, ErrorBody, ErrorCode, Expect, Reason, ReplicaState};
 use holdfast_engine::{runtime::INBOUND_MAX, shard::ATTACHED_VOLUMES_MAX};
@@ -34,14 +35,15 @@ pub(crate) async fn propose(
     attach: &AttachVolume,
 ) -> Result<(NodeId, Volume), ErrorBody> {
     let node = errors::node(cluster, attach.node.as_deref())?;
-    check_engine_limit(&cluster.catalogue(), volume, node)?;
-    errors::check_key(cluster, node, volume).await?;
+    let engine = restricted::engine_node(cluster, volume, node).await?;
+    check_engine_limit(&cluster.catalogue(), volume, engine)?;
     let read_only = attach.read_only;
     // Below level 2, attachments have no numbers, and commands have no preconditions.
     let has_conditions = !Expect { if_id: None, ..expect.clone() }.is_empty();
     let is_numbered =
         has_conditions || cluster.meta.require_level(FeatureLevel::V2, PROPOSE_MAX).await.is_ok();
     let access = match is_numbered {
+        _ if engine != node => Access::Restricted { engine, shared: false, read_only },
         true => Access::Exclusive { read_only },
         false => Access::Unnumbered { read_only },
     };
@@ -149,11 +151,15 @@ pub(super) async fn attach_shared(
 ) -> Result<(), ErrorBody> {
     let volume = preconditions::volume(cluster, name, expect).await?;
     let (node, read_only) = (errors::node(cluster, with.node.as_deref())?, with.read_only);
+    let engine = restricted::engine_node(cluster, &volume, node).await?;
     if volume.attached.is_none() {
-        check_engine_limit(&cluster.catalogue(), &volume, node)?;
+        check_engine_limit(&cluster.catalogue(), &volume, engine)?;
     }
-    errors::check_key(cluster, node, &volume).await?;
-    let share = Command::Attach { volume: volume.id, node, access: Access::Shared { read_only } };
+    let access = match engine == node {
+        true => Access::Shared { read_only },
+        false => Access::Restricted { engine, shared: true, read_only },
+    };
+    let share = Command::Attach { volume: volume.id, node, access };
     let shared = changed(cluster, &volume, expect, share).await?;
     served(cluster, &shared, node, read_only).await
 }
@@ -174,6 +180,10 @@ pub(super) async fn release(
         return read_only::end(cluster, &volume, node).await.map(|()| None);
     }
     changed(cluster, &volume, expect, Command::Release { volume: volume.id, node }).await?;
+    if let Some(at) = volume.attached.filter(|_| before.is_restricted(node)) {
+        // The engine's node closes the connections. If this query fails, it does so later.
+        let _ = cluster.query(at.node, PeerQuery::CatchUp, REPORT_MAX).await;
+    }
     let is_leaving = || {
         let catalogue = cluster.catalogue();
         let at = catalogue.volume(volume.id).and_then(|now| now.attached);

@@ -14,8 +14,8 @@ use holdfast_api::{
         Secret,
     },
 };
-use holdfast_meta::{Catalogue, Command, LifecyclePhase, SecurityChange};
-use holdfast_trust::{Clocks, Grant, Grants, Right, Token, TrustError};
+use holdfast_meta::{Catalogue, Command, LifecyclePhase, Node, SecurityChange};
+use holdfast_trust::{Clocks, Fingerprint, Grant, Grants, Right, Token, TrustError};
 use holdfast_types::VolumeId;
 
 /// The default lifetime of a join token, which is long enough to start several nodes.
@@ -31,6 +31,7 @@ pub(super) fn role(right: &Right) -> Option<Role> {
         Right::Operator => Some(Role::Operator),
         Right::Viewer => Some(Role::Viewer),
         Right::User(_) => Some(Role::User),
+        Right::Restricted(_) => Some(Role::Restricted),
         Right::Open { .. } => None,
     }
 }
@@ -61,6 +62,10 @@ fn to_api(cluster: &Cluster, name: &str, grant: &Grant) -> GrantStatus {
         expires: Some(time(grant.until_s)).filter(|text| !text.is_empty()),
         expired: grant.until_s <= cluster.clock.read().reached_s(),
         generation: grant.generation,
+        node: match &grant.right {
+            Right::Restricted(node) => Some(node.clone()),
+            _ => None,
+        },
     }
 }
 
@@ -108,6 +113,9 @@ pub(super) async fn create_token(
     let generation = auth::generation(context).await?;
     let authority =
         context.cluster.catalogue().trust_store().authority().ok_or_else(auth::not_secure)?.key;
+    if create.role != Role::Restricted && (create.node.is_some() || create.hash.is_some()) {
+        return Err(invalid("only a token with the role restricted accepts a node or a hash"));
+    }
     let right = match (create.role, &create.volume) {
         (Role::User, Some(volume)) => Right::User(errors::volume(&context.cluster, volume)?.id),
         (Role::User, None) | (_, Some(_)) => {
@@ -117,6 +125,12 @@ pub(super) async fn create_token(
             ));
         }
         (Role::Join, None) => Right::Join,
+        (Role::Restricted, None) => {
+            let needs = || invalid("a token with the role restricted needs a node (--node NAME)");
+            let node = create.node.clone().ok_or_else(needs)?;
+            Node::check_name(&node).map_err(|error| invalid(error.to_string()))?;
+            Right::Restricted(node)
+        }
         (Role::Admin, None) => Right::Admin,
         (Role::Operator, None) => Right::Operator,
         (Role::Viewer, None) => Right::Viewer,
@@ -129,14 +143,19 @@ pub(super) async fn create_token(
         (_, lasts_s) => lasts_s.unwrap_or(DEFAULT_TTL_S),
     };
     let token = Token::generate(authority).map_err(internal)?;
-    let proof = token.fingerprint();
+    let (hash, token) = match create.hash.as_deref().map(Fingerprint::from_hex) {
+        Some(Some(hash)) => (hash, Secret::default()),
+        Some(None) => return Err(invalid("a token's hash has 64 hexadecimal digits")),
+        None => (token.fingerprint(), Secret(token.reveal())),
+    };
+    let proof = create.node.as_deref().map_or(hash, |node| hash.bound_to(node));
     let name =
         create.name.unwrap_or_else(|| format!("{}-{:.8}", create.role.as_str(), proof.to_string()));
     let clocks = clocks::read(&context.security).await;
     let made_s = context.cluster.catalogue().grants().safe_made_s(&name, clocks);
     let until_s = until_s(clocks, lasts_s);
     let grant = add(context, name, Grant { proof, right, made_s, until_s, generation }).await?;
-    Ok(NewToken { grant, token: Secret(token.reveal()) })
+    Ok(NewToken { grant, token })
 }
 
 pub(super) async fn create_client(

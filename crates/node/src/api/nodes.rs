@@ -78,8 +78,12 @@ pub(super) async fn remove(
         Ok(id) if listed.contains(&id) => id,
         _ => errors::node(&context.cluster, Some(node))?,
     };
+    let is_restricted = context.cluster.catalogue().is_restricted(id);
     let removed = context.cluster.meta.remove_node(id, force, PROPOSE_MAX).await;
     removed.map_err(|error| errors::refused(&context.cluster, error))?;
+    if is_restricted {
+        security::propagate(&context.security).await;
+    }
     // Revoke the key now, although the other nodes would do so automatically a moment later.
     if listed.contains(&id) && id != context.cluster.me.id {
         let revoked = key_rotation::revoke_node_key(&context.security, id).await;

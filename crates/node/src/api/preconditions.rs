@@ -4,7 +4,9 @@
 use super::{errors, volumes::current};
 use crate::cluster::Cluster;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, Reason};
-use holdfast_meta::{Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume};
+use holdfast_meta::{
+    Access, Command, CommandOutcome, FeatureLevel, Precondition, ProposeError, Volume,
+};
 use holdfast_types::{AttachmentNo, Epoch};
 
 /// Looks up a volume in the current catalogue, and checks its id against `if_id`.
@@ -83,7 +85,11 @@ pub(super) async fn propose(
     let expected = expected(cluster, expect)?;
     let conditional = command.clone().only_if(volume.id, expected);
     let level = conditional.minimum_level();
-    let command = if expected == Precondition::default() && command.minimum_level() <= level {
+    // Only the conditional form of a share is idempotent, because each share takes a new number.
+    let is_share =
+        matches!(command, Command::Attach { access: Access::Restricted { shared: true, .. }, .. });
+    let is_plain = expected == Precondition::default() && !is_share;
+    let command = if is_plain && command.minimum_level() <= level {
         command
     } else if level >= FeatureLevel::V7 && cluster.meta.feature_level() < FeatureLevel::V7 {
         // Older nodes cannot apply a condition to this command, so only this node checks it.

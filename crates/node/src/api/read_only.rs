@@ -49,6 +49,14 @@ pub(super) async fn attach(
         refuse_clients(cluster, volume, &serving).await?;
         return Ok(ReadOnlyOutcome::Unused);
     }
+    if catalogue.is_restricted(node) {
+        let message = "a restricted node cannot read a volume that another node holds";
+        return Err(ErrorBody::new(
+            ErrorCode::Conflict,
+            message,
+            "attach a snapshot or a clone to it",
+        ));
+    }
     if !volume.readers.contains(&node) {
         if serving.contains(&node) && !attached.read_only {
             refuse_clients(cluster, volume, &[node]).await?;
@@ -122,7 +130,7 @@ pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Res
     let catalogue = cluster.catalogue();
     let has_engine = volume.attached.is_some_and(|attached| attached.node == node)
         || catalogue.moves_to(volume.id) == Some(node);
-    if let Some(holder) = catalogue.users(volume).keys().next().filter(|_| has_engine) {
+    if let Some(holder) = catalogue.engine_refuge(volume, node).filter(|_| has_engine) {
         let home = MoveVolume { node: holder.to_string() };
         move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;
     }

@@ -6,6 +6,7 @@ mod collect;
 mod drains;
 mod drives;
 mod evidence;
+mod restricted;
 mod stripes;
 mod suspects;
 mod trash;
@@ -93,7 +94,7 @@ impl ClusterView {
 
     /// All nodes, by name.
     pub(super) fn nodes(&self) -> Vec<NodeStatus> {
-        self.describe_nodes(self.catalogue.nodes().collect())
+        self.describe_nodes(self.catalogue.all_nodes().collect())
     }
 
     /// The nodes whose failure matters, by name.
@@ -147,6 +148,7 @@ impl ClusterView {
                 SchedulingState::Draining => NodeDuty::Draining,
             },
             compute: node.is_compute,
+            restricted: node.is_restricted(),
             online: version.is_some(),
             error: report.and_then(|report| report.as_ref().err()).map(ToString::to_string),
             silent_ms: self.silent_ms.get(&node.id).copied().or(from_leader),

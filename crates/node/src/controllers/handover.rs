@@ -105,9 +105,13 @@ pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), Han
 /// Waits briefly for the old engine of a handover to stop and release its leases. If the new engine
 /// fenced it first, the new engine would have to wait for those leases to expire.
 pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
-    let relays: Vec<NodeId> = cluster.catalogue().relays(volume).collect();
+    let mut nodes: BTreeSet<NodeId> = cluster.catalogue().relays(volume).collect();
+    // The previous engine of a restricted node leaves no relay behind.
+    if let Some(known) = cluster.volume(volume).filter(|it| !it.restricted_users.is_empty()) {
+        nodes.extend(known.copies().map(|copy| copy.node).filter(|node| *node != cluster.me.id));
+    }
     let gone = async {
-        for node in relays {
+        for node in nodes {
             while has_engine(cluster, node, volume).await {
                 sleep(POLL_INTERVAL).await;
             }
@@ -122,7 +126,7 @@ pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
 pub(crate) async fn evacuate_engines(cluster: &Cluster) {
     let (me, catalogue) = (cluster.me.id, cluster.catalogue());
     let mine = |volume: &&Volume| volume.attached.is_some_and(|attached| attached.node == me);
-    let relayed = |volume: &&Volume| catalogue.relays(volume.id).next().is_some();
+    let relayed = |volume: &&Volume| volume.has_remote_clients();
     let leaving: Vec<&Volume> = catalogue.volumes_on(me).filter(mine).filter(relayed).collect();
     if leaving.is_empty() {
         return;

@@ -5,7 +5,7 @@
 use crate::{
     IscsiConfig,
     frontends::{
-        admission::{Admission, AdmissionControl, AdmissionPermit, ClientOrigin},
+        admission::{Admission, AdmissionControl, AdmissionPermit, ClientOrigin, RestrictedClient},
         clients::ClientHost,
         nvme_controllers::AdmittedHosts,
         partition_check::SectorSizeMismatches,
@@ -27,7 +27,7 @@ use holdfast_frontend::{
 };
 use holdfast_io::net::{Address, DetachedStream, Listener, Stream};
 use holdfast_link::handshakes::{HandshakeLimiter, HandshakeSlot};
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::MissedTickBehavior};
 
 /// Pause after a failed accept (out of descriptors, usually), so that it does not spin.
@@ -108,7 +108,7 @@ impl Acceptor {
                         let slot = self.handshakes.enter();
                         match protocol {
                             ClientProtocol::Nbd => {
-                                tokio::spawn(self.clone().connection(stream, peer, slot).boxed());
+                                tokio::spawn(self.clone().connection(stream, peer, slot, None).boxed());
                             }
                             ClientProtocol::Iscsi => {
                                 tokio::spawn(self.clone().serve_initiator(stream, peer, slot).boxed());
@@ -127,7 +127,25 @@ impl Acceptor {
         }
     }
 
-    async fn connection(self, mut stream: Stream, peer: Address, mut slot: HandshakeSlot) {
+    /// Serves NBD on a restricted node's connection, which already has TLS and is authorized.
+    pub(crate) async fn serve_restricted(
+        self,
+        stream: Stream,
+        from: SocketAddr,
+        client: RestrictedClient,
+    ) {
+        let slot = self.handshakes.enter();
+        self.connection(stream, Address::Tcp(from), slot, Some(client)).boxed().await;
+    }
+
+    async fn connection(
+        self,
+        mut stream: Stream,
+        peer: Address,
+        mut slot: HandshakeSlot,
+        restricted: Option<RestrictedClient>,
+    ) {
+        let is_restricted = restricted.is_some();
         let limits = HandshakeLimits::default();
 
         let machine = ClientHost::of(&stream, &peer);
@@ -136,10 +154,12 @@ impl Acceptor {
         let is_local_peer = peer.is_local();
         let peer = peer.to_string();
         let origin = ClientOrigin { address: peer.clone(), machine };
-        let admission = Admission::new(self.control.clone(), slot.ticket(), origin);
+        let admission =
+            Admission::new(self.control.clone(), slot.ticket(), origin).limited_to(restricted);
         let upgraded =
             |stream: &Stream| drop(admission.certificate.set(ClientCertificate::of(stream)));
-        let tls = match gate.is_secure().then(|| gate.nbd_config()).transpose() {
+        let tls = match (gate.is_secure() && !is_restricted).then(|| gate.nbd_config()).transpose()
+        {
             Ok(config) => config.map(|config| StartTls { config, required, upgraded: &upgraded }),
             Err(error) => return tracing::warn!(peer, %error, "cannot serve a connection"),
         };
@@ -168,7 +188,9 @@ impl Acceptor {
         if !is_local_peer && !stream.is_tls() {
             self.control.security.exposure.track_unauthenticated(&peer, &stream);
         }
-        clients::watch(&self.control.security, &stream);
+        if !is_restricted {
+            clients::watch(&self.control.security, &stream);
+        }
         let socket = stream.detach();
         let mismatches = self.sector_mismatches.clone();
         let serving = self.control.cluster.shard.of_stripe(permit.presence.stripe).spawn(

@@ -81,6 +81,12 @@ pub(crate) struct ClientOrigin {
     pub(crate) machine: ClientHost,
 }
 
+/// A restricted node, and the only volume that its connection may open.
+pub(crate) struct RestrictedClient {
+    pub(crate) node: String,
+    pub(crate) volume: VolumeId,
+}
+
 /// A requested volume that this node should serve.
 struct ResolvedExport {
     asked: ExportSelector,
@@ -100,6 +106,7 @@ pub(crate) struct Admission {
     pub(crate) certificate: OnceLock<ClientCertificate>,
     /// Whether the client has named its attachment outside the export name, as an NVMe host does.
     names_attachment: bool,
+    restricted: Option<RestrictedClient>,
 }
 
 #[derive(Debug, Default)]
@@ -124,7 +131,13 @@ impl Admission {
             decided: Mutex::default(),
             certificate: OnceLock::new(),
             names_attachment: false,
+            restricted: None,
         }
+    }
+
+    pub(crate) fn limited_to(self, restricted: Option<RestrictedClient>) -> Self {
+        // The connection is closed when its attachment ends, as if it had named that.
+        Self { names_attachment: restricted.is_some(), restricted, ..self }
     }
 
     pub(crate) fn for_nvme(self) -> Self {
@@ -149,6 +162,7 @@ impl Admission {
             .certificate
             .get()
             .map(|it| it.owner(cluster.catalogue().grants(), cluster.clock.read().reached_s()));
+        let who = who.or_else(|| self.restricted.as_ref().map(|it| format!("node {}", it.node)));
         AuditEvent {
             who: who.unwrap_or_else(|| "anybody".to_owned()),
             from: self.peer.address.clone(),
@@ -162,6 +176,9 @@ impl Admission {
         catalogue: &Catalogue,
         volume: Option<VolumeId>,
     ) -> Result<bool, TrustError> {
+        if self.restricted.as_ref().is_some_and(|it| Some(it.volume) != volume) {
+            return Err(TrustError("this connection is for another volume".to_owned()));
+        }
         let Some(certificate) = self.certificate.get() else { return Ok(false) };
         let source = volume.and_then(|id| catalogue.volume(id)?.view_origin()).map(|it| it.volume);
         let now_s = self.control.cluster.clock.read().reached_s();
@@ -281,8 +298,11 @@ impl Admission {
     /// Whether this client has read-only access, or `None` if it may not open the volume here.
     fn is_read_only(&self, catalogue: &Catalogue, volume: &Volume) -> Option<bool> {
         let (attached, me) = (volume.attached?, self.control.cluster.me.id);
-        let here = attached.node == me || catalogue.relays(volume.id).any(|node| node == me);
-        let read_only = attached.read_only || volume.readers.contains(&me);
+        let relays = self.restricted.is_none() && volume.relays.contains(&me);
+        let here = attached.node == me || relays;
+        // A restricted node keeps writing when its engine fails over to a reader.
+        let is_reader = self.restricted.is_none() && volume.readers.contains(&me);
+        let read_only = attached.read_only || is_reader;
         here.then_some(self.only_reads(catalogue, Some(volume.id)).ok()? || read_only)
     }
 }

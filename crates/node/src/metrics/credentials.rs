@@ -31,7 +31,9 @@ fn labels<'a>(name: &'a str, grant: &Grant) -> [(&'static str, &'a str); 2] {
     let kind = match grant.right {
         Right::Open { .. } => "client",
         Right::Join => "join-token",
-        Right::Admin | Right::Operator | Right::Viewer | Right::User(_) => "token",
+        Right::Admin | Right::Operator | Right::Viewer | Right::User(_) | Right::Restricted(_) => {
+            "token"
+        }
     };
     [("kind", kind), ("name", name)]
 }

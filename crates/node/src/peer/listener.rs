@@ -61,6 +61,15 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
         applicant: Option<Box<Applicant>>,
         from: SocketAddr,
     ) -> BoxFuture<'_, AdmissionReply>;
+    /// Serves the holder of a key that has sent `request` as a restricted node.
+    fn serve_restricted(
+        &self,
+        _stream: Stream,
+        _sender: (Fingerprint, SocketAddr),
+        _request: Vec<u8>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// Admits or refuses a relay connection. The peer is still waiting for the handshake's reply.
     fn admit_relay(&self, stream: Stream, from: RelayOrigin, volume: StripeId)
     -> BoxFuture<'_, ()>;
@@ -128,6 +137,9 @@ impl PeerListener {
         drop(handshake);
         let hello = match arrival {
             Ok(InboundPeer::Node(hello)) => hello,
+            Ok(InboundPeer::Restricted(key, request)) => {
+                return self.handler.serve_restricted(stream, (key, from), request).await;
+            }
             Ok(InboundPeer::Applicant(key, applicant)) => {
                 let reply = self.handler.apply(key, applicant, from).await;
                 // An applicant that gets no reply retries.

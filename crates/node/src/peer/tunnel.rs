@@ -60,7 +60,7 @@ async fn dial(links: &PeerPool, to: NodeId) -> Result<Stream, QueryError> {
 }
 
 /// Copies in both directions until one of them ends. `near` leads to the node that has dialled.
-async fn splice(mut near: Stream, mut far: Stream) {
+pub(crate) async fn splice(mut near: Stream, mut far: Stream) {
     let (near_end, far_end) = (near.cutter(), far.cutter());
     let broken = async {
         while near_end.hangup() == Hangup::No && !far_end.is_backing_off() {

@@ -27,7 +27,7 @@ use tokio::{
 };
 
 /// The name of the audit directory within the data directory.
-pub(super) const DIR: &str = "audit";
+pub(crate) const DIR: &str = "audit";
 const CHANGES: &str = "changes";
 const OPENS: &str = "opens";
 const REFUSALS: &str = "refusals";

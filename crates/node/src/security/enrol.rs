@@ -259,6 +259,13 @@ async fn admit(
     if changing() && !catalogue.trust_store().lists(node, key) {
         return Err(AdmissionReply::Later("the cluster's keys are being rotated".to_owned()));
     }
+    // The applicant would take over the attachments of a restricted node with its name.
+    if let Some(old) = catalogue.node_by_name(&name).filter(|it| it.is_restricted()) {
+        let presence = security.cluster.meta.presence(crate::cluster::REPORT_MAX).await;
+        if presence.get(&old.id).is_none_or(|it| it.silent_ms < crate::cluster::SILENT_MS) {
+            return Err(AdmissionReply::Later(format!("the restricted node {name} is running")));
+        }
+    }
     let mut entry = security.audit.begun(event(&who)).await;
     // The node supplies these fields when it registers.
     let (zone, api, nbd) = Default::default();

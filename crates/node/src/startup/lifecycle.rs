@@ -265,13 +265,34 @@ impl RunningNode {
             rules: repair::rules(config),
             placement: config.placement.clone(),
         });
-        let peer_handler: Arc<dyn PeerHandler> = Arc::new(NodePeerHandler {
-            context: context.clone(),
-            connections: connections.clone(),
-        });
+        let (stopping, stopped) = watch::channel(false);
+        let io_timeout = match config.timing.io_timeout_ms {
+            0 => None,
+            ms => Some(Duration::from_millis(ms)),
+        };
+        let iscsi_config = config.iscsi.clone();
+        let control = AdmissionControl {
+            cluster: context.cluster.clone(),
+            security: context.security.clone(),
+            exports: context.exports.clone(),
+            clients: context.clients.clone(),
+            failures: context.attachments.clone(),
+            connections,
+        };
+        let (portals, mismatches) = (context.portals.clone(), context.sector_mismatches.clone());
+        let acceptor = Acceptor::new(
+            control,
+            portals,
+            mismatches,
+            io_timeout,
+            iscsi_config,
+            nvme_controllers::AdmittedHosts::new(config, nvme.as_ref()),
+            stopped.clone(),
+        );
+        let peer_handler: Arc<dyn PeerHandler> =
+            Arc::new(NodePeerHandler { context: context.clone(), acceptor: acceptor.clone() });
         context.cluster.set_local_handler(&peer_handler);
         security::start(&context.security, config).await?;
-        let (stopping, stopped) = watch::channel(false);
         let mut tasks = Tasks::default();
         let enforce = crate::peer::enforce_level(identity.clone(), context.cluster.meta.clone());
         let redirect =
@@ -316,29 +337,6 @@ impl RunningNode {
                 }
             });
         }
-        let io_timeout = match config.timing.io_timeout_ms {
-            0 => None,
-            ms => Some(Duration::from_millis(ms)),
-        };
-        let iscsi_config = config.iscsi.clone();
-        let control = AdmissionControl {
-            cluster: context.cluster.clone(),
-            security: context.security.clone(),
-            exports: context.exports.clone(),
-            clients: context.clients.clone(),
-            failures: context.attachments.clone(),
-            connections,
-        };
-        let (portals, mismatches) = (context.portals.clone(), context.sector_mismatches.clone());
-        let acceptor = Acceptor::new(
-            control,
-            portals,
-            mismatches,
-            io_timeout,
-            iscsi_config,
-            nvme_controllers::AdmittedHosts::new(config, nvme.as_ref()),
-            stopped,
-        );
         Ok(Self {
             data,
             context,
@@ -492,7 +490,7 @@ impl RunningNode {
     }
 }
 
-fn host_name() -> Result<String, NodeError> {
+pub(crate) fn host_name() -> Result<String, NodeError> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
     name.map(|name| name.trim().to_owned()).map_err(|source| NodeError::System {
         what: "cannot read the host's name; name the node with --name",

@@ -110,12 +110,12 @@ async fn listen_if_set(
     }
 }
 
-pub(super) async fn listen(address: &Address, option: &'static str) -> Result<Listener, NodeError> {
+pub(crate) async fn listen(address: &Address, option: &'static str) -> Result<Listener, NodeError> {
     Listener::bind(address).await.map_err(|source| NodeError::Listen { source, option })
 }
 
 /// Lets the members of a group use unix sockets.
-pub(super) fn open_to_group(group: &str, sockets: &[&Listener]) -> Result<(), NodeError> {
+pub(crate) fn open_to_group(group: &str, sockets: &[&Listener]) -> Result<(), NodeError> {
     let Some(id) = group_id(group).map_err(|source| NodeError::Groups { source })? else {
         return Err(NodeError::NoGroup { group: group.to_owned() });
     };

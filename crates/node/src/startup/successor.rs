@@ -103,8 +103,8 @@ impl Successor {
 
     async fn check_all(&mut self) -> Result<(), TakeoverError> {
         let status = self.predecessor.status().await?;
-        // A node outside a cluster serves nothing.
-        if status.cluster.id.is_none() {
+        // A node outside a cluster serves nothing, and a restricted one has no disk, key or catalogue.
+        if status.cluster.id.is_none() || status.is_restricted() {
             return Ok(());
         }
         if let Some(level) = status.feature_level.as_ref().map(|it| it.current)

@@ -15,7 +15,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 /// The name of the backup directory within the data directory.
-const DIR: &str = "catalogue";
+pub(crate) const DIR: &str = "catalogue";
 /// The file name of the newest copy.
 const LATEST: &str = "latest.json";
 /// The number of daily copies that are kept.

@@ -26,7 +26,7 @@ const MARKER_START: &str = "holdfast data format ";
 /// The entries that an interrupted first start may have left behind.
 const LEFTOVERS: [&str; 4] = [LOCK_FILE, "holdfast.new", "disk", "lost+found"];
 /// The subdirectory of the metadata store.
-const META: &str = "meta";
+pub(crate) const META: &str = "meta";
 
 /// An open, locked data directory.
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use holdfast_testkit::layers::upward_imports;
 use std::path::Path;
 
 /// From the lowest layer to the highest.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "clock",
     "config",
     "error",
@@ -22,6 +22,7 @@ const LAYERS: [&str; 17] = [
     "peer_service",
     "recover",
     "startup",
+    "agent",
 ];
 
 #[test]

@@ -1,6 +1,7 @@
 //! The record of a node.
 
 use crate::{SchedulingState, Tags, record::fields};
+use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
 
 /// A machine that runs the daemon. The addresses are those that it advertises.
@@ -26,6 +27,8 @@ pub struct Node {
     pub added_tags: Tags,
     /// The node uses volumes, but has no disks and is not a member of the Raft group.
     pub is_compute: bool,
+    /// The key of a restricted node, which is a compute node that the trust store does not list.
+    pub restricted_key: Option<Fingerprint>,
 }
 
 fields!(Node {
@@ -42,5 +45,6 @@ fields!(Node {
         8 => configured_tags,
         9 => added_tags,
         10 => is_compute,
+        15 => restricted_key,
     }
 });

@@ -144,7 +144,10 @@ impl Volume {
     fn engine_and_client_nodes(&self) -> impl Iterator<Item = NodeId> {
         let engines = [self.attached.map(|at| at.node), self.engine_move, self.maintenance_node];
         let clients = self.relays.iter().chain(self.shared_attachments.keys()).copied();
-        engines.into_iter().flatten().chain(clients)
+        engines
+            .into_iter()
+            .flatten()
+            .chain(clients.filter(move |it| !self.restricted_users.contains(it)))
     }
 
     /// Whether the replicas of any stripe have yet to confirm their set.

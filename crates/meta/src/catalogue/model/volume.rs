@@ -50,6 +50,8 @@ pub struct Volume {
     pub attachment_generation: Option<AttachmentGeneration>,
     /// The nodes that share the volume, with their attachment numbers. Empty unless it is shared.
     pub shared_attachments: BTreeMap<NodeId, AttachmentNo>,
+    /// The restricted nodes among those that hold or share the attachment.
+    pub restricted_users: BTreeSet<NodeId>,
     /// Whether the volume keeps a replica on the node that uses it.
     pub keep_local: bool,
     /// The wrapped key of an encrypted volume, until the volume is deleted.
@@ -128,6 +130,7 @@ impl From<VolumeSummary> for Volume {
             rules: PlacementRules::default(),
             attachment_generation: None,
             shared_attachments: BTreeMap::new(),
+            restricted_users: BTreeSet::new(),
             keep_local: false,
             wrapped_key: None,
             readers: BTreeSet::new(),

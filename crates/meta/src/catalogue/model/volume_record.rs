@@ -124,6 +124,7 @@ impl Volume {
         write_optional(out, 71, &self.cross_zone_reads);
         write_optional(out, 80, &self.spread_group);
         write_optional(out, 81, &self.reserve);
+        write_optional(out, 84, &self.restricted_users);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -160,6 +161,7 @@ impl Volume {
             rules: records.optional(17)?,
             attachment_generation: records.optional(19)?,
             shared_attachments: records.optional(20)?,
+            restricted_users: records.optional(84)?,
             keep_local: records.optional(21)?,
             wrapped_key: records.optional(22)?,
             readers: records.optional(23)?,

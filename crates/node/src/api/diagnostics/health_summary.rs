@@ -42,7 +42,7 @@ impl ClusterHealth {
             at_ms: evidence.now_ms,
             volumes: conditions.counts(volumes.len() as u64),
             unhealthy: unhealthy.collect(),
-            node_count: catalogue.nodes().count() as u64,
+            node_count: catalogue.all_nodes().count() as u64,
             offline_nodes: offline.map(|node| node.name).collect(),
             disk_count: catalogue.drives().count() as u64,
             failed_disks: failed.map(|it| it.subject.name.clone()).collect(),

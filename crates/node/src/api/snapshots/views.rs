@@ -63,7 +63,7 @@ pub(in crate::api) async fn prepare(
     let node = errors::node(&context.cluster, attach.node.as_deref())?;
     let missing = without_view(&context.cluster.catalogue(), name);
     if let Some((snapshot, source)) = missing.filter(|(it, _)| is_expected(it, expect)) {
-        errors::check_key(&context.cluster, node, &source).await?;
+        let node = crate::api::restricted::engine_node(&context.cluster, &source, node).await?;
         clones::create_view(context, view, &snapshot, &source, node).await?;
     }
     Ok(AttachVolume { read_only: true, ..attach })

@@ -75,7 +75,7 @@ impl ClusterView {
         scope: &Scope,
     ) -> Self {
         let (cluster, nodes) = (&context.cluster, Vec::from_iter(scope.nodes()));
-        let has_compute = catalogue.nodes().any(|node| node.is_compute);
+        let has_compute = catalogue.all_nodes().any(|node| node.is_compute);
         let presence = async {
             match has_compute {
                 true => cluster.meta.presence(REPORT_MAX).await,

@@ -93,7 +93,7 @@ impl ClusterView {
 
     /// Asks only the nodes of `volumes`, so no other conditions are complete. It also refreshes the
     /// iSCSI and NVMe addresses of `portal_nodes`.
-    async fn describe(
+    pub(super) async fn describe(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
         volumes: &[&Volume],

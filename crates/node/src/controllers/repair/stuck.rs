@@ -63,7 +63,7 @@ impl Answers {
         let is_ready =
             volume.stripes().all(|stripe| report.engine(stripe.id).is_some_and(|it| it.serving))
                 && catalogue.enforces(id, catalogue.reservations(id).fence);
-        !is_ready && catalogue.relays(id).next().is_some()
+        !is_ready && volume.has_remote_clients()
     }
 
     /// Returns the nodes that cannot run the volume's engine, if its own node is among them and

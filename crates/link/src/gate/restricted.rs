@@ -1,0 +1,23 @@
+//! The dialling side of a restricted node, which has a key and no trust store (ADR 0115).
+
+use holdfast_io::net::{Stream, tls};
+use holdfast_trust::{
+    Fingerprint, KeyPossessionVerifier, KeyStore, SERVER_NAME, check_issuer, now_s,
+};
+use rustls::pki_types::ServerName;
+use std::{io, sync::Arc};
+
+/// Connects to a node that `authority` has certified. The caller sets the deadline, and sends an
+/// [`AdmissionRequest`](super::admission::AdmissionRequest) next.
+///
+/// # Errors
+/// No such node answers at `address`.
+pub async fn dial(address: &str, keys: &KeyStore, authority: Fingerprint) -> io::Result<Stream> {
+    let own = Arc::new(keys.certify(&[], now_s()).map_err(io::Error::other)?);
+    let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
+    let config = tls::client_config(Arc::new(KeyPossessionVerifier), Some(own));
+    let mut stream = Stream::dial(address).await?;
+    stream.connect_tls(config, name).await?;
+    check_issuer(stream.peer_certificates(), &[authority], now_s()).map_err(io::Error::other)?;
+    Ok(stream)
+}

@@ -1,0 +1,237 @@
+//! A restricted node's requests to the storage nodes: it joins, reports, and finds its engines.
+
+use super::identity::{Identity, token};
+use crate::{
+    Config,
+    peer::restricted::{Directory, Engine, Leader, Reply, Request},
+};
+use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_io::net::Stream;
+use holdfast_link::gate::{
+    admission::{self, AdmissionRequest},
+    restricted::dial,
+};
+use holdfast_types::NodeId;
+use parking_lot::Mutex;
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use tokio::{
+    sync::watch,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+/// The leader takes three seconds of silence for a failure.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before the node reports to another storage node.
+const RETRY: Duration = Duration::from_millis(250);
+/// The pause after a failed join, each of which enters the audit log.
+const JOIN_RETRY: Duration = Duration::from_secs(2);
+/// The timeout for connecting, for a reply that comes from memory, and for storing the identity.
+const QUICK_MAX: Duration = Duration::from_secs(3);
+/// The timeout for a reply that needs other nodes or the metadata group.
+const SLOW_MAX: Duration = Duration::from_secs(15);
+
+pub(super) struct Uplink {
+    config: Config,
+    name: String,
+    identity: Mutex<Identity>,
+    /// The identity in the data directory. A write holds the lock.
+    stored: Arc<tokio::sync::Mutex<Option<Identity>>>,
+    /// The latest directory, and the address that it came from.
+    latest: watch::Sender<Option<(String, Directory)>>,
+}
+
+pub(super) fn unexpected() -> ErrorBody {
+    let message = "a storage node sent an unexpected reply";
+    ErrorBody::new(ErrorCode::Internal, message, "check that all nodes run the same release")
+}
+
+fn no_answer(address: &str, error: &io::Error) -> ErrorBody {
+    let message = format!("the storage node at {address} does not answer: {error}");
+    ErrorBody::new(ErrorCode::Unavailable, message, "")
+}
+
+async fn exchange(
+    stream: &mut Stream,
+    address: &str,
+    request: &Request,
+    within: Duration,
+) -> Result<Reply, ErrorBody> {
+    let exchanged = async {
+        let message = AdmissionRequest::Restricted(serde_json::to_vec(request)?);
+        admission::send(stream, &message).await?;
+        let body = admission::restricted_reply(stream).await?;
+        io::Result::Ok(serde_json::from_slice::<Reply>(&body)?)
+    };
+    match timeout(within, exchanged).await.map_err(io::Error::from).flatten() {
+        Ok(Reply::Refused(error)) => Err(error),
+        Ok(reply) => Ok(reply),
+        Err(error) => Err(no_answer(address, &error)),
+    }
+}
+
+impl Uplink {
+    pub(super) fn new(config: Config, name: String, identity: Identity) -> Self {
+        let (identity, latest) = (Mutex::new(identity), watch::Sender::new(None));
+        Self { config, name, identity, stored: Arc::default(), latest }
+    }
+
+    /// Returns the node's id once a storage node has accepted its key.
+    pub(super) async fn accepted(&self) -> NodeId {
+        self.wait_for(|directory| Some(directory.node)).await
+    }
+
+    /// Resolves when a later engine of `volume` is at another address than `engine`.
+    pub(super) async fn moved(&self, volume: &str, engine: &Engine) {
+        self.wait_for(|directory| {
+            let now = directory.engines.get(volume)?;
+            (now.epoch > engine.epoch && now.address != engine.address).then_some(())
+        })
+        .await;
+    }
+
+    async fn wait_for<T>(&self, find: impl Fn(&Directory) -> Option<T>) -> T {
+        let mut latest = self.latest.subscribe();
+        loop {
+            let found = latest.borrow_and_update().as_ref().and_then(|it| find(&it.1));
+            if let Some(found) = found {
+                return found;
+            }
+            // This cannot fail, because `self` owns the sender.
+            let _ = latest.changed().await;
+        }
+    }
+
+    /// The address of the engine of `volume` if it is known, or else of the node that answered last.
+    pub(super) fn address(&self, volume: Option<&str>) -> Result<String, ErrorBody> {
+        let latest = self.latest.borrow();
+        let Some((source, directory)) = latest.as_ref() else {
+            return Err(ErrorBody::starting("no storage node has accepted it yet", "see its log"));
+        };
+        let engine = volume.and_then(|it| directory.engines.get(it));
+        Ok(engine.map_or(source, |it| &it.address).clone())
+    }
+
+    async fn connect(&self, address: &str) -> Result<Stream, ErrorBody> {
+        let Identity { keys, contacts, .. } = self.identity.lock().clone();
+        let dialled = timeout(QUICK_MAX, dial(address, &keys, contacts.authority)).await;
+        dialled.map_err(io::Error::from).flatten().map_err(|error| no_answer(address, &error))
+    }
+
+    /// Sends a request to the storage node that answered last.
+    pub(super) async fn ask(&self, request: Request) -> Result<Reply, ErrorBody> {
+        self.ask_at(&self.address(None)?, &request).await
+    }
+
+    async fn ask_at(&self, address: &str, request: &Request) -> Result<Reply, ErrorBody> {
+        let mut stream = self.connect(address).await?;
+        exchange(&mut stream, address, request, SLOW_MAX).await
+    }
+
+    /// Returns a connection on which the volume's engine begins an NBD handshake.
+    pub(super) async fn open(
+        &self,
+        volume: &str,
+        attachment: Option<u64>,
+    ) -> Result<(Stream, Engine), ErrorBody> {
+        /// Nodes can refer to each other while a move is being applied.
+        const TRIES: usize = 3;
+        let request = Request::Open { volume: volume.to_owned(), attachment };
+        let mut address = self.address(Some(volume))?;
+        for _ in 0..TRIES {
+            let mut stream = self.connect(&address).await?;
+            let reply = exchange(&mut stream, &address, &request, QUICK_MAX).await?;
+            match reply {
+                Reply::Opened(engine) => return Ok((stream, engine)),
+                Reply::Elsewhere(engine) => address = engine.address,
+                _ => return Err(unexpected()),
+            }
+        }
+        let message = format!("the engine of volume {volume} is moving");
+        Err(ErrorBody::new(ErrorCode::Unavailable, message, "try again"))
+    }
+
+    /// Reports to the leader, or to each storage node in turn while there is none.
+    pub(super) async fn keep_reporting(&self) -> Infallible {
+        let (mut next, mut turn) = (None::<String>, 0_usize);
+        let mut logged: Option<ErrorCode> = None;
+        loop {
+            let address = next.take().unwrap_or_else(|| {
+                let known = self.identity.lock().contacts.addresses.clone();
+                let mut all = [self.config.seeds.clone(), known].concat();
+                assert!(!all.is_empty(), "a restricted node needs a seed");
+                turn += 1;
+                let at = (turn - 1) % all.len();
+                all.swap_remove(at)
+            });
+            let outcome = match self.report_to(&address).await {
+                Err(error) if error.code == ErrorCode::Unauthorized => {
+                    self.join(&address, error).await.map(|()| Some(address.clone()))
+                }
+                outcome => outcome,
+            };
+            match outcome {
+                Ok(leader) => (next, logged) = (leader, None),
+                Err(error) if logged == Some(error.code) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot report to the cluster; retrying");
+                    logged = Some(error.code);
+                }
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    async fn join(&self, address: &str, unknown: ErrorBody) -> Result<(), ErrorBody> {
+        let joined = match token(&self.config) {
+            Some(token) => {
+                self.ask_at(address, &Request::Join { name: self.name.clone(), token }).await
+            }
+            None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
+        };
+        if joined.is_err() {
+            sleep(JOIN_RETRY).await;
+        }
+        joined.map(drop)
+    }
+
+    /// Reports for as long as the node at `address` leads, and returns the leader that it names.
+    async fn report_to(&self, address: &str) -> Result<Option<String>, ErrorBody> {
+        let request = Request::Report { version: env!("CARGO_PKG_VERSION").to_owned() };
+        let mut stream = self.connect(address).await?;
+        loop {
+            let reply = exchange(&mut stream, address, &request, QUICK_MAX).await?;
+            let Reply::Directory(directory) = reply else { return Err(unexpected()) };
+            let leader = directory.leader.clone();
+            self.remember(&directory).await;
+            self.latest.send_replace(Some((address.to_owned(), *directory)));
+            if let Leader::At(leader) = leader {
+                return Ok(Some(leader));
+            }
+            sleep(REPORT_INTERVAL).await;
+            if matches!(leader, Leader::Unknown) {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Adopts and stores the contacts. A full or hung disk does not stop the reports.
+    async fn remember(&self, directory: &Directory) {
+        let identity = {
+            let mut identity = self.identity.lock();
+            if directory.contacts.generation >= identity.contacts.generation {
+                identity.contacts.clone_from(&directory.contacts);
+            }
+            identity.clone()
+        };
+        let Ok(mut stored) = self.stored.clone().try_lock_owned() else { return };
+        if stored.as_ref() != Some(&identity) {
+            let dir = self.config.data_dir.clone();
+            let write = spawn_blocking(move || match identity.store(&dir) {
+                Ok(()) => *stored = Some(identity),
+                Err(error) => tracing::warn!(%error, "cannot store this node's key; retrying"),
+            });
+            let _ = timeout(QUICK_MAX, write).await;
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Places the engines of restricted nodes, and carries out their authorized requests (ADR 0115).
+
+use super::{
+    errors, labels,
+    preconditions::shown_id,
+    view::{ClusterView, stale_reason},
+};
+use crate::{
+    cluster::{Cluster, Scope},
+    context::NodeContext,
+    peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
+    security::restricted::Permit,
+};
+use holdfast_api::{
+    AuditEvent,
+    types::{ChangeLabels, ErrorBody, ErrorCode, Expect},
+};
+use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Volume};
+use holdfast_trust::Fingerprint;
+use holdfast_types::NodeId;
+use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+/// Chooses the node that runs the engine when a volume is attached to `user`, and checks that it has
+/// the volume's key. Only a restricted node does not run the engine itself.
+pub(super) async fn engine_node(
+    cluster: &Cluster,
+    volume: &Volume,
+    user: NodeId,
+) -> Result<NodeId, ErrorBody> {
+    let catalogue = cluster.catalogue();
+    if !catalogue.is_restricted(user) {
+        return errors::check_key(cluster, user, volume).await.map(|()| user);
+    }
+    let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
+    let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
+    let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
+    nodes.sort_by_key(|&node| {
+        (
+            catalogue.scheduling_state(node) == SchedulingState::Draining,
+            volume.attached.is_none_or(|at| at.node != node),
+            Reverse(volume.voters().filter(|copy| copy.node == node).count()),
+            catalogue.stripe_engine_count(node),
+        )
+    });
+    let message = format!("no node with a replica of volume {} answers", volume.name);
+    let mut failure = ErrorBody::new(ErrorCode::Unavailable, message, "see `holdfast status`");
+    for node in nodes {
+        match errors::check_key(cluster, node, volume).await {
+            Ok(()) => return Ok(node),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Carries out a request. It takes the node and the volume from `permit`, so a request cannot reach
+/// more than its rule has checked.
+pub(crate) async fn answer(
+    context: &NodeContext,
+    catalogue: &Arc<Catalogue>,
+    (key, from): (Fingerprint, SocketAddr),
+    request: Request,
+    permit: Permit<'_>,
+) -> Result<Reply, ErrorBody> {
+    let cluster = &context.cluster;
+    let event = |who: String, what: String| AuditEvent { who, from: from.to_string(), what };
+    match (request, permit) {
+        (Request::Join { name, token }, Permit::Token(grant)) => {
+            let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
+            let (id, token) = (NodeId::random(), token.fingerprint());
+            let join = Command::Compute(ComputeChange::Restrict { id, name, key, token });
+            let joined = async {
+                cluster.propose(join).await.map(drop).map_err(|it| errors::refused(cluster, it))
+            };
+            audited(context, event, joined).await
+        }
+        (Request::Report { version }, Permit::Member(node)) => {
+            cluster.meta.note_presence(node.id, version);
+            Ok(Reply::Directory(Box::new(directory(cluster, catalogue, node)?)))
+        }
+        (Request::Status, Permit::Member(node)) => {
+            let volumes: Vec<_> = held_by(catalogue, node.id).collect();
+            let status = ClusterView::for_restricted(context, catalogue, node, &volumes).await;
+            Ok(Reply::Status(Box::new(status)))
+        }
+        (Request::Volume { volume: name }, Permit::Holder(node, volume)) => {
+            let mut status = ClusterView::for_restricted(context, catalogue, node, &[volume]).await;
+            let volume = status.volumes.pop().ok_or_else(|| errors::no_volume(&name))?;
+            Ok(Reply::Volume(Box::new(volume)))
+        }
+        (Request::RecordReplay { attachment, .. }, Permit::Holder(node, volume)) => {
+            if attachment != catalogue.attachment_no(volume.id).get() {
+                return Err(ErrorBody::new(ErrorCode::Conflict, "the attachment has changed", ""));
+            }
+            let (id, name) = (shown_id(volume), volume.name.as_str());
+            let change = ChangeLabels::journal_replayed(&id, attachment);
+            let expect =
+                Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };
+            let what = format!("record the journal replay of volume {name}");
+            let event = event(format!("node {}", node.name), what);
+            audited(context, event, labels::change(cluster, name, &expect, change)).await
+        }
+        (Request::Open { volume: name, .. }, Permit::Holder(_, volume)) => {
+            let engine = engine(catalogue, volume).ok_or_else(|| errors::no_volume(&name))?;
+            let is_here = volume.attached.is_some_and(|at| at.node == cluster.me.id);
+            Ok(if is_here { Reply::Opened(engine) } else { Reply::Elsewhere(engine) })
+        }
+        _ => Err(ErrorBody::new(ErrorCode::Internal, "the request does not match its rule", "")),
+    }
+}
+
+async fn audited(
+    context: &NodeContext,
+    event: AuditEvent,
+    change: impl Future<Output = Result<(), ErrorBody>>,
+) -> Result<Reply, ErrorBody> {
+    let mut entry = context.security.audit.begun(event).await;
+    let outcome = change.await;
+    entry.outcome = match &outcome {
+        Ok(()) => "done".to_owned(),
+        Err(error) => format!("failed: {}", error.message),
+    };
+    context.security.audit.ended(entry).await;
+    outcome.map(|()| Reply::Done)
+}
+
+fn held_by(catalogue: &Catalogue, node: NodeId) -> impl Iterator<Item = &Volume> {
+    catalogue.volumes_on(node).filter(move |it| catalogue.attachment_of(it, node).is_some())
+}
+
+fn engine(catalogue: &Catalogue, volume: &Volume) -> Option<Engine> {
+    let address = catalogue.node(volume.attached?.node)?.peer.clone();
+    Some(Engine { address, epoch: volume.epoch.get() })
+}
+
+fn directory(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    node: &Node,
+) -> Result<Directory, ErrorBody> {
+    let (meta, trust_store) = (cluster.meta.status(), catalogue.trust_store());
+    let leader = meta.leader.filter(|_| stale_reason(&meta).is_none());
+    Ok(Directory {
+        node: node.id,
+        contacts: Contacts {
+            authority: trust_store.authority().ok_or_else(super::auth::not_secure)?.key,
+            generation: trust_store.generation(),
+            addresses: catalogue.storage_nodes().map(|it| it.peer.clone()).collect(),
+        },
+        leader: match leader.and_then(|id| catalogue.node(id)) {
+            Some(leader) if leader.id == cluster.me.id => Leader::Here,
+            Some(leader) => Leader::At(leader.peer.clone()),
+            None => Leader::Unknown,
+        },
+        engines: held_by(catalogue, node.id)
+            .filter_map(|it| Some((it.name.to_string(), engine(catalogue, it)?)))
+            .collect(),
+    })
+}

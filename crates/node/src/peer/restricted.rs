@@ -1,0 +1,95 @@
+//! Everything that a restricted node can ask of a storage node, and the rule for each request
+//! (ADR 0115). The messages are JSON, so a later release can add fields with defaults.
+
+use holdfast_api::types::{ErrorBody, Status, VolumeStatus};
+use holdfast_trust::{Fingerprint, Token};
+use holdfast_types::NodeId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Lists the sender's key under `name`.
+    Join { name: String, token: Token },
+    /// Says that the sender is alive, and asks for its [`Directory`].
+    Report { version: String },
+    /// Describes the sender and its volumes.
+    Status,
+    /// Describes one volume.
+    Volume { volume: String },
+    /// Records that the sender has replayed the file system's journal under this attachment.
+    RecordReplay { volume: String, attachment: u64 },
+    /// Turns the connection into an NBD connection that can open only this volume.
+    Open { volume: String, attachment: Option<u64> },
+}
+
+/// What the sender of a request must have.
+pub(crate) enum Needs<'a> {
+    /// A valid token for this name.
+    Token(&'a str, &'a Token),
+    /// A listed key.
+    Membership,
+    /// A listed key, and an attachment of this volume, with this number if there is one.
+    Attachment(&'a str, Option<u64>),
+}
+
+impl Request {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn needs(&self) -> Needs<'_> {
+        match self {
+            Self::Join { name, token } => Needs::Token(name, token),
+            Self::Report { .. } | Self::Status => Needs::Membership,
+            Self::Volume { volume } | Self::RecordReplay { volume, .. } => {
+                Needs::Attachment(volume, None)
+            }
+            Self::Open { volume, attachment } => Needs::Attachment(volume, *attachment),
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Done,
+    Directory(Box<Directory>),
+    Status(Box<Status>),
+    Volume(Box<VolumeStatus>),
+    /// The NBD handshake follows.
+    Opened(Engine),
+    /// The volume's engine is on another node.
+    Elsewhere(Engine),
+    Refused(ErrorBody),
+}
+
+/// What a restricted node knows of its cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Directory {
+    pub(crate) node: NodeId,
+    pub(crate) contacts: Contacts,
+    pub(crate) leader: Leader,
+    /// The engines of the node's volumes, by volume name.
+    pub(crate) engines: BTreeMap<String, Engine>,
+}
+
+/// How to find and verify the storage nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Contacts {
+    pub(crate) authority: Fingerprint,
+    /// The key generation of that authority.
+    pub(crate) generation: u64,
+    pub(crate) addresses: Vec<String>,
+}
+
+/// Where reports count, because only the leader of the metadata group tracks presence.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Leader {
+    Here,
+    At(String),
+    Unknown,
+}
+
+/// The place of a volume's engine. Of two places, the one with the higher epoch is the later.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Engine {
+    pub(crate) address: String,
+    pub(crate) epoch: u64,
+}

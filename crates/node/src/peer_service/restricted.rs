@@ -1,0 +1,95 @@
+//! Serves one connection of a restricted node (ADR 0115).
+
+use super::NodePeerHandler;
+use crate::{
+    api,
+    frontends::admission::RestrictedClient,
+    peer::restricted::{Reply, Request},
+    security::restricted::{Basis, Permit, authorize},
+};
+use holdfast_api::{
+    AuditEvent,
+    types::{ErrorBody, ErrorCode},
+};
+use holdfast_io::net::Stream;
+use holdfast_link::gate::admission::{self, AdmissionRequest};
+use holdfast_trust::Fingerprint;
+use std::{io, net::SocketAddr, time::Duration};
+use tokio::time::timeout;
+
+/// The time for a node to read a reply, and to send its next report, which is due every second.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// Answers `message`. The connection stays open for another request only after a report.
+pub(super) async fn serve(
+    handler: &NodePeerHandler,
+    mut stream: Stream,
+    (key, from): (Fingerprint, SocketAddr),
+    mut message: Vec<u8>,
+) -> io::Result<()> {
+    let (context, mut watched) = (&handler.context, None);
+    let (cluster, security) = (&context.cluster, &context.security);
+    loop {
+        let Ok(request) = serde_json::from_slice::<Request>(&message) else {
+            let cause = "the storage node does not know this request";
+            let error =
+                ErrorBody::new(ErrorCode::Invalid, cause, "upgrade the storage nodes first");
+            return send(&mut stream, &Reply::Refused(error)).await;
+        };
+        if cluster.hides_replicas() {
+            // A catalogue that was rolled back may list a node or an attachment that has ended.
+            let error = ErrorBody::starting("is fetching the current metadata", "");
+            return send(&mut stream, &Reply::Refused(error)).await;
+        }
+        let (catalogue, now_s) = (cluster.catalogue(), cluster.clock.read().reached_s());
+        let permit = match authorize(&catalogue, key, request.needs(), now_s) {
+            Ok(permit) => permit,
+            Err(error) => {
+                let node = catalogue.restricted_node(key);
+                let who =
+                    node.map_or_else(|| "anybody".to_owned(), |it| format!("node {}", it.name));
+                let event =
+                    AuditEvent { who, from: from.to_string(), what: format!("{request:?}") };
+                security.audit.refused(event, &error.message);
+                return send(&mut stream, &Reply::Refused(error)).await;
+            }
+        };
+        let basis = match permit {
+            Permit::Token(_) => None,
+            Permit::Holder(node, volume) if matches!(request, Request::Open { .. }) => {
+                let is_here = volume.attached.is_some_and(|at| at.node == cluster.me.id);
+                let number = catalogue.attachment_of(volume, node.id).filter(|_| is_here);
+                Some(Basis { node: node.id, key, attachment: number.map(|it| (volume.id, it)) })
+            }
+            Permit::Member(node) | Permit::Holder(node, _) => {
+                Some(Basis { node: node.id, key, attachment: None })
+            }
+        };
+        if let Some(basis) = basis.filter(|it| watched != Some(*it)) {
+            security.restricted.watch(cluster, basis, &stream);
+            watched = Some(basis);
+        }
+        let reply =
+            api::restricted::answer(context, &catalogue, (key, from), request, permit).await;
+        let reply = reply.unwrap_or_else(Reply::Refused);
+        send(&mut stream, &reply).await?;
+        match (reply, permit) {
+            (Reply::Opened(_), Permit::Holder(node, volume)) => {
+                let client = RestrictedClient { node: node.name.clone(), volume: volume.id };
+                handler.acceptor.clone().serve_restricted(stream, from, client).await;
+                return Ok(());
+            }
+            (Reply::Directory(_), _) => {}
+            _ => return Ok(()),
+        }
+        match timeout(IDLE_MAX, admission::opening(&mut stream)).await?? {
+            AdmissionRequest::Restricted(next) => message = next,
+            _ => return Ok(()),
+        }
+    }
+}
+
+async fn send(stream: &mut Stream, reply: &Reply) -> io::Result<()> {
+    let body = serde_json::to_vec(reply)?;
+    timeout(IDLE_MAX, admission::send(stream, &body)).await?
+}

@@ -1,0 +1,236 @@
+//! A restricted node serves the volumes that are attached to it, and can do nothing else.
+
+use super::rig::{SecureCluster, assert_contains, expect_failure, files_with, secure};
+use crate::support::{block_on, items, nbd, soon};
+use holdfast_link::gate::{
+    admission::{self, AdmissionReply, AdmissionRequest, Applicant},
+    restricted::dial,
+};
+use holdfast_testkit::Wait;
+use holdfast_tests::cluster::{COME_UP_MAX, PEER_PORT};
+use holdfast_tests::nbd::Connection;
+use holdfast_trust::{KeyStore, Token};
+use holdfast_types::NodeId;
+use serde_json::{Value, json};
+use std::fs;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Starts the storage nodes, and creates the encrypted volumes `demo` and `payroll`.
+fn storage(count: usize, others: usize) -> SecureCluster {
+    let rig = SecureCluster::founded(secure(count + others));
+    (1..count).for_each(|index| rig.start(index).unwrap());
+    (0..count).for_each(|index| rig.wait_for_log(index, "ready node"));
+    rig.until_at(0, "node list", |nodes| items(nodes).all(|it| it["role"] != "learner"));
+    for name in ["demo", "payroll"] {
+        rig.run_ok(&format!("volume create {name} --size 8MiB --encrypted"));
+    }
+    rig.run_ok("volume attach payroll");
+    rig
+}
+
+/// Starts a node with a new token, and returns that token.
+fn start(rig: &SecureCluster, node: usize, role: &str) -> String {
+    let token = match role {
+        "restricted" => {
+            rig.run_ok(&format!("token create --role {role} --node {}", rig.name(node)))
+        }
+        _ => rig.run_ok("token create"),
+    };
+    fs::write(rig.join_token(), &token).unwrap();
+    restart(rig, node, role);
+    token
+}
+
+fn restart(rig: &SecureCluster, node: usize, role: &str) {
+    rig.start_as(node, |command| command.args(["--role", role])).unwrap();
+    rig.wait_for_log(node, "ready node");
+}
+
+/// Attaches `demo`, fills its first block with 7, and returns the export that names the attachment.
+fn attach(rig: &SecureCluster, node: usize) -> String {
+    rig.run_ok(&format!("volume attach demo --node {}", rig.name(node)));
+    let export = format!("demo@{}", rig.run_json("volume show demo")["attachment"]);
+    block_on(async { drop(open(rig, node, &export).await) });
+    assert_eq!(nbd(rig, node, &export).write(0, &[7; 4096]), 0);
+    export
+}
+
+async fn open(rig: &SecureCluster, node: usize, export: &str) -> Connection {
+    let open = async || Connection::open(&rig.target(node).endpoints[0], export).await;
+    Wait::new(COME_UP_MAX, 100).until_ok(export, open).await
+}
+
+fn assert_serves(rig: &SecureCluster, node: usize, export: &str) {
+    assert_eq!(
+        block_on(async { open(rig, node, export).await.read(0, 4096).await.unwrap()[0] }),
+        7
+    );
+}
+
+fn assert_holds_only_its_key(rig: &SecureCluster, node: usize) {
+    soon("the stored key", || rig.dir(node).join("restricted").exists());
+    assert!(!rig.dir(node).join("keys").exists() && !rig.dir(node).join("meta").exists());
+    assert_eq!(stored_keys(rig, node)["authorities"], json!([]));
+    assert_eq!(files_with("payroll", rig.dir(node)), "");
+}
+
+fn stored_keys(rig: &SecureCluster, node: usize) -> Value {
+    let stored = fs::read(rig.dir(node).join("restricted")).unwrap();
+    serde_json::from_slice::<Value>(&stored).unwrap()["keys"].take()
+}
+
+#[test]
+fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
+    let rig = &storage(1, 1);
+    let text = start(rig, 1, "restricted");
+    attach(rig, 1);
+    assert_holds_only_its_key(rig, 1);
+    expect_failure(rig.ask(1, "volume attach payroll"), "restricted node");
+    expect_failure(rig.ask(0, "volume move demo --node node2"), "node2");
+    expect_failure(rig.with_token(&text, "status"), "unknown");
+    let nodes = rig.until_at(0, "node list", |nodes| nodes[1]["online"] == true);
+    let id: NodeId = nodes[1]["id"].as_str().unwrap().parse().unwrap();
+    let attachment = rig.run_json("volume show payroll")["attachment"].take();
+
+    let token: Token = text.parse().unwrap();
+    let keys: KeyStore = serde_json::from_value(stored_keys(rig, 1)).unwrap();
+    let send = async |request: AdmissionRequest| {
+        let mut stream = dial(&rig.at(0, PEER_PORT), &keys, token.authority()).await.unwrap();
+        admission::send(&mut stream, &request).await.unwrap();
+        stream
+    };
+    let ask = async |request: Value| {
+        let mut stream = send(AdmissionRequest::Restricted(request.to_string().into_bytes())).await;
+        let reply = admission::restricted_reply(&mut stream).await.unwrap();
+        (stream, String::from_utf8(reply).unwrap())
+    };
+    block_on(async {
+        // Every peer message, and every transfer of keys, begins with one of these requests.
+        let applicant = Box::new(Applicant {
+            token: token.clone(),
+            cluster: None,
+            node: id,
+            name: "node2".to_owned(),
+            address: rig.at(1, PEER_PORT),
+            is_compute: false,
+        });
+        for request in [
+            AdmissionRequest::Node(id),
+            AdmissionRequest::Application(None),
+            AdmissionRequest::Application(Some(applicant.clone())),
+            AdmissionRequest::ComputeApplication(applicant),
+        ] {
+            let reply = admission::reply(&mut send(request).await).await.unwrap();
+            assert!(matches!(reply, AdmissionReply::No(_) | AdmissionReply::Later(_)), "{reply:?}");
+        }
+        for request in [
+            json!({"Join": {"name": "node3", "token": token}}),
+            json!({"Volume": {"volume": "payroll"}}),
+            json!({"RecordReplay": {"volume": "payroll", "attachment": attachment}}),
+            json!({"Open": {"volume": "payroll", "attachment": null}}),
+            json!({"Open": {"volume": "payroll", "attachment": attachment}}),
+        ] {
+            assert_contains(&ask(request).await.1, "forbidden");
+        }
+        for request in [json!("Status"), json!({"Report": {"version": "1"}})] {
+            let (_, reply) = ask(request).await;
+            assert!(reply.contains("demo") && !reply.contains("payroll"), "{reply}");
+        }
+
+        // The client flags, `NBD_OPT_LIST`, `NBD_OPT_GO` for the other volume, and `NBD_OPT_ABORT`.
+        let options = b"\0\0\0\x03IHAVEOPT\0\0\0\x03\0\0\0\0\
+            IHAVEOPT\0\0\0\x07\0\0\0\x0d\0\0\0\x07payroll\0\0IHAVEOPT\0\0\0\x02\0\0\0\0";
+        let (mut stream, _) = ask(json!({"Open": {"volume": "demo", "attachment": null}})).await;
+        stream.write_all(options).await.unwrap();
+        let mut replies = Vec::new();
+        while let Ok(byte) = stream.read_u8().await {
+            replies.push(byte);
+        }
+        let replies = String::from_utf8_lossy(&replies);
+        assert!(
+            replies.contains("for another volume") && !replies.contains("payroll"),
+            "{replies}"
+        );
+
+        // The removal ends the open connection, the key and the token.
+        let connection = open(rig, 1, "demo").await;
+        rig.run_ok("node remove node2 --force");
+        assert!(connection.read(0, 4096).await.is_err());
+        assert_contains(&ask(json!("Status")).await.1, "was removed");
+        assert_contains(
+            &ask(json!({"Join": {"name": "node2", "token": token}})).await.1,
+            "revoked",
+        );
+    });
+    assert_eq!(rig.run_json("status")["security"]["generation"], 1);
+}
+
+#[test]
+fn the_engine_of_a_restricted_node_fails_over() {
+    let rig = &storage(3, 1);
+    start(rig, 3, "restricted");
+    let export = attach(rig, 3);
+    let engine = rig.run_json("volume show demo")["attached"]["node"].take();
+    block_on(async {
+        let connection = open(rig, 3, &export).await;
+        rig.freeze((0..3).find(|index| engine == rig.name(*index)).unwrap()).unwrap();
+        // Only the restricted node can end this connection, which a device would then replace.
+        let read = tokio::time::timeout(COME_UP_MAX, connection.read(0, 4096)).await;
+        assert!(read.unwrap().is_err());
+    });
+    assert_serves(rig, 3, &export);
+}
+
+#[test]
+fn a_restricted_node_restarts_and_serves_without_the_metadata_quorum() {
+    let rig = &storage(3, 1);
+    start(rig, 3, "restricted");
+    rig.run_ok("volume create single --size 8MiB --replicas 1");
+    rig.run_ok("volume attach single --node node4");
+    let engine = rig.run_json("volume show single")["attached"]["node"].take();
+    assert_holds_only_its_key(rig, 3);
+    (0..4).filter(|index| engine != rig.name(*index)).for_each(|index| rig.kill(index).unwrap());
+    fs::remove_file(rig.join_token()).unwrap();
+    restart(rig, 3, "restricted");
+    assert_eq!(nbd(rig, 3, "single").write(0, &[7; 4096]), 0);
+    assert_serves(rig, 3, "single");
+}
+
+#[test]
+fn a_release_fences_one_of_two_restricted_nodes() {
+    let rig = &storage(1, 2);
+    let client = holdfast_api::client::Client::of_dir(rig.dir(0));
+    start(rig, 1, "restricted");
+    start(rig, 2, "restricted");
+    block_on(async {
+        let share = async |node: &str| {
+            let to =
+                holdfast_api::types::AttachVolume { node: Some(node.into()), read_only: false };
+            client.share_volume("demo", &to).await.unwrap().volume.attached.unwrap().users[node]
+        };
+        let (number, _) = (share("node2").await, share("node3").await);
+        assert_eq!(share("node2").await, number);
+        let export = format!("demo@{number}");
+        let (released, kept) = (open(rig, 1, &export).await, open(rig, 2, "demo").await);
+        client.release_volume("demo", "node2").await.unwrap();
+        assert!(released.read(0, 4096).await.is_err() && kept.read(0, 4096).await.is_ok());
+        assert!(Connection::open(&rig.target(1).endpoints[0], &export).await.is_err());
+    });
+}
+
+#[test]
+fn a_compute_node_becomes_restricted_and_returns_under_one_attachment() {
+    let rig = &storage(1, 1);
+    start(rig, 1, "compute");
+    let export = attach(rig, 1);
+    rig.stop(1).unwrap();
+    start(rig, 1, "restricted");
+    assert_serves(rig, 1, &export);
+    assert_holds_only_its_key(rig, 1);
+    // A rotation would wait for a node that the trust store still lists.
+    rig.run_ok("cluster rotate-keys");
+    assert_serves(rig, 1, &export);
+    rig.stop(1).unwrap();
+    start(rig, 1, "compute");
+    assert_serves(rig, 1, &export);
+}
