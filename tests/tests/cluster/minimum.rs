@@ -33,6 +33,23 @@ fn a_write_in_flight_waits_for_a_second_copy_when_the_set_shrinks_to_one() {
 }
 
 #[test]
+fn a_volume_at_its_minimum_starts_after_one_of_two_voters_is_lost() {
+    let cluster = &Cluster::formed(Setup::three().with(["--replace-after", "3s"]));
+    cluster.run_at(0, "node cordon node3");
+    cluster.create_volume(&["--size", "8MiB", "--replicas", "2", "--min-replicas", "2"]).unwrap();
+    write(cluster, 0, 0..8, 7);
+    cluster.run_at(0, "node uncordon node3");
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    cluster.start(0).unwrap();
+    cluster.until_volume(2, |volume| {
+        replicas(volume).iter().any(|it| it["node"] == "node3" && it["voter"] == true)
+    });
+    write(cluster, 0, 0..1, 9);
+    assert_eq!(read(cluster, 0, 0..3), [9, 7, 7]);
+}
+
+#[test]
 fn a_minimum_follows_the_default_until_it_is_set() {
     let cluster = &Cluster::formed(Setup::three());
     let after = |line: &str| cluster.show_at(0, line);

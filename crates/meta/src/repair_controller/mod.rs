@@ -359,7 +359,7 @@ impl VolumePlanner<'_> {
             return Some(stays);
         }
         let Some(in_sync) = self.observed.served.get(&self.volume.id) else {
-            return self.attach_for_maintenance();
+            return self.attach_for_maintenance().or_else(|| self.unblock_start(new_id));
         };
         let set = &self.volume.set;
         let stays =
@@ -497,13 +497,8 @@ impl VolumePlanner<'_> {
             && !self.volume.has_doubt(crate::Doubt::RolledBack)
             && !self.has_repairable_voter();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
-        // Exactly half of the members intersect every majority, so they hold every committed write,
-        // and an engine can shrink the set to them. It does so only if the others must be replaced
-        // anyway.
-        let left = self.present().count();
-        let can_shrink = 2 * left == set.members.len()
-            && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
-        if self.volume.attached.is_some() || healthy || 2 * left <= set.members.len() && !can_shrink
+        let has_majority = 2 * self.present().count() > set.members.len();
+        if self.volume.attached.is_some() || healthy || !has_majority && !self.can_shrink_to_half()
         {
             return None;
         }

@@ -71,6 +71,30 @@ impl VolumePlanner<'_> {
         })
     }
 
+    /// Exactly half of the members intersect every majority, so they hold every committed write, and
+    /// an engine can shrink the set to them. It does so only if the others must be replaced anyway.
+    pub(super) fn can_shrink_to_half(&self) -> bool {
+        let members = &self.volume.set.members;
+        2 * self.present().count() == members.len()
+            && members.iter().all(|it| !self.observed.is_missing(it) || self.needs_replacement(it))
+    }
+
+    /// Adds a learner for an engine that cannot start. At the volume's minimum, the engine removes a
+    /// missing voter only if a learner can take its place.
+    pub(super) fn unblock_start(&self, new_id: &mut dyn FnMut() -> ReplicaId) -> Option<Command> {
+        let set = &self.volume.set;
+        let is_blocked = self.catalogue.engine_node(self.volume).is_some()
+            && self.catalogue.unconfirmed_volume(self.volume.id).is_none()
+            && set.members.len() <= usize::from(self.volume.min_replicas)
+            && self.can_shrink_to_half()
+            && set.learners.iter().all(|copy| self.needs_replacement(copy));
+        if !is_blocked || set.all().count() >= COPIES_MAX {
+            return None;
+        }
+        let (node, disk) = self.choose_disk(|disk| self.on_node(disk.node).next().is_none())?;
+        Some(self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }))
+    }
+
     /// Whether a voter stays damaged or behind for lack of an engine, and the others can repair it.
     pub(super) fn has_repairable_voter(&self) -> bool {
         let members = &self.volume.set.members;
