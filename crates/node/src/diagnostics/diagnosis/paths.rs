@@ -2,6 +2,7 @@
 
 use super::{
     Component, Draft, Evidence, Report, availability::common_ends, measurement, replicas::in_sync,
+    waiting::oldest_requests,
 };
 use crate::peer::{PathFault, Symptom};
 use holdfast_api::types::{Cause, Measurement};
@@ -59,12 +60,23 @@ pub(super) fn links(report: &mut Report<'_>) {
         };
         let summary = format!("Node {name} is running, but {problem}.");
         let severity = report.severity_of_failure(component);
+        let subject = evidence.subject_volume();
+        let waits = subject.map(|it| oldest_requests(evidence, it)).unwrap_or_default();
+        let remedy = match subject.filter(|it| it.engine == Some(node) && !waits.is_empty()) {
+            Some(volume) => format!(
+                "{remedy} Until then, run `holdfast volume move {} --node NODE` to serve the \
+                 volume from another node.",
+                volume.name
+            ),
+            None => remedy,
+        };
         let draft = Draft::new(Cause::NetworkPartition, severity, component, summary)
             .facts(own.iter().map(|(from, fault)| describe(evidence, *from, fault)))
             .facts(evidence.stale.as_ref().map(|reason| {
                 measurement(format!("metadata on {}", evidence.name(evidence.me)), reason)
             }))
-            .facts(evidence.subject_volume().map(in_sync))
+            .facts(subject.map(in_sync))
+            .facts(waits)
             .remedy(remedy);
         report.add(draft);
     }

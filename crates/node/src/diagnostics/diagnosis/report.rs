@@ -218,7 +218,8 @@ impl<'a> Report<'a> {
     pub(super) fn severity_of_failure(&self, component: Component) -> Severity {
         let mut affected =
             self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(component));
-        match affected.any(|it| it.not_serving.is_some() || it.lacks_majority()) {
+        let waits = |id: VolumeId| self.evidence.long_waits.contains_key(&id);
+        match affected.any(|it| it.not_serving.is_some() || it.lacks_majority() || waits(it.id)) {
             true => Severity::Critical,
             false => Severity::Warning,
         }

@@ -1,20 +1,17 @@
 //! The rule that a volume whose clients have long been waiting is not healthy (ADR 0107).
 
-use super::{Component, Draft, Report, VolumeEvidence, measurement, measurements::time};
-use holdfast_api::types::{Cause, Severity};
+use super::{Component, Draft, Evidence, Report, VolumeEvidence, measurement, measurements::time};
+use holdfast_api::types::{Cause, Measurement, Severity};
 
 pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     // A volume that is not being served has a critical condition already.
-    let waits = evidence.long_waits.get(&volume.id).filter(|_| volume.not_serving.is_none());
-    let Some(waits) = waits else { return };
+    if volume.not_serving.is_some() || !evidence.long_waits.contains_key(&volume.id) {
+        return;
+    }
     let disks = || volume.replicas.iter().map(|replica| Component::Disk(replica.disk));
     let source = report.failure_at(volume.nodes().map(Component::Node).chain(disks()));
     let is_explained = source.is_some() || disks().any(|it| report.blames(it, &[Cause::SlowDisk]));
-    let facts = waits.iter().map(|(node, waited_ms)| {
-        let label = format!("oldest request on {}", evidence.name(*node));
-        measurement(label, time(waited_ms.saturating_mul(1000)))
-    });
     let summary = format!("Volume {name} leaves client requests unanswered.");
     let is_restoring = evidence.backups.iter().any(|it| it.id == volume.id && it.backups.restoring);
     let target = if is_restoring { "the target that it is being restored from, " } else { "" };
@@ -23,10 +20,20 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
         .category("volumes with waiting requests")
         .symptom(is_explained)
         .follows(source)
-        .facts(facts)
+        .facts(oldest_requests(evidence, volume))
         .remedy(format!(
             "Check {target}the disks of its replicas and the network between its nodes, which \
              `holdfast explain {name}` measures. The requests complete after the repair."
         ));
     report.add_for(volume, draft);
+}
+
+/// The age of the volume's oldest request on each node at which clients have long been waiting.
+pub(super) fn oldest_requests(evidence: &Evidence, volume: &VolumeEvidence) -> Vec<Measurement> {
+    let waits = evidence.long_waits.get(&volume.id).into_iter().flatten();
+    let facts = waits.map(|(node, waited_ms)| {
+        let label = format!("oldest request on {}", evidence.name(*node));
+        measurement(label, time(waited_ms.saturating_mul(1000)))
+    });
+    facts.collect()
 }

@@ -1,11 +1,11 @@
 //! Tests of the rule for failing paths.
 
-use super::{assert_problems, conditions::unprobed, healthy, node, silence};
+use super::{DB, assert_problems, conditions::unprobed, healthy, node, silence};
 use crate::{
     diagnostics::diagnosis::Evidence,
     peer::{PathFault, Symptom},
 };
-use holdfast_api::types::Cause::NetworkPartition;
+use holdfast_api::types::{Cause::NetworkPartition, Severity};
 
 /// Adds a fault that has just begun.
 pub(super) fn fail(
@@ -58,4 +58,16 @@ fn a_node_that_has_just_found_a_detour_does_not_blame_the_quorum() {
     let mut evidence = Evidence { stale: Some("no leader".to_owned()), ..unprobed() };
     fail(&mut evidence, 1, 2, false).detour = Some(node(3));
     assert_problems(&evidence, &[]);
+}
+
+#[test]
+fn a_path_for_which_clients_wait_is_critical_and_shows_the_wait() {
+    let mut evidence = healthy();
+    (2..=3).for_each(|to| fail(&mut evidence, 1, to, true).is_lasting = true);
+    evidence.long_waits.insert(DB, vec![(node(1), 15_000)]);
+    let explanation = assert_problems(&evidence, &[(NetworkPartition, "node1")]);
+    let finding = &explanation.findings[0];
+    assert_eq!(finding.severity, Severity::Critical);
+    assert!(format!("{finding:?}").contains("oldest request on node1"), "{finding:?}");
+    assert!(finding.remedy.contains("volume move db"), "{finding:?}");
 }
