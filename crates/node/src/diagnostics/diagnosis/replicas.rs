@@ -127,6 +127,16 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &VolumeEvidence) {
     {
         let node = evidence.name(engine);
         let (summary, remedy) = match evidence.is_up(engine) {
+            false if report.blames(Component::Node(engine), &[Cause::NetworkPartition]) => (
+                format!(
+                    "Volume {name} is attached to {node}, which is running but does not respond, \
+                     so it is unknown whether the volume is being served."
+                ),
+                format!(
+                    "Repair the network of {node}. Run `holdfast volume attach {name} --node NODE` \
+                     only if the clients on {node} hang, because it disconnects them."
+                ),
+            ),
             false => (
                 format!(
                     "Volume {name} is attached to {node}, which does not respond.{}",

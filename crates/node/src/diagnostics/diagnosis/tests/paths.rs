@@ -2,7 +2,7 @@
 
 use super::{DB, assert_problems, conditions::unprobed, healthy, node, silence};
 use crate::{
-    diagnostics::diagnosis::Evidence,
+    diagnostics::diagnosis::{Conditions, Evidence},
     peer::{PathFault, Symptom},
 };
 use holdfast_api::types::{Cause::NetworkPartition, Severity};
@@ -70,4 +70,15 @@ fn a_path_for_which_clients_wait_is_critical_and_shows_the_wait() {
     assert_eq!(finding.severity, Severity::Critical);
     assert!(format!("{finding:?}").contains("oldest request on node1"), "{finding:?}");
     assert!(finding.remedy.contains("volume move db"), "{finding:?}");
+}
+
+#[test]
+fn an_engine_behind_a_firewall_may_still_be_serving() {
+    let mut evidence = Evidence { me: node(2), ..unprobed() };
+    (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
+    silence(&mut evidence, 1);
+    evidence.volumes[0].not_serving = Some("unreachable".to_owned());
+    let found = Conditions::of(&evidence);
+    let condition = found.of_volume(DB).find(|it| it.summary.contains("unknown whether")).unwrap();
+    assert!(condition.remedy.contains("only if the clients on node1 hang"), "{condition:?}");
 }
