@@ -123,6 +123,9 @@ impl Diagnostics {
             DiagnosticsQuery::CurrentSet(volume) => {
                 DiagnosticsResponse::CurrentSet(Box::pin(cluster.own_current_set(volume)).await)
             }
+            DiagnosticsQuery::TestPaths(nodes) => {
+                DiagnosticsResponse::TestPaths(Box::pin(cluster.test_own_paths(nodes)).await)
+            }
             DiagnosticsQuery::LongWaits => {
                 DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
             }

@@ -312,6 +312,22 @@ fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
 }
 
 #[test]
+fn an_idle_compute_node_that_reaches_no_quorum_gets_no_engine() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let leader = start_with_compute_node(cluster);
+    cluster.until_status_is_healthy(3);
+    cluster.run_at(leader, "volume create demo --size 8MiB --replicas 3");
+    cluster.run_at(leader, &format!("volume attach demo --node {}", cluster.name(leader)));
+    write(cluster, leader, 0..1, 5);
+    (1..3).for_each(|step| cluster.network().cut((leader + step) % 3, 3).unwrap());
+    let refusal = cluster.ask(leader, "volume move demo --node node4").err;
+    assert!(refusal.contains("cannot reach a majority"), "{refusal}");
+    assert_eq!(read(cluster, leader, 0..1), [5]);
+    heal(cluster);
+}
+
+#[test]
 fn a_compute_node_leaves_a_leader_whose_metadata_disk_hangs() {
     let dir = tempfile::tempdir().unwrap();
     let mounts = ["a", "b", "c"].map(|name| SmallDisk::new(dir.path(), name, 64 << 20).unwrap());

@@ -1,9 +1,14 @@
 //! Finds the nodes that failing paths make unfit for an engine or a new replica (ADR 0107).
 
 use super::Cluster;
-use holdfast_meta::{Catalogue, Volume};
+use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, fails_test};
+use holdfast_meta::{Catalogue, FeatureLevel, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::task::JoinSet;
+
+/// The timeout for a test of a node's paths, which takes three seconds if one of them fails.
+const TEST_MAX: Duration = Duration::from_secs(4);
 
 /// The paths with a lasting fault, each from one node to another.
 #[derive(Default)]
@@ -48,10 +53,48 @@ impl Cluster {
         BrokenPaths(broken)
     }
 
+    /// Probes the paths to `nodes` now, and returns the nodes that do not answer.
+    pub(crate) async fn test_own_paths(&self, nodes: Vec<NodeId>) -> Vec<NodeId> {
+        let mut tests = JoinSet::new();
+        for node in nodes {
+            let address = self.catalogue().node(node).map(|it| it.peer.clone()).unwrap_or_default();
+            if node != self.me.id && !address.is_empty() {
+                let links = self.links.clone();
+                tests.spawn(async move { fails_test(&links, node, address).await.then_some(node) });
+            }
+        }
+        tests.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Whether `from` reaches a quorum of the volume in a test, or `None` if it does not answer.
+    async fn test_quorum(&self, volume: VolumeId, from: NodeId) -> Option<bool> {
+        let catalogue = self.catalogue();
+        let mut voters = BTreeSet::new();
+        for stripe in catalogue.stripes(volume) {
+            voters.extend(stripe.set.members.iter().map(|it| it.node));
+        }
+        let question = DiagnosticsQuery::TestPaths(voters.into_iter().collect());
+        let answer = self.query(from, PeerQuery::Diagnostics(question), TEST_MAX).await;
+        let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::TestPaths(failed))) = answer else {
+            return None;
+        };
+        let paths = BrokenPaths(failed.into_iter().map(|to| (from, to)).collect());
+        Some(!paths.cut_off(&catalogue, (volume, from), |_| true))
+    }
+
     /// Whether a move to `to` would cost the volume's engine its paths to a quorum.
     pub(crate) async fn move_loses_quorum(&self, volume: VolumeId, to: NodeId) -> bool {
         let catalogue = self.catalogue();
         let Some(at) = catalogue.volume(volume).and_then(|it| it.attached) else { return false };
+        // An idle compute node sends no regular probes, so it may not know its broken paths.
+        let is_idle = catalogue.node(to).is_some_and(|node| catalogue.is_idle(node));
+        if is_idle
+            && catalogue.feature_level() >= FeatureLevel::V8
+            && Box::pin(self.test_quorum(volume, to)).await == Some(false)
+            && Box::pin(self.test_quorum(volume, at.node)).await == Some(true)
+        {
+            return true;
+        }
         let is_cut_off =
             |paths: BrokenPaths, node: NodeId| paths.cut_off(&catalogue, (volume, node), |_| true);
         is_cut_off(self.broken_paths(vec![to]).await, to)

@@ -37,6 +37,8 @@ pub(crate) enum DiagnosticsQuery {
     AnnouncePathFaults { from: NodeId, faults: Vec<super::PathFault> },
     /// Reads a volume's replica set linearizably, for a node whose own catalogue lags.
     CurrentSet(VolumeId),
+    /// Probes the paths to these nodes now, and lists the nodes that do not answer.
+    TestPaths(Vec<NodeId>),
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -65,6 +67,7 @@ pub(crate) enum DiagnosticsResponse {
     Done,
     /// Absent if the node lags too, or if the volume is gone.
     CurrentSet(Option<crate::cluster::CurrentSet>),
+    TestPaths(Vec<NodeId>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

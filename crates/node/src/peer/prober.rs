@@ -19,6 +19,8 @@ const PADDING_BYTES: usize = 10 << 10;
 const TICK: Duration = Duration::from_millis(200);
 /// A probe needs several turns of the control plane, so this delay in each can make it time out.
 const LATE: Duration = Duration::from_millis(250);
+/// The number of probes in a row that a path must lose to fail a test.
+const TEST_ROUNDS: usize = 3;
 
 /// Keeps the pool's paths up to date. Runs until it is dropped.
 pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
@@ -143,6 +145,25 @@ pub(super) async fn passes(links: &PeerPool, to: NodeId, via: Option<NodeId>) ->
     }
     let request = encoding::encode_echo(PADDING_BYTES, false);
     answer(links.exchange_via(&next, to, FeatureLevel::V8, request)).await.is_some()
+}
+
+/// Whether `node` answers no full-sized probe for some rounds, in none of which either end is known
+/// to run late. The path need not be one that this node probes regularly.
+pub(crate) async fn fails_test(links: &PeerPool, node: NodeId, address: String) -> bool {
+    let to = (node, address);
+    for _ in 0..TEST_ROUNDS {
+        let next_round = sleep(ROUND);
+        if echo(links, &to, PADDING_BYTES).await.is_some() || is_either_late(links, node) {
+            return false;
+        }
+        next_round.await;
+    }
+    true
+}
+
+fn is_either_late(links: &PeerPool, node: NodeId) -> bool {
+    let paths = links.paths.lock();
+    paths.is_late(links.identity.node) || paths.is_late(node)
 }
 
 async fn echo(links: &PeerPool, to: &Endpoint, padding_bytes: usize) -> Option<ReturnPath> {

@@ -126,6 +126,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::AnnouncePathFaults { .. }
                 | DiagnosticsQuery::LongWaits
                 | DiagnosticsQuery::CurrentSet(_)
+                | DiagnosticsQuery::TestPaths(_)
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
