@@ -2,6 +2,7 @@
 //! key store, which is saved as `keys` in the data directory once it has state to persist.
 
 pub(crate) mod audit;
+mod checked_keys;
 pub(crate) mod clients;
 pub(crate) mod clocks;
 pub(crate) mod enrol;
@@ -22,6 +23,7 @@ use crate::{
     storage::data_dir::restore_file,
 };
 use audit::AuditLog;
+use checked_keys::CheckedKeys;
 use clients::CertifiedConnections;
 use exposure::Exposure;
 use holdfast_io::crashsafe;
@@ -58,6 +60,7 @@ pub(crate) struct Security {
     pub(crate) exposure: Exposure,
     certified: CertifiedConnections,
     keyring: Keyring,
+    checked_keys: CheckedKeys,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
     /// The last key store that is known not to need saving. The lock serialises changes.
@@ -138,6 +141,7 @@ impl Security {
             exposure,
             certified: CertifiedConnections::default(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
+            checked_keys: CheckedKeys::default(),
             tries: Mutex::default(),
             file: data.join(FILE),
             // A joining node's new key counts as unsaved, so that it is persisted before it is

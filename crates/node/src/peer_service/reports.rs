@@ -139,8 +139,8 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
             Ok(PeerResponse::Audit(entries?.into_iter().map(Into::into).collect()))
         }
         PeerQuery::CanUnwrapKey { volume, wrapped } => {
-            let key = volume_keys::unwrap(&context.security, volume, &wrapped).await;
-            Ok(key.map(|_| PeerResponse::Done)?)
+            let checked = volume_keys::check(&context.security, volume, &wrapped).await;
+            Ok(checked.map(|()| PeerResponse::Done)?)
         }
         PeerQuery::AddDisk { path, capacity_bytes, overwrite, take_over } => {
             let add = AddDisk { node: None, path, capacity_bytes, overwrite, take_over };

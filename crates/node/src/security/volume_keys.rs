@@ -16,6 +16,8 @@ use zeroize::Zeroizing;
 
 /// The timeout for asking a node about a key. It exceeds that node's timeout for the key server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a checked key waits for its engine.
+const CHECKED_LIFETIME: Duration = Duration::from_secs(15);
 
 /// Caches a volume's key while it is attached here, so that an engine restart does not wait for the
 /// key server.
@@ -38,7 +40,11 @@ impl CachedVolumeKey {
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
                 let owner = key_id(&security.cluster, volume);
-                VolumeKey::new(&*unwrap(security, owner, wrapped).await?).owned_by(owner)
+                let key = match security.checked_keys.take(owner, wrapped) {
+                    Some(key) => key,
+                    None => unwrap(security, owner, wrapped).await?,
+                };
+                VolumeKey::new(&key).owned_by(owner)
             }
         };
         Ok(Encryption::Key(self.0.insert(key).clone()))
@@ -73,6 +79,17 @@ pub(crate) async fn unwrap(
     wrapped: &str,
 ) -> Result<Zeroizing<[u8; 32]>, KeyError> {
     security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
+}
+
+/// Asks the key source, and keeps the key for the engine that is likely to follow.
+pub(crate) async fn check(
+    security: &Security,
+    owner: VolumeId,
+    wrapped: &str,
+) -> Result<(), KeyError> {
+    let key = unwrap(security, owner, wrapped).await?;
+    security.checked_keys.keep(owner, wrapped, key, CHECKED_LIFETIME);
+    Ok(())
 }
 
 async fn can_unwrap(
