@@ -8,7 +8,7 @@
 
 use crate::{
     cluster::{Cluster, PROPOSE_MAX},
-    frontends::{relay, shard_exports},
+    frontends::{exports::ExportList, relay, shard_exports},
     security::{KeyUnavailable, volume_keys},
 };
 use holdfast_engine::runtime::ShardGone;
@@ -62,6 +62,7 @@ pub(crate) enum Departure {
 /// engine has resumed.
 pub(crate) async fn hand_over(
     cluster: &Cluster,
+    exports: &ExportList,
     volume: VolumeId,
     epoch: Epoch,
     to: NodeId,
@@ -79,6 +80,8 @@ pub(crate) async fn hand_over(
     if cluster.lagging_among(vec![to]).await.contains(&to) {
         return Err(HandoverError::TargetLags);
     }
+    // New clients are admitted during the checks, which may take seconds.
+    exports.withdraw(volume);
     let handed = match pause(cluster, volume).await {
         Ok(()) => propose(cluster, volume, epoch, to).await,
         Err(error) => Err(error),
