@@ -12,6 +12,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// No shorter latency counts as slow. A fast SSD needs a hundredth of it.
 const SLOW_US: u64 = 5000;
+/// The same during a rebuild, which saturates a healthy device with writes that its peers lack.
+const REBUILD_SLOW_US: u64 = 400_000;
 /// Slowness must last this long, so that a burst does not count.
 const LASTING_US: u64 = 5_000_000;
 /// Slow operations must also add up to this, so that two stragglers on an idle disk do not count.
@@ -58,12 +60,9 @@ impl DiskPaces {
             let work = earlier.work_until(disk);
             let operations = work.operations + read / OPERATION_BYTES;
             let meter = meters.entry(disk.disk).or_default();
+            meter.is_rebuilding = is_rebuilding;
             meter.add(Interval { length_us, operations, took_us: work.took_us, cpu_wait_us });
             meter.add_reads(length_us, work.took_us, read);
-            // A rebuild saturates a healthy disk with large writes that its peers do not have.
-            if is_rebuilding {
-                meter.slow = None;
-            }
         }
     }
 
@@ -90,6 +89,8 @@ struct SlowPeriod {
 
 #[derive(Default)]
 struct PaceMeter {
+    /// Any disk of the node counts, because they may share a device.
+    is_rebuilding: bool,
     now_us: u64,
     /// The end of the last interval with a completion, and its latency.
     measured_us: u64,
@@ -125,7 +126,9 @@ impl PaceMeter {
         self.recent_us = Some(observed_us / operations);
         self.total_us += observed_us;
         self.total_operations += operations;
-        if latency_us >= SLOW_US {
+        if self.is_rebuilding && (SLOW_US..REBUILD_SLOW_US).contains(&latency_us) {
+            self.slow = None;
+        } else if latency_us >= SLOW_US {
             let since_us = self.now_us;
             self.slow.get_or_insert(SlowPeriod { since_us, took_us: 0 }).took_us += own_us;
         } else {
@@ -200,5 +203,17 @@ mod tests {
     fn only_a_disk_with_operations_in_flight_is_hung() {
         assert!(after(&[(0, 1000, 0); 10]).is_hung);
         assert!(!after(&[(0, 0, 0); 10]).is_hung);
+    }
+
+    #[test]
+    fn a_rebuild_excuses_only_moderate_slowness() {
+        for (operations, is_slow) in [(10, false), (2, true)] {
+            let mut meter = PaceMeter { is_rebuilding: true, ..PaceMeter::default() };
+            let length_us = 1_000_000;
+            for _ in 0..6 {
+                meter.add(Interval { length_us, operations, took_us: length_us, cpu_wait_us: 0 });
+            }
+            assert_eq!(meter.pace().stays_slow, is_slow);
+        }
     }
 }
