@@ -47,6 +47,8 @@ const REFUSALS_MAX: u32 = 120;
 /// How long a request waits for its entry to be written. A cluster with hung or full disks must
 /// remain manageable, and the process's log still gets the entry.
 const WRITE_MAX: Duration = Duration::from_secs(1);
+/// The interval at which entries are offered again to a file that has refused them.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A queued entry with its kind. Dropping the sender signals that the write has finished.
 type PendingEntry = (&'static str, AuditEntry, oneshot::Sender<()>);
@@ -159,23 +161,50 @@ fn file(dir: &Path, kind: &str, age: usize) -> PathBuf {
     dir.join(format!("{kind}.{age}.jsonl"))
 }
 
-/// Writes queued entries in batches.
+/// The lines of each kind that are not in their file yet.
+type Backlog = BTreeMap<&'static str, String>;
+
+/// Writes queued entries in batches, and retries those that a file has refused.
 async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<PendingEntry>) {
-    let mut batch = Vec::new();
-    while waiting.recv_many(&mut batch, PENDING_MAX).await > 0 {
-        let (dir, batch) = (dir.clone(), std::mem::take(&mut batch));
-        let all = move || {
-            let _wait = Wait::begin(Dependency::DataDirectory, dir.display());
-            let mut texts = BTreeMap::<_, String>::new();
-            for (kind, entry, _) in &batch {
-                *texts.entry(*kind).or_default() += &(serde_json::to_string(entry)? + "\n");
-            }
-            texts.iter().try_for_each(|(kind, text)| append(&dir, kind, text))
+    let mut backlog = Backlog::new();
+    loop {
+        let (dir, mut batch) = (dir.clone(), Vec::new());
+        let received = if backlog.is_empty() {
+            Some(waiting.recv_many(&mut batch, PENDING_MAX).await)
+        } else {
+            timeout(RETRY_INTERVAL, waiting.recv_many(&mut batch, PENDING_MAX)).await.ok()
         };
-        if let Ok(Err(error)) = spawn_blocking(all).await {
-            tracing::error!(%error, "cannot write the audit log; audit entries appear only in this log");
+        if received == Some(0) {
+            return;
+        }
+        let all = move || write_batch(&dir, backlog, &batch);
+        backlog = spawn_blocking(all).await.unwrap_or_default();
+    }
+}
+
+/// Returns the lines to retry.
+fn write_batch(dir: &Path, mut backlog: Backlog, batch: &[PendingEntry]) -> Backlog {
+    let _wait = Wait::begin(Dependency::DataDirectory, dir.display());
+    for (kind, entry, _) in batch {
+        let text = backlog.entry(*kind).or_default();
+        if (text.len() as u64) < FILE_BYTES_MAX
+            && let Ok(line) = serde_json::to_string(entry)
+        {
+            text.push_str(&line);
+            text.push('\n');
         }
     }
+    backlog.retain(|kind, text| {
+        let length = || fs::metadata(file(dir, kind, 0)).map_or(0, |it| it.len());
+        let before = length();
+        let Err(error) = append(dir, kind, text) else { return false };
+        if !batch.is_empty() {
+            tracing::error!(%error, "cannot write the audit log; audit entries appear only in this log");
+        }
+        // Repeated partial writes would displace older records.
+        length() <= before
+    });
+    backlog
 }
 
 fn append(dir: &Path, kind: &str, lines: &str) -> io::Result<()> {
@@ -258,5 +287,16 @@ mod tests {
             "refusals are limited per minute, and the test may span two minutes"
         );
         assert!(file(dir.path(), CHANGES, 1).exists());
+    }
+
+    #[tokio::test]
+    async fn refused_entries_are_written_once_the_file_is_writable() {
+        let dir = tempfile::tempdir().unwrap();
+        let audit = AuditLog::new(dir.path().to_owned(), "n".to_owned());
+        fs::create_dir(file(dir.path(), CHANGES, 0)).unwrap();
+        let _ = audit.persist(CHANGES, audit.entry(event("first"), "done")).await;
+        fs::remove_dir(file(dir.path(), CHANGES, 0)).unwrap();
+        let _ = audit.persist(CHANGES, audit.entry(event("second"), "done")).await;
+        assert_eq!(audit.since(0).await.unwrap().len(), 2);
     }
 }
