@@ -106,6 +106,14 @@ fn an_engine_that_is_lost_or_stopped_passes_over_a_relay_without_the_key() {
 }
 
 #[test]
+fn explain_names_the_key_that_the_successors_of_a_lost_node_lack() {
+    let rig = SecureCluster::serving(secure(3));
+    rig.give_wrapping_keys(&[&wrapping_key()]).unwrap();
+    rig.kill(0).unwrap();
+    soon("the cause", || rig.ask(1, "explain demo -o json").out.contains("key-unavailable"));
+}
+
+#[test]
 fn a_drain_sends_the_engine_to_a_relay_if_that_has_the_key() {
     let drain = |rig: &SecureCluster| drop(rig.run_ok("node drain node2 --no-wait"));
     assert_eq!(next_engine_node(true, drain), "node1");

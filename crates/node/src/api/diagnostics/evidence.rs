@@ -51,8 +51,8 @@ pub(super) async fn of_volume(context: &NodeContext, volume: &Volume) -> Evidenc
     let needs_key = volume.attached.is_none() || evidence.volumes[0].not_serving.is_some();
     let key_nodes = match volume.attached {
         _ if !needs_key || volume.wrapped_key.is_none() => Vec::new(),
-        Some(attached) => vec![attached.node],
-        None => nodes.clone(),
+        Some(attached) if evidence.is_up(attached.node) => vec![attached.node],
+        _ => nodes.clone(),
     };
     let key_nodes: Vec<_> = key_nodes.into_iter().filter(|node| evidence.is_up(*node)).collect();
     let keys =
