@@ -1,14 +1,14 @@
 //! The keys of encrypted volumes. The catalogue stores them wrapped. A node unwraps a key to serve
 //! clients, and never sends the unwrapped key to another node.
 
-use super::{KeyUnavailable, RewrapError, Security};
+use super::{KeyUnavailable, RewrapError, Security, wrapping_keys::KEY_OWNER};
 use crate::{
     cluster::{Cluster, name_of},
     peer::PeerQuery,
 };
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
-use holdfast_meta::{Command, SecurityChange, Volume};
+use holdfast_meta::{Command, SecurityChange, TargetKey, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
@@ -105,13 +105,23 @@ async fn can_unwrap(
     asked.map(drop).map_err(|cause| KeyUnavailable { node: name_of(cluster, node), cause })
 }
 
-/// Checks that `node` can unwrap the volume's key, before the engine leaves a node that can.
+/// Checks that `node` can unwrap the volume's key, before the engine leaves a node that can. An
+/// unfinished restore also needs the key of its backup target.
 pub(crate) async fn can_serve(
     cluster: &Cluster,
     node: NodeId,
     volume: VolumeId,
 ) -> Result<(), KeyUnavailable> {
-    match cluster.catalogue().wrapped_key(volume) {
+    let catalogue = cluster.catalogue();
+    if let Some(record) = catalogue.volume(volume)
+        && record.attached.is_some_and(|it| it.node != node)
+        && let Some(inflow) = record.inflow()
+        && let Ok(target) = catalogue.backup_target(&inflow.target)
+        && let TargetKey::Wrapped(wrapped) = &target.key
+    {
+        can_unwrap(cluster, node, KEY_OWNER, wrapped).await?;
+    }
+    match catalogue.wrapped_key(volume) {
         Some(wrapped) => can_unwrap(cluster, node, volume, wrapped).await,
         None => Ok(()),
     }

@@ -98,6 +98,25 @@ fn check_damaged_restore(rig: &CliCluster, pack: &Path, expected: &[u8]) {
 }
 
 #[test]
+fn a_restoring_volume_does_not_move_to_a_node_without_the_targets_key() {
+    let rig = empty_cluster(Setup { secure: true, ..nodes(3) });
+    rig.create_volume(&["--size", &BYTES.to_string()]).unwrap();
+    let directory = rig.root().join("backups");
+    fs::create_dir(&directory).unwrap();
+    rig.run(&format!("backup target add vault file://{} --key-file key", directory.display()));
+    rig.fill();
+    rig.run("backup create demo --name one");
+    // A damaged chunk keeps the restore unfinished.
+    let pack = object(&directory, "packs");
+    let [.., (altered, _)] = damages(&fs::read(&pack).unwrap());
+    fs::write(pack, altered.unwrap()).unwrap();
+    rig.run("volume restore demo@one --as new --encrypted=false");
+    rig.run("volume attach new");
+    fs::write(rig.wrapping_keys(1), wrapping_key()).unwrap();
+    rig.refuses("volume move new node2", "which this node lacks");
+}
+
+#[test]
 fn a_refusing_store_is_reported_and_the_backup_continues_afterwards() {
     let (rig, store) = cluster_with_store(nodes(1), BYTES);
     let (mut model, add) = (rig.fill(), format!("backup target add vault {}", access(&store)));
