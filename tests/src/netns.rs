@@ -160,6 +160,15 @@ impl Network {
         self.nft(node, &format!("add rule inet cut in iifname eth0 {packets} drop"))
     }
 
+    /// Sets the MTU of a node's interface, and that of its port on the bridge.
+    ///
+    /// # Errors
+    /// When ip fails.
+    pub fn set_mtu(&self, node: usize, interface: u32, port: u32) -> Result<()> {
+        ip(&["-n", &self.space(node), "link", "set", "eth0", "mtu", &interface.to_string()])?;
+        ip(&["-n", &self.hub(), "link", "set", &format!("port{node}"), "mtu", &port.to_string()])
+    }
+
     /// Removes all cuts.
     ///
     /// # Errors

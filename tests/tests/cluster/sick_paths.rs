@@ -56,6 +56,17 @@ fn an_idle_node_that_receives_no_large_packets_is_named_by_every_node() {
 }
 
 #[test]
+fn a_bridge_port_without_jumbo_frames_is_named() {
+    let cluster = &Cluster::temporary(Setup::three().in_namespaces());
+    (0..3).for_each(|node| cluster.network().set_mtu(node, 9000, 9000).unwrap());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.network().set_mtu(2, 9000, 1500).unwrap();
+    until_blamed(cluster, 0, 2, "drops large packets");
+    cluster.network().set_mtu(2, 9000, 9000).unwrap();
+    heal(cluster);
+}
+
+#[test]
 fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
     // TCP retransmits after about 26 s, and then not before 52 s.
     const FAULT: Duration = Duration::from_secs(30);

@@ -15,6 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 const ROUND: Duration = Duration::from_secs(1);
 /// The padding of a large probe and of its answer, which exceeds a jumbo frame.
 const PADDING_BYTES: usize = 10 << 10;
+/// The padding of a probe that fits one jumbo frame. Virtual links check the MTU only for such
+/// packets, and pass larger ones because of segmentation offload.
+const SINGLE_FRAME_BYTES: usize = 4 << 10;
 /// The interval of the timer that shows whether the control plane runs late.
 const TICK: Duration = Duration::from_millis(200);
 /// A probe needs several turns of the control plane, so this delay in each can make it time out.
@@ -120,7 +123,10 @@ async fn run_probe(links: &PeerPool, probe: Probe) {
     let large = async {
         let (large, cannot_connect) =
             tokio::join!(echo(links, &probe.to, PADDING_BYTES), cannot_connect);
-        let large = large.filter(|_| !cannot_connect);
+        let mut large = large.filter(|_| !cannot_connect);
+        if large.is_some() && probe.is_thorough {
+            large = echo(links, &probe.to, SINGLE_FRAME_BYTES).await;
+        }
         // A recovery does not wait for the other two attempts.
         if large.is_some() {
             links.paths.lock().record(node, Outcome { large, ..Outcome::default() });
