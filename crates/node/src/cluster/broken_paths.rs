@@ -1,7 +1,9 @@
 //! Finds the nodes that failing paths make unfit for an engine or a new replica (ADR 0107).
 
 use super::Cluster;
-use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, fails_test};
+use crate::peer::{
+    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, Symptom, fails_test,
+};
 use holdfast_meta::{Catalogue, FeatureLevel, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
@@ -46,9 +48,14 @@ impl BrokenPaths {
 impl Cluster {
     /// Fetches the broken paths that begin at `nodes` or at this node.
     pub(crate) async fn broken_paths(&self, nodes: Vec<NodeId>) -> BrokenPaths {
+        self.paths_with(nodes, |_| true).await
+    }
+
+    async fn paths_with(&self, nodes: Vec<NodeId>, counts: fn(Symptom) -> bool) -> BrokenPaths {
         let mut broken = BTreeSet::new();
         for (from, faults) in self.path_faults(nodes).await {
-            broken.extend(faults.iter().filter(|it| it.is_lasting).map(|it| (from, it.to)));
+            let lasting = faults.iter().filter(|it| it.is_lasting && counts(it.symptom));
+            broken.extend(lasting.map(|it| (from, it.to)));
         }
         BrokenPaths(broken)
     }
@@ -97,7 +104,10 @@ impl Cluster {
         }
         let is_cut_off =
             |paths: BrokenPaths, node: NodeId| paths.cut_off(&catalogue, (volume, node), |_| true);
+        // The running engine needs no new connection.
+        let stops_streams: fn(Symptom) -> bool =
+            |it| matches!(it, Symptom::Cut | Symptom::DropsLargePackets);
         is_cut_off(self.broken_paths(vec![to]).await, to)
-            && !is_cut_off(self.broken_paths(vec![at.node]).await, at.node)
+            && !is_cut_off(self.paths_with(vec![at.node], stops_streams).await, at.node)
     }
 }
