@@ -220,6 +220,20 @@ fn a_stalled_standard_output_is_named_and_the_node_can_stop() {
 }
 
 #[test]
+fn an_audit_log_that_refuses_entries_is_named() {
+    let cluster = &Cluster::formed(Setup::three());
+    let file = cluster.dir(0).join("audit/changes.0.jsonl");
+    cluster.run_at(0, "node tag node1 first");
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    cluster.run_at(0, "node tag node1 delayed");
+    until_named(cluster, 1, 0, "data directory");
+    fs::remove_dir(&file).unwrap();
+    cluster.until_status_is_healthy(0);
+    cluster.until_at(0, "audit", |it| it.to_string().contains("delayed"));
+}
+
+#[test]
 fn a_hung_audit_log_is_named_and_holds_up_no_change() {
     let dir = tempfile::tempdir().unwrap();
     let mount = SmallDisk::new(dir.path(), "audit", 64 << 20).unwrap();

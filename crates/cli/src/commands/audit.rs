@@ -4,9 +4,15 @@ use super::{show, warn_offline};
 use crate::{
     args::{ApiArgs, DurationArg, Output},
     failure::Failure,
+    print::remark,
     table::Table,
 };
+use holdfast_api::types::Cause;
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// An answer that takes this long may have waited in vain for a node.
+const SLOW_ANSWER: Duration = Duration::from_secs(2);
 
 /// Prints the latest audit entries, and names the nodes whose entries are missing.
 pub(crate) async fn run(
@@ -18,7 +24,9 @@ pub(crate) async fn run(
     let client = api.client().await?;
     let since_ms =
         since.map(|DurationArg(ms)| (holdfast_trust::now_s() * 1000).saturating_sub(ms).max(1));
+    let asked = Instant::now();
     let entries = client.audit(since_ms.unwrap_or(0)).await?;
+    let was_slow = asked.elapsed() >= SLOW_ANSWER;
     let last = since.map_or(last, |_| entries.len());
     show(&&entries[entries.len().saturating_sub(last)..], output, |entries| {
         let mut table = Table::new(&["WHEN", "NODE", "WHO", "FROM", "WHAT"], &[]);
@@ -28,5 +36,11 @@ pub(crate) async fn run(
         table.to_string()
     })?;
     warn_offline(&client, "its audit entries are missing").await;
+    if was_slow && let Ok(status) = client.status().await {
+        let conditions = status.conditions.into_iter().flatten();
+        for it in conditions.filter(|it| it.cause == Cause::Dependency) {
+            remark(&format!("audit entries may be missing: {}", it.summary));
+        }
+    }
     Ok(ExitCode::SUCCESS)
 }

@@ -166,8 +166,14 @@ type Backlog = BTreeMap<&'static str, String>;
 
 /// Writes queued entries in batches, and retries those that a file has refused.
 async fn write(dir: PathBuf, mut waiting: mpsc::Receiver<PendingEntry>) {
-    let mut backlog = Backlog::new();
+    let (mut backlog, mut refused) = (Backlog::new(), None::<Wait>);
     loop {
+        // A file that keeps refusing entries is reported like one that hangs.
+        if backlog.is_empty() {
+            refused = None;
+        } else if refused.is_none() {
+            refused = Some(Wait::begin(Dependency::DataDirectory, dir.display()));
+        }
         let (dir, mut batch) = (dir.clone(), Vec::new());
         let received = if backlog.is_empty() {
             Some(waiting.recv_many(&mut batch, PENDING_MAX).await)
