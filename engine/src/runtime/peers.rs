@@ -18,6 +18,7 @@ use holdfast_link::{
     gate::PeerGate,
     greeting::{self, GREETING_MAX, GreetingError},
 };
+use holdfast_replica::HOLDERS_MAX;
 use holdfast_types::{ClusterId, NodeId};
 use holdfast_wire::{
     Frame, KindSet,
@@ -38,8 +39,6 @@ use tokio::{
 
 /// A lease holder that sends no renewal for this long is disconnected.
 const HOLDER_SILENT: Duration = Duration::from_secs(30);
-/// The maximum number of nodes that hold leases from this one, more than any cluster has.
-const HOLDERS_MAX: usize = 256;
 /// For this long after a node has announced its shutdown, the end of its connections is no fault.
 const STOP_MS_MAX: u64 = 30_000;
 
