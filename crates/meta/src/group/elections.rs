@@ -89,7 +89,10 @@ impl GroupInner {
                 took.has_changed() && *took > in_time
             };
             was_late |= own_was_late | others.borrow_and_update().has_changed();
-            let takes_over = was_late && self.leader().is_none();
+            // While one election follows another, Raft neither answers nor updates its metrics.
+            self.abstain(Abstention::LateVotes, was_late);
+            let takes_over =
+                was_late && self.stored_vote().await.is_some_and(|it| !it.is_committed());
             self.abstain(Abstention::LateVotes, takes_over);
             if takes_over {
                 was_late = self.campaign_after(backoff).await.is_some_and(|took| took > in_time);
@@ -111,13 +114,13 @@ impl GroupInner {
         let before = self.stored_vote().await?;
         let spread_ms = uuid::Uuid::new_v4().as_u128() % backoff.as_millis().max(1);
         let wait = backoff + Duration::from_millis(spread_ms as u64);
-        let mut metrics = self.raft.metrics();
-        let has_leader =
-            timeout(wait, metrics.wait_for(|it| it.current_leader.is_some())).await.is_ok();
+        let (mut metrics, term) = (self.raft.metrics(), before.leader_id().term);
+        let elected = metrics.wait_for(|it| it.current_leader.is_some() && it.current_term >= term);
+        let has_leader = timeout(wait, elected).await.is_ok();
         if has_leader || self.stored_vote().await? != before || !self.may_campaign() {
             return None;
         }
-        let (began, term) = (Instant::now(), before.leader_id().term);
+        let began = Instant::now();
         let has_majority = self.prepare_voters(term + 1, wait).await;
         if self.stored_vote().await?.leader_id().term != term || !self.may_campaign() {
             return None;
