@@ -19,7 +19,6 @@ pub(crate) mod work;
 
 pub(crate) use broken_paths::BrokenPaths;
 pub(crate) use clocks::Reading;
-pub(crate) use lag::CurrentSet;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};
 pub(crate) use reports::{SCOPE_VOLUMES_MAX, Scope};
 pub(crate) use snapshot_queries::SnapshotCallError;

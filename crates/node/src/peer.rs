@@ -3,6 +3,7 @@
 //! connections move to a shard.
 
 mod backup_query;
+mod current_set;
 mod diagnostics_query;
 mod encoding;
 mod error;
@@ -24,6 +25,7 @@ mod tests;
 mod tunnel;
 
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
+pub(crate) use current_set::CurrentSet;
 pub(crate) use diagnostics_query::{
     CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
     LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,

@@ -1,29 +1,12 @@
 //! Finds the nodes that answer, but would not learn of work that the catalogue gives them.
 
 use super::{Cluster, REPORT_MAX};
-use crate::peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse};
-use holdfast_meta::Volume;
-use holdfast_types::{Epoch, Generation, NodeId, ReplicaId, VolumeId, waits::Dependency};
-use serde::{Deserialize, Serialize};
+use crate::peer::{CurrentSet, DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse};
+use holdfast_types::{NodeId, VolumeId, waits::Dependency};
 use std::{collections::BTreeSet, time::Duration};
 
 /// The time that a node gets to catch up. Its answer must still arrive within [`REPORT_MAX`].
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-
-/// A volume's epoch and voters. Nodes exchange it by position.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CurrentSet {
-    pub(crate) epoch: Epoch,
-    pub(crate) generation: Generation,
-    pub(crate) members: Vec<ReplicaId>,
-}
-
-impl CurrentSet {
-    pub(crate) fn of(volume: &Volume) -> Self {
-        let members = volume.set.members.iter().map(|member| member.replica).collect();
-        Self { epoch: volume.epoch, generation: volume.set.generation, members }
-    }
-}
 
 impl Cluster {
     /// Whether this node's metadata store hangs.

@@ -2,7 +2,8 @@
 //! new set until it gets an answer, so a proposal is retried until its outcome is *known*. A
 //! timeout is not an outcome.
 
-use crate::cluster::{Cluster, CurrentSet, PROPOSE_MAX, name_of};
+use crate::cluster::{Cluster, PROPOSE_MAX, name_of};
+use crate::peer::CurrentSet;
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::{SetAnswer, SetProposal};
 use holdfast_meta::{Command, CommandOutcome, ProposeError, Rejected};

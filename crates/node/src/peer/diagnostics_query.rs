@@ -66,7 +66,7 @@ pub(crate) enum DiagnosticsResponse {
     /// To a query that returns nothing.
     Done,
     /// Absent if the node lags too, or if the volume is gone.
-    CurrentSet(Option<crate::cluster::CurrentSet>),
+    CurrentSet(Option<super::CurrentSet>),
     TestPaths(Vec<NodeId>),
 }
 
