@@ -284,7 +284,18 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
     cluster.kill(1).unwrap();
     let fault = ["--fault", "slow-write=1000..1000000,hold=100000000"];
     cluster.start_with(1, &fault.map(Into::into)).unwrap();
-    cluster.until_status_is_healthy(0);
+    // The engine's node must lead, because it then never learns of its successor.
+    loop {
+        cluster.until_status_is_healthy(0);
+        let nodes = cluster.show_at(0, "node list");
+        let leads =
+            |name: &str| items(&nodes).any(|it| it["name"] == name && it["role"] == "leader");
+        let Some(leader) = (1..3).find(|node| leads(cluster.name(*node))) else { break };
+        cluster.kill(leader).unwrap();
+        cluster.run_at(0, "node tag node1 elected");
+        let args = fault.map(Into::into);
+        cluster.start_with(leader, if leader == 1 { &args } else { &[] }).unwrap();
+    }
     cluster.run_at(0, "node cordon node3");
     cluster.run_at(0, "volume create demo --size 64MiB --replicas 2");
     cluster.attach(0).unwrap();

@@ -8,6 +8,7 @@ use super::message::{GroupRequest, GroupResponse, NodeAddress};
 use super::{ProposeError, RETRY};
 use crate::raft::{ApplyResult, Proposal, RequestId};
 use crate::{Command, CommandOutcome, FeatureLevel, Rejected};
+use holdfast_io::waits::{self, Dependency};
 use holdfast_types::{NodeId, codec};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
@@ -28,6 +29,8 @@ struct LeaderCall<'a> {
     cause: String,
     /// Whether an attempt may have taken effect.
     unsure: bool,
+    /// The number of attempts that had no redirect to follow.
+    guesses: usize,
 }
 
 impl<'a> LeaderCall<'a> {
@@ -37,7 +40,22 @@ impl<'a> LeaderCall<'a> {
             None => "this node has not joined a cluster yet",
         };
         let until = Instant::now() + within;
-        Self { inner, until, hint: None, cause: cause.to_owned(), unsure: false }
+        Self { inner, until, hint: None, cause: cause.to_owned(), unsure: false, guesses: 0 }
+    }
+
+    /// The node to ask. Raft learns of no election while this node's store hangs, so the other
+    /// voters are then asked in turn, before the last known leader.
+    fn guess_leader(&mut self) -> Option<NodeAddress> {
+        let known = self.inner.leader();
+        if !waits::overdue().iter().any(|it| it.dependency == Dependency::MetadataStore) {
+            return known;
+        }
+        let (me, voters) = (self.inner.me(), self.inner.voters());
+        let others =
+            self.inner.members().into_iter().filter(|(id, _)| *id != me && voters.contains(id));
+        let all: Vec<NodeAddress> = others.chain(known).collect();
+        self.guesses += 1;
+        all.iter().cycle().nth(self.guesses - 1).cloned()
     }
 
     /// Makes one attempt. Returns the leader's response, or `None` if the caller should retry.
@@ -48,7 +66,7 @@ impl<'a> LeaderCall<'a> {
     ) -> Option<GroupResponse> {
         let left = self.until.saturating_duration_since(Instant::now());
         let hint = self.hint.take();
-        let leader = hint.or_else(|| self.inner.leader());
+        let leader = hint.or_else(|| self.guess_leader());
         let answer = match leader {
             None => None,
             Some((id, _)) if id == self.inner.me() => Some(here(left.min(LEADER_TIMEOUT)).await),
@@ -109,10 +127,13 @@ impl<'a> LeaderCall<'a> {
 }
 
 impl GroupInner {
-    /// Waits until a node other than `id` is known to lead.
+    /// Waits until a node other than `id` is elected. The leader that is known now may be outdated.
     async fn led_by_another(&self, id: NodeId) {
         let mut metrics = self.raft.metrics();
-        let other = metrics.wait_for(|now| now.current_leader.is_some_and(|leader| leader.0 != id));
+        let known = metrics.borrow().current_leader;
+        let other = metrics.wait_for(|now| {
+            now.current_leader != known && now.current_leader.is_some_and(|leader| leader.0 != id)
+        });
         if other.await.is_err() {
             // Raft has stopped. The caller's timeout ends this wait.
             std::future::pending::<()>().await;
