@@ -414,17 +414,16 @@ async fn unregister_disk(context: &NodeContext, disk: &Disk) -> Result<(), Error
         })?;
         let open: Vec<_> =
             status.disks.iter().filter(|held| here && held.disk.drive() == disk.id).collect();
-        let unused = open.iter().try_for_each(|held| refuse_in_use(held, &catalogue));
-        if unused.is_err()
+        if open.iter().any(|held| held.failure.is_none())
             && hung_drives(&context.cluster, vec![disk.node]).await.contains(&disk.id)
         {
             return Err(ErrorBody::new(
                 ErrorCode::Conflict,
-                "the disk has stalled, so it cannot delete its old replicas",
+                "the disk has stalled, so its node can neither empty nor close it",
                 "repair the disk, or restart its node without it; then repeat the command",
             ));
         }
-        unused?;
+        open.iter().try_for_each(|held| refuse_in_use(held, &catalogue))?;
         let removed = context.cluster.propose(Command::RemoveDisk { disk: disk.id }).await;
         removed.map_err(|error| errors::refused(&context.cluster, error))?;
         for part in open {
