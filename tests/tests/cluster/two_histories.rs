@@ -144,6 +144,9 @@ fn forked_stripes(blocks: &[u64]) -> (Arc<Cluster>, Value) {
     let cluster = forked(Setup::three().striped(2), |cluster| fill(cluster, blocks, BEFORE));
     cluster.start(2).unwrap();
     until_stopped(&cluster);
+    // The third node restarts once to rejoin the group, and only then applies the group's changes.
+    cluster.run_at(0, "node tag node3 rejoined");
+    cluster.until_at(2, "node list", |nodes| nodes.to_string().contains("rejoined"));
     let replica = diverged_replica(&cluster);
     (cluster, replica)
 }
