@@ -36,7 +36,9 @@ fn a_write_in_flight_waits_for_a_second_copy_when_the_set_shrinks_to_one() {
 fn a_volume_at_its_minimum_starts_after_one_of_two_voters_is_lost() {
     let cluster = &Cluster::formed(Setup::three().with(["--replace-after", "3s"]));
     cluster.run_at(0, "node cordon node3");
-    cluster.create_volume(&["--size", "8MiB", "--replicas", "2", "--min-replicas", "2"]).unwrap();
+    cluster.run_at(0, "volume create demo --size 8MiB --replicas 2 --min-replicas 2");
+    cluster.attach(0).unwrap();
+    wait_healthy(cluster, 0, 2);
     write(cluster, 0, 0..8, 7);
     cluster.run_at(0, "node uncordon node3");
     cluster.kill(0).unwrap();
@@ -45,6 +47,7 @@ fn a_volume_at_its_minimum_starts_after_one_of_two_voters_is_lost() {
     cluster.until_volume(2, |volume| {
         replicas(volume).iter().any(|it| it["node"] == "node3" && it["voter"] == true)
     });
+    cluster.wait_served(0).unwrap();
     write(cluster, 0, 0..1, 9);
     assert_eq!(read(cluster, 0, 0..3), [9, 7, 7]);
 }

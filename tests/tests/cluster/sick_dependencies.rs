@@ -292,7 +292,7 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
             |name: &str| items(&nodes).any(|it| it["name"] == name && it["role"] == "leader");
         let Some(leader) = (1..3).find(|node| leads(cluster.name(*node))) else { break };
         cluster.kill(leader).unwrap();
-        cluster.run_at(0, "node tag node1 elected");
+        soon("a leader", || cluster.ask(0, "node tag node1 elected").code == 0);
         let args = fault.map(Into::into);
         cluster.start_with(leader, if leader == 1 { &args } else { &[] }).unwrap();
     }

@@ -145,7 +145,7 @@ fn forked_stripes(blocks: &[u64]) -> (Arc<Cluster>, Value) {
     cluster.start(2).unwrap();
     until_stopped(&cluster);
     // The third node restarts once to rejoin the group, and only then applies the group's changes.
-    cluster.run_at(0, "node tag node3 rejoined");
+    soon("a quorum", || cluster.ask(0, "node tag node3 rejoined").code == 0);
     cluster.until_at(2, "node list", |nodes| nodes.to_string().contains("rejoined"));
     let replica = diverged_replica(&cluster);
     (cluster, replica)
