@@ -18,4 +18,3 @@ impl CurrentSet {
         Self { epoch: volume.epoch, generation: volume.set.generation, members }
     }
 }
-
