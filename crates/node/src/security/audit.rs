@@ -204,11 +204,12 @@ fn write_batch(dir: &Path, mut backlog: Backlog, batch: &[PendingEntry]) -> Back
         let length = || fs::metadata(file(dir, kind, 0)).map_or(0, |it| it.len());
         let before = length();
         let Err(error) = append(dir, kind, text) else { return false };
-        if !batch.is_empty() {
+        // Repeated partial writes would displace older records.
+        let is_retried = length() <= before;
+        if !batch.is_empty() || !is_retried {
             tracing::error!(%error, "cannot write the audit log; audit entries appear only in this log");
         }
-        // Repeated partial writes would displace older records.
-        length() <= before
+        is_retried
     });
     backlog
 }
