@@ -34,16 +34,19 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(VolumeId, u64)>, Sha
     Ok(all.map(|(id, waited)| (id, waited.as_millis() as u64)).collect())
 }
 
-/// Fetches the long waits at `nodes`. Releases before 0.8 report none.
-pub(crate) async fn fetch(cluster: &Cluster, nodes: Vec<NodeId>) -> LongWaits {
+/// Fetches the long waits at `nodes`, and returns them with the nodes that gave no answer. Releases
+/// before 0.8 give none.
+pub(crate) async fn fetch(cluster: &Cluster, nodes: Vec<NodeId>) -> (LongWaits, Vec<NodeId>) {
     let question = PeerQuery::Diagnostics(DiagnosticsQuery::LongWaits);
-    let mut all = LongWaits::new();
+    let (mut all, mut unknown) = (LongWaits::new(), Vec::new());
     for (node, answer) in cluster.query_each(nodes, question, REPORT_MAX).await {
         if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::LongWaits(waits))) = answer {
             for (volume, waited_ms) in waits {
                 all.entry(volume).or_default().push((node, waited_ms));
             }
+        } else {
+            unknown.push(node);
         }
     }
-    all
+    (all, unknown)
 }

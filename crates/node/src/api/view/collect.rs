@@ -103,7 +103,7 @@ impl ClusterView {
             (Focus::Cluster(volumes.len() as u64), &with_stripes(catalogue, volumes)[..]);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
-        let (view, transfers, long_waits) = tokio::join!(
+        let (view, transfers, (long_waits, unknown_waits)) = tokio::join!(
             Self::ask(context, catalogue, &scope, portal_nodes),
             transfers::of_volumes(&context.cluster, catalogue, volumes),
             long_waits::fetch(&context.cluster, serving.into_iter().collect())
@@ -116,13 +116,16 @@ impl ClusterView {
             .volumes
             .iter()
             .any(|volume| volume.replicas.iter().any(|it| it.state == ReplicaState::Creating));
-        if is_creating || answering.len() < view.reports.len() {
+        if is_creating || !unknown_waits.is_empty() || answering.len() < view.reports.len() {
             let mut path_faults = context.cluster.path_faults(answering).await;
             for (id, node) in &mut evidence.nodes {
                 node.path_faults = path_faults.remove(id).unwrap_or_default();
             }
         }
-        view.with_conditions(&context.cluster, Evidence { focus, long_waits, ..evidence })
+        view.with_conditions(
+            &context.cluster,
+            Evidence { focus, long_waits, unknown_waits, ..evidence },
+        )
     }
 
     /// Examines all nodes, disks and drains, and the replicas of `volumes`. With a `focus` on the
@@ -140,7 +143,7 @@ impl ClusterView {
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
         // Boxing the two large futures keeps this one small.
-        let (view, transfers, drains, mut vitals, mut path_faults, long_waits) = tokio::join!(
+        let (view, transfers, drains, mut vitals, mut path_faults, (long_waits, unknown_waits)) = tokio::join!(
             Box::pin(Self::ask_with_details(context, catalogue, &scope)),
             transfers::of_volumes(cluster, catalogue, &with_backups),
             Box::pin(drains::unfinished(context, catalogue)),
@@ -153,7 +156,10 @@ impl ClusterView {
             node.vitals = vitals.remove(id);
             node.path_faults = path_faults.remove(id).unwrap_or_default();
         }
-        view.with_conditions(cluster, Evidence { focus, drains, long_waits, ..evidence })
+        view.with_conditions(
+            cluster,
+            Evidence { focus, drains, long_waits, unknown_waits, ..evidence },
+        )
     }
 
     fn with_conditions(self, cluster: &Cluster, mut evidence: Evidence) -> Self {

@@ -7,14 +7,22 @@ use holdfast_api::types::Cause;
 pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
 /// Why a node cannot see engines that may well be serving.
 const CUT_OFF: &str = "this node is cut off from running nodes";
+/// Why a serving engine does not prove that its clients get answers.
+const WAITS_UNKNOWN: &str = "a partitioned node has not said whether its clients wait";
 
 /// Why the health of `volume` is unknown, if it is.
 pub(super) fn reason(report: &Report<'_>, volume: &VolumeEvidence) -> Option<&'static str> {
     let evidence = report.evidence;
     // A serving engine and a waiting client are current evidence on any node.
     let is_served = volume.engine.is_some() && volume.not_serving.is_none();
-    if is_served || evidence.long_waits.contains_key(&volume.id) {
+    if evidence.long_waits.contains_key(&volume.id) {
         return None;
+    }
+    if is_served {
+        let engine = volume.engine.filter(|node| evidence.unknown_waits.contains(node))?;
+        return report
+            .blames(Component::Node(engine), &[Cause::NetworkPartition])
+            .then_some(WAITS_UNKNOWN);
     }
     if evidence.is_store_hung {
         return Some(STORE_HANGS);

@@ -45,6 +45,8 @@ pub(crate) struct Evidence {
     /// The volumes that were examined, by name. The replicas of all others are in sync.
     pub(crate) volumes: Vec<VolumeEvidence>,
     pub(crate) long_waits: LongWaits,
+    /// The nodes that were asked for their long waits in vain.
+    pub(crate) unknown_waits: Vec<NodeId>,
     /// The volumes that use a backup target.
     pub(crate) backups: Vec<BackupEvidence>,
     /// The names of the volumes and targets whose tasks in the history are of interest.

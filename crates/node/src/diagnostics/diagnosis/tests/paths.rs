@@ -73,6 +73,14 @@ fn a_path_for_which_clients_wait_is_critical_and_shows_the_wait() {
 }
 
 #[test]
+fn a_partitioned_engine_whose_waits_are_unknown_is_not_healthy() {
+    let mut evidence = Evidence { me: node(2), unknown_waits: vec![node(1)], ..unprobed() };
+    assert_eq!(Conditions::of(&evidence).unhealthy().count(), 0);
+    (2..=3).for_each(|to| fail(&mut evidence, 1, to, true).is_lasting = true);
+    assert_eq!(Conditions::of(&evidence).unhealthy().count(), 1);
+}
+
+#[test]
 fn an_engine_behind_a_firewall_may_still_be_serving() {
     let mut evidence = Evidence { me: node(2), ..unprobed() };
     (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
