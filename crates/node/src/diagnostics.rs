@@ -124,6 +124,9 @@ impl Diagnostics {
             DiagnosticsQuery::CurrentSet(stripe) => {
                 DiagnosticsResponse::CurrentSet(Box::pin(cluster.own_current_set(stripe)).await)
             }
+            DiagnosticsQuery::TestPaths(nodes) => {
+                DiagnosticsResponse::TestPaths(Box::pin(cluster.test_own_paths(nodes)).await)
+            }
             DiagnosticsQuery::LongWaits => {
                 DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
             }

@@ -3,6 +3,7 @@
 //! connections move to a shard.
 
 mod backup_query;
+mod current_set;
 mod diagnostics_query;
 mod encoding;
 mod error;
@@ -25,6 +26,7 @@ mod tests;
 mod tunnel;
 
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
+pub(crate) use current_set::CurrentSet;
 pub(crate) use diagnostics_query::{
     CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
     LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,
@@ -35,7 +37,7 @@ pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, Tas
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use paths::{PathFault, Symptom};
 pub(crate) use pool::PeerPool;
-pub(crate) use prober::probe_paths;
+pub(crate) use prober::{fails_test, probe_paths};
 pub(crate) use query::{PeerQuery, PeerResponse};
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 pub(crate) use reports::{

@@ -2,6 +2,7 @@
 //! key store, which is saved as `keys` in the data directory once it has state to persist.
 
 pub(crate) mod audit;
+mod checked_keys;
 pub(crate) mod clients;
 pub(crate) mod clocks;
 pub(crate) mod enrol;
@@ -23,6 +24,7 @@ use crate::{
     storage::data_dir::restore_file,
 };
 use audit::AuditLog;
+use checked_keys::CheckedKeys;
 use clients::CertifiedConnections;
 use exposure::Exposure;
 use holdfast_io::crashsafe;
@@ -60,6 +62,7 @@ pub(crate) struct Security {
     certified: CertifiedConnections,
     pub(crate) restricted: restricted::RestrictedConnections,
     keyring: Keyring,
+    checked_keys: CheckedKeys,
     tries: Mutex<TokenRateLimiter>,
     file: PathBuf,
     /// The last key store that is known not to need saving. The lock serialises changes.
@@ -141,6 +144,7 @@ impl Security {
             certified: CertifiedConnections::default(),
             restricted: restricted::RestrictedConnections::default(),
             keyring: Keyring::new(config.wrapping_keys.clone()),
+            checked_keys: CheckedKeys::default(),
             tries: Mutex::default(),
             file: data.join(FILE),
             // A joining node's new key counts as unsaved, so that it is persisted before it is

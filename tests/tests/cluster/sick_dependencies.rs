@@ -220,6 +220,20 @@ fn a_stalled_standard_output_is_named_and_the_node_can_stop() {
 }
 
 #[test]
+fn an_audit_log_that_refuses_entries_is_named() {
+    let cluster = &Cluster::formed(Setup::three());
+    let file = cluster.dir(0).join("audit/changes.0.jsonl");
+    cluster.run_at(0, "node tag node1 first");
+    fs::remove_file(&file).unwrap();
+    fs::create_dir(&file).unwrap();
+    cluster.run_at(0, "node tag node1 delayed");
+    until_named(cluster, 1, 0, "data directory");
+    fs::remove_dir(&file).unwrap();
+    cluster.until_status_is_healthy(0);
+    cluster.until_at(0, "audit", |it| it.to_string().contains("delayed"));
+}
+
+#[test]
 fn a_hung_audit_log_is_named_and_holds_up_no_change() {
     let dir = tempfile::tempdir().unwrap();
     let mount = SmallDisk::new(dir.path(), "audit", 64 << 20).unwrap();
@@ -270,7 +284,18 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
     cluster.kill(1).unwrap();
     let fault = ["--fault", "slow-write=1000..1000000,hold=100000000"];
     cluster.start_with(1, &fault.map(Into::into)).unwrap();
-    cluster.until_status_is_healthy(0);
+    // The engine's node must lead, because it then never learns of its successor.
+    loop {
+        cluster.until_status_is_healthy(0);
+        let nodes = cluster.show_at(0, "node list");
+        let leads =
+            |name: &str| items(&nodes).any(|it| it["name"] == name && it["role"] == "leader");
+        let Some(leader) = (1..3).find(|node| leads(cluster.name(*node))) else { break };
+        cluster.kill(leader).unwrap();
+        soon("a leader", || cluster.ask(0, "node tag node1 elected").code == 0);
+        let args = fault.map(Into::into);
+        cluster.start_with(leader, if leader == 1 { &args } else { &[] }).unwrap();
+    }
     cluster.run_at(0, "node cordon node3");
     cluster.run_at(0, "volume create demo --size 64MiB --replicas 2");
     cluster.attach(0).unwrap();

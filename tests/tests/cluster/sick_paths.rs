@@ -56,6 +56,17 @@ fn an_idle_node_that_receives_no_large_packets_is_named_by_every_node() {
 }
 
 #[test]
+fn a_bridge_port_without_jumbo_frames_is_named() {
+    let cluster = &Cluster::temporary(Setup::three().in_namespaces());
+    (0..3).for_each(|node| cluster.network().set_mtu(node, 9000, 9000).unwrap());
+    cluster.bootstrap(|node| cluster.start(node)).unwrap();
+    cluster.network().set_mtu(2, 9000, 1500).unwrap();
+    until_blamed(cluster, 0, 2, "drops large packets");
+    cluster.network().set_mtu(2, 9000, 9000).unwrap();
+    heal(cluster);
+}
+
+#[test]
 fn a_write_does_not_wait_for_the_backoff_of_tcp_after_a_repair() {
     // TCP retransmits after about 26 s, and then not before 52 s.
     const FAULT: Duration = Duration::from_secs(30);
@@ -308,6 +319,22 @@ fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
     cluster.until_status_is_healthy(3);
     cluster.network().cut(leader, 3).unwrap();
     (0..3).for_each(|asked| until_blamed(cluster, asked, 3, "is cut"));
+    heal(cluster);
+}
+
+#[test]
+fn an_idle_compute_node_that_reaches_no_quorum_gets_no_engine() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    let leader = start_with_compute_node(cluster);
+    cluster.until_status_is_healthy(3);
+    cluster.run_at(leader, "volume create demo --size 8MiB --replicas 3");
+    cluster.run_at(leader, &format!("volume attach demo --node {}", cluster.name(leader)));
+    write(cluster, leader, 0..1, 5);
+    (1..3).for_each(|step| cluster.network().cut((leader + step) % 3, 3).unwrap());
+    let refusal = cluster.ask(leader, "volume move demo --node node4").err;
+    assert!(refusal.contains("cannot reach a majority"), "{refusal}");
+    assert_eq!(read(cluster, leader, 0..1), [5]);
     heal(cluster);
 }
 

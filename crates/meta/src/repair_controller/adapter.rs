@@ -229,7 +229,12 @@ impl<'a> Adapter<'a> {
                 // It is dropped before its node gets another, which earlier releases also support.
                 ReplicaState::Obstructing
             } else if case.needs_replacement(copy) {
-                ReplicaState::Leaving
+                // The learner that lets an engine start must be on a further node.
+                if case.is_start_blocked() {
+                    ReplicaState::Obstructing
+                } else {
+                    ReplicaState::Leaving
+                }
             } else if is_learner && !observed.is_missing(copy) {
                 let held_bytes = observed.held_bytes.get(&copy.replica).copied().unwrap_or(0);
                 ReplicaState::Building { held_bytes }

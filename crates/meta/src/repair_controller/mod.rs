@@ -321,7 +321,7 @@ impl StripePlanner<'_> {
             return Some(stays);
         }
         let Some(in_sync) = self.observed.served.get(&self.stripe.id) else {
-            return self.attach_for_maintenance();
+            return self.attach_for_maintenance().or_else(|| self.unblock_start(pass, new_id));
         };
         let set = &self.stripe.set;
         let stays =
@@ -409,15 +409,10 @@ impl StripePlanner<'_> {
             && !self.stripe.has_doubt(crate::Doubt::RolledBack)
             && !self.has_repairable_voter();
         let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
-        // Exactly half of the members intersect every majority, so they hold every committed write,
-        // and an engine can shrink the set to them. It does so only if the others must be replaced
-        // anyway.
-        let left = self.present().count();
-        let can_shrink = 2 * left == set.members.len()
-            && set.members.iter().all(|copy| present(copy) || self.needs_replacement(copy));
+        let has_majority = 2 * self.present().count() > set.members.len();
         if self.stripe.volume.attached.is_some()
             || healthy
-            || 2 * left <= set.members.len() && !can_shrink
+            || !has_majority && !self.can_shrink_to_half()
         {
             return None;
         }

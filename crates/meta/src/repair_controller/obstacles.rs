@@ -4,7 +4,7 @@
 //! majority of the voters intact ([`crate::Catalogue::may_delete`]).
 
 use super::{
-    StripePlanner,
+    Pass, StripePlanner,
     space::{fullness, limits},
 };
 use crate::{Command, Fullness, PartRef, ReplicaMember, SchedulingState, catalogue::COPIES_MAX};
@@ -69,6 +69,38 @@ impl StripePlanner<'_> {
             replica,
             to,
         })
+    }
+
+    /// Exactly half of the members intersect every majority, so they hold every committed write, and
+    /// an engine can shrink the set to them. It does so only if the others must be replaced anyway.
+    pub(super) fn can_shrink_to_half(&self) -> bool {
+        let members = &self.stripe.set.members;
+        2 * self.present().count() == members.len()
+            && members.iter().all(|it| !self.observed.is_missing(it) || self.needs_replacement(it))
+    }
+
+    /// Whether the engine needs a learner on a further node to start. At the volume's minimum, it
+    /// removes a missing voter only if a learner can take its place.
+    pub(super) fn is_start_blocked(&self) -> bool {
+        let set = &self.stripe.set;
+        set.members.len() <= usize::from(self.stripe.min_replicas)
+            && !self.observed.served.contains_key(&self.stripe.id)
+            && self.catalogue.engine_node(self.stripe.volume).is_some()
+            && self.stripe.unconfirmed.is_none()
+            && self.can_shrink_to_half()
+            && set.learners.iter().all(|copy| self.needs_replacement(copy))
+            && set.all().count() < COPIES_MAX
+    }
+
+    /// Adds that learner. The volume is unavailable, so it does not wait for other rebuilds.
+    pub(super) fn unblock_start(
+        &self,
+        pass: &Pass<'_>,
+        new_id: &mut dyn FnMut() -> ReplicaId,
+    ) -> Option<Command> {
+        let disk = pass.booked(self.stripe.id).filter(|_| self.is_start_blocked())?;
+        let node = self.catalogue.drive(disk.drive())?.node;
+        Some(self.add(ReplicaMember { replica: new_id(), node, disk, ready: false }))
     }
 
     /// Whether a voter stays damaged or behind for lack of an engine, and the others can repair it.

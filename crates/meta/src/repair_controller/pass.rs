@@ -57,7 +57,8 @@ impl<'a> Pass<'a> {
         adapter.add_activity(&mut cluster, catalogue, observed, stripes);
         cases.sort_by_cached_key(|case| {
             let (stripe, present) = (case.stripe, case.present().count());
-            (stripe.volume.is_in_trash(), present, clone_depth(catalogue, stripe), stripe.volume.id)
+            let urgency = (!case.is_start_blocked(), present);
+            (stripe.volume.is_in_trash(), urgency, clone_depth(catalogue, stripe), stripe.volume.id)
         });
         let mut pass = Self { adapter, planner: Planner::new(cluster) };
         pass.book(&cases, LOOKAHEAD_MAX);
@@ -66,7 +67,7 @@ impl<'a> Pass<'a> {
 
     /// Books up to `most` further places.
     pub(super) fn book(&mut self, cases: &[StripePlanner<'_>], most: usize) {
-        let lacking = cases.iter().filter(|case| case.can_use_replica());
+        let lacking = cases.iter().filter(|case| case.can_use_replica() || case.is_start_blocked());
         let needs: Vec<_> =
             lacking.filter_map(|case| self.adapter.stripe(case.stripe.id)).collect();
         self.planner.book(&needs, most);

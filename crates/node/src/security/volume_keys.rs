@@ -1,14 +1,14 @@
 //! The keys of encrypted volumes. The catalogue stores them wrapped. A node unwraps a key to serve
 //! clients, and never sends the unwrapped key to another node.
 
-use super::{KeyUnavailable, RewrapError, Security};
+use super::{KeyUnavailable, RewrapError, Security, wrapping_keys::KEY_OWNER};
 use crate::{
     cluster::{Cluster, name_of},
     peer::PeerQuery,
 };
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
-use holdfast_meta::{Command, SecurityChange, Volume};
+use holdfast_meta::{Command, SecurityChange, TargetKey, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
@@ -16,6 +16,8 @@ use zeroize::Zeroizing;
 
 /// The timeout for asking a node about a key. It exceeds that node's timeout for the key server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a checked key waits for its engine.
+const CHECKED_LIFETIME: Duration = Duration::from_secs(15);
 
 /// Caches a volume's key while it is attached here, so that an engine restart does not wait for the
 /// key server.
@@ -38,7 +40,11 @@ impl CachedVolumeKey {
             (_, Some(key)) => key,
             (Some(wrapped), None) => {
                 let owner = key_id(&security.cluster, volume);
-                VolumeKey::new(&*unwrap(security, owner, wrapped).await?).owned_by(owner)
+                let key = match security.checked_keys.take(owner, wrapped) {
+                    Some(key) => key,
+                    None => unwrap(security, owner, wrapped).await?,
+                };
+                VolumeKey::new(&key).owned_by(owner)
             }
         };
         Ok(Encryption::Key(self.0.insert(key).clone()))
@@ -75,6 +81,17 @@ pub(crate) async fn unwrap(
     security.keyring.unwrap(u128::from_be_bytes(volume.to_bytes()), wrapped).await
 }
 
+/// Asks the key source, and keeps the key for the engine that is likely to follow.
+pub(crate) async fn check(
+    security: &Security,
+    owner: VolumeId,
+    wrapped: &str,
+) -> Result<(), KeyError> {
+    let key = unwrap(security, owner, wrapped).await?;
+    security.checked_keys.keep(owner, wrapped, key, CHECKED_LIFETIME);
+    Ok(())
+}
+
 async fn can_unwrap(
     cluster: &Cluster,
     node: NodeId,
@@ -88,13 +105,23 @@ async fn can_unwrap(
     asked.map(drop).map_err(|cause| KeyUnavailable { node: name_of(cluster, node), cause })
 }
 
-/// Checks that `node` can unwrap the volume's key, before the engine leaves a node that can.
+/// Checks that `node` can unwrap the volume's key, before the engine leaves a node that can. An
+/// unfinished restore also needs the key of its backup target.
 pub(crate) async fn can_serve(
     cluster: &Cluster,
     node: NodeId,
     volume: VolumeId,
 ) -> Result<(), KeyUnavailable> {
-    match cluster.catalogue().wrapped_key(volume) {
+    let catalogue = cluster.catalogue();
+    if let Some(record) = catalogue.volume(volume)
+        && record.attached.is_some_and(|it| it.node != node)
+        && let Some(inflow) = record.inflow()
+        && let Ok(target) = catalogue.backup_target(&inflow.target)
+        && let TargetKey::Wrapped(wrapped) = &target.key
+    {
+        can_unwrap(cluster, node, KEY_OWNER, wrapped).await?;
+    }
+    match catalogue.wrapped_key(volume) {
         Some(wrapped) => can_unwrap(cluster, node, volume, wrapped).await,
         None => Ok(()),
     }

@@ -149,3 +149,32 @@ fn the_trash_makes_no_room_for_a_replica_that_only_a_hung_disk_holds_up() {
     observed.disks.remove(&empty);
     assert_eq!(demands(&observed), [full], "a failed disk justifies the purge");
 }
+
+#[test]
+fn an_engine_that_cannot_start_at_its_minimum_gets_one_learner_on_a_further_node() {
+    let mut world = RepairFixture::default();
+    (0..2).for_each(|_| world.add_node());
+    world.add_volume(2, 0);
+    world.reconcile();
+    let (volume, kept, failed) =
+        (VolumeId::from_u128(1), world.drives[0].node, world.drives[1].node);
+    world.apply(&Command::SetReplicas { volume, replicas: 2, min_replicas: 2 }).unwrap();
+    world
+        .apply(&Command::MaintenanceAttach { volume, epoch: Epoch::ZERO, node: Some(kept) })
+        .unwrap();
+    world.apply(&Command::GrantEpoch { volume, node: kept, expected: Epoch::ZERO }).unwrap();
+    world.drives[1].works = false;
+    world.add_drive(failed, 1 << 42);
+    let planned = |world: &RepairFixture| {
+        plan(&world.catalogue, &world.look(), RULES, || ReplicaId::from_u128(99))
+    };
+    assert_eq!(planned(&world), []);
+
+    world.add_node();
+    let commands = planned(&world);
+    let [Command::AddReplica { member, .. }] = &commands[..] else { panic!("{commands:?}") };
+    assert_eq!(member.disk, world.drives[3].id);
+    world.apply(&commands[0]).unwrap();
+    world.add_node();
+    assert_eq!(planned(&world), []);
+}

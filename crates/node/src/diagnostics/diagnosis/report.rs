@@ -9,7 +9,7 @@ use holdfast_api::types::{
     Cause, Condition, ConditionSource, ConditionSubject, DrainProgress, Measurement, Severity,
     SubjectKind,
 };
-use holdfast_types::{DriveId, NodeId, VolumeId};
+use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The component in which a cause lies.
@@ -218,7 +218,8 @@ impl<'a> Report<'a> {
     pub(super) fn severity_of_failure(&self, component: Component) -> Severity {
         let mut affected =
             self.evidence.volumes.iter().filter(|it| it.is_shown && it.uses(component));
-        match affected.any(|it| it.not_serving.is_some() || it.lacks_majority()) {
+        let waits = |id: StripeId| self.evidence.long_waits.contains_key(&id);
+        match affected.any(|it| it.not_serving.is_some() || it.lacks_majority() || waits(it.id)) {
             true => Severity::Critical,
             false => Severity::Warning,
         }
