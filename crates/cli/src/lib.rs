@@ -145,7 +145,7 @@ fn panics_end_the_process() {
 
 fn start(cli: Cli, matches: &ArgMatches) -> Result<ExitCode, Failure> {
     if matches!(cli.command, Some(Command::Node(_))) {
-        holdfast_io::heap::limit_arenas();
+        holdfast_io::heap::limit_freed_memory();
     }
     if let Some(Command::Node(node)) = &cli.command
         && let Some(parent) = node.settings.parent
