@@ -15,6 +15,7 @@ mod rollback;
 mod room;
 mod snapshot_changes;
 mod snapshot_queries;
+mod unsettled;
 pub(crate) mod work;
 
 pub(crate) use broken_paths::BrokenPaths;
@@ -62,6 +63,7 @@ pub(crate) struct Cluster {
     rollback: Arc<rollback::RollbackCheck>,
     outdated: Arc<outdated::CatalogueCheck>,
     pub(crate) room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
+    pub(crate) unsettled_snapshots: Arc<unsettled::UnsettledSnapshots>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -89,6 +91,7 @@ impl Cluster {
             rollback: Arc::default(),
             outdated: Arc::default(),
             room_requests: Arc::default(),
+            unsettled_snapshots: Arc::default(),
             links,
             local: Arc::default(),
         }

@@ -262,6 +262,27 @@ fn with_data_on(mount: &SmallDisk, setup: Setup) -> Cluster {
 }
 
 #[test]
+fn a_snapshot_whose_intent_timed_out_does_not_block_its_volume() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = SmallDisk::new(dir.path(), "a", 64 << 20).unwrap();
+    let cluster = &with_data_on(&mount, Setup { nodes: 1, ..Setup::three() });
+    cluster.run_at(0, "volume create demo --size 8MiB --replicas 1");
+    cluster.attach(0).unwrap();
+    cluster.run_at(0, "snapshot create demo kept");
+    // If another write hangs first, the request fails before it proposes its intent.
+    soon("a timeout", || {
+        cluster.run_at(0, "node tag node1 before");
+        let _frozen = Frozen::new(&mount);
+        cluster.ask(0, "snapshot create demo late").err.contains("may have been made")
+    });
+    // The intent is committed before this change. The wait is shorter than the leader's 90 s.
+    cluster.run_at(0, "node tag node1 after");
+    cluster.until_at(0, "snapshot list", |list| items(list).all(|it| it["name"] == "kept"));
+    cluster.run_at(0, "volume detach demo");
+    cluster.run_at(0, "snapshot revert demo@kept --accept-data-loss");
+}
+
+#[test]
 fn a_replica_set_changes_promptly_while_the_engines_metadata_hangs() {
     // The engine gives the disk 5 s, and a wait for the local catalogue would add 10 s.
     lose_a_disk_while_metadata_hangs(14, |_| ());

@@ -1,5 +1,6 @@
 //! Carries out the catalogue's snapshot intents (ADR 0053).
 
+pub(crate) mod abandon;
 pub(crate) mod create;
 pub(crate) mod intents;
 pub(crate) mod leader;

@@ -7,6 +7,7 @@ use crate::{
     cluster::Cluster,
     context::NodeContext,
     controllers::snapshots::{
+        abandon::abandon,
         create,
         members::{choose_members, fresh, snapshot_view_of, with_members},
     },
@@ -92,8 +93,7 @@ async fn create_new(
     };
     let created = created.await;
     if created.is_err() && is_hidden {
-        // If this fails, the leader abandons the snapshot later.
-        let _ = propose(context, SnapshotChange::Abandon(vec![snapshot.id])).await;
+        abandon(&context.cluster, vec![snapshot.id]).await;
     }
     let count = created?;
     if has_default_minimum {

@@ -3,7 +3,7 @@
 //! Any node can coordinate this, and can complete an intent that another node has stored, because
 //! an engine answers a repeated call with its first result.
 
-use super::{engine_node, propose};
+use super::{abandon::abandon, engine_node, propose};
 use crate::{
     clock::now,
     cluster::{Cluster, SnapshotCallError},
@@ -101,8 +101,7 @@ async fn attempt(
     }
     let result = complete(cluster, &snapshots).await;
     if result.is_err() {
-        // If this fails, the leader abandons the intent later.
-        let _ = propose(cluster, SnapshotChange::Abandon(snapshots.clone())).await;
+        abandon(cluster, snapshots.clone()).await;
     }
     result.map(|()| snapshots)
 }
@@ -151,10 +150,14 @@ async fn begin(
             engine,
         });
     }
-    let ids = parts.iter().map(|part| part.id).collect();
+    let ids: Vec<_> = parts.iter().map(|part| part.id).collect();
     let (created_ms, group) = (now().as_millis() as u64, label.group.map(|_| SnapshotId::random()));
     let label = SnapshotLabel { created_ms, group, ..label.clone() };
-    propose(cluster, SnapshotChange::Begin { label, parts }).await.map(|()| ids)
+    let begun = propose(cluster, SnapshotChange::Begin { label, parts }).await;
+    if matches!(begun, Err(ProposeError::Unknown)) {
+        cluster.unsettled_snapshots.add(ids.clone());
+    }
+    begun.map(|()| ids)
 }
 
 /// Has the engines log stored intents, and stores the LSNs.

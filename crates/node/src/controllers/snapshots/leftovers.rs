@@ -12,7 +12,7 @@ use std::{
 };
 
 /// A provisional state is a leftover after this time. No request takes longer.
-const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
+pub(super) const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
 /// After a cluster recovery, a view may be confirmed this much later than its source volume. Both
 /// are on the same disks, which report all their replicas in one pass.
 const CONFIRMATION_LAG_MAX: Duration = Duration::from_secs(10);

@@ -1,0 +1,26 @@
+//! Passes the snapshots of failed requests to the controller that abandons them.
+
+use holdfast_types::SnapshotId;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Snapshots that may still be provisional although their request has ended.
+#[derive(Default)]
+pub(crate) struct UnsettledSnapshots {
+    groups: Mutex<Vec<Vec<SnapshotId>>>,
+    added: Notify,
+}
+
+impl UnsettledSnapshots {
+    /// Adds one snapshot, or all those of a group.
+    pub(crate) fn add(&self, ids: Vec<SnapshotId>) {
+        self.groups.lock().push(ids);
+        self.added.notify_one();
+    }
+
+    /// Waits for additions, and removes them. This is cancel safe.
+    pub(crate) async fn take(&self) -> Vec<Vec<SnapshotId>> {
+        self.added.notified().await;
+        std::mem::take(&mut *self.groups.lock())
+    }
+}
