@@ -92,7 +92,11 @@ async fn a_stream_that_stalls_is_cut_and_writes_go_on() {
     let watch = async {
         let began = Instant::now();
         let mut status = cluster.engine(0).await.unwrap();
-        while status.members[2].error.is_none() && began.elapsed() < Duration::from_secs(60) {
+        // The stream's task stores its error, and the engine learns of the end in its next turn.
+        while (status.members[2].error.is_none()
+            || status.members[2].state == MemberState::Streaming)
+            && began.elapsed() < Duration::from_secs(60)
+        {
             tokio::time::sleep(Duration::from_millis(100)).await;
             status = cluster.engine(0).await.unwrap();
         }
