@@ -28,6 +28,8 @@ const BURST_NS: Range<u64> = 2 * MS..400 * MS;
 const SCRUB_PERCENT: u32 = 30;
 /// The time within which the last requests and scrubs must end.
 const FINISH_NS: u64 = 20 * SECOND;
+/// The time within which the first layout must be balanced.
+const REBALANCE_NS: u64 = 60 * SECOND;
 /// The links of every second cluster. A round trip is far from late, but it outlasts the delay of
 /// a commit notice, so an engine's last event before a rest is an acknowledgement and not a tick.
 const DISTANT: Delay =
@@ -52,8 +54,9 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         ..ClusterParams::of(seed, DiskCapacity::Drawn, trim)
     };
     super::run(World::with_params(seed, params, trim, trace), |world| {
-        // The fault phase is empty, so this only starts the volumes and lets their placement settle.
+        // The fault phase is empty, so this only starts the volumes.
         world.run()?;
+        world.finish_rebalancing()?;
         if seed.is_multiple_of(2) {
             world.move_nodes_apart();
         }
@@ -62,6 +65,19 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
 }
 
 impl World {
+    /// The first layout is random, so the repair controllers may rebalance it. They are idle while
+    /// an engine waits to repeat a refused swap, but that move still has its learner.
+    fn finish_rebalancing(&mut self) -> Result<(), Violation> {
+        let is_finished = |world: &mut Self| {
+            world.is_at_rest()
+                && world.metadata.catalogue().volumes().all(|it| it.set.learners.is_empty())
+        };
+        if is_finished(self) || self.run_until(self.now_ns() + REBALANCE_NS, is_finished)? {
+            return Ok(());
+        }
+        Err(liveness::refused("the first layout is rebalanced without end", false))
+    }
+
     fn move_nodes_apart(&mut self) {
         let nodes = self.machines.len();
         for from in 0..nodes {
