@@ -25,13 +25,14 @@ use holdfast_wal::EntryId;
 use holdfast_wire::{Refusal, snapshot::SnapshotOp};
 use std::collections::BTreeSet;
 
-/// Replicas by number; a number is never used again.
+/// Replicas by number; a number is never used again. Each backup uses one up for its view, so the
+/// replicas are boxed, and a removed one leaves only a null pointer.
 #[derive(Debug, Default)]
-pub(crate) struct ReplicasByNumber(Vec<Option<Replica>>);
+pub(crate) struct ReplicasByNumber(Vec<Option<Box<Replica>>>);
 
 impl ReplicasByNumber {
     pub(crate) fn get_mut(&mut self, replica_no: ReplicaNo) -> Option<&mut Replica> {
-        self.0.get_mut(replica_no.0 as usize)?.as_mut()
+        self.0.get_mut(replica_no.0 as usize)?.as_deref_mut()
     }
 }
 
@@ -71,12 +72,12 @@ impl ReplicaTable {
     pub(crate) fn add(&mut self, replica: Replica) -> ReplicaNo {
         let replica_no = ReplicaNo(self.all.0.len() as u32);
         self.by_id.insert(replica.volume, replica_no);
-        self.all.0.push(Some(replica));
+        self.all.0.push(Some(Box::new(replica)));
         replica_no
     }
 
     pub(crate) fn get(&self, replica_no: ReplicaNo) -> Option<&Replica> {
-        self.all.0.get(replica_no.0 as usize)?.as_ref()
+        self.all.0.get(replica_no.0 as usize)?.as_deref()
     }
 
     pub(crate) fn get_mut(&mut self, replica_no: ReplicaNo) -> Option<&mut Replica> {
@@ -97,16 +98,16 @@ impl ReplicaTable {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Replica> {
-        self.all.0.iter().flatten()
+        self.all.0.iter().filter_map(Option::as_deref)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.all.0.iter_mut().flatten()
+        self.all.0.iter_mut().filter_map(Option::as_deref_mut)
     }
 
     pub(crate) fn numbered(&self) -> impl Iterator<Item = (ReplicaNo, &Replica)> {
         let all = self.all.0.iter().enumerate();
-        all.filter_map(|(at, replica)| Some((ReplicaNo(at as u32), replica.as_ref()?)))
+        all.filter_map(|(at, replica)| Some((ReplicaNo(at as u32), replica.as_deref()?)))
     }
 
     /// Whether `at` has ever been assigned to a replica.
