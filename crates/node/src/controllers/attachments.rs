@@ -139,12 +139,12 @@ impl AttachmentTask {
         self.detach().await;
         self.failures.set_waiting(self.volume, None);
         let volume = self.volume;
+        let close = move |_| async move {
+            shard_exports::close(volume);
+            reservations::forget_if_unused(volume);
+        };
         // A shard that has stopped has already closed all client connections.
-        let _ = self
-            .cluster
-            .shard
-            .each_with_clients(volume, move |_| async move { shard_exports::close(volume) })
-            .await;
+        let _ = self.cluster.shard.each_with_clients(volume, close).await;
         for stripe in volume.stripes() {
             self.cluster.shard.unassign(stripe).await;
         }

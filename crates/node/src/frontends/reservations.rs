@@ -112,6 +112,19 @@ pub(crate) fn refresh(cluster: &Cluster, volume: VolumeId) -> u64 {
     fence
 }
 
+/// Drops the calling shard's state of a volume that is no longer served, such as a backup's view.
+/// The state stays if it holds a fence number, which must never fall, or if a session still uses it.
+pub(crate) fn forget_if_unused(volume: VolumeId) {
+    let is_unused = |known: &VolumeReservations| {
+        known.table.fence == 0 && known.unit.strong_count() == 0 && known.nvme.strong_count() == 0
+    };
+    VOLUME_RESERVATIONS.with_borrow_mut(|all| {
+        if all.get(&volume).is_some_and(is_unused) {
+            all.remove(&volume);
+        }
+    });
+}
+
 /// Registers a volume's logical unit at the first login. Call it on the volume's shard.
 pub(crate) fn open(cluster: &Cluster, control: Handle, volume: VolumeId, unit: &Rc<Unit>) {
     VOLUME_RESERVATIONS
@@ -319,4 +332,20 @@ async fn drain_in_flight(device: &Rc<dyn BlockDevice>) -> bool {
     let is_drained = session.try_next().is_some_and(|answer| answer.result.is_ok());
     session.close();
     is_drained
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_volume_is_forgotten_unless_it_has_a_fence() {
+        for (fence, is_kept) in [(0, false), (1, true)] {
+            let volume = VolumeId::from_u128(1);
+            let table = Arc::new(Reservations { fence, ..Reservations::default() });
+            VOLUME_RESERVATIONS.with_borrow_mut(|all| all.entry(volume).or_default().table = table);
+            forget_if_unused(volume);
+            assert_eq!(VOLUME_RESERVATIONS.with_borrow(|all| all.contains_key(&volume)), is_kept);
+        }
+    }
 }
