@@ -6,12 +6,12 @@
 //! frame      ciphertext of one zstd frame │ tag 16
 //! ```
 
-use crate::error::Invalid;
+use crate::{error::Invalid, spares::Spares};
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hmac,
 };
-use std::{cell::RefCell, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
 const MAGIC: &[u8; 4] = b"HFBK";
@@ -160,16 +160,14 @@ impl Cipher {
     }
 }
 
-thread_local! {
-    // Each thread reuses its contexts, because creating one costs as much as compressing a chunk.
-    static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
-    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-}
+// The contexts are reused, because creating one costs as much as compressing a chunk.
+static COMPRESSORS: Spares<CCtx<'static>> = Spares::new(CCtx::create);
+static DECOMPRESSORS: Spares<DCtx<'static>> = Spares::new(DCtx::create);
 
 /// Appends one zstd frame to `out`.
 pub(crate) fn compress(plain: &[u8], out: &mut Vec<u8>) {
     out.reserve(compress_bound(plain.len()) + TAG_BYTES);
-    let result = COMPRESSOR.with_borrow_mut(|zstd| zstd.compress(&mut end_of(out), plain, LEVEL));
+    let result = COMPRESSORS.lend(|zstd| zstd.compress(&mut end_of(out), plain, LEVEL));
     assert!(result.is_ok(), "the buffer fits zstd's worst case");
 }
 
@@ -178,7 +176,7 @@ pub(crate) fn decompress(frame: &[u8], plain_max: usize, out: &mut Vec<u8>) -> R
     let size = zstd::zstd_safe::get_frame_content_size(frame).ok().flatten();
     let size = size.filter(|size| *size <= plain_max as u64).ok_or(Invalid::MALFORMED)?;
     out.reserve(size as usize);
-    match DECOMPRESSOR.with_borrow_mut(|zstd| zstd.decompress(&mut end_of(out), frame)) {
+    match DECOMPRESSORS.lend(|zstd| zstd.decompress(&mut end_of(out), frame)) {
         Ok(written) if written as u64 == size => Ok(()),
         _ => Err(Invalid::MALFORMED),
     }

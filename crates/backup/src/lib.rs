@@ -37,6 +37,7 @@ mod reserve;
 mod retention;
 mod root;
 mod shipper;
+mod spares;
 mod store;
 mod target;
 #[cfg(test)]
