@@ -162,7 +162,7 @@ fn a_hung_disk_holds_up_no_work_on_other_disks() {
     cluster.run_at(0, &format!("disk add {}", added.display()));
 
     disk.admit(cluster.pids().unwrap()[0]).unwrap();
-    let _hung = Hung(&disk);
+    let hung = Hung(&disk);
     disk.hang().unwrap();
     cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
     let began = std::time::Instant::now();
@@ -174,6 +174,11 @@ fn a_hung_disk_holds_up_no_work_on_other_disks() {
 
     // The drain needs a new replica on the first node, whose deletion of `old` cannot finish.
     cluster.run_at(1, "volume delete old");
-    cluster.ask(1, &format!("disk drain {id}")).exits(0, "has not deleted its old replicas");
+    cluster.ask(1, &format!("disk drain {id}")).exits(1, "restart its node without it");
     cluster.ask(0, &format!("disk remove {id}")).exits(1, "has stalled");
+
+    drop(hung);
+    cluster.until_at(1, "status", |it| !it["conditions"].to_string().contains("stalled disks"));
+    cluster.ask(1, &format!("disk drain {id}")).exits(0, "it can be removed");
+    cluster.run_at(0, &format!("disk remove {id}"));
 }

@@ -49,6 +49,15 @@ pub struct Condition {
 }
 
 impl Condition {
+    /// The category of disks that complete no operations.
+    pub const STALLED_DISKS: &str = "stalled disks";
+
+    /// Whether the disk with this id completes no operations, as opposed to being slow.
+    #[must_use]
+    pub fn is_stall_of_disk(&self, id: &str) -> bool {
+        self.category == Self::STALLED_DISKS && self.subject.name == id
+    }
+
     /// Whether this condition keeps the cluster from being healthy.
     #[must_use]
     pub fn is_problem(&self) -> bool {

@@ -3,7 +3,7 @@
 use crate::{failure::Failure, print::remark};
 use holdfast_api::{
     client::Client,
-    types::{Cause, NodeDuty, ReplicaStatus, VolumePhase, VolumeStatus},
+    types::{NodeDuty, ReplicaStatus, VolumePhase, VolumeStatus},
 };
 use holdfast_types::size;
 use std::time::{Duration, Instant};
@@ -15,6 +15,9 @@ const STUCK_MAX: Duration = Duration::from_secs(8);
 /// The timeout for a drain that stalls for an unknown reason. It exceeds the default
 /// `--replace-after`.
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
+/// How long a disk may be reported as stalled while it deletes its old replicas. The kernel retries
+/// a lost command within this time.
+const HUNG_MAX: Duration = Duration::from_secs(30);
 /// The most volumes that one line names.
 const NAMED_MAX: usize = 5;
 
@@ -45,6 +48,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
     };
     let (mut reported, mut progressed, mut unblocked) =
         (String::new(), Instant::now(), Instant::now());
+    let mut responded = Instant::now();
     loop {
         // The status also lists the deleted volumes whose replicas hold snapshots.
         let status = client.status().await?;
@@ -61,22 +65,14 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
         if !is_draining(client, target).await? {
             return Err(format!("the drain of {name} was cancelled").into());
         }
-        if let DrainTarget::Disk(id) = target
-            && left == [DELETING]
-            && progressed.elapsed() >= STUCK_MAX
-            && reported.ends_with(DELETING)
-            && status
-                .conditions
-                .iter()
-                .flatten()
-                .any(|it| it.cause == Cause::SlowDisk && it.is_problem() && it.subject.name == id)
-        {
-            remark(&format!(
-                "{name} is drained, but it is slow or has stalled, and has not deleted its old \
-                 replicas. Remove it when it has, or after restarting its node without it \
-                 (holdfast {remove})"
-            ));
-            return Ok(());
+        let has_stalled = matches!(target, DrainTarget::Disk(id)
+            if status.conditions.iter().flatten().any(|it| it.is_stall_of_disk(id)));
+        if !has_stalled || left != [DELETING] {
+            responded = Instant::now();
+        } else if responded.elapsed() >= HUNG_MAX {
+            let cause = "its volumes have moved, but the disk has stalled and cannot delete its \
+                 old replicas. Repair the disk, or restart its node without it; then remove it";
+            return Err(give_up(cause).into());
         }
         let left = format!("draining {name}: {}", left.join("; "));
         if left != reported {

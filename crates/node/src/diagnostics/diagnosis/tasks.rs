@@ -2,7 +2,7 @@
 
 use super::{Component, Draft, Evidence, Report, VolumeEvidence, measurement};
 use crate::peer::{Subject, Task, TaskKind};
-use holdfast_api::types::{Cause, DrainProgress, Severity};
+use holdfast_api::types::{Cause, Condition, DrainProgress, Severity};
 use holdfast_types::VolumeId;
 
 /// A step that copies no data takes less than this, even with an election and an engine's start.
@@ -35,7 +35,7 @@ fn rule(kind: TaskKind) -> Option<Rule> {
         TaskKind::DiskIo => Rule {
             cause: Cause::SlowDisk,
             after_s: STEP_S / 2,
-            category: "stalled disks",
+            category: Condition::STALLED_DISKS,
             summary: "Disk {} has stalled: its operations do not complete.",
             remedy: "Check the device with `smartctl` and the kernel log. If it has failed, \
                  drain it (`holdfast disk drain`), and keep it until its replicas have moved.",
