@@ -118,7 +118,8 @@ fn an_idle_disk_that_hangs_is_named() {
     disk.hang().unwrap();
     cluster.until_at(1, "status", |it| it["conditions"].to_string().contains("stalled disks"));
     assert!(cluster.ask(1, "status").out.contains("SLOW"));
-    crate::support::soon("the state", || cluster.run_at(1, "disk list").contains("SLOW"));
+    let is_marked = |row: &str| row.contains(" healthy ") && row.ends_with(" SLOW");
+    crate::support::soon("the mark", || cluster.run_at(1, "disk list").lines().any(is_marked));
     for name in ["a", "b", "c"] {
         cluster.run_at(1, &format!("volume create {name} --size 16MiB --replicas 2"));
         let volume = cluster.show_at(1, &format!("volume show {name}"));

@@ -240,7 +240,7 @@ fn disks(disks: &[DiskStatus]) -> String {
     disks_with(disks, &[])
 }
 
-/// A row for each disk, whose state agrees with `conditions`.
+/// A row for each disk. If `conditions` name slow disks, a last column marks them.
 pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> String {
     let headings = [
         "NODE",
@@ -257,6 +257,7 @@ pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> Stri
         "TAGS",
         "DISK I/O",
         "ID",
+        "CONDITION",
     ];
     let mut table = Table::new(&headings, &[3, 4, 5, 6, 7, 8, 9, 10]);
     for disk in disks {
@@ -267,7 +268,6 @@ pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> Stri
             (Some(_), _, _) => "FAILED",
             (None, None, _) => "unknown",
             _ if disk.draining => "draining",
-            (None, Some(_), DiskFullness::Room) if is_slow => "SLOW",
             (None, Some(_), DiskFullness::Room) => "healthy",
             (None, Some(_), DiskFullness::NearlyFull) => "NEARLY FULL",
             (None, Some(_), DiskFullness::Full) => "FULL",
@@ -287,10 +287,12 @@ pub(super) fn disks_with(disks: &[DiskStatus], conditions: &[Condition]) -> Stri
             disk.tags.join(","),
             disk.backend.clone().unwrap_or_default(),
             disk.id.clone(),
+            if is_slow { "SLOW".to_owned() } else { String::new() },
         ]);
     }
     table.drop_if_empty("SNAPSHOTS");
     table.drop_if_empty("SHARDS");
+    table.drop_if_empty("CONDITION");
     let mut text = table.to_string();
     for disk in disks {
         for note in
