@@ -4,7 +4,7 @@ use super::volume::{admitted, read, wait_healthy, write, write_block};
 use crate::nvme;
 use crate::support::{items, soon};
 use holdfast_tests::{
-    cluster::{Cluster, Setup},
+    cluster::{COME_UP_MAX, Cluster, Setup},
     command,
     injectors::{NameServer, start_by_name, wrap},
     small_disk::SmallDisk,
@@ -306,12 +306,14 @@ fn lose_a_disk_while_metadata_hangs(pause_max_s: u64, before: fn(&Cluster)) {
     let fault = ["--fault", "slow-write=1000..1000000,hold=100000000"];
     cluster.start_with(1, &fault.map(Into::into)).unwrap();
     // The engine's node must lead, because it then never learns of its successor.
+    let began = std::time::Instant::now();
     loop {
         cluster.until_status_is_healthy(0);
         let nodes = cluster.show_at(0, "node list");
         let leads =
             |name: &str| items(&nodes).any(|it| it["name"] == name && it["role"] == "leader");
         let Some(leader) = (1..3).find(|node| leads(cluster.name(*node))) else { break };
+        assert!(began.elapsed() < 3 * COME_UP_MAX, "node1 wins no election: {nodes:#}");
         cluster.kill(leader).unwrap();
         soon("a leader", || cluster.ask(0, "node tag node1 elected").code == 0);
         let args = fault.map(Into::into);
