@@ -11,8 +11,8 @@ use holdfast_api::types::Cause;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// An answer that takes this long may have waited in vain for a node.
-const SLOW_ANSWER: Duration = Duration::from_secs(2);
+/// A node waits this long for the entries of each member before it omits them.
+const SLOW_ANSWER: Duration = Duration::from_secs(5);
 
 /// Prints the latest audit entries, and names the nodes whose entries are missing.
 pub(crate) async fn run(
@@ -38,9 +38,26 @@ pub(crate) async fn run(
     warn_offline(&client, "its audit entries are missing").await;
     if was_slow && let Ok(status) = client.status().await {
         let conditions = status.conditions.into_iter().flatten();
-        for it in conditions.filter(|it| it.cause == Cause::Dependency) {
+        for it in conditions.filter(|it| blocks_audit_log(it.cause, &it.category)) {
             remark(&format!("audit entries may be missing: {}", it.summary));
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether a condition concerns the file system that holds a node's audit log.
+fn blocks_audit_log(cause: Cause, category: &str) -> bool {
+    cause == Cause::Dependency
+        && (category.ends_with("data directory") || category.ends_with("metadata store"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hung_name_server_hides_no_entries() {
+        assert!(blocks_audit_log(Cause::Dependency, "nodes that wait for their data directory"));
+        assert!(!blocks_audit_log(Cause::Dependency, "nodes that wait for their name server"));
+    }
 }
