@@ -14,8 +14,12 @@ use crate::{
 use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::{Command, ProposeError, SchedulingState, Volume};
 use holdfast_types::{Epoch, NodeId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::{sleep, timeout};
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout for in-flight requests to complete. Client I/O is paused during this wait.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -23,6 +27,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The timeout for the old engine to stop. It is short because that engine has nothing in flight.
 const RELEASE_WAIT_MAX: Duration = Duration::from_millis(250);
+/// The timeout for an old engine that still serves, as it does after a late commit. Its node
+/// must apply the change, and then needs up to [`PAUSE_MAX`].
+const SERVING_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout for asking other nodes during a shutdown whether they have the volumes' keys.
 const KEYS_MAX: Duration = Duration::from_secs(1);
@@ -109,15 +116,33 @@ pub(crate) async fn pause(cluster: &Cluster, volume: VolumeId) -> Result<(), Han
 /// fenced it first, the new engine would have to wait for those leases to expire.
 pub(crate) async fn wait_for_release(cluster: &Cluster, volume: VolumeId) {
     let relays: Vec<NodeId> = cluster.catalogue().relays(volume).collect();
+    let is_serving = AtomicBool::new(false);
     let gone = async {
         for node in relays {
-            while has_engine(cluster, node, volume).await {
+            while let Some(serves) = engine_serves(cluster, node, volume).await {
+                is_serving.store(serves, Ordering::Relaxed);
                 sleep(POLL_INTERVAL).await;
             }
+            is_serving.store(false, Ordering::Relaxed);
         }
     };
     // An engine that does not stop in time is fenced.
-    let _ = timeout(RELEASE_WAIT_MAX, gone).await;
+    await_release(Box::pin(gone), &is_serving).await;
+}
+
+/// Returns whether `gone` completed in time. An engine that reports that it serves gets more time,
+/// because fencing it with requests in flight would disconnect its clients.
+async fn await_release(
+    mut gone: impl Future<Output = ()> + Unpin,
+    is_serving: &AtomicBool,
+) -> bool {
+    let deadline = Instant::now() + SERVING_WAIT_MAX;
+    while timeout(RELEASE_WAIT_MAX, &mut gone).await.is_err() {
+        if !is_serving.load(Ordering::Relaxed) || Instant::now() >= deadline {
+            return false;
+        }
+    }
+    true
 }
 
 /// Before a shutdown, moves away the engines that other nodes use through relays. The remaining
@@ -190,15 +215,14 @@ async fn is_leaving(cluster: &Cluster, volume: VolumeId) -> bool {
     let attached = catalogue.volume(volume).and_then(|now| now.attached);
     match attached.is_some_and(|attached| attached.node == cluster.me.id) {
         true => catalogue.moves_to(volume).is_some(),
-        false => has_engine(cluster, cluster.me.id, volume).await,
+        false => engine_serves(cluster, cluster.me.id, volume).await.is_some(),
     }
 }
 
-async fn has_engine(cluster: &Cluster, node: NodeId, volume: VolumeId) -> bool {
-    cluster
-        .volume_report(node, volume)
-        .await
-        .is_ok_and(|report| volume.stripes().any(|it| report.engine(it).is_some()))
+/// Whether an engine of the volume serves on `node`, or `None` if the node reports no engine.
+async fn engine_serves(cluster: &Cluster, node: NodeId, volume: VolumeId) -> Option<bool> {
+    let report = cluster.volume_report(node, volume).await.ok()?;
+    volume.stripes().filter_map(|it| report.engine(it)).map(|engine| engine.serving).max()
 }
 
 async fn propose(
@@ -266,6 +290,17 @@ mod tests {
             tokio::join!(await_commit(late, || true), await_commit(never, || false));
         late.unwrap();
         assert!(matches!(never, Err(HandoverError::CommitTimedOut)));
+    }
+
+    #[tokio::test]
+    async fn only_an_old_engine_that_still_serves_gets_more_time() {
+        let (serving, silent) = (AtomicBool::new(true), AtomicBool::new(false));
+        let released = tokio::join!(
+            await_release(Box::pin(sleep(PAUSE_MAX)), &serving),
+            await_release(Box::pin(sleep(SERVING_WAIT_MAX)), &silent),
+            await_release(std::future::pending::<()>(), &serving)
+        );
+        assert_eq!(released, (true, false, false));
     }
 
     #[test]
