@@ -114,6 +114,15 @@ fn explain_names_the_key_that_the_successors_of_a_lost_node_lack() {
 }
 
 #[test]
+fn status_names_the_key_that_blocks_a_failover() {
+    let rig = SecureCluster::serving(secure(3));
+    rig.run_ok("volume move demo node2");
+    rig.give_wrapping_keys(&[&wrapping_key()]).unwrap();
+    rig.kill(1).unwrap();
+    soon("the cause", || rig.ask(0, "status -o json").out.contains("key-unavailable"));
+}
+
+#[test]
 fn a_drain_sends_the_engine_to_a_relay_if_that_has_the_key() {
     let drain = |rig: &SecureCluster| drop(rig.run_ok("node drain node2 --no-wait"));
     assert_eq!(next_engine_node(true, drain), "node1");

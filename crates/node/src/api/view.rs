@@ -6,6 +6,7 @@ mod collect;
 mod drains;
 mod drives;
 mod evidence;
+mod failover_keys;
 mod stripes;
 mod suspects;
 mod trash;

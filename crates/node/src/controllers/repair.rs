@@ -289,7 +289,7 @@ impl RepairController {
                 _ => None,
             });
             let encrypted =
-                candidates.filter(|(volume, _)| catalogue.wrapped_key(*volume).is_some());
+                candidates.filter(|(volume, _)| volume_keys::needs_key(catalogue, *volume));
             let new: Vec<_> = encrypted.filter(|candidate| asked.insert(*candidate)).collect();
             let ask = |(volume, node)| {
                 let cluster = self.cluster.clone();

@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_engine::{Encryption, VolumeKey};
 use holdfast_keys::KeyError;
-use holdfast_meta::{Command, SecurityChange, TargetKey, Volume};
+use holdfast_meta::{Catalogue, Command, SecurityChange, TargetKey, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
@@ -127,6 +127,12 @@ pub(crate) async fn can_serve(
     }
 }
 
+/// Whether [`can_serve`] may have a key to check.
+pub(crate) fn needs_key(catalogue: &Catalogue, volume: VolumeId) -> bool {
+    catalogue.wrapped_key(volume).is_some()
+        || catalogue.volume(volume).is_some_and(|it| it.inflow().is_some())
+}
+
 /// Checks all pairs concurrently, and returns those whose node cannot unwrap the volume's key.
 pub(crate) async fn nodes_without_key(
     cluster: &Cluster,
@@ -134,7 +140,7 @@ pub(crate) async fn nodes_without_key(
 ) -> BTreeSet<(VolumeId, NodeId)> {
     let (catalogue, mut asked) = (cluster.catalogue(), JoinSet::new());
     for (volume, node) in candidates {
-        if catalogue.wrapped_key(volume).is_some() {
+        if needs_key(&catalogue, volume) {
             let cluster = cluster.clone();
             asked.spawn(async move {
                 let cause = can_serve(&cluster, node, volume).await.err()?;

@@ -10,7 +10,7 @@
 //! | `volume`, `some_volumes` | The volumes' nodes | Those volumes |
 //! | `without_volumes` | Every node, about its disks | Nothing |
 
-use super::{ClusterView, drains, has_health, stripes::with_stripes, suspects};
+use super::{ClusterView, drains, failover_keys, has_health, stripes::with_stripes, suspects};
 use crate::{
     api::{backups::transfers, errors, snapshots},
     cluster::{Cluster, SCOPE_VOLUMES_MAX, Scope},
@@ -155,6 +155,9 @@ impl ClusterView {
         for (id, node) in &mut evidence.nodes {
             node.vitals = vitals.remove(id);
             node.path_faults = path_faults.remove(id).unwrap_or_default();
+        }
+        if matches!(focus, Focus::Cluster(_)) {
+            Box::pin(failover_keys::check(cluster, catalogue, &mut evidence)).await;
         }
         view.with_conditions(
             cluster,
