@@ -323,6 +323,19 @@ fn the_cut_link_of_an_idle_compute_node_is_named_by_the_storage_nodes() {
 }
 
 #[test]
+fn the_wrong_mtu_of_an_idle_compute_node_is_named() {
+    let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
+    let cluster = &Cluster::temporary(setup);
+    (0..4).for_each(|node| cluster.network().set_mtu(node, 9000, 9000).unwrap());
+    let leader = start_with_compute_node(cluster);
+    cluster.until_status_is_healthy(3);
+    cluster.network().set_mtu(3, 9000, 1500).unwrap();
+    until_blamed(cluster, leader, 3, "drops large packets");
+    cluster.network().set_mtu(3, 9000, 9000).unwrap();
+    heal(cluster);
+}
+
+#[test]
 fn an_idle_compute_node_that_reaches_no_quorum_gets_no_engine() {
     let setup = Setup { nodes: 4, secure: true, ..Setup::three().in_namespaces() };
     let cluster = &Cluster::temporary(setup);

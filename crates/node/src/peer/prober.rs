@@ -24,6 +24,8 @@ const TICK: Duration = Duration::from_millis(200);
 const LATE: Duration = Duration::from_millis(250);
 /// The number of probes in a row that a path must lose to fail a test.
 const TEST_ROUNDS: usize = 3;
+/// An idle compute node checks the MTU of its path to the leader once in this many rounds.
+const IDLE_CHECK_ROUNDS: usize = 10;
 
 /// Keeps the pool's paths up to date. Runs until it is dropped.
 pub(crate) async fn probe_paths(links: PeerPool, meta: MetaGroup) {
@@ -41,22 +43,52 @@ async fn watch_lateness(links: &PeerPool) {
 }
 
 async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
+    let (mut round, mut suspect_until) = (0_usize, 0_usize);
     loop {
+        round += 1;
         let (next_round, status) = (sleep(ROUND), meta.status());
-        let peers = peers(links, meta, status.leader.is_some());
+        let peers = peers(links, meta, status.leader.is_some() && round > suspect_until);
+        let is_check_due = peers.is_empty() && round.is_multiple_of(IDLE_CHECK_ROUNDS);
         announce_faults(links, meta, &peers);
         run_round(links, peers, status.voters).await;
         let is_isolated = links.paths.lock().is_isolated();
         meta.set_isolated(is_isolated);
+        if is_check_due
+            && let Some(leader) = leader_of_idle_node(links, meta)
+            && Box::pin(loses_large_packets(links, &leader)).await
+        {
+            suspect_until = round + TEST_ROUNDS;
+        }
         next_round.await;
     }
 }
 
-/// The nodes to probe. An idle compute node probes only while it may need a detour to the leader.
-fn peers(links: &PeerPool, meta: &MetaGroup, has_leader: bool) -> BTreeMap<NodeId, String> {
+/// The leader, if this is an idle compute node that may send probes.
+fn leader_of_idle_node(links: &PeerPool, meta: &MetaGroup) -> Option<Endpoint> {
+    let catalogue = meta.catalogue().borrow().clone();
+    let (me, leader) =
+        (catalogue.node(links.identity.node)?, catalogue.node(meta.status().leader?)?);
+    let may_probe = catalogue.is_idle(me) && catalogue.feature_level() >= FeatureLevel::V8;
+    may_probe.then(|| (leader.id, leader.peer.clone()))
+}
+
+/// Whether a large probe is lost between two small ones that pass. This only starts regular rounds,
+/// which decide whether the path has a fault.
+async fn loses_large_packets(links: &PeerPool, to: &Endpoint) -> bool {
+    let small = links.for_small_probes();
+    if echo(&small, to, 0).await.is_none() {
+        return false;
+    }
+    let large_passes = echo(links, to, PADDING_BYTES).await.is_some()
+        && echo(links, to, SINGLE_FRAME_BYTES).await.is_some();
+    !large_passes && echo(&small, to, 0).await.is_some() && !is_either_late(links, to.0)
+}
+
+/// The nodes to probe. An idle compute node probes only while one of its paths is suspect.
+fn peers(links: &PeerPool, meta: &MetaGroup, reaches_leader: bool) -> BTreeMap<NodeId, String> {
     let catalogue = meta.catalogue().borrow().clone();
     let Some(me) = catalogue.node(links.identity.node) else { return BTreeMap::new() };
-    let needs_no_paths = catalogue.is_idle(me) && has_leader && links.path_faults().is_empty();
+    let needs_no_paths = catalogue.is_idle(me) && reaches_leader && links.path_faults().is_empty();
     if needs_no_paths || catalogue.feature_level() < FeatureLevel::V8 {
         return BTreeMap::new();
     }
