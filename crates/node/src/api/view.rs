@@ -6,6 +6,7 @@ mod collect;
 mod drains;
 mod drives;
 mod evidence;
+mod failover_keys;
 mod restricted;
 mod stripes;
 mod suspects;
