@@ -6,7 +6,7 @@ mod liveness;
 mod preconditions;
 mod request;
 
-pub(crate) use request::Request;
+pub(crate) use request::{Request, escape};
 
 use crate::{
     GrantKind,
@@ -15,7 +15,7 @@ use crate::{
 use exchange::exchange;
 use holdfast_io::net::{Address, Stream, tls};
 use holdfast_trust::{KeyPossessionVerifier, SERVER_NAME, Token, check_issuer, now_s};
-use hyper::body::Bytes;
+use hyper::{Response, body::Bytes};
 use rustls::pki_types::ServerName;
 use std::{
     fmt, io,
@@ -154,12 +154,12 @@ impl Client {
         }
     }
 
-    /// Sends a request and returns the body of a successful response. The future is boxed so that
+    /// Sends a request and returns a successful response. The future is boxed so that
     /// it is compiled once, and because checking preconditions sends another request.
     pub(crate) fn send(
         &self,
         mut request: Request,
-    ) -> Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + '_>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Response<Bytes>, ClientError>> + Send + '_>> {
         Box::pin(async move {
             if request.conditional && !self.expect.is_empty() {
                 let query = self.precondition_query(request.route).await?;
@@ -170,17 +170,18 @@ impl Client {
             let token = self.start_tls(&mut stream).await?;
             let response =
                 async { exchange(stream, request.into_http(token)?, RESPONSE_BYTES_MAX).await };
-            let (status, body) = timeout(route.timeout, response)
+            let response = timeout(route.timeout, response)
                 .await
                 .map_err(|_| {
                     format!("timed out after {} s; {SILENT_HINT}", route.timeout.as_secs())
                 })
                 .and_then(|response| response.map_err(|error| error.to_string()))
                 .map_err(|reason| self.no_answer(reason))?;
+            let status = response.status();
             if status.is_success() {
-                return Ok(body);
+                return Ok(response);
             }
-            let error = serde_json::from_slice(&body);
+            let error = serde_json::from_slice(response.body());
             Err(error.map_or_else(|_| self.no_answer(status.to_string()), ClientError::Refused))
         })
     }

@@ -1,11 +1,13 @@
 //! The parts of an operation's declaration, and the macro that expands it. The declarations
 //! themselves are in [`crate::operations`].
 
+mod gathered;
 mod input;
 mod paging;
 mod reply;
 mod route;
 
+pub use gathered::Gathered;
 pub(crate) use input::encode_query;
 pub use input::{Call, Force, Input, Query, Since};
 pub use paging::{PageKey, Pages};
@@ -98,12 +100,14 @@ macro_rules! operations {
                 // is compiled in every calling crate.
                 #[inline(never)]
                 fn decode(
-                    body: &[u8],
+                    response: &hyper::Response<hyper::body::Bytes>,
                 ) -> serde_json::Result<<$Reply as $crate::operation::Reply>::Value> {
-                    <$Reply as $crate::operation::Reply>::decode(body)
+                    let value = <$Reply as $crate::operation::Reply>::decode(response.body());
+                    let headers = response.headers();
+                    value.map(|it| <$Reply as $crate::operation::Reply>::with_headers(it, headers))
                 }
-                let body = self.send(request).await?;
-                decode(&body).map_err(|error| self.no_answer(error.to_string()))
+                let response = self.send(request).await?;
+                decode(&response).map_err(|error| self.no_answer(error.to_string()))
             }
         )+}
 

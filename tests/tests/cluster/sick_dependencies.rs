@@ -228,8 +228,11 @@ fn an_audit_log_that_refuses_entries_is_named() {
     fs::create_dir(&file).unwrap();
     cluster.run_at(0, "node tag node1 delayed");
     until_named(cluster, 1, 0, "data directory");
+    let partial = cluster.ask(1, "audit").exits(0, "its audit entries are missing");
+    assert!(partial.err.contains("node1") && !partial.err.contains("node2"), "{partial:?}");
     fs::remove_dir(&file).unwrap();
     cluster.until_status_is_healthy(0);
+    soon("every node's entries", || !cluster.ask(1, "audit").err.contains("missing"));
     cluster.until_at(0, "audit", |it| it.to_string().contains("delayed"));
 }
 

@@ -1,9 +1,10 @@
-//! The kinds of successful response that an operation can declare. [`super::Pages`] is one more.
+//! The kinds of successful response that an operation can declare. [`super::Pages`] and
+//! [`super::Gathered`] are two more.
 
 use super::{Call, Documented};
 use crate::types::ErrorBody;
 use axum::{
-    http::header,
+    http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -17,6 +18,10 @@ pub trait Reply {
     fn encode(value: Self::Value, call: &Call<'_>) -> Result<Response, ErrorBody>;
     /// Parses the response's body on the client.
     fn decode(body: &[u8]) -> serde_json::Result<Self::Value>;
+    /// Completes a decoded value from the response's headers.
+    fn with_headers(value: Self::Value, _: &HeaderMap) -> Self::Value {
+        value
+    }
     /// Adds the response to the OpenAPI document.
     #[cfg(test)]
     fn describe(description: &mut crate::document::Description);

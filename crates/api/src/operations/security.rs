@@ -3,7 +3,7 @@
 
 use crate::{
     RequestOrigin,
-    operation::{Json, List, Null, PageKey, Pages, Route, Since, operations},
+    operation::{Gathered, Json, List, Null, PageKey, Pages, Route, Since, operations},
     types::{
         AuditEntry, CreateClient, CreateToken, GrantStatus, NewClient, NewToken, Rewrapped,
         Role::{Operator, Viewer},
@@ -58,7 +58,7 @@ operations! {
 
     /// Lists audit log entries, oldest first. For each node and kind, returns the first 1000 from
     /// `since_ms` on, or the latest 1000 without it.
-    fn audit(query since_ms: Since) -> Pages<AuditEntry>
+    fn audit(query since_ms: Since) -> Gathered<AuditEntry>
         = Route::get("/v1/audit").diagnostic();
 }
 

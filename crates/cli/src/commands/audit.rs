@@ -7,12 +7,10 @@ use crate::{
     print::remark,
     table::Table,
 };
-use holdfast_api::types::Cause;
+use holdfast_api::operation::Gathered;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
-/// A node waits this long for the entries of each member before it omits them.
-const SLOW_ANSWER: Duration = Duration::from_secs(5);
+const MISSING: &str = "its audit entries are missing";
 
 /// Prints the latest audit entries, and names the nodes whose entries are missing.
 pub(crate) async fn run(
@@ -24,9 +22,7 @@ pub(crate) async fn run(
     let client = api.client().await?;
     let since_ms =
         since.map(|DurationArg(ms)| (holdfast_trust::now_s() * 1000).saturating_sub(ms).max(1));
-    let asked = Instant::now();
-    let entries = client.audit(since_ms.unwrap_or(0)).await?;
-    let was_slow = asked.elapsed() >= SLOW_ANSWER;
+    let Gathered { items: entries, unanswered } = client.audit(since_ms.unwrap_or(0)).await?;
     let last = since.map_or(last, |_| entries.len());
     show(&&entries[entries.len().saturating_sub(last)..], output, |entries| {
         let mut table = Table::new(&["WHEN", "NODE", "WHO", "FROM", "WHAT"], &[]);
@@ -35,29 +31,13 @@ pub(crate) async fn run(
         }
         table.to_string()
     })?;
-    warn_offline(&client, "its audit entries are missing").await;
-    if was_slow && let Ok(status) = client.status().await {
-        let conditions = status.conditions.into_iter().flatten();
-        for it in conditions.filter(|it| blocks_audit_log(it.cause, &it.category)) {
-            remark(&format!("audit entries may be missing: {}", it.summary));
+    if let Some(nodes) = unanswered {
+        for node in nodes {
+            remark(&format!("node {node} is unreachable or cannot read its log: {MISSING}"));
         }
+    } else {
+        // A node of an earlier release reports only which nodes are offline.
+        warn_offline(&client, MISSING).await;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Whether a condition concerns the file system that holds a node's audit log.
-fn blocks_audit_log(cause: Cause, category: &str) -> bool {
-    cause == Cause::Dependency
-        && (category.ends_with("data directory") || category.ends_with("metadata store"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_hung_name_server_hides_no_entries() {
-        assert!(blocks_audit_log(Cause::Dependency, "nodes that wait for their data directory"));
-        assert!(!blocks_audit_log(Cause::Dependency, "nodes that wait for their name server"));
-    }
 }

@@ -6,12 +6,12 @@ use crate::{
     cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, name_of},
     context::NodeContext,
     peer::{self, PeerQuery},
-    security::{self, TokenRejection, expiry, key_rotation, volume_keys},
+    security::{self, TokenRejection, audit::AUDIT_MAX, expiry, key_rotation, volume_keys},
 };
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
     ServerConfig, ServiceFuture,
-    operation::Needs,
+    operation::{Gathered, Needs},
     types::{
         AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
@@ -23,8 +23,6 @@ use tokio::time::timeout;
 
 /// How long a request waits for all nodes to have new keys. The rotation continues afterwards.
 const RENEW_MAX: Duration = Duration::from_secs(60);
-/// The timeout for fetching a node's audit log, which the node reads from disk.
-const AUDIT_MAX: Duration = Duration::from_secs(5);
 
 impl AccessControl for ApiService {
     fn tls(&self) -> Option<Arc<ServerConfig>> {
@@ -96,21 +94,21 @@ impl SecurityApi for ApiService {
         Box::pin(async { Ok(status(&self.context).await) })
     }
 
-    fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Vec<AuditEntry>> {
+    fn audit(&self, since_ms: u64) -> ServiceFuture<'_, Gathered<AuditEntry>> {
         Box::pin(async move {
-            let mut all = Vec::new();
-            for answer in self
-                .context
-                .cluster
-                .query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX)
-                .await
-                .into_values()
+            let cluster = &self.context.cluster;
+            let (mut all, mut unanswered) = (Vec::new(), Vec::new());
+            for (node, answer) in cluster.query_all(PeerQuery::Audit { since_ms }, AUDIT_MAX).await
             {
                 if let Ok(peer::PeerResponse::Audit(entries)) = answer {
                     all.push(entries.into_iter().map(AuditEntry::from).collect::<Vec<_>>());
+                } else {
+                    unanswered.push(name_of(cluster, node));
                 }
             }
-            Ok(merge_logs(all, self.context.cluster.clock.read().now_s, |entry| entry.at_ms))
+            unanswered.sort();
+            let items = merge_logs(all, cluster.clock.read().now_s, |entry| entry.at_ms);
+            Ok(Gathered { items, unanswered: Some(unanswered) })
         })
     }
 

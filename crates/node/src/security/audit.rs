@@ -47,6 +47,8 @@ const REFUSALS_MAX: u32 = 120;
 /// How long a request waits for its entry to be written. A cluster with hung or full disks must
 /// remain manageable, and the process's log still gets the entry.
 const WRITE_MAX: Duration = Duration::from_secs(1);
+/// The timeout for fetching a node's audit log, which the node reads from disk.
+pub(crate) const AUDIT_MAX: Duration = Duration::from_secs(5);
 /// The interval at which entries are offered again to a file that has refused them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -143,7 +145,9 @@ impl AuditLog {
                 .map(|kind| read(&dir, kind, at_ms))
                 .collect::<io::Result<Vec<_>>>()
         };
-        Ok(merge_logs(spawn_blocking(all).await??, now().as_secs(), |entry| entry.at_ms))
+        // A node's query to itself has no timeout of its own.
+        let logs = timeout(AUDIT_MAX, spawn_blocking(all)).await??;
+        Ok(merge_logs(logs?, now().as_secs(), |entry| entry.at_ms))
     }
 }
 
