@@ -23,7 +23,9 @@ const SHORT_DIVISOR: u64 = 128;
 pub(super) struct Compaction {
     /// The lowest slot that the running compaction vacates.
     boundary: Option<u64>,
+    /// When the last compaction began, or ceased to wait for an idle disk.
     began_ms: Option<u64>,
+    was_urgent: bool,
     /// The surplus that the last compaction could not return.
     leftover_slots: u64,
 }
@@ -31,6 +33,13 @@ pub(super) struct Compaction {
 impl Compaction {
     pub(super) fn is_running(&self) -> bool {
         self.boundary.is_some()
+    }
+
+    /// Restarts the wait of the other parts once, because a busy part has moved nothing so far.
+    pub(super) fn note_urgent(&mut self, now_ms: u64) {
+        if !std::mem::replace(&mut self.was_urgent, true) {
+            self.began_ms = Some(now_ms);
+        }
     }
 
     fn began_within(&self, span_ms: u64, now_ms: u64) -> bool {
@@ -87,6 +96,7 @@ impl SlotStore {
     pub(crate) fn begin_compaction(&mut self, boundary: u64) {
         self.compaction.boundary = Some(boundary);
         self.compaction.began_ms = Some(self.now_ms);
+        self.compaction.was_urgent = false;
         let heads = self.volumes.iter().filter(|(_, it)| it.is_replica());
         self.fold_scans.extend(heads.map(|(index, _)| (index, 0)));
     }
@@ -133,6 +143,20 @@ impl SlotStore {
             self.pages.remove_slot(slot);
             self.slots.set(PhysSlot(slot), SlotState::Free);
             self.reclaim_state.rescan(&self.slots);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AWAITED_MS, Compaction};
+
+    #[test]
+    fn a_postponed_compaction_is_awaited_from_when_it_becomes_urgent() {
+        let mut compaction = Compaction { began_ms: Some(0), ..Compaction::default() };
+        for (now_ms, is_awaited) in [(5 * AWAITED_MS, true), (6 * AWAITED_MS, false)] {
+            compaction.note_urgent(now_ms);
+            assert_eq!(compaction.began_within(AWAITED_MS, now_ms), is_awaited);
         }
     }
 }

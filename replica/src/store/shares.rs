@@ -89,6 +89,9 @@ impl SlotStore {
             usage.slots[part] = self.slots();
         }
         self.growth.share(free_slots.min(usage.file_system_slots), usage.slots.len() as u64);
+        if self.is_compaction_urgent() {
+            self.compaction.note_urgent(self.now_ms);
+        }
         usage.vacating[part] = self.is_vacating();
         self.growth.expects_extents = usage.vacating.contains(&true);
         // The parts whose caches are full divide what the others leave unused, so that a single large
