@@ -35,6 +35,8 @@ const PAGES_IN_TURN: u32 = 4;
 pub(super) struct ReclaimState {
     /// Whether holes can be detected when the disk is opened. Space is returned only if they can.
     possible: bool,
+    /// Whether all free space is kept, because any of it may turn out to be earmarked.
+    is_paused: bool,
     running: Option<PhysRun>,
     /// Slot-state pages below this one may contain a run to return. The scan goes downwards,
     /// because data is allocated from the lowest slots.
@@ -94,6 +96,11 @@ impl SlotStore {
         }
     }
 
+    /// Stops or resumes the return of free space.
+    pub(crate) fn pause_reclaim(&mut self, is_paused: bool) {
+        self.reclaim_state.is_paused = is_paused;
+    }
+
     /// Returns the number of free slots beyond the reserve, which includes the caller's
     /// `reserved_slots`.
     pub(crate) fn surplus(&self, reserved_slots: u64) -> u64 {
@@ -104,7 +111,7 @@ impl SlotStore {
             + self.kept_free()
             + reserved_slots
             + self.growth.earmarked_slots;
-        match self.reclaim_state.possible {
+        match self.reclaim_state.possible && !self.reclaim_state.is_paused {
             true => self.slots.total(SlotState::Free).saturating_sub(kept),
             false => 0,
         }

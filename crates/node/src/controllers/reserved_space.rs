@@ -1,6 +1,7 @@
 //! Tells this node's disks which of their replicas have reserved space (ADR 0111).
 
 use crate::cluster::Cluster;
+use holdfast_engine::runtime::ShardGone;
 use holdfast_meta::Catalogue;
 use holdfast_types::{DiskId, NodeId, StripeId};
 use std::{collections::BTreeMap, time::Duration};
@@ -11,10 +12,20 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Lists = BTreeMap<DiskId, Vec<(StripeId, u64)>>;
 
-/// Runs until it is dropped, or the shards have stopped.
-pub(crate) async fn run(cluster: Cluster) {
+/// Gives every disk of a starting node its list, even an empty one, and returns the lists.
+pub(crate) async fn restore(cluster: &Cluster) -> Result<Lists, ShardGone> {
+    let wanted = lists(&cluster.catalogue(), cluster.me.id);
+    for (disk, ()) in cluster.shard.read_disks(|_| ()).await? {
+        let sizes = wanted.get(&disk).cloned().unwrap_or_default();
+        cluster.shard.change_disk(disk, move |it| it.set_reserved_space(&sizes)).await?;
+    }
+    Ok(wanted)
+}
+
+/// Keeps the lists that were `sent` up to date, until it is dropped or the shards have stopped.
+pub(crate) async fn run(cluster: Cluster, mut sent: Lists) {
     let (mut catalogues, mut shard_changes) = (cluster.meta.catalogue(), cluster.shard.changes());
-    let (mut sent, mut repeat_at) = (Lists::new(), Instant::now());
+    let mut repeat_at = Instant::now();
     loop {
         let wanted = lists(&catalogues.borrow_and_update(), cluster.me.id);
         if wanted != sent || Instant::now() >= repeat_at {

@@ -13,7 +13,7 @@ use crate::{
         earlier_minimum,
         reconcile::Reconciler,
         repair::RepairController,
-        reserved_space, scrub, snapshots, trash, voter_events,
+        scrub, snapshots, trash, voter_events,
     },
     security::expiry,
     storage::catalogue_backups,
@@ -38,7 +38,6 @@ pub(super) fn spawn(
         failures: node.attachments.clone(),
     });
     let (disks, placement) = (node.disks.clone(), node.placement.clone());
-    tasks.spawn(reserved_space::run(cluster()));
     tasks.spawn_fallible(Box::pin(attachments.run()));
     tasks.spawn_fallible(Box::pin(Reconciler::new(cluster(), disks, placement, registered).run()));
     tasks.spawn(scrub::run(cluster(), node.scrubs.clone(), config.timing.scrub));

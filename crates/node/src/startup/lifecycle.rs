@@ -10,7 +10,7 @@ use crate::{
     context::{NodeContext, NodeHandles},
     controllers::{
         backups::Backups,
-        handover, repair,
+        handover, repair, reserved_space,
         scrub::{self, ScrubSchedule},
         set_proposals::{self, PROPOSALS_MAX},
     },
@@ -299,6 +299,10 @@ impl RunningNode {
             shards::allow_redirects(context.cluster.meta.clone(), context.cluster.shard.clone());
         tasks.spawn_until(&stopped, enforce);
         tasks.spawn_until(&stopped, redirect);
+        // The disks learn their reservations before any peer can write to them.
+        let sent = reserved_space::restore(&context.cluster).await;
+        let sent = sent.map_err(|_| NodeError::shard_gone())?;
+        tasks.spawn_until(&stopped, reserved_space::run(context.cluster.clone(), sent));
         let events = context.cluster.events.clone();
         tasks.spawn_until(&stopped, async move { events.run_writer().await });
         tasks.spawn(set_proposals::forward(context.cluster.clone(), proposed));

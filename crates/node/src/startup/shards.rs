@@ -89,7 +89,10 @@ pub(super) async fn start(
             let (pool, mut disks) = (BufPool::new(arena_bytes(count)), Vec::new());
             for (drive, index, config, is_required) in parts {
                 match disks::open(&drive, index, &store, &pool, &inventory) {
-                    Ok(disk) => disks.push(disk),
+                    Ok(mut disk) => {
+                        disk.disk_store.await_reserved_space();
+                        disks.push(disk);
+                    }
                     Err(error) if is_required => return Err(disks::with_salvage_advice(error)),
                     // The node may have stopped waiting.
                     Err(error) => drop(report.send((config, error))),

@@ -27,11 +27,17 @@ fn slots(bytes: u64) -> u64 {
 }
 
 impl DiskStore {
+    /// Keeps all free space allocated until [`Self::set_reserved_space`] says how much is reserved.
+    pub fn await_reserved_space(&mut self) {
+        self.storage.store.pause_reclaim(true);
+    }
+
     /// Replaces the reserved replicas, which need not exist yet. The disk does not store the list.
     pub fn set_reserved_space(&mut self, sizes: &[(StripeId, u64)]) {
         let sizes = sizes.iter().map(|&(volume, bytes)| (volume, slots(bytes))).collect();
         let before = self.storage.earmarks.wanted();
         self.change_earmarks(|it| it.set_sizes(sizes));
+        self.storage.store.pause_reclaim(false);
         if self.storage.earmarks.wanted() > before {
             // A disk that has just opened has the slots already, and may be unable to grow.
             let backed = self.storage.available_or_earmarked();

@@ -70,6 +70,17 @@ fn a_freed_slot_keeps_its_space_until_its_checkpoint_is_durable() {
 }
 
 #[test]
+fn no_space_is_returned_until_the_earmarks_are_known() {
+    let mut rig = formatted();
+    rig.store.pause_reclaim(true);
+    assert_eq!(reclaim_all(&mut rig), 0);
+    rig.store.set_earmarked_slots(SLOTS / 4);
+    rig.store.pause_reclaim(false);
+    assert!(reclaim_all(&mut rig) > 0);
+    assert!(rig.store.free_slots() >= SLOTS / 4);
+}
+
+#[test]
 fn a_punched_slot_is_not_free_until_it_is_reallocated() {
     let mut rig = formatted();
     let (free, slots) = (rig.store.free_slots(), rig.store.slots());
