@@ -69,6 +69,12 @@ const KINDS: &[Kind] = &[
     Kind { names: &["US"], same: &["100", "100µs", "0.1ms"], refused: &[("1s", "microseconds")] },
     Kind { names: &["PERCENT"], same: &["92", "92%", "92 %"], refused: &[("0.92", "92%")] },
     Kind {
+        names: &["PERCENT|none"],
+        same: &["150", "150%", "150 %"],
+        refused: &[("1.5", "percentage"), ("2", "at least 100"), ("2x", "percentage")],
+    },
+    Kind { names: &["NAME|none"], same: &["db"], refused: &[("", "1 to 63"), ("a,b", "1 to 63")] },
+    Kind {
         names: &["INSTANT"],
         same: &["2026-12-19T13:03:00Z", "2026-12-19\t13:03  UTC", "2026-12-19 14:03:00 +0100"],
         refused: &[("01/02/2026 13:03", "YEAR-MONTH-DAY"), ("2026-12-19 13:03 CST", "ambiguous")],
@@ -162,6 +168,7 @@ fn value_name(arg: &Arg) -> &str {
         _ if parsed == TypeId::of::<RequiredTags>() || parsed == TypeId::of::<TagList>() => "TAGS",
         (_, id) if id.ends_with("_mib") => "MIB",
         (_, id) if id.ends_with("_seconds") => "SECONDS",
+        (_, "spread_group") => "NAME|none",
         ("TIME", "at") => "INSTANT",
         ("SOURCE", _) if arg.get_value_delimiter().is_none() => "",
         (name, _) => name,
@@ -202,6 +209,11 @@ fn arguments(command: &Command, parent: &str) -> Vec<(String, Arg)> {
 #[test]
 fn every_argument_reads_the_forms_of_its_kind() {
     let (all, mut wrong) = (arguments(&Cli::command(), ""), Vec::new());
+    let is_kind = |name: &str| KINDS.iter().any(|kind| kind.names.contains(&name));
+    for (path, arg) in &all {
+        let name = value_name(arg);
+        assert!(is_kind(name) || !name.split('|').any(is_kind), "{path}: add {name} to the kinds");
+    }
     for kind in KINDS {
         let fields: Vec<_> =
             all.iter().filter(|it| kind.names.contains(&value_name(&it.1))).collect();
