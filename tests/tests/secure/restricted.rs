@@ -80,6 +80,28 @@ fn stored_keys(rig: &SecureCluster, node: usize) -> Value {
 }
 
 #[test]
+fn a_restricted_node_that_cannot_join_says_why() {
+    let rig = &storage(1, 1);
+    let token = rig.run_ok("token create --role restricted --node node2");
+    fs::write(rig.join_token(), token).unwrap();
+    rig.stop(0).unwrap();
+    rig.start_as(1, |command| command.args(["--role", "restricted"])).unwrap();
+    let cause = format!("{} does not answer", rig.at(0, PEER_PORT));
+    soon(&cause, || rig.ask(1, "status").err.contains(&cause));
+    for operation in holdfast_api::operations::all() {
+        let (id, route) = (operation.id, operation.route);
+        let path = route.path.replace(['{', '}'], "");
+        match block_on(rig.request(1, route.method.as_str(), &path, &Value::Null)) {
+            Ok(_) => assert!(["healthz", "version"].contains(&id), "{id}"),
+            Err(error) if error.status == 403 => {}
+            Err(error) => {
+                assert!(error.is("starting") && error.to_string().contains(&cause), "{error}");
+            }
+        }
+    }
+}
+
+#[test]
 fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
     let rig = &storage(1, 1);
     let text = start(rig, 1, "restricted");

@@ -7,6 +7,7 @@ use holdfast_api::{
     AccessControl, AuditEvent, BackupApi, Caller, ClusterApi, DiagnosticsApi, DiskApi, GuardFuture,
     HealthApi, NodeApi, RequestOrigin, ScheduleApi, SecurityApi, ServerConfig, ServiceFuture,
     SnapshotApi, TrashApi, ValueApi, VolumeApi,
+    operation::Needs,
     types::{
         AuditEntry, ChangeLabels, ErrorBody, ErrorCode, Expect, Status, Version, VolumeStatus,
     },
@@ -43,6 +44,12 @@ impl AccessControl for LocalApi {
 
     fn offers(&self, operation: &str) -> Result<(), ErrorBody> {
         OPERATIONS.contains(&operation).then_some(()).ok_or_else(forbidden)
+    }
+
+    fn wait_for_start(&self, needs: Needs) -> ServiceFuture<'_, ()> {
+        Box::pin(async move {
+            if needs == Needs::Nothing { Ok(()) } else { self.uplink.address(None).map(drop) }
+        })
     }
 
     // The storage nodes keep the audit log.

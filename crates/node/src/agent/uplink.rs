@@ -13,7 +13,13 @@ use holdfast_link::gate::{
 };
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -39,6 +45,8 @@ pub(super) struct Uplink {
     stored: Arc<tokio::sync::Mutex<Option<Identity>>>,
     /// The latest directory, and the address that it came from.
     latest: watch::Sender<Option<(String, Directory)>>,
+    /// The last failure at each address, until a storage node has accepted this node.
+    obstacles: Mutex<BTreeMap<String, String>>,
 }
 
 pub(super) fn unexpected() -> ErrorBody {
@@ -73,7 +81,7 @@ async fn exchange(
 impl Uplink {
     pub(super) fn new(config: Config, name: String, identity: Identity) -> Self {
         let (identity, latest) = (Mutex::new(identity), watch::Sender::new(None));
-        Self { config, name, identity, stored: Arc::default(), latest }
+        Self { config, name, identity, stored: Arc::default(), latest, obstacles: Mutex::default() }
     }
 
     /// Returns the node's id once a storage node has accepted its key.
@@ -106,7 +114,10 @@ impl Uplink {
     pub(super) fn address(&self, volume: Option<&str>) -> Result<String, ErrorBody> {
         let latest = self.latest.borrow();
         let Some((source, directory)) = latest.as_ref() else {
-            return Err(ErrorBody::starting("no storage node has accepted it yet", "see its log"));
+            let mut activity = "no storage node has accepted it yet".to_owned();
+            let causes: BTreeSet<String> = self.obstacles.lock().values().cloned().collect();
+            activity.extend(causes.iter().map(|it| format!("; {it}")));
+            return Err(ErrorBody::starting(&activity, "it keeps trying"));
         };
         let engine = volume.and_then(|it| directory.engines.get(it));
         Ok(engine.map_or(source, |it| &it.address).clone())
@@ -170,6 +181,11 @@ impl Uplink {
                 }
                 outcome => outcome,
             };
+            if let Err(error) = &outcome
+                && self.latest.borrow().is_none()
+            {
+                self.obstacles.lock().insert(address.clone(), error.to_string());
+            }
             match outcome {
                 Ok(leader) => (next, logged) = (leader, None),
                 Err(error) if logged == Some(error.code) => {}
