@@ -41,7 +41,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 /// The key of every target.
-const KEY: &str = "013c25f3d40571ef6c5fefe6044a4d56653cad8d9da096e6a973f43a6bc9f74d";
+pub(super) const KEY: &str = "013c25f3d40571ef6c5fefe6044a4d56653cad8d9da096e6a973f43a6bc9f74d";
 /// The range that one leaf of a backup's tree covers. Checkpoints and downloads end at its borders.
 const LEAF: usize = 64 * MIB;
 

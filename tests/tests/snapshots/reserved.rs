@@ -102,6 +102,25 @@ fn the_trash_gives_way_only_to_a_reservation_that_then_fits() {
 }
 
 #[test]
+fn a_restore_under_the_same_name_keeps_the_group_and_the_reservation() {
+    let rig = &start(one_disk());
+    let vault = rig.root().join("vault");
+    std::fs::create_dir(&vault).unwrap();
+    std::fs::write(rig.root().join("key"), super::backups::KEY).unwrap();
+    rig.run(&format!("backup target add vault file://{} --key-file key", vault.display()));
+    create(rig, "db", "--size 8MiB --reserve --spread-group pg");
+    rig.run("backup create db --name one");
+    rig.run("volume detach db");
+    rig.run("volume delete db");
+    for (name, inherits) in [("copy", false), ("db", true)] {
+        rig.run(&format!("volume restore db@one --as {name} --wait"));
+        let placement = &rig.show(&format!("volume show {name}"))["placement"];
+        assert_eq!(placement["reserve"] == true, inherits, "{placement}");
+        assert_eq!(placement["spread_group"] == "pg", inherits, "{placement}");
+    }
+}
+
+#[test]
 fn the_limit_on_overcommitment_refuses_creations_clones_and_growth() {
     let rig = &start(one_disk());
     assert_eq!(rig.show("cluster defaults --overcommit 150")["overcommit_percent"], 150);

@@ -340,6 +340,12 @@ pub struct VolumeSettings {
     pub zones: ZoneRule,
     /// Whether a replica moves to the node that uses the volume.
     pub local: bool,
+    /// The volume's spread group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spread_group: Option<String>,
+    /// Whether the volume has reserved space.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reserve: bool,
     /// The volume's snapshot schedules.
     pub snapshot_schedules: Vec<StoredSchedule>,
     /// The volume's backup schedules for this target.

@@ -80,3 +80,13 @@ pub(super) async fn reclaim(
     cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     Ok(Some(format!("its space is no longer reserved, because {cause}")))
 }
+
+/// Reserves the space of a restored volume. As in [`reclaim`], a refusal is only a notice.
+pub(super) async fn reserve_restored(cluster: &Cluster, name: &str) -> Option<String> {
+    let wanted = SetPlacement { reserve: Some(true), ..SetPlacement::default() };
+    let reserved = match errors::volume(cluster, name) {
+        Ok(volume) => set(cluster, &volume, &Expect::default(), &wanted).await,
+        Err(error) => Err(error),
+    };
+    reserved.err().map(|it| format!("its space is no longer reserved, because {}", it.message))
+}

@@ -6,7 +6,7 @@ use super::{
     transfers,
 };
 use crate::{
-    api::{errors, snapshots, volumes},
+    api::{errors, provisioning, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
         backups::{detached, settings::note_restored, stored_settings},
@@ -135,6 +135,15 @@ pub(super) async fn restore(
             )?;
             let created = volumes::create_from(context, new, source, inherited).await?;
             wait_for_marker(opened, &name).await;
+            let thin = match settings.reserve && name == settings.name {
+                // Each of a standby's markers would need the free space for a snapshot.
+                true if *standby => {
+                    Some("unlike its source, the standby has no reserved space".to_owned())
+                }
+                true => Box::pin(provisioning::reserve_restored(&context.cluster, &name)).await,
+                false => None,
+            };
+            let created = volumes::both(created, thin);
             let state = format!("{} ({repository}) in {}", settings.name, opened.name);
             let what = match standby {
                 true => format!("follows {state} as a standby"),
@@ -346,6 +355,9 @@ fn build_create_request(
     let usual = holdfast_meta::default_minimum(stored.replicas, stored.replicas.into());
     let is_default = catalogue.defaults_to_two_copies() && stored.min_replicas == usual;
     let inherited = (!is_default).then_some(stored.min_replicas.min(replicas));
+    // A copy under another name is no member of the original's group.
+    let rejoins =
+        name == stored.name && catalogue.feature_level() >= holdfast_meta::FeatureLevel::V8;
     Ok(CreateVolume {
         name: name.to_owned(),
         size_bytes,
@@ -359,7 +371,7 @@ fn build_create_request(
         encrypted: request.encrypted.unwrap_or(stored.encrypted),
         allow_degraded: true,
         source: None,
-        spread_group: None,
+        spread_group: stored.spread_group.clone().filter(|_| rejoins),
         reserve: false,
         qos: Default::default(),
     })

@@ -238,6 +238,8 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
             ZonePolicy::Hard => ZoneRule::Hard,
         },
         local: volume.keep_local,
+        spread_group: volume.spread_group.as_ref().map(ToString::to_string),
+        reserve: volume.reserve,
         snapshot_schedules: stored_schedules(volume, ScheduleAction::Snapshot, target),
         backup_schedules: stored_schedules(volume, ScheduleAction::Backup, target),
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
