@@ -9,7 +9,7 @@ use crate::{
     peer::{OrphanReplica, PeerQuery, PeerResponse},
 };
 use holdfast_api::types::{ErrorBody, ErrorCode, StrayVolume};
-use holdfast_meta::{Command, Incarnation, ReplicaMember as Copy};
+use holdfast_meta::{Command, Incarnation, LifecyclePhase, Rejected, ReplicaMember as Copy};
 use holdfast_types::{BLOCK_BYTES, Epoch, NodeId, VolumeId};
 use std::{collections::BTreeMap, collections::BTreeSet, time::Duration};
 use tokio::task::JoinSet;
@@ -102,6 +102,11 @@ pub(super) async fn adopt(context: &NodeContext, which: &str) -> Result<String, 
             );
         }
     };
+    // The catalogue refuses this too, but release 0.7 would adopt a stripe that is already gone.
+    if context.cluster.catalogue().volume(id).is_some_and(|it| it.phase == LifecyclePhase::Deleting)
+    {
+        return Err(errors::refused(&context.cluster, Rejected::Deleting(id).into()));
+    }
     // The first stripe goes first, because only its record lets an operator see and delete the others.
     for stripe in id.stripes() {
         let own = orphans.iter().find(|(_, orphan)| orphan.label.volume == stripe);

@@ -15,7 +15,7 @@ impl Catalogue {
         let stripe = report.volume;
         let volume = self.stripe(stripe).filter(|it| it.unconfirmed.is_some())?.volume;
         let label = report.replica_label.as_ref()?;
-        let (name, lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
+        let (name, mut lineage) = (label.name.clone(), Box::new(label.lineage.clone()));
         let version = lineage.trash_version;
         let is_later = version > volume.trash_version && volume.has_first_stripe();
         if is_later && !lineage.retained && !volume.keeps_only_snapshots() {
@@ -26,8 +26,13 @@ impl Catalogue {
             label.lineage.retained && stripe.is_first() && !volume.keeps_only_snapshots()
                 || label.lineage.origin.is_some() && volume.origin.is_none()
                 || label.lineage.key_owner.is_some() && volume.key_owner.is_none();
+        // Release 0.7 has an origin in each stripe's record, so its nodes need an entry for each.
+        let is_repeated = lineage.origin.is_some()
+            && volume.id.is_striped()
+            && self.feature_level() < crate::FeatureLevel::V8;
+        lineage.retained &= is_missing;
         let restore = SnapshotChange::RestoreLineage { stripe, name, lineage };
-        is_missing.then_some(Command::Snapshot(restore))
+        (is_missing || is_repeated).then_some(Command::Snapshot(restore))
     }
 
     pub(in crate::catalogue) fn restore_lineage(

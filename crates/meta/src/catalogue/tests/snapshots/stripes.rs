@@ -139,6 +139,43 @@ fn a_volume_without_its_first_stripe_is_found_and_can_be_deleted() {
 }
 
 #[test]
+fn each_stripe_restores_its_origin_below_level_8() {
+    use crate::FeatureLevel::{V7, V8};
+    use crate::{Incarnation, LabelReport, ReplicaLabel};
+    let mut saved = sample();
+    saved.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
+    let volume = add_striped(&mut saved, 1);
+    let mut clone = saved.volume(volume).unwrap().clone();
+    clone.origin = Some(crate::CloneOrigin {
+        snapshot: id(1),
+        name: None,
+        volume: VOLUME,
+        volume_name: clone.name.clone(),
+        size_bytes: clone.size_bytes,
+    });
+    for (level, expected) in [(V7, 3), (V8, 1)] {
+        let mut catalogue = saved.restored(Incarnation::FIRST, Incarnation(1));
+        catalogue.cluster_mut().stored_level = level;
+        let mut entries = 0;
+        for stripe in clone.stripes() {
+            let report = LabelReport {
+                volume: stripe.id,
+                replica: stripe.set.members[0].replica,
+                history: stripe.history,
+                promised: Epoch::ZERO,
+                blocks: 0,
+                replica_label: ReplicaLabel::of(&saved, stripe, Incarnation::FIRST),
+            };
+            if let Some(command) = catalogue.lineage_to_restore(&report) {
+                catalogue.apply(&command).unwrap();
+                entries += 1;
+            }
+        }
+        assert_eq!(entries, expected, "{level:?}");
+    }
+}
+
+#[test]
 fn a_rejection_names_a_striped_volume_once() {
     let mut catalogue = sample();
     let volume = add_striped(&mut catalogue, 1);
