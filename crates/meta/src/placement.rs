@@ -60,6 +60,8 @@ pub fn place_volume(
     let index = cluster.volumes.len();
     cluster.volumes.push(planner::Volume {
         stage: Stage::New,
+        // Until the volume is attached, its group would move such a replica away again.
+        is_local_exempt: false,
         stripes: vec![planner::Stripe::default(); count.into()],
         ..settings
     });
@@ -75,7 +77,20 @@ pub fn place_volume(
             ready: false,
         }
     };
-    Ok(layout.iter().map(|parts| parts.iter().map(member).collect()).collect())
+    let mut stripes: Vec<Vec<ReplicaMember>> =
+        layout.iter().map(|parts| parts.iter().map(member).collect()).collect();
+    let nodes = Vec::from_iter(stripes.iter().flatten().map(|it| it.node));
+    // Rebalancing would take the stripes off a node that has room for only some of them.
+    let near_stripes = nodes.iter().filter(|it| Some(**it) == wishes.near).count();
+    if (1..stripes.len()).contains(&near_stripes) {
+        let wishes = Wishes { near: None, ..wishes };
+        return place_volume(catalogue, (observed, limits), request, count, wishes, usable);
+    }
+    // Each engine gives up its last member if the count is lowered, which must not scatter the stripes.
+    for members in &mut stripes {
+        members.sort_by_key(|copy| nodes.iter().position(|node| *node == copy.node));
+    }
+    Ok(stripes)
 }
 
 /// The rules of spread groups and of locality that the volumes' replicas do not meet.

@@ -291,10 +291,13 @@ impl Planner {
             if !self.is_available(drive) || counts().all(|count| count < fewest + 2) {
                 continue;
             }
-            // Clones must stay with their shared data, and snapshot views come and go.
+            // Clones must stay with their shared data, which a slow node may not have reported.
+            // Snapshot views come and go.
             let is_counted = |(at, _): &&Resident| {
+                let volume = &self.cluster.volumes[at.volume];
                 self.stripe(*at).layers.is_empty()
-                    && self.cluster.volumes[at.volume].stage == Stage::Live
+                    && (!volume.is_clone || volume.balancing == Balancing::Requested)
+                    && volume.stage == Stage::Live
             };
             let mut counted: Vec<Resident> = residents.iter().filter(is_counted).copied().collect();
             let mut piles = vec![0; counts().count()];

@@ -160,6 +160,8 @@ pub struct Volume {
     pub engine: Option<NodeIndex>,
     /// Whether it moves for reasons that its own settings do not require.
     pub balancing: Balancing,
+    /// It began on the parts of its origin.
+    pub is_clone: bool,
     /// Its stage of life.
     pub stage: Stage,
     /// One stripe for an ordinary volume.

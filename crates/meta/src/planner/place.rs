@@ -50,6 +50,8 @@ impl Planner {
             for (at, part) in best.places {
                 self.put(at, part);
             }
+            // A search that was cut short may leave a flaw that rebalancing would correct at once.
+            while self.revise(volume) {}
         }
         Ok(self.stripes(volume).map(|at| self.stripe(at).places().collect()).collect())
     }

@@ -195,6 +195,7 @@ impl<'a> Adapter<'a> {
             let mut whole = planner::Volume {
                 engine: catalogue.engine_node(volume).and_then(|it| self.nodes.get(&it).copied()),
                 balancing,
+                is_clone: volume.origin.is_some(),
                 stage: if is_transient { Stage::Transient } else { Stage::Live },
                 ..self.settings_of(catalogue, volume)
             };

@@ -73,6 +73,17 @@ fn replicas_spread_over_the_parts_of_their_drive_and_of_a_new_one() {
 }
 
 #[test]
+fn clones_without_reported_sharing_leave_their_part_only_on_request() {
+    for (balancing, moves) in [(Balancing::Automatic, 0), (Balancing::Requested, 2)] {
+        let mut cluster = Cluster::uniform(1, 0);
+        cluster.add_drive(0, 100, 2);
+        let clone = || Volume { is_clone: true, balancing, ..volume(1, 1, 1, 1) };
+        (0..4).for_each(|_| cluster.add_at(clone(), &[on(0)]));
+        assert_eq!(cluster.rest(&mut Rng(0)), moves);
+    }
+}
+
+#[test]
 fn a_new_node_takes_all_stripes_of_a_volume() {
     let mut cluster = Cluster::uniform(2, 1);
     (0..2).for_each(|_| cluster.add_at(volume(1, 4, 8, 8), &[on(0); 4]));

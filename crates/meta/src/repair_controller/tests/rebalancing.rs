@@ -156,6 +156,26 @@ fn a_new_node_gets_replicas_and_a_full_disk_is_relieved(seeds: u64) {
 }
 
 #[test]
+fn a_nearby_node_with_room_for_only_some_stripes_does_not_scatter_a_new_volume() {
+    let mut world = RepairFixture::default();
+    (0..2).for_each(|_| world.add_node());
+    let mut observed = world.look();
+    let small = DiskUtilization { used_bytes: 0, free_bytes: 3 * GIB };
+    observed.spaces.insert(world.drives[0].id, small);
+    let request =
+        PlacementRequest { replicas: 1, size_bytes: GIB, rules: &PlacementRules::default() };
+    let wishes = placement::Wishes { near: Some(world.drives[0].node), ..Default::default() };
+    let measured = (&observed, RULES.fill_limits);
+    for (stripes, drive) in [(2, 0), (4, 1)] {
+        let layout =
+            placement::place_volume(&world.catalogue, measured, request, stripes, wishes, &|_| {
+                true
+            });
+        assert!(layout.unwrap().concat().iter().all(|it| it.disk == world.drives[drive].id));
+    }
+}
+
+#[test]
 fn disks_are_balanced_only_when_enabled_or_requested() {
     let rng = &mut ChaCha8Rng::seed_from_u64(1);
     let mut world = RepairFixture::default();

@@ -70,6 +70,7 @@ async fn create_new(
         };
         return Box::pin(create_copy(context, create, &volume, snapshot)).await;
     }
+    let group = crate::api::provisioning::group(create.spread_group.as_deref())?;
     let settings = crate::api::provisioning::initial(&context.cluster, create).await?;
     let snapshot = match snapshot {
         Some(snapshot) => snapshot,
@@ -77,11 +78,12 @@ async fn create_new(
     };
     let near =
         create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
+    let wishes = placement::Wishes { near, group: group.as_ref(), reserve: false };
     let (replicas, is_hidden) = (wanted.replicas, snapshot.label.name.is_none());
     let has_default_minimum = create.min_replicas.is_none() && volume.has_default_minimum;
     let created = async {
         let members =
-            choose_members(&context.cluster, &snapshot, &volume, &rules, near, replicas).await;
+            choose_members(&context.cluster, &snapshot, &volume, &rules, wishes, replicas).await;
         let members = members.map_err(|error| failed(&context.cluster, error))?;
         let count = members.len();
         if has_default_minimum {

@@ -7,8 +7,10 @@ use super::{
 use crate::{cluster::Cluster, controllers::hung::hung_drives};
 use futures_util::future::try_join_all;
 use holdfast_meta::{
-    Command, NewClone, PlacementRules, Rejected, ReplicaMember, ReplicaSet, Snapshot,
-    SnapshotRejection, StripeRef, Volume, VolumeName, VolumeSummary,
+    Command, FillLimits, NewClone, PartRef, PlacementRules, Rejected, ReplicaMember, ReplicaSet,
+    Snapshot, SnapshotRejection, StripeRef, Volume, VolumeName, VolumeSummary,
+    placement::{self, PlacementRequest, Wishes},
+    repair_controller::ObservedState,
 };
 use holdfast_replica::REPLICAS_PER_DISK_MAX;
 use holdfast_types::{Generation, HistoryId, NodeId, ReplicaId, VolumeId};
@@ -38,9 +40,9 @@ pub(crate) async fn snapshot_view_of(
     if let Some(view) = catalogue.snapshot_view_of(snapshot.id) {
         catalogue.require_confirmed(view.id)?;
     }
+    let wishes = Wishes { near: Some(near), ..Wishes::default() };
     let members =
-        choose_members(cluster, snapshot, source, &source.rules, Some(near), source.replicas)
-            .await?;
+        choose_members(cluster, snapshot, source, &source.rules, wishes, source.replicas).await?;
     // A snapshot view holds no data of its own, so a missing replica is not worth a rebuild.
     let (size_bytes, replicas) = (snapshot.size_bytes, members.len() as u8);
     let wanted = VolumeSummary { size_bytes, replicas, min_replicas: 1, ..fresh(name, source) };
@@ -70,7 +72,7 @@ pub(crate) async fn choose_members(
     snapshot: &Snapshot,
     source: &Volume,
     rules: &PlacementRules,
-    near: Option<NodeId>,
+    wishes: Wishes<'_>,
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
     check_space(cluster.clone(), source.clone()).await?;
@@ -87,15 +89,36 @@ pub(crate) async fn choose_members(
     }
     holders.sort_by_key(|it| {
         let is_tagged = rules.tags.is_subset(&catalogue.disk_tags(it.disk));
-        (!is_tagged, catalogue.is_leaving(it), catalogue.fullness(it.disk), Some(it.node) != near)
+        (
+            !is_tagged,
+            catalogue.is_leaving(it),
+            catalogue.fullness(it.disk),
+            Some(it.node) != wishes.near,
+        )
     });
     if holders.len() > usize::from(count) {
         let nodes = holders.iter().map(|it| it.node).collect();
         let hung = hung_drives(cluster, nodes).await;
         // The further stripes follow the first to its nodes, where they may use other drives.
-        holders.sort_by_key(|holder| {
+        let hangs = |holder: &ReplicaMember| {
             volume.voters().any(|it| it.node == holder.node && hung.contains(&it.disk.drive()))
-        });
+        };
+        let usable = |disk: PartRef<'_>| {
+            placement::accepts(&catalogue, disk, false)
+                && holders
+                    .iter()
+                    .any(|it| it.disk == disk.id && !hangs(it) && !catalogue.is_leaving(it))
+        };
+        let request =
+            PlacementRequest { replicas: count, size_bytes: volume.replica_bytes(), rules };
+        let unmeasured = (&ObservedState::default(), FillLimits::default());
+        if let Ok(planned) =
+            placement::place_volume(&catalogue, unmeasured, request, 1, wishes, &usable)
+        {
+            return Ok(planned.concat());
+        }
+        // Too few holders satisfy the hard rules, but the clone can start nowhere else.
+        holders.sort_by_key(hangs);
     }
     let new =
         |it: ReplicaMember| ReplicaMember { replica: ReplicaId::random(), ready: false, ..it };
