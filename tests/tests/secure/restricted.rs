@@ -219,6 +219,18 @@ fn a_restricted_node_restarts_and_serves_without_the_metadata_quorum() {
 }
 
 #[test]
+fn a_restricted_node_with_a_volume_is_reported_while_it_is_down() {
+    let rig = &storage(1, 1);
+    start(rig, 1, "restricted");
+    attach(rig, 1);
+    let is_reported = |it: &Value| it["conditions"].to_string().contains("Node node2 is down");
+    rig.kill(1).unwrap();
+    rig.until_at(0, "status", is_reported);
+    restart(rig, 1, "restricted");
+    rig.until_at(0, "status", |it| !is_reported(it));
+}
+
+#[test]
 fn a_release_fences_one_of_two_restricted_nodes() {
     let rig = &storage(1, 2);
     let client = holdfast_api::client::Client::of_dir(rig.dir(0));

@@ -100,7 +100,8 @@ impl ClusterView {
 
     /// The nodes whose failure matters, by name.
     pub(super) fn active_nodes(&self) -> Vec<NodeStatus> {
-        self.describe_nodes(self.catalogue.active_nodes().collect())
+        let nodes = self.catalogue.active_nodes().chain(self.restricted_with_verdict());
+        self.describe_nodes(nodes.collect())
     }
 
     fn describe_nodes<'a>(&'a self, mut known: Vec<&'a Node>) -> Vec<NodeStatus> {

@@ -22,7 +22,12 @@ impl Handovers {
             let node = |it: &Catalogue| it.volume(id)?.attached.map(|attached| attached.node);
             let Some((from, to)) = node(before).zip(node(after)) else { continue };
             // This node may learn of the request and of the handover at once.
-            if before.moves_to(id) == Some(to) || after.relays(id).any(|it| it == from) {
+            let left_relay = after.relays(id).any(|it| it == from);
+            // The engine of a restricted node leaves no relay behind.
+            let kept_users = from != to
+                && before.attachment_no(id) == after.attachment_no(id)
+                && after.volume(id).is_some_and(|it| !it.restricted_users.is_empty());
+            if before.moves_to(id) == Some(to) || left_relay || kept_users {
                 self.0.insert(id, now + GRACE);
             }
         }

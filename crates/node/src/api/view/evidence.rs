@@ -49,8 +49,12 @@ impl ClusterView {
             })
         });
         let history = context.diagnostics.history.borrow().clone();
-        let others = self.catalogue.nodes().filter(|node| node.id != self.me.id);
-        let idle = others.filter(|node| self.catalogue.is_idle(node));
+        let others = self.catalogue.all_nodes().filter(|node| node.id != self.me.id);
+        let unasked = others.filter(|node| node.is_restricted() || self.catalogue.is_idle(node));
+        let silent = self.restricted_down().map(|(node, ms)| {
+            let down = Some("this restricted node does not report to the leader".to_owned());
+            (node.id, NodeEvidence { down, silent_ms: Some(ms), ..self.node_evidence(node) })
+        });
         let nodes = [&self.me].into_iter().chain(self.catalogue.active_nodes());
         let announced = context.cluster.announced_faults().into_iter();
         let idle_nodes = announced.filter_map(|(id, path_faults)| {
@@ -62,10 +66,10 @@ impl ClusterView {
             me: self.me.id,
             stale: stale_reason(&self.meta).map(|it| context.cluster.with_start_obstacle(it)),
             is_store_hung: self.is_store_hung(),
-            nodes: nodes.map(|node| (node.id, self.node_evidence(node))).collect(),
+            nodes: nodes.map(|node| (node.id, self.node_evidence(node))).chain(silent).collect(),
             idle_nodes: idle_nodes.collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
-            omitted_nodes: self.catalogue.removed_nodes() + idle.count(),
+            omitted_nodes: self.catalogue.removed_nodes() + unasked.count(),
             is_catalogue_outdated: self.catalogue.last_gap(self.meta.incarnation)
                 > self.meta.incarnation,
             volumes,

@@ -1,12 +1,37 @@
-//! The part of the status that a restricted node may see (ADR 0115).
+//! The health of restricted nodes, and the part of the status that they may see (ADR 0115).
 
-use super::ClusterView;
+use super::{ClusterView, stale_reason};
 use crate::context::NodeContext;
 use holdfast_api::types::{NodeStatus, SecurityStatus, Status, VolumeStatus};
 use holdfast_meta::{Catalogue, Node, Volume};
 use std::sync::Arc;
 
+/// The silence after which a restricted node is reported as down. It allows for the node's search for
+/// a new leader, in which each dead storage node costs it three seconds.
+const DOWN_AFTER_MS: u64 = 15_000;
+
 impl ClusterView {
+    /// The restricted nodes that have volumes, with the time since the leader has heard from them.
+    fn restricted_in_use(&self) -> impl Iterator<Item = (&Node, u64)> {
+        let is_current = stale_reason(&self.meta).is_none();
+        self.presence.iter().filter_map(move |(id, presence)| {
+            let node = self.catalogue.node(*id)?;
+            let matters = is_current && node.is_restricted() && !self.catalogue.is_idle(node);
+            matters.then_some((node, presence.silent_ms))
+        })
+    }
+
+    /// The restricted nodes in use that are down, with their silence in milliseconds.
+    pub(super) fn restricted_down(&self) -> impl Iterator<Item = (&Node, u64)> {
+        self.restricted_in_use().filter(|(_, silent_ms)| *silent_ms >= DOWN_AFTER_MS)
+    }
+
+    /// The restricted nodes in use that are known to be either online or down.
+    pub(super) fn restricted_with_verdict(&self) -> impl Iterator<Item = &Node> {
+        let online = self.restricted_in_use().filter(move |(node, _)| self.node(node).online);
+        online.chain(self.restricted_down()).map(|(node, _)| node)
+    }
+
     /// Describes `node` and some of its volumes. The node fills in its version and its listeners.
     pub(in crate::api) async fn for_restricted(
         context: &NodeContext,
