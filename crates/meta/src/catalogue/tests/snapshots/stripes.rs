@@ -140,7 +140,7 @@ fn a_volume_without_its_first_stripe_is_found_and_can_be_deleted() {
 
 #[test]
 fn each_stripe_restores_its_origin_below_level_8() {
-    use crate::FeatureLevel::{V7, V8};
+    use crate::FeatureLevel;
     use crate::{Incarnation, LabelReport, ReplicaLabel};
     let mut saved = sample();
     saved.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
@@ -153,7 +153,7 @@ fn each_stripe_restores_its_origin_below_level_8() {
         volume_name: clone.name.clone(),
         size_bytes: clone.size_bytes,
     });
-    for (level, expected) in [(V7, 3), (V8, 1)] {
+    for (level, expected) in [(FeatureLevel::V7, 3), (FeatureLevel::V8, 1)] {
         let mut catalogue = saved.restored(Incarnation::FIRST, Incarnation(1));
         catalogue.cluster_mut().stored_level = level;
         let mut entries = 0;
