@@ -1,6 +1,7 @@
 //! Last-resort recovery: reports a volume's surviving replicas, and recovers it from one of them.
 
 mod histories;
+mod selection;
 mod serving;
 mod survey;
 
@@ -20,6 +21,7 @@ use holdfast_api::types::{
 use holdfast_engine::scrub::DIGEST_SLOTS;
 use holdfast_meta::{Command, Doubt, ProgressChange, ProposeError, Rejected, StripeRef};
 use holdfast_types::{HistoryId, NodeId, SLOT_BYTES, SlotNo, StripeId, advice};
+use selection::{shown_stripe, survivors};
 use std::time::{Duration, Instant};
 use survey::{StripeSurvey, survey};
 use tokio::time::timeout_at;
@@ -93,13 +95,7 @@ async fn survey_stripes(context: &NodeContext, name: &str) -> Result<Vec<StripeS
     Ok(survey(context, stripes).await)
 }
 
-/// The stripe whose replicas the operator chooses from.
-fn shown_stripe(stripes: &[StripeSurvey]) -> &StripeSurvey {
-    let diverged = stripes.iter().find(|it| it.has_diverged());
-    diverged.or_else(|| stripes.iter().find(|it| it.is_lost())).unwrap_or(&stripes[0])
-}
-
-/// Recovers each lost stripe that has a replica by the name in `recover`. If there are two
+/// Recovers the lost stripes from the [`survivors`] that `recover` names. If there are two
 /// histories, it recovers each diverged stripe with the history of that replica instead.
 async fn recover_stripes(
     context: &NodeContext,
@@ -126,10 +122,7 @@ async fn recover_stripes(
         let mix = choice.describe_mix();
         (choice.kept, mix)
     } else {
-        let lost = stripes.iter().filter(|it| it.is_lost());
-        let named =
-            lost.filter_map(|it| Some((it, data_loss::named(&it.copies, &recover.from).ok()?)));
-        (named.collect::<Vec<_>>(), None)
+        (survivors(&stripes, &recover.from), None)
     };
     if kept.is_empty() {
         return recover_one(context, shown.record.id, expect, &recover.from).await;
