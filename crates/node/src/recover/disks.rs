@@ -150,6 +150,14 @@ fn name(catalogue: &Catalogue, held: &InventoriedReplica) -> String {
 
 fn compared(export: &CatalogueExport, stripe: StripeRef<'_>, held: &LabelReport) -> Option<String> {
     let name = stripe.volume.shown_name();
+    let missing = stripe.volume.missing_stripes().count();
+    if missing > 0 {
+        return Some(format!(
+            "volume {name}: no replica has been found for {missing} of its {} stripes; it is \
+             served once the nodes or disks that held them are back",
+            stripe.volume.id.stripe_count()
+        ));
+    }
     let is_open = stripe.unconfirmed.as_ref().is_some_and(|unconfirmed| unconfirmed.is_open);
     if is_open {
         return Some(format!(

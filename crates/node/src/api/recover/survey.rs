@@ -126,6 +126,8 @@ async fn survey_replicas(context: &NodeContext, stripe: StripeRef<'_>) -> Vec<Su
             found[at].found = remains;
         }
     }
+    // The member of a missing stripe is a placeholder.
+    found.retain(|copy| !stripe.is_missing() || !copy.voter);
     found
 }
 
@@ -134,6 +136,11 @@ fn assess_loss(stripe: StripeRef<'_>, copies: &[SurvivingReplica]) -> LossVerdic
     let Some(unconfirmed) = stripe.unconfirmed.as_ref() else {
         return data_loss::assess(copies);
     };
+    if stripe.is_missing() && copies.is_empty() {
+        let reason = "no replica has been found; start the nodes or add the disks that held the \
+                      stripe, or else delete the volume and restore a backup";
+        return LossVerdict::Lost(reason.to_owned());
+    }
     if unconfirmed.is_open {
         let reason = "no replica records the replica count, so more up-to-date replicas may exist";
         return LossVerdict::Lost(reason.to_owned());

@@ -128,7 +128,14 @@ async fn create_copy(
         ..SnapshotLabel::default()
     };
     let snapshot = match snapshot {
-        Some(snapshot) => snapshot,
+        Some(snapshot) => {
+            // The copy reads a view of the snapshot. If none can be made, its clients would wait.
+            if cluster.catalogue().copied_view(snapshot.id).is_none() {
+                let view = snapshot_view_of(cluster, &snapshot, source, cluster.me.id).await;
+                view.map_err(|error| failed(cluster, error))?;
+            }
+            snapshot
+        }
         None => take_snapshot(cluster, source, &label).await?,
     };
     let source = holdfast_meta::VolumeSource::Copy(snapshot.volume, snapshot.id, from.to_string());

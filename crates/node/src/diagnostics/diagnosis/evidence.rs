@@ -196,8 +196,11 @@ impl Evidence {
         self.nodes.get(&node).is_some_and(|node| node.down.is_none())
     }
 
+    /// The volume in focus, represented by its stripe with the fewest replicas in sync.
     pub(super) fn subject_volume(&self) -> Option<&StripeEvidence> {
-        self.volumes.first().filter(|_| matches!(self.focus, Focus::Volume))
+        let first = self.volumes.first().filter(|_| matches!(self.focus, Focus::Volume))?;
+        let stripes = self.volumes.iter().filter(|it| it.id.volume() == first.id.volume());
+        stripes.min_by_key(|it| it.in_sync())
     }
 
     /// Whether a problem at `component` would affect the subject.

@@ -22,7 +22,7 @@ pub(super) fn in_sync(volume: &StripeEvidence) -> Measurement {
 }
 
 impl StripeEvidence {
-    fn in_sync(&self) -> usize {
+    pub(super) fn in_sync(&self) -> usize {
         self.replicas.iter().filter(|replica| replica.is_in_sync()).count()
     }
 

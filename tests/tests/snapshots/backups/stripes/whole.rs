@@ -85,14 +85,32 @@ fn a_volume_that_lacks_any_stripe_is_neither_healthy_nor_verified() {
         let survivor = rig.root().join("survivor");
         std::fs::rename(disk["path"].as_str().unwrap(), &survivor).unwrap();
         std::fs::remove_dir_all(rig.dir(0)).unwrap();
-        rig.run(&format!("cluster recover --majority-is-lost --disk {}", survivor.display()));
+        let recover = format!("cluster recover --majority-is-lost --disk {}", survivor.display());
+        has(&rig.run(&recover), &["no replica has been found for 1 of its 2 stripes"]);
         rig.exchange_disk(0, survivor);
         rig.start_with(0, &[]).unwrap();
         rig.wait_formed().unwrap();
         rig.until("volume show demo", |it| it["health"]["state"] == "in-danger");
         assert_ne!(rig.try_run("replica verify demo").code, 0, "only stripe {kept} exists");
         assert!(!rig.try_run("status").out.starts_with("healthy"));
+        rig.until("volume recover demo", |it| {
+            it["needed"] == true && items(&it["replicas"]).next().is_none()
+        });
     }
+}
+
+#[test]
+fn the_loss_of_a_later_stripe_is_explained_and_prevents_a_copy() {
+    let rig = striped_cluster(with_disks(1));
+    rig.run("snapshot create demo first");
+    rig.run("volume detach demo");
+    lose_disk(&rig, 0, STRIPES - 1);
+    rig.until("volume show demo", |it| it["health"]["state"] == "in-danger");
+    soon("the count of the worst stripe", || {
+        let text = rig.try_run("explain demo").out;
+        text.contains("0 (1 desired)") && !text.contains("1 (1 desired)")
+    });
+    has(&rig.fails("volume clone demo@first copy --stripes 1"), &["is not available"]);
 }
 
 #[test]
