@@ -58,8 +58,8 @@ pub(super) async fn survey(
             }
         }
         let verdict = match data_loss::rollback(&catalogue, stripe, &copies) {
-            Some(reason) => LossVerdict::Lost(reason),
-            None => assess_loss(stripe, &copies),
+            Some(reason) if !stripe.is_missing() => LossVerdict::Lost(reason),
+            _ => assess_loss(stripe, &copies),
         };
         let was_served = catalogue.bounds(stripe).commit.0 > Epoch::ZERO;
         surveys.push(StripeSurvey {

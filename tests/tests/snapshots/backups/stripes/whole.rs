@@ -96,6 +96,7 @@ fn a_volume_that_lacks_any_stripe_is_neither_healthy_nor_verified() {
         rig.until("volume recover demo", |it| {
             it["needed"] == true && items(&it["replicas"]).next().is_none()
         });
+        has(&rig.run("volume recover demo"), &["no replica has been found"]);
     }
 }
 
