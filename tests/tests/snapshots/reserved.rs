@@ -131,3 +131,19 @@ fn the_limit_on_overcommitment_refuses_creations_clones_and_growth() {
     rig.run("cluster defaults --overcommit none");
     rig.run("volume create big --size 200MiB");
 }
+
+#[test]
+fn reserved_stripes_revert_without_the_space_for_another_snapshot() {
+    let rig = &start(one_disk());
+    create(rig, "db", "--size 144MiB --reserve --stripes 2");
+    assert_eq!(fill(rig, "db", 8, 1), 8);
+    rig.run("snapshot create db first");
+    assert_eq!(fill(rig, "db", 144, 2), 144);
+    rig.run("volume detach db");
+    rig.run("snapshot revert db@first --accept-data-loss");
+    rig.run("volume attach db");
+    let mut expected = vec![1; 8 * MIB];
+    expected.resize(144 * MIB, 0);
+    rig.check(0, "db", &expected);
+    assert_eq!(fill(rig, "db", 144, 3), 144);
+}

@@ -106,13 +106,21 @@ impl LocalEngine<'_> {
     }
 
     pub(crate) async fn revert(&self, id: SnapshotId) -> Result<(), StepError> {
+        self.check_space().await?;
+        self.revert_unchecked(id).await
+    }
+
+    async fn revert_unchecked(&self, id: SnapshotId) -> Result<(), StepError> {
         /// The engine requires increasing serial numbers across all tasks that request reverts.
         static SERIAL: AtomicU64 = AtomicU64::new(1);
-        self.check_space().await?;
         self.run(SnapshotAction::Revert { id, serial: SERIAL.fetch_add(1, Relaxed) }).await
     }
 
     pub(crate) async fn take_steps(&self, steps: Vec<RevertStep>) -> Result<(), StepError> {
+        // The marker of a reserved volume may earmark all the free space that was checked for it,
+        // until the revert has ended. Replicas admit the revert's record into that space.
+        let keeps_space = self.volume.is_striped()
+            && self.cluster.volume(self.volume).is_some_and(|it| it.has_reserved_space());
         for step in steps {
             match step {
                 RevertStep::Mark(id, label) => {
@@ -120,6 +128,7 @@ impl LocalEngine<'_> {
                     self.create(id, label).await?;
                     tracing::info!(volume = %self.volume, "all stripes have the marker of their revert");
                 }
+                RevertStep::Revert(id) if keeps_space => self.revert_unchecked(id).await?,
                 RevertStep::Revert(id) => self.revert(id).await?,
                 RevertStep::Unmark(id) => self.delete(id).await?,
             }
