@@ -48,3 +48,17 @@ fn a_missing_local_replica_is_a_note_until_it_exists() {
     cluster.run_at(0, "node uncordon node1");
     cluster.until_volume(0, |it| !has(it, "locality", "info"));
 }
+
+#[test]
+fn concurrent_creations_find_the_disks_that_the_limit_leaves() {
+    let cluster = &Cluster::formed(Setup::three().with(["--capacity", "256MiB"]));
+    cluster.run_at(0, "cluster defaults --overcommit 100");
+    std::thread::scope(|threads| {
+        for node in 0..3 {
+            let line =
+                format!("volume create v{node} --size 150MiB --replicas 1 --spread-group pg");
+            threads.spawn(move || cluster.run_at(node, &line));
+        }
+    });
+    cluster.until_at(0, "volume list", |it| holders(it).len() == 3);
+}

@@ -29,6 +29,8 @@ use std::{
 const CREATE_MAX: Duration = Duration::from_secs(20);
 /// How long a creation that has a quorum waits for all replicas before it reports the missing ones.
 const ALL_READY_MAX: Duration = Duration::from_secs(3);
+/// How long a creation chooses disks again, if concurrent requests take the space that it chose.
+const REPLAN_MAX: Duration = Duration::from_secs(10);
 /// The timeout for the engine to apply a resize.
 const RESIZE_MAX: Duration = Duration::from_secs(30);
 /// The interval at which another node's state is polled.
@@ -45,6 +47,29 @@ pub(crate) async fn create(
 
 /// Like [`create`], with the inflow from a backup target and the description of its source.
 pub(super) async fn create_from(
+    context: &NodeContext,
+    create: CreateVolume,
+    source: VolumeSource,
+    settings: Vec<InitialSetting>,
+) -> Result<Option<String>, ErrorBody> {
+    let (cluster, began) = (&context.cluster, Instant::now());
+    loop {
+        let before = cluster.catalogue();
+        let result =
+            Box::pin(try_create(context, create.clone(), source.clone(), settings.clone())).await;
+        let may_retry = result.as_ref().is_err_and(|it| it.reason == Reason::NoPlace)
+            && began.elapsed() < REPLAN_MAX;
+        if !may_retry || errors::catch_up(cluster).await.is_err() {
+            return result;
+        }
+        let now = cluster.catalogue();
+        if now.drives().all(|it| now.provisioned_bytes(it.id) <= before.provisioned_bytes(it.id)) {
+            return result;
+        }
+    }
+}
+
+async fn try_create(
     context: &NodeContext,
     create: CreateVolume,
     source: VolumeSource,
