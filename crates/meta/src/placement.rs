@@ -211,13 +211,45 @@ pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<String> 
         size_bytes: stripe.volume.size_bytes,
         rules,
     };
-    let refused = check(catalogue, request, &open).err()?;
+    let Err(refused) = check(catalogue, request, &open) else {
+        return limit_obstacle(catalogue, stripe, &|_| false);
+    };
     let full = catalogue.drives().filter(|it| catalogue.drive_fullness(it.id) != Fullness::Normal);
     let full = full.filter(|drive| !drive.parts().any(open)).count();
     Some(match full {
         0 => refused.to_string(),
         full => format!("{refused}; {full} disks are too full for a new replica"),
     })
+}
+
+/// Explains that only the limit on overcommitment keeps a stripe from having all its replicas, if
+/// those that are down do not return.
+#[must_use]
+pub fn limit_obstacle(
+    catalogue: &Catalogue,
+    stripe: StripeRef<'_>,
+    is_down: &dyn Fn(&ReplicaMember) -> bool,
+) -> Option<String> {
+    let volume = stripe.volume;
+    let percent = catalogue.overcommit_percent().filter(|_| volume.is_provisioned())?;
+    let size_bytes = volume.replica_bytes();
+    let request = PlacementRequest { replicas: volume.replicas, size_bytes, rules: &volume.rules };
+    let open = |disk: PartRef<'_>| {
+        is_open(catalogue, stripe, disk)
+            && !stripe.set.all().any(|it| it.node == disk.drive.node && is_down(it))
+    };
+    let allowed = |disk: PartRef<'_>| {
+        open(disk)
+            && (stripe.set.all().any(|it| it.disk.drive() == disk.id.drive())
+                || catalogue.provisionable_bytes(disk.drive).is_none_or(|it| it >= size_bytes))
+    };
+    check(catalogue, request, &allowed).err()?;
+    check(catalogue, request, &open).ok()?;
+    Some(format!(
+        "the limit on overcommitment of {percent} % lets no further disk take a replica of {}; add \
+         a disk, delete volumes, or raise the limit",
+        holdfast_types::size::show(size_bytes)
+    ))
 }
 
 /// The replicas that should leave the volume: those being replaced and, if there are too many, the

@@ -134,6 +134,11 @@ pub(super) enum DrainObstacle {
     ReplicaMissing,
     #[error("no other disk is online and has enough free space; add a disk or a node")]
     NoSpace,
+    #[error(
+        "no other disk is online and has enough space within the limit on overcommitment; add a \
+         disk or a node, or raise the limit"
+    )]
+    NoSpaceWithinLimit,
     #[error("{0}")]
     Placement(String),
 }
@@ -148,7 +153,9 @@ impl DrainObstacle {
             Self::Unavailable(_) | Self::ReplicaMissing => {
                 "some of its replicas are unavailable; start their nodes"
             }
-            Self::NoSpace | Self::Placement(_) => "no other disk can take it; add a disk or a node",
+            Self::NoSpace | Self::NoSpaceWithinLimit | Self::Placement(_) => {
+                "no other disk can take it; add a disk or a node"
+            }
         };
         format!(
             "it is in the trash, and {cause}, or delete it for good ({})",
@@ -181,10 +188,14 @@ impl StripePlanner<'_> {
         if set.all().filter(stays).count() >= self.wanted() {
             return Err(DrainObstacle::ReplicaMissing);
         }
+        let no_space = match self.catalogue.overcommit_percent() {
+            Some(_) => DrainObstacle::NoSpaceWithinLimit,
+            None => DrainObstacle::NoSpace,
+        };
         match pass.booked(stripe.id) {
             Some(disk) => Ok(Some(disk)),
             None => Err(placement::obstacle(self.catalogue, stripe)
-                .map_or(DrainObstacle::NoSpace, DrainObstacle::Placement)),
+                .map_or(no_space, DrainObstacle::Placement)),
         }
     }
 }

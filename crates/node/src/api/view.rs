@@ -373,7 +373,16 @@ impl ClusterView {
             local: self.catalogue.is_local(volume.id),
             spread_group: volume.spread_group.as_ref().map(ToString::to_string),
             reserve: volume.reserve,
-            problem: volume.stripes().find_map(|it| placement::obstacle(&self.catalogue, it)),
+            problem: volume.stripes().find_map(|stripe| {
+                placement::obstacle(&self.catalogue, stripe).or_else(|| {
+                    placement::limit_obstacle(&self.catalogue, stripe, &|copy| {
+                        matches!(
+                            self.replica_state(stripe, copy),
+                            ReplicaState::Down | ReplicaState::Unreachable
+                        )
+                    })
+                })
+            }),
         }
     }
 

@@ -46,3 +46,19 @@ fn a_new_member_avoids_its_group_and_a_shared_node_is_reported() {
     trash(&mut catalogue);
     assert!(placement::unmet(&catalogue).is_empty());
 }
+
+#[test]
+fn the_limit_is_named_if_it_blocks_a_rebuild_or_a_drain() {
+    let mut catalogue = sample();
+    set(&mut catalogue, ProvisioningChange::Overcommit(Some(100)));
+    catalogue.apply(&Command::Resize { volume: VOLUME, size_bytes: 1 << 40 }).unwrap();
+    catalogue.apply(&create("other", 2, vec![member(4)])).unwrap();
+    let stripe = catalogue.volume(VOLUME).unwrap().lowest_stripe();
+    assert_eq!(placement::obstacle(&catalogue, stripe), None);
+    let cause = placement::limit_obstacle(&catalogue, stripe, &|it| it.node == node_id(1)).unwrap();
+    assert!(cause.contains("overcommitment of 100 %"), "{cause}");
+
+    catalogue.apply(&Command::DrainDisk { disk: disk_id(1).drive(), draining: true }).unwrap();
+    let stripe = catalogue.volume(VOLUME).unwrap().lowest_stripe();
+    assert_eq!(placement::obstacle(&catalogue, stripe), Some(cause));
+}
