@@ -4,10 +4,15 @@
 //! it. Relieving a full drive may, but no move fills a drive. Planning therefore comes to rest.
 
 use super::{
-    Balancing, LOOKAHEAD_MAX, Mobility, NodeIndex, PartAt, Planner, Rule, StripeAt, VolumeIndex,
+    Balancing, LOOKAHEAD_MAX, Mobility, NodeIndex, PartAt, Planner, Replica, ReplicaState, Rule,
+    StripeAt, VolumeIndex,
     rules::{Cost, Offer},
 };
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::{
+    cell::Cell,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// Why a replica is to move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,11 +66,21 @@ enum Correction {
     Waiting,
 }
 
+/// A member of a spread group that is stored on one node, and used on another.
+struct Displaced {
+    volume: VolumeIndex,
+    node: NodeIndex,
+    local: NodeIndex,
+}
+
 impl Planner {
     /// The moves to start now, at most one for each stripe.
     pub fn improve(&mut self) -> Vec<Move> {
         let mut moves = Vec::new();
         let is_waiting = self.correct(&mut moves);
+        for ring in self.rings() {
+            self.exchange(&ring, &mut moves);
+        }
         let residents = self.residents();
         self.relieve(&residents, &mut moves);
         (0..self.cluster.volumes.len()).for_each(|volume| self.arrange(volume, &mut moves));
@@ -199,6 +214,85 @@ impl Planner {
             Rule::Nodes => Some(MoveReason::Gather),
             Rule::Parts | Rule::Drives => Some(MoveReason::Unstack),
             _ => None,
+        }
+    }
+
+    /// Finds the members of a spread group that occupy each other's local nodes, so that none of
+    /// them can move there alone.
+    fn rings(&self) -> Vec<Vec<Displaced>> {
+        let (mut displaced, mut rings) = (BTreeMap::new(), Vec::new());
+        for (volume, whole) in self.cluster.volumes.iter().enumerate() {
+            let Some((group, local)) = whole.group.zip(whole.local) else { continue };
+            let Some((_, first)) = self.layout(volume).next() else { continue };
+            let node = self.node(first);
+            if node != local
+                && self
+                    .layout(volume)
+                    .all(|(at, it)| self.node(it) == node && self.can_move(at, it))
+            {
+                displaced.insert((group, node), Displaced { volume, node, local });
+            }
+        }
+        while let Some(((group, _), first)) = displaced.pop_first() {
+            let mut wanted = first.local;
+            let mut chain = vec![first];
+            while let Some(next) = displaced.remove(&(group, wanted)) {
+                wanted = next.local;
+                chain.push(next);
+            }
+            if let Some(start) = chain.iter().position(|it| it.node == wanted) {
+                rings.push(chain.split_off(start));
+            }
+        }
+        rings
+    }
+
+    /// Moves all members of a ring to their local nodes, or none.
+    fn exchange(&mut self, ring: &[Displaced], moves: &mut Vec<Move>) {
+        let (mut steps, total) = (Vec::<Move>::new(), Cell::new(Cost::default()));
+        for member in ring {
+            let local = BTreeSet::from([member.local]);
+            let found = self.vacate(
+                member.volume,
+                member.node,
+                &local,
+                MoveReason::Near,
+                |_, _, change| {
+                    total.set(total.get() + change);
+                    true
+                },
+            );
+            let Some(found) = found else {
+                self.undo(&steps);
+                return;
+            };
+            steps.extend(found);
+        }
+        self.undo(&steps);
+        // Each drive holds its old replicas until the new ones are complete.
+        let mut fits = true;
+        for step in &steps {
+            self.replace(
+                step.stripe,
+                step.from,
+                Replica { part: step.from, state: ReplicaState::Leaving },
+            );
+            fits &= self.admits(step.stripe, step.to).is_ok();
+            self.put(step.stripe, step.to);
+        }
+        for step in steps.iter().rev() {
+            self.take(step.stripe, step.to);
+            self.replace(
+                step.stripe,
+                step.from,
+                Replica { part: step.from, state: ReplicaState::Staying },
+            );
+        }
+        if fits && total.get().is_gain() {
+            for step in &steps {
+                self.relocate(step.stripe, step.from, step.to, step.why);
+            }
+            self.start_together(steps, moves);
         }
     }
 

@@ -144,3 +144,16 @@ fn drained_clones_follow_their_shared_data() {
     assert!(needs.iter().all(|at| planner.booking(*at) == Booking::At(on(1))));
     assert_eq!(planner.space(1).used_bytes, 54 * GIB);
 }
+
+#[test]
+fn members_on_each_others_local_nodes_change_places_if_both_copies_fit() {
+    for (nodes, gib, moves) in [(2, 10, 2), (3, 10, 3), (2, 50, 0)] {
+        let mut cluster = Cluster::uniform(nodes, 1);
+        for node in 0..nodes {
+            let local = Some((node + 1) % nodes);
+            cluster.add_at(Volume { group: Some(0), local, ..volume(1, 1, gib, gib) }, &[on(node)]);
+        }
+        assert_eq!(cluster.rest(&mut Rng(0)), moves);
+        assert_eq!(cluster.planner().unmet(0).is_empty(), moves > 0);
+    }
+}
