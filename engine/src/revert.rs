@@ -12,7 +12,7 @@ use holdfast_wire::snapshot::SnapshotReport;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The first byte of a marker's label, which the target's id follows.
-const LABEL_VERSION: u8 = 0x82;
+const LABEL_VERSION: u8 = holdfast_replica::REVERT_MARKER_VERSION;
 
 /// What the engines of all stripes must commit before the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,8 +19,8 @@ pub use disk_store::{
     ClaimBalance, ClaimPurpose, DIGEST_SLOTS_MAX, DiskSpace, DiskStore, DiskStoreError,
     DiskStoreOptions, EntryBody, EntryMeta, EntryMetaError, Event, Extents, FillError, FillPass,
     FormatOptions, FreshSlots, HOLD_MS_MAX, LogSpace, META_VERSION, MapCacheUsage, MetaOp,
-    NewVolume, REPLICA_LABEL_BYTES_MAX, ReadError, ReadSegments, RecoveryReport, ReplicaLayers,
-    SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
+    NewVolume, REPLICA_LABEL_BYTES_MAX, REVERT_MARKER_VERSION, ReadError, ReadSegments,
+    RecoveryReport, ReplicaLayers, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};

@@ -46,7 +46,7 @@ pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
 pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
 pub(crate) use sharing::DriveLoads;
-pub use state::earmarks::ClaimPurpose;
+pub use state::earmarks::{ClaimPurpose, REVERT_MARKER_VERSION};
 pub(crate) use state::log::history_matches;
 
 use self::{

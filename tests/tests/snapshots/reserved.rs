@@ -140,7 +140,17 @@ fn reserved_stripes_revert_without_the_space_for_another_snapshot() {
     rig.run("snapshot create db first");
     assert_eq!(fill(rig, "db", 144, 2), 144);
     rig.run("volume detach db");
-    rig.run("snapshot revert db@first --accept-data-loss");
+    let mut neighbour = rig.connect(0, VOLUME);
+    std::thread::scope(|threads| {
+        threads.spawn(move || {
+            let data = vec![7; MIB / 4];
+            for at in 0..100 {
+                assert_eq!(neighbour.write((at * data.len()) as u64, &data), 0);
+                std::thread::sleep(std::time::Duration::from_millis(30));
+            }
+        });
+        rig.run("snapshot revert db@first --accept-data-loss");
+    });
     rig.run("volume attach db");
     let mut expected = vec![1; 8 * MIB];
     expected.resize(144 * MIB, 0);

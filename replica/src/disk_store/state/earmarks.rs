@@ -15,6 +15,9 @@ const MARGIN_SLOTS_MIN: u64 = 8;
 /// How long a claim lasts. It outlasts the proposal or the snapshot that follows it.
 const CLAIM_MS: u64 = 60_000;
 
+/// The first byte of the label of the snapshot that marks a striped volume's revert (ADR 0098).
+pub const REVERT_MARKER_VERSION: u8 = 0x82;
+
 /// What a *claim* keeps space for until it has happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClaimPurpose {
@@ -65,6 +68,16 @@ impl Earmarks {
 
     pub(crate) fn covers(&self, volume: StripeId) -> bool {
         self.owed.contains_key(&volume)
+    }
+
+    /// Whether a reserved replica has the marker of a revert. No claim precedes that snapshot, so it
+    /// may earmark all free slots until its deletion frees as many.
+    pub(crate) fn awaits_revert(&self, replicas: &ReplicaTable, store: &SlotStore) -> bool {
+        let striped = self.owed.keys().filter(|it| it.place().count > 1);
+        striped.filter_map(|it| replicas.get(replicas.number(*it)?)).any(|replica| {
+            let held = store.snapshots(replica.volume, replica.log.applied());
+            held.iter().any(|it| it.label.first() == Some(&REVERT_MARKER_VERSION))
+        })
     }
 
     /// Replaces the reservations, which ends the claims that they fulfil.

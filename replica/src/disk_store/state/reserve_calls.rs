@@ -27,9 +27,9 @@ pub(crate) struct ReserveCalls {
     pub(crate) calls: Slab<ReserveCall>,
     /// The calls that are waiting for free slots.
     pub(crate) short: Vec<usize>,
-    /// The calls that are waiting for the trash to give way. Each tick retries them.
+    /// The calls that are waiting for the trash or a revert. Each tick retries them.
     pub(crate) parked: Vec<usize>,
-    /// How often a call has been parked.
+    /// How often a call has been parked for the trash.
     pub(crate) shortages: u64,
     now_ms: u64,
 }
@@ -37,12 +37,26 @@ pub(crate) struct ReserveCalls {
 impl ReserveCalls {
     /// Lets a call that would be denied wait for the trash, and returns whether it does.
     pub(crate) fn park(&mut self, number: usize) -> bool {
+        let waits = self.postpone(number);
+        self.shortages += u64::from(waits);
+        waits
+    }
+
+    /// Like [`Self::park`], but waits for a revert to end, for which the trash need not give way.
+    pub(crate) fn park_for_revert(&mut self, number: usize) -> bool {
+        // Only the checkpoints after the revert free its slots.
+        if let Some(call) = self.calls.get_mut(number) {
+            call.checkpoints = 0;
+        }
+        self.postpone(number)
+    }
+
+    fn postpone(&mut self, number: usize) -> bool {
         let Some(call) = self.calls.get_mut(number) else {
             return false;
         };
         let waits = self.now_ms < *call.parked_ms.get_or_insert(self.now_ms) + TRASH_WAIT_MS_MAX;
         if waits {
-            self.shortages += 1;
             self.parked.push(number);
         }
         waits

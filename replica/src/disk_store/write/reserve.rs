@@ -105,10 +105,14 @@ impl ReserveHandler<'_> {
     }
 
     fn park_or_deny(&mut self, number: usize) {
-        if self.health.is_dead()
-            || self.storage.deleted.is_empty()
-            || !self.storage.reserves.park(number)
-        {
+        let waits = if self.health.is_dead() {
+            false
+        } else if self.storage.earmarks.awaits_revert(self.replicas, &self.storage.store) {
+            self.storage.reserves.park_for_revert(number)
+        } else {
+            !self.storage.deleted.is_empty() && self.storage.reserves.park(number)
+        };
+        if !waits {
             self.deny_reserve(number);
         }
     }
