@@ -249,6 +249,7 @@ mod tests {
         }
         assert_eq!("none".parse(), Ok(RequiredTags(Vec::new())));
         assert_eq!("a,b".parse(), Ok(RequiredTags(vec!["a".to_owned(), "b".to_owned()])));
-        assert!("a,".parse::<RequiredTags>().is_err() && "".parse::<RequiredTags>().is_err());
+        assert_eq!("a,".parse(), Ok(RequiredTags(vec!["a".to_owned()])));
+        assert!(",".parse::<RequiredTags>().is_err() && "".parse::<RequiredTags>().is_err());
     }
 }
