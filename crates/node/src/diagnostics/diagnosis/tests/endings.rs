@@ -122,6 +122,7 @@ const FAULTS: &[(Change, Change)] = &[
     (|it| _ = it.long_waits.insert(DB.first_stripe(), vec![(node(1), 15_000)]), |it| it.long_waits.clear()),
     (|it| set_pace(it, 2, 20_000), |it| set_pace(it, 2, 200)),
     (|it| db(it).awaits_revert = true, |it| db(it).awaits_revert = false),
+    (|it| db(it).missing_stripes = vec![1], |it| db(it).missing_stripes.clear()),
     (|it| db(it).share_error = text(), |it| db(it).share_error = None),
     (|it| db(it).replicas[1].doubt = Some(holdfast_meta::Doubt::Diverged), heal_replicas),
     (add_change, |it| it.changes.clear()),
