@@ -102,6 +102,12 @@ impl Damage {
 }
 
 impl Root {
+    /// Whether the root records any unreadable object, even one that nothing needs.
+    #[must_use]
+    pub fn records_damage(&self) -> bool {
+        !self.damage.is_empty()
+    }
+
     /// Whether the last check found that `backup` needs an unreadable object.
     #[must_use]
     pub fn is_damaged(&self, backup: &Backup) -> bool {

@@ -1,6 +1,6 @@
 //! A target loses objects: the cluster reports and repairs that, and each remedy works.
 
-use super::{cluster_with_directory, empty_cluster, has, moment, number};
+use super::{cluster_with_directory, empty_cluster, has, moment, number, recover_from_export};
 use crate::snapshots::rig::{CliCluster, MIB, nodes};
 use holdfast_tests::cluster::Setup;
 use std::fs;
@@ -62,6 +62,21 @@ fn a_corrupt_pack_is_reported_and_the_next_backup_uploads_only_its_data() {
     is_reported(&rig, true);
     rig.run("backup delete demo@one");
     is_reported(&rig, false);
+}
+
+#[test]
+fn recorded_damage_is_reported_again_after_a_recovery_from_an_older_export() {
+    let (rig, _) = cluster_with_directory();
+    rig.fill();
+    rig.run("backup create demo --name one");
+    rig.until("backup status", super::is_empty);
+    rig.run("cluster export export");
+    fs::remove_file(last(&rig, "packs")).unwrap();
+    rig.fails("backup verify demo");
+    is_reported(&rig, true);
+    rig.kill(0).unwrap();
+    recover_from_export(&rig);
+    is_reported(&rig, true);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use holdfast_meta::{BackupCheck, BackupListing, Catalogue, TargetName, Volume};
 use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     sync::Arc,
     time::Duration,
 };
@@ -85,6 +85,15 @@ pub(super) struct TargetWitness {
 }
 
 impl TargetWitness {
+    /// Requests a check, unless this node has recently requested one.
+    fn want_check(&self, id: VolumeId) {
+        let key = (self.target.clone(), id);
+        if let Entry::Vacant(recent) = self.observations.suspected.lock().entry(key.clone()) {
+            recent.insert(BTreeSet::new());
+            self.observations.wanted.lock().entry(key).or_default();
+        }
+    }
+
     /// The catalogue's record, if a volume of this cluster writes to the stored volume.
     fn stored(&self, id: VolumeId) -> Option<Seen> {
         writer_of(&self.cluster.catalogue(), &self.target, id).map(|it| stored(it, &self.target))
@@ -111,6 +120,15 @@ impl Witness for TargetWitness {
     fn saw_root(&self, id: VolumeId, number: u64, root: &Root) {
         let catalogue = self.cluster.catalogue();
         let Some(volume) = writer_of(&catalogue, &self.target, id) else { return };
+        // Readers avoid recorded damage, so they suspect nothing. The catalogue does not know of it
+        // if another cluster recorded it, or if the catalogue was recovered from an older export.
+        if root.records_damage()
+            && volume
+                .backup_check(&self.target)
+                .is_none_or(|it| it.damage.1.is_none() && it.damage.0 < number)
+        {
+            self.want_check(id);
+        }
         let cluster = self.cluster.meta.cluster().unwrap_or_default();
         let listing = listings::derive(
             volume.backup_history(),
