@@ -7,6 +7,7 @@ use super::{
     Balancing, LOOKAHEAD_MAX, Mobility, NodeIndex, PartAt, Planner, Replica, ReplicaState, Rule,
     StripeAt, VolumeIndex,
     rules::{Cost, Offer},
+    vacancies::Vacancies,
 };
 use std::{
     cell::Cell,
@@ -120,6 +121,7 @@ impl Planner {
     /// Applies the rules up to [`Rule::Locality`], and returns whether a move waits for another.
     fn correct(&mut self, moves: &mut Vec<Move>) -> bool {
         let (mut waiting, mut sources) = (0, Vec::new());
+        let mut vacancies = Vacancies::new(self);
         for volume in 0..self.cluster.volumes.len() {
             for at in self.stripes(volume) {
                 sources.clear();
@@ -131,10 +133,11 @@ impl Planner {
                     (node == volume.local, node == volume.engine, Reverse(fill))
                 });
                 for &from in &sources {
-                    let nodes = |it: &Self, now| it.promising_nodes(at, now, local);
+                    let nodes = |it: &Self, now| it.promising_nodes(&vacancies, at, now, local);
                     match self.correction(at, from, Rule::Locality, nodes) {
                         Some(Correction::Ready(to, why)) => {
                             moves.push(self.start(at, from, to, why));
+                            vacancies.update(self, self.node(from));
                             break;
                         }
                         Some(Correction::Waiting) => waiting += 1,
@@ -151,7 +154,13 @@ impl Planner {
 
     /// The nodes that may beat a lifted replica's place, which costs `now`. There are none for a
     /// well-placed replica, so a pass does not compare every replica with every drive.
-    fn promising_nodes(&self, at: StripeAt, now: Cost, local: Option<NodeIndex>) -> Vec<NodeIndex> {
+    fn promising_nodes(
+        &self,
+        vacancies: &Vacancies,
+        at: StripeAt,
+        now: Cost,
+        local: Option<NodeIndex>,
+    ) -> Vec<NodeIndex> {
         let volume = &self.cluster.volumes[at.volume];
         let breaks = |rule| now[rule] > 0 && self.reason(at.volume, rule).is_some();
         let may_fit = volume.stripe_bytes <= self.pool(at.volume).largest_bytes;
@@ -160,9 +169,9 @@ impl Planner {
             || breaks(Rule::GroupNodes)
             || breaks(Rule::StripeCapacity) && may_fit
         {
-            nodes.extend(self.open_nodes(at, |_| true));
+            nodes.extend(self.vacant_nodes(vacancies, at, |_| true));
         } else if breaks(Rule::Zones) || breaks(Rule::GroupZones) {
-            nodes.extend(self.open_nodes(at, |zone| {
+            nodes.extend(self.vacant_nodes(vacancies, at, |zone| {
                 (self.replicas_in_zone(at, zone), self.fellows_in_zone(at.volume, zone))
                     < (now[Rule::Zones], now[Rule::GroupZones])
             }));

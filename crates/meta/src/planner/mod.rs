@@ -19,6 +19,7 @@ mod rules;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
+mod vacancies;
 
 pub use correct::{Move, MoveReason};
 pub use input::*;

@@ -1,6 +1,9 @@
 //! Places the replicas that do not exist yet: those of a new volume, a repair or a drain.
 
-use super::{PartAt, Planner, Refusal, Replica, ReplicaState, StripeAt, VolumeIndex, rules::Cost};
+use super::{
+    PartAt, Planner, Refusal, Replica, ReplicaState, StripeAt, VolumeIndex, rules::Cost,
+    vacancies::Vacancies,
+};
 use std::{cmp::Reverse, iter::repeat_n};
 
 /// The number of places that backtracking may examine. Packing is NP-hard, and a drain that cannot
@@ -131,11 +134,12 @@ impl Planner {
                 self.enter(at, target);
             }
         }
-        let mut open = Vec::new();
+        let (mut open, vacancies) = (Vec::new(), Vacancies::new(self));
         for &at in needs {
             if open.len() < most && self.booking(at) == Booking::Deferred {
                 self.bookings.insert(at, Booking::Nowhere);
-                open.extend(self.offers(at).next().map(|_| at));
+                let nodes = self.vacant_nodes(&vacancies, at, |_| true);
+                open.extend(self.offers_on(at, nodes).next().map(|_| at));
             }
         }
         let mut chosen = Vec::new();

@@ -219,14 +219,12 @@ impl Planner {
             let copies = 1 + i128::from(twin.is_some());
             let needed_bytes =
                 i128::from(bytes) + copies * i128::from(volume.unwritten_reserve(at.stripe));
-            let available_bytes = self.room(to.drive).free_space.max(0);
+            let available_bytes = self.unreserved_bytes(to.drive);
             if needed_bytes > available_bytes {
                 return Err(Refusal::Reserved { needed_bytes, available_bytes });
             }
         }
-        if let Some(percent) = self.cluster.overcommit_percent {
-            let limit = i128::from(drive.capacity_bytes) * i128::from(percent) / 100;
-            let available_bytes = (limit - drive.provisioned_bytes).max(0);
+        if let Some(available_bytes) = self.provisionable_bytes(to.drive) {
             let needed_bytes = i128::from(volume.stripe_bytes);
             if needed_bytes > available_bytes {
                 return Err(Refusal::Overcommitted { needed_bytes, available_bytes });
@@ -341,6 +339,17 @@ impl Planner {
         left
     }
 
+    pub(super) fn unreserved_bytes(&self, drive: DriveIndex) -> i128 {
+        self.room(drive).free_space.max(0)
+    }
+
+    /// The size that the limit on overcommitment still allows on a drive, if there is a limit.
+    pub(super) fn provisionable_bytes(&self, drive: DriveIndex) -> Option<i128> {
+        let (drive, percent) = (&self.cluster.drives[drive], self.cluster.overcommit_percent?);
+        let limit = i128::from(drive.capacity_bytes) * i128::from(percent) / 100;
+        Some((limit - drive.provisioned_bytes).max(0))
+    }
+
     fn room(&self, index: DriveIndex) -> Room {
         let (drive, space) = (&self.cluster.drives[index], self.space(index));
         let taken = i128::from(space.used_bytes) + drive.reserved_bytes;
@@ -357,7 +366,7 @@ impl Planner {
         limit == 100 || self.part_space(part).is_none_or(|it| !it.with(bytes).reaches(limit))
     }
 
-    fn allows_zone(&self, at: StripeAt, zone: ZoneIndex) -> bool {
+    pub(super) fn allows_zone(&self, at: StripeAt, zone: ZoneIndex) -> bool {
         !self.cluster.volumes[at.volume].has_hard_zones || self.replicas_in_zone(at, zone) == 0
     }
 

@@ -74,3 +74,16 @@ fn proofs() {
         });
     }
 }
+
+#[test]
+fn a_replica_that_fits_nowhere_is_compared_only_with_its_own_nodes() {
+    let candidates = |size_gib: usize, data_gib: usize| {
+        let mut cluster = Cluster::uniform(8, 1);
+        cluster.overcommit_percent = Some(100);
+        (0..8).for_each(|drive| cluster.add_at(volume(1, 1, size_gib, data_gib), &[on(drive)]));
+        let (planner, at) = (cluster.planner(), StripeAt { volume: 0, stripe: 0 });
+        let index = crate::planner::vacancies::Vacancies::new(&planner);
+        BTreeSet::from_iter(planner.vacant_nodes(&index, at, |_| true)).len()
+    };
+    assert_eq!([candidates(50, 40), candidates(50, 42), candidates(51, 1)], [8, 1, 1]);
+}
