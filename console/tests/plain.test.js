@@ -101,6 +101,12 @@ test('each action on a volume works, and so does the command that it shows', asy
   assert.match(await page.getByRole('dialog').innerText(), /--trash[ =]none/);
   await page.unroute('**/v1/cluster/defaults');
   await page.reload();
+  await go(page, '#/nodes');
+  const limit = async () => /** @type {Api.VolumeDefaults} */ (await cluster.api('v1/cluster/defaults')).overcommit_percent;
+  await act('Overcommitment', { 'Percent of capacity': '300' }, async () => (await limit()) === 300);
+  await page.getByText('Overcommitment is limited to 300 %').waitFor();
+  await act('Overcommitment', { 'Percent of capacity': '' }, async () => !(await limit()));
+  await page.getByText('Overcommitment is not limited').waitFor();
   await go(page, '#/volumes/db');
   await act('Detach', { 'Type db to confirm': 'db' }, async () => !(await volume('db')).attached);
   await page.locator('button:focus', { hasText: 'Attach' }).waitFor();

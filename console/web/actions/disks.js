@@ -124,3 +124,22 @@ export const cancelDiskDrain = (disk) => ({
     done: `The disk of ${disk.node} accepts replicas again.`,
   }),
 });
+
+/** @param {Api.VolumeDefaults} defaults @returns {Action} */
+export const limitOvercommitment = (defaults) => ({
+  verb: 'Overcommitment',
+  submit: 'Save',
+  title: 'Change the limit on overcommitment',
+  about: "The limit applies to the combined size of each disk's replicas. Existing replicas stay, " +
+    'but rebuilds and drains obey it, so leave room for the loss of a node.',
+  operation: 'POST /v1/cluster/defaults',
+  fields: [{
+    name: 'percent', label: 'Percent of capacity', type: 'number', range: [100, 2 ** 32 - 1], optional: true,
+    value: `${defaults.overcommit_percent ?? ''}`, hint: 'An empty field removes the limit.',
+  }],
+  plan: ({ percent }) => ({
+    command: command('cluster defaults', [], { overcommit: percent || 'none' }),
+    request: { body: { overcommit_percent: Number(percent) } },
+    done: `${percent ? 'Changed' : 'Removed'} the limit on overcommitment.`,
+  }),
+});

@@ -1,22 +1,29 @@
 // The nodes and their disks, with load, capacity and the forecast of when each disk fills.
 
-import { addDisk, cancelDiskDrain, drainDisk, limitDisk, removeDisk, replaceDisk, tagDisk } from '../actions/disks.js';
+import {
+  addDisk, cancelDiskDrain, drainDisk, limitDisk, limitOvercommitment, removeDisk, replaceDisk, tagDisk,
+} from '../actions/disks.js';
 import { changeTags, cordonNode, drainNode, removeNode, uncordonNode } from '../actions/nodes.js';
-import { rowActions } from '../components/action.js';
+import { ActionButton, rowActions } from '../components/action.js';
 import { Conditions, areaOf } from '../components/conditions.js';
 import { Capacity, Forecast } from '../components/health.js';
 import { Badge, Icon, PageHeader, Paged, loaded, table } from '../components/widgets.js';
-import { useActivity, useDisks, useHealth, useNodes } from '../lib/data.js';
+import { useActivity, useDefaults, useDisks, useHealth, useNodes } from '../lib/data.js';
 import { count, duration, latency, percent, rate } from '../lib/format.js';
 import { html } from '../lib/html.js';
 
 export function Nodes() {
   const [nodes, disks, activity] = [useNodes(), useDisks(), useActivity().data];
   const conditions = useHealth().data?.conditions ?? [];
+  const defaults = useDefaults().data;
+  const limit = defaults?.overcommit_percent ? `limited to ${defaults.overcommit_percent} %` : 'not limited';
+  const about = `Each disk's forecast extends its trend of the last 24 hours.${defaults ? ` Overcommitment is ${limit}.` : ''}`;
   const render = (/** @type {Api.NodeStatus[]} */ page) =>
     page.map((node) => html`<${Node} key=${node.id} node=${node} disks=${disks} activity=${activity} conditions=${conditions} />`);
   return html`
-    <${PageHeader} title="Nodes" about="Each disk's forecast extends its trend of the last 24 hours." />
+    <${PageHeader} title="Nodes" about=${about}>
+      ${defaults && html`<${ActionButton} action=${limitOvercommitment(defaults)} />`}
+    <//>
     <${Conditions} conditions=${conditions.filter((it) => areaOf(it) === 'cluster')} />
     ${loaded(nodes, (all) => html`<${Paged} rows=${all} size=${20} render=${render} />`)}`;
 }
