@@ -115,9 +115,16 @@ impl Task<'_> {
 
     /// Ends the inflow. The markers are deleted first, so that their deletion is logged before any
     /// client write that follows the end.
-    async fn end(&self, end: BackupChange) {
+    async fn end(&self, end: BackupChange, event: String) {
         self.retry(|| self.unmark(None)).await;
-        self.retry(|| self.engine.propose(end.clone())).await;
+        // The change may stop this engine before the proposal returns, so the event needs its own task.
+        self.retry(|| {
+            let (engine, end, event) = (self.engine.clone(), end.clone(), event.clone());
+            let task =
+                tokio::spawn(async move { engine.propose(end).await.map(|()| engine.note(event)) });
+            async { task.await.map_err(|error| holdfast_backup::Error::Volume(error.to_string()))? }
+        })
+        .await;
     }
 
     async fn advance(&self, stage: InflowStage) -> Result<()> {

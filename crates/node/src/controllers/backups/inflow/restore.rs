@@ -94,9 +94,9 @@ impl Task<'_> {
                 Start::Ended => {}
             }
             let (volume, epoch) = (self.engine.volume, self.engine.epoch);
-            self.end(BackupChange::EndInflow { volume, epoch, keep_s: None }).await;
+            let event = format!("its restore from {} is complete", self.inflow.target);
+            self.end(BackupChange::EndInflow { volume, epoch, keep_s: None }, event).await;
             cursor.store(u64::MAX, SeqCst);
-            self.engine.note(format!("its restore from {} is complete", self.inflow.target));
             true
         };
         let serve = |Demand { slots, done }: Demand| {

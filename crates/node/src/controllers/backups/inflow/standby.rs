@@ -205,8 +205,7 @@ impl Task<'_> {
                 format!("has not taken over its backups or its protection in {target}"),
             ),
         };
-        self.end(end).await;
-        self.engine.note(format!("is promoted, and {how}"));
+        self.end(end, format!("is promoted, and {how}")).await;
         true
     }
 }
