@@ -2,13 +2,14 @@
 
 use super::{V0_7, formed};
 use crate::cluster::differential::{run_script, setup};
+use crate::support::soon;
 
 fn replay(stripes: usize) {
     let cluster = formed(setup(stripes), V0_7);
     cluster.until_at(0, "status", |it| it["feature_level"]["current"] == 7);
     cluster.stop(1).unwrap();
     // A change needs a leader, which is then a node of the earlier release.
-    cluster.until_at(0, "node cordon node1", |_| true);
+    soon("a leader", || cluster.ask(0, "node cordon node1").code == 0);
     cluster.run_at(0, "node uncordon node1");
     cluster.set_program(1, None);
     cluster.start(1).unwrap();
