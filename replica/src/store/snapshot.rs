@@ -360,6 +360,12 @@ impl SlotStore {
         self.retain(index, Retention::Listed);
     }
 
+    /// Whether a deleted snapshot of `volume` still holds space, and its label begins with `prefix`.
+    pub(crate) fn has_uncollected(&self, volume: StripeId, prefix: &[u8]) -> bool {
+        let mut unlisted = self.collector.unlisted().filter_map(|index| self.volumes.get(index));
+        unlisted.any(|it| it.state.volume == volume && it.state.replica_label.starts_with(prefix))
+    }
+
     /// Lists the frozen maps that are kept only as the origin of clones.
     pub(crate) fn origins(&self) -> Vec<SnapshotId> {
         let unlisted = self.collector.unlisted().filter_map(|index| self.volumes.frozen(index));

@@ -77,6 +77,9 @@ impl Earmarks {
         striped.filter_map(|it| replicas.get(replicas.number(*it)?)).any(|replica| {
             let held = store.snapshots(replica.volume, replica.log.applied());
             held.iter().any(|it| it.label.first() == Some(&REVERT_MARKER_VERSION))
+                // The marker counts before it is applied, and until the collector has freed it.
+                || replica.snapshot_ops.last_barrier().is_some()
+                || store.has_uncollected(replica.volume, &[REVERT_MARKER_VERSION])
         })
     }
 
