@@ -44,7 +44,7 @@ pub struct RestoredClaim {
     pub subject: String,
     /// Whether the volume was restored, or why it was not.
     pub outcome: Outcome,
-    /// Why the restored data may be older than its date.
+    /// Why the restored data may be older than its date, or that its reservation is lost.
     pub warning: Option<String>,
     /// The Namespace, the PersistentVolume and the claim, if the volume exists now.
     pub objects: Vec<serde_json::Value>,
@@ -112,6 +112,12 @@ impl Restore {
             });
             let gets_newest = self.at_ms.is_none() && matches!(outcome, Outcome::Restored(_));
             let warning = in_trash(&trash, record).or(released).filter(|_| gets_newest);
+            let is_thinned = stored.settings.reserve
+                && matches!(outcome, Outcome::Restored(_))
+                && volume.as_ref().is_some_and(|it| !it.placement.reserve);
+            let thinned =
+                is_thinned.then(|| format!("the space of {subject} could not be reserved again"));
+            let warning = warning.into_iter().chain(thinned).reduce(|a, b| format!("{a}; {b}"));
             all.push(RestoredClaim { subject, outcome, warning, objects: objects.collect() });
         }
         Ok(all)

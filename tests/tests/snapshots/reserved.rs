@@ -118,6 +118,13 @@ fn a_restore_under_the_same_name_keeps_the_group_and_the_reservation() {
         assert_eq!(placement["reserve"] == true, inherits, "{placement}");
         assert_eq!(placement["spread_group"] == "pg", inherits, "{placement}");
     }
+
+    rig.run("volume resize db --size 128MiB");
+    rig.run("backup create db --name two");
+    rig.run("volume delete db");
+    rig.until("disk list", |it| it[0]["used_percent"].as_u64() < Some(20));
+    rig.run("volume create other --size 128MiB --reserve");
+    rig.try_run("backup restore --all --backup two").exits(0, "no longer reserved");
 }
 
 #[test]

@@ -105,6 +105,7 @@ async fn restore_all(
             .or_else(|| later_holders(&namesakes[0], &stored, backup, at_ms));
         let stored = &namesakes[0];
         let (name, has_state) = (&stored.settings.name, stored.has(backup, at_ms));
+        let mut notice = String::new();
         let (result, reason) = match backup {
             _ if stored.error.is_some() => ("failed", stored.error.clone()),
             _ if existing.iter().any(|it| it.name == *name) => {
@@ -117,15 +118,25 @@ async fn restore_all(
             _ => {
                 let request = RestoreVolume { source: stored.id.clone(), ..request.clone() };
                 match client.restore_volume(target, &request).await {
-                    Ok(_) => ("restoring", None),
+                    Ok(restored) => {
+                        notice = restored.notice.unwrap_or_default();
+                        ("restoring", None)
+                    }
                     Err(error) => ("failed", Some(error.to_string())),
                 }
             }
         };
+        if !notice.is_empty() {
+            remark(&notice);
+        }
         let gets_newest = reason.is_none() && backup.is_none() && at_ms.is_none();
         let deleted = trash.iter().rfind(|it| it.name == *name || it.id == stored.id);
         if let Some(it) = deleted.filter(|_| gets_newest) {
-            remark(&DeletedVolume::restore_warning(&it.name, &it.id, "holdfast volume undelete"));
+            let warning =
+                DeletedVolume::restore_warning(&it.name, &it.id, "holdfast volume undelete");
+            if !notice.contains(&warning) {
+                remark(&warning);
+            }
         }
         stored.damage.iter().take(1).for_each(|it| remark(&format!("volume {name}: {it}")));
         if let ("failed", Some(reason)) = (result, &reason) {
