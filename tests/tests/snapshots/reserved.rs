@@ -43,7 +43,9 @@ fn outlast_a_neighbour(setup: Setup, stripes: u8) {
     assert_eq!(fill(rig, "db", 16, 1), 16);
     rig.run("snapshot create db first");
     compete(2);
-    rig.refuses("snapshot create db second", "would need 48MiB more");
+    rig.try_run("snapshot create db second")
+        .exits(1, "would need 48MiB more")
+        .exits(1, "turn its reservation off");
     assert_eq!(rig.connect(0, "db").call(TRIM, 0, 0, 32 << 20).error, 0);
     compete(3);
     assert_eq!(rig.connect(0, "db").call(TRIM, 0, 0, 32 << 20).error, 0);

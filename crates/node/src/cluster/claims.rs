@@ -175,9 +175,13 @@ impl Cluster {
         let catalogue = self.catalogue();
         let disk =
             catalogue.drive(drive).map(|it| format!("{} of {}", it.path, name_of(self, it.node)));
+        let alternative = match self.volume(volume.id).is_some_and(|it| it.has_reserved_space()) {
+            true => ", or turn its reservation off",
+            false => "",
+        };
         format!(
             "the reservation of volume {} would need {} more on disk {}, but only {} is free and \
-             unreserved; add disks, or delete volumes or snapshots",
+             unreserved; add disks, or delete volumes or snapshots{alternative}",
             volume.name,
             size::show(if needed_bytes == 0 { missing_bytes } else { needed_bytes }),
             disk.unwrap_or_else(|| drive.to_string()),
