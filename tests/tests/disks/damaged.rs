@@ -78,6 +78,34 @@ fn the_intact_parts_of_a_device_serve_and_leave_the_damaged_one_as_it_is() {
 }
 
 #[test]
+fn detached_volumes_leave_the_intact_parts_of_a_damaged_device() {
+    let dir = tempfile::tempdir().unwrap();
+    let device = LoopDevice::new(&dir.path().join("device"), 1 << 30).unwrap();
+    let new = LoopDevice::new(&dir.path().join("new"), 1 << 30).unwrap();
+    let cluster = &start(Some(device.path()), "--rebalance asked");
+    fill(cluster);
+    restart(cluster, 3);
+    for name in ["a", "b", "c"] {
+        cluster.run_at(0, &format!("volume detach {name}"));
+    }
+    cluster.stop(0).unwrap();
+    replace(device.path(), 32 * MIB, &[0; 8192]);
+    cluster.start(0).unwrap();
+    cluster.until_at(0, "volume list", |all| {
+        items(all).filter(|it| it["replicas"][0]["state"] == "at-risk").count() == 2
+    });
+    cluster.run_at(0, &format!("disk add {}", new.path().display()));
+    let all = cluster.until_at(0, "volume list", |all| {
+        items(all).filter(|it| it["health"]["state"] == "healthy").count() == 2
+    });
+    for volume in items(&all).filter(|it| it["health"]["state"] == "healthy") {
+        let name = volume["name"].as_str().unwrap();
+        cluster.run_at(0, &format!("volume attach {name}"));
+        qemu_io(&cluster.unix(0, name), &["read -P 7 0 1M"]);
+    }
+}
+
+#[test]
 fn another_node_does_not_take_a_disk_without_superblocks_for_an_empty_one() {
     let other = Cluster::formed(Setup { nodes: 1, first_address: 1, ..Setup::three() });
     for (is_device, shards) in [(true, 1), (true, 3), (false, 1), (false, 3)] {

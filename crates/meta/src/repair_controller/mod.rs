@@ -66,6 +66,9 @@ pub struct ObservedState {
     pub unstarted_ms: BTreeMap<StripeId, u64>,
     /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,
+    /// The lost replicas that an engine can still copy, because only another part of their drive has
+    /// failed.
+    pub still_readable: BTreeSet<ReplicaId>,
     /// How long each replica of a volume without an engine has been damaged or behind.
     pub outdated_ms: BTreeMap<ReplicaId, u64>,
     /// How long each unresponsive node has been silent.
@@ -232,6 +235,15 @@ impl StripePlanner<'_> {
         self.stripe.set.members.iter().filter(|copy| !self.observed.is_missing(copy))
     }
 
+    fn is_readable(&self, copy: &ReplicaMember) -> bool {
+        !self.observed.is_missing(copy) || self.observed.still_readable.contains(&copy.replica)
+    }
+
+    fn has_readable_majority(&self) -> bool {
+        let members = &self.stripe.set.members;
+        2 * members.iter().filter(|copy| self.is_readable(copy)).count() > members.len()
+    }
+
     fn is_leaving(&self, copy: &ReplicaMember) -> bool {
         self.catalogue.is_leaving(copy)
     }
@@ -383,8 +395,7 @@ impl StripePlanner<'_> {
     /// Whether the volume has an engine, or has the quorum for a maintenance engine.
     fn can_serve(&self) -> bool {
         self.observed.served.contains_key(&self.stripe.id)
-            || self.stripe.volume.attached.is_none()
-                && 2 * self.present().count() > self.stripe.set.members.len()
+            || self.stripe.volume.attached.is_none() && self.has_readable_majority()
     }
 
     /// Whether the volume lacks a replica, and could bring one in sync.
@@ -408,23 +419,22 @@ impl StripePlanner<'_> {
             && !self.has_snapshot_work()
             && !self.stripe.has_doubt(crate::Doubt::RolledBack)
             && !self.has_repairable_voter();
-        let present = |copy: &ReplicaMember| !self.observed.is_missing(copy);
-        let has_majority = 2 * self.present().count() > set.members.len();
         if self.stripe.volume.attached.is_some()
             || healthy
-            || !has_majority && !self.can_shrink_to_half()
+            || !self.has_readable_majority() && !self.can_shrink_to_half()
         {
             return None;
         }
         let maintenance_node = self.catalogue.maintenance_attachment(self.stripe.volume.id);
         // The stripes share one node for their engines, so a replica of any stripe shows that it works.
-        let voters = || self.stripe.volume.voters().filter(|copy| present(copy));
+        let voters = || self.stripe.volume.voters().filter(|copy| self.is_readable(copy));
         let held_by = |node| voters().filter(|copy| copy.node == node).count();
         if maintenance_node.is_some_and(|node| held_by(node) > 0) {
             return None;
         }
         let best = voters().min_by_key(|it| {
             (
+                self.observed.is_missing(it),
                 self.is_outdated(it),
                 self.is_leaving(it),
                 std::cmp::Reverse(held_by(it.node)),

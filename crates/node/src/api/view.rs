@@ -442,6 +442,7 @@ impl ClusterView {
         match (seen, report.replica(copy.replica)) {
             (_, None) if copy.ready => Lost,
             (Some(Streaming), _) if !disk_works => AtRisk,
+            (None, _) if !disk_works && report.is_on_surviving_part(copy.replica) => AtRisk,
             (Some(Down), _) if copy.ready => Down,
             _ if !disk_works => Lost,
             (Some(state), _) => state,

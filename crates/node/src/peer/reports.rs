@@ -64,6 +64,13 @@ impl NodeReport {
         self.replicas.get(self.replicas.binary_search_by_key(&replica, |held| held.replica).ok()?)
     }
 
+    /// Whether the node holds a replica on a drive that lacks another part. Such a drive is reported
+    /// as failed, but its open parts still serve.
+    pub(crate) fn is_on_surviving_part(&self, replica: ReplicaId) -> bool {
+        let is_open = |part: DiskId| self.disks.iter().any(|it| it.disk == part);
+        self.replica(replica).is_some_and(|held| !held.disk.drive().parts().all(is_open))
+    }
+
     /// Prepares a received report for [`Self::engine`] and [`Self::replica`].
     pub(crate) fn sorted(mut self) -> Self {
         self.engines.sort_by_key(|engine| engine.volume);

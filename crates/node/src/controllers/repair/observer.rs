@@ -114,6 +114,11 @@ impl Observer {
             if finding == Finding::Slow && before.is_none_or(|it| it.finding != finding) {
                 self.newly_slow.push((stripe.id, copy.node));
             }
+            if finding == Finding::DiskFailed
+                && reports.get(&copy.node).is_some_and(|it| it.is_on_surviving_part(copy.replica))
+            {
+                observed.still_readable.insert(copy.replica);
+            }
             self.troubled.insert(copy.replica, trouble);
             request_repair(&mut observed, rules, copy, finding, elapsed_ms(trouble.since));
         }
