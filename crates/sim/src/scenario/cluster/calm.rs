@@ -17,6 +17,9 @@ use std::ops::Range;
 /// The daemon's default timers.
 pub(super) const LEASE_MS: u64 = 1000;
 pub(super) const SHRINK_AFTER_MS: u64 = 5000;
+/// A replica with a small log sends new credits after every burst. They run the engine, which would
+/// hide a measurement that lasts through the rest.
+const LOG_SEGMENTS: u32 = 32;
 /// The steps of a run. Each is a rest and the burst of requests that ends it.
 const STEPS: u64 = 10;
 /// The rests are around a lease, around the time after which an absent replica is demoted, and
@@ -43,7 +46,7 @@ pub fn plan(trim: &Trim) -> Plan {
 
 /// Runs one seed with its plan trimmed by `trim`.
 pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Violation>) {
-    let params = ClusterParams {
+    let mut params = ClusterParams {
         lease_ms: LEASE_MS,
         shrink_after_ms: SHRINK_AFTER_MS,
         fault_phase_ns: 0,
@@ -53,6 +56,10 @@ pub fn run_seed(seed: u64, trim: &Trim, trace: Trace) -> (Counts, Result<(), Vio
         snapshots: None,
         ..ClusterParams::of(seed, DiskCapacity::Drawn, trim)
     };
+    let log_bytes = u64::from(LOG_SEGMENTS) * u64::from(params.format.segment_bytes);
+    params.format.segments = LOG_SEGMENTS;
+    params.disk.capacity_bytes += log_bytes;
+    params.disk_store.unapplied_bytes_max = log_bytes / 2;
     super::run(World::with_params(seed, params, trim, trace), |world| {
         // The fault phase is empty, so this only starts the volumes.
         world.run()?;
