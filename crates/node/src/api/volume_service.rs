@@ -256,9 +256,10 @@ fn scrub_status(stripes: &[ScrubRecord]) -> Option<ScrubStatus> {
     let sum = |field: fn(&ScrubRecord) -> u64| stripes.iter().map(field).sum::<u64>();
     let (at_s, blocks) = (stripes.iter().map(|it| it.at_s).min()?, sum(|it| it.blocks));
     let percent = sum(|it| it.percent.unwrap_or(100).into()) / stripes.len() as u64;
+    let awaits_first_result = stripes.iter().any(|it| it.percent.is_some() && it.blocks == 0);
     Some(ScrubStatus {
         percent: stripes.iter().any(|it| it.percent.is_some()).then_some(percent as u8),
-        age_s: (blocks > 0).then(|| now_s().saturating_sub(at_s)),
+        age_s: (blocks > 0 && !awaits_first_result).then(|| now_s().saturating_sub(at_s)),
         blocks,
         mended: sum(|it| it.repaired),
         different: sum(|it| it.different),
@@ -299,4 +300,19 @@ async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus) -> 
     }
 
     volume
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_scrub_ends_with_its_last_stripe() {
+        let empty = ScrubRecord::default();
+        let done = ScrubRecord { blocks: 9, ..empty };
+        let has_age = |other| scrub_status(&[done, other]).unwrap().age_s.is_some();
+        assert!(!has_age(ScrubRecord { percent: Some(0), ..empty }));
+        assert!(has_age(empty));
+        assert!(has_age(ScrubRecord { percent: Some(0), ..done }));
+    }
 }

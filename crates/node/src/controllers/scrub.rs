@@ -112,6 +112,8 @@ impl ScrubSchedule {
         asked.retain(|stripe, _| served.contains(stripe));
         let ready = asked.iter().find(|(_, from)| **from <= now).map(|(stripe, _)| *stripe);
         if let Some(stripe) = ready {
+            // The scrub must not look finished between the queue and its first step.
+            self.records.lock().entry(stripe).and_modify(|known| known.percent = Some(0));
             asked.remove(&stripe);
             return ready;
         }
@@ -361,6 +363,7 @@ mod tests {
         assert_eq!(next(now + RESUME_DELAY), Some(old));
         scrubs.request(new);
         assert_eq!(next(Instant::now()), Some(new));
+        assert_eq!(scrubs.of(new).percent, Some(0), "a scrub that starts is reported at 0%");
         scrubs.requested.lock().insert(new, now);
         assert_eq!(scrubs.take_next(&BTreeSet::new(), 3600, now), None);
         assert!(
