@@ -184,7 +184,11 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Replica label", "crates/meta/src/replica_label.rs", "VERSION_WITH_TRASH"),
     ("Snapshot label", "crates/meta/src/catalogue/model/snapshot.rs", "LABEL_VERSION"),
     ("Extent table", "crates/io/src/disk/extents/table.rs", "MAGIC"),
-    ("Label of the marker of a striped", "engine/src/revert.rs", "LABEL_VERSION"),
+    (
+        "Label of the marker of a striped",
+        "replica/src/disk_store/state/earmarks.rs",
+        "REVERT_MARKER_VERSION",
+    ),
     (
         "Label of the marker of a restore",
         "crates/meta/src/catalogue/model/marker.rs",

@@ -1,4 +1,4 @@
-//! The placement of new volumes by the [planner](crate::planner), and the questions about placement
+//! The placement of new volumes by the [planner], and the questions about placement
 //! that the catalogue can answer alone.
 
 use crate::{

@@ -62,7 +62,7 @@ pub struct ObservedState {
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
-    /// How long each clone has [awaited its first members](Volume::awaits_first_members).
+    /// How long each clone has awaited its first members.
     pub unstarted_ms: BTreeMap<StripeId, u64>,
     /// The replicas that will not come back in sync, so that only a new replica can take their place.
     pub lost: BTreeSet<ReplicaId>,

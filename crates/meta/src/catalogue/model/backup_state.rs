@@ -26,7 +26,7 @@ pub struct BackupState {
     /// The state that a restore has copied, or in which a standby was promoted.
     pub copied: Option<CopiedState>,
     /// A random number that separates the volume's backups from those of a future that a rollback
-    /// has lost, or 0. It is a part of [`Catalogue::history`](crate::Catalogue::history).
+    /// has lost, or 0. It is a part of the history of its backups.
     pub branch: u64,
     /// See [`Self::stored_epoch`].
     pub epoch_offset: u64,
