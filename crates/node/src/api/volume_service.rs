@@ -256,7 +256,8 @@ fn scrub_status(stripes: &[ScrubRecord]) -> Option<ScrubStatus> {
     let sum = |field: fn(&ScrubRecord) -> u64| stripes.iter().map(field).sum::<u64>();
     let (at_s, blocks) = (stripes.iter().map(|it| it.at_s).min()?, sum(|it| it.blocks));
     let percent = sum(|it| it.percent.unwrap_or(100).into()) / stripes.len() as u64;
-    let awaits_first_result = stripes.iter().any(|it| it.percent.is_some() && it.blocks == 0);
+    let pending = stripes.iter().filter(|it| it.percent.is_some());
+    let awaits_first_result = pending.map(|it| it.blocks).max() == Some(0);
     Some(ScrubStatus {
         percent: stripes.iter().any(|it| it.percent.is_some()).then_some(percent as u8),
         age_s: (blocks > 0 && !awaits_first_result).then(|| now_s().saturating_sub(at_s)),
@@ -314,5 +315,7 @@ mod tests {
         assert!(!has_age(ScrubRecord { percent: Some(0), ..empty }));
         assert!(has_age(empty));
         assert!(has_age(ScrubRecord { percent: Some(0), ..done }));
+        let repeated = [done, empty].map(|it| ScrubRecord { percent: Some(0), ..it });
+        assert!(scrub_status(&repeated).unwrap().age_s.is_some());
     }
 }
