@@ -8,7 +8,7 @@ pub mod restricted;
 use crate::greeting::{self, GREETING_MAX, GreetingError};
 use admission::{AdmissionReply, AdmissionRequest, Applicant};
 use connections::{OpenConnections, TrackedConnection};
-use holdfast_io::net::{Stream, tls};
+use holdfast_io::net::{Segments, Stream, tls};
 use holdfast_trust::{
     Fingerprint, KeyPossessionVerifier, KeyStore, SERVER_NAME, TrustError, check_issuer, key_of,
     now_s,
@@ -201,7 +201,7 @@ impl PeerGate {
         address: &str,
         hello: &Hello,
     ) -> Result<(Stream, NodeId), GreetingError> {
-        self.negotiate(address, hello).await.map(|(stream, node, _)| (stream, node))
+        self.negotiate(address, hello, Segments::Full).await.map(|(stream, node, _)| (stream, node))
     }
 
     /// Like [`dial`](Self::dial), and also returns the connection's protocol version. A node that
@@ -214,8 +214,9 @@ impl PeerGate {
         &self,
         address: &str,
         hello: &Hello,
+        segments: Segments,
     ) -> Result<(Stream, NodeId, u16), GreetingError> {
-        let refused = match self.open(Stream::dial(address), address, hello).await {
+        let refused = match self.open(Stream::dial_with(address, segments), address, hello).await {
             Ok((stream, node)) => return Ok((stream, node, hello.version)),
             Err(refused) => refused,
         };
@@ -230,7 +231,8 @@ impl PeerGate {
             return Err(self.refuse(address, &cause));
         }
         let hello = Hello { version, ..hello.clone() };
-        let (stream, node) = self.open(Stream::dial(address), address, &hello).await?;
+        let (stream, node) =
+            self.open(Stream::dial_with(address, segments), address, &hello).await?;
         Ok((stream, node, version))
     }
 

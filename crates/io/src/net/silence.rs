@@ -46,7 +46,7 @@ fn awaits_ack(info: &libc::tcp_info) -> bool {
     info.tcpi_retransmits > 0 || info.tcpi_probes > 0
 }
 
-fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
+pub(super) fn tcp_info(socket: BorrowedFd<'_>) -> Option<libc::tcp_info> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
     // SAFETY: `info` has room for `len` bytes, and the kernel writes no more than that. The

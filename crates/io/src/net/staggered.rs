@@ -1,5 +1,6 @@
 //! Connects to a host with several addresses, of which some may be silent (RFC 8305).
 
+use super::segments::{self, Segments};
 use std::{io, net::SocketAddr, time::Duration};
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 
@@ -7,15 +8,17 @@ use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Returns the first connection that succeeds, or the last error.
-pub(super) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    if addresses.len() <= 1 {
-        return TcpStream::connect(&addresses[..]).await;
+pub(super) async fn connect(addresses: Vec<SocketAddr>, size: Segments) -> io::Result<TcpStream> {
+    match addresses[..] {
+        [] => return Err(io::Error::new(io::ErrorKind::InvalidInput, "the host has no address")),
+        [only] => return segments::connect(only, size).await,
+        _ => {}
     }
     let mut untried = addresses.into_iter();
     let mut attempts: JoinSet<io::Result<TcpStream>> = JoinSet::new();
     loop {
         if let Some(address) = untried.next() {
-            attempts.spawn(TcpStream::connect(address));
+            attempts.spawn(segments::connect(address, size));
         }
         if let Ok(Some(ended)) = timeout(HEAD_START, attempts.join_next()).await {
             let outcome = ended.map_err(io::Error::other)?;
@@ -45,9 +48,12 @@ mod tests {
         // Linux queues one connection more than the backlog, and ignores further handshakes.
         let _first = TcpStream::connect(silent).await.unwrap();
         let _second = TcpStream::connect(silent).await.unwrap();
-        let connected = timeout(Duration::from_secs(10), connect(vec![silent, refusing, working]));
+        let connected = timeout(
+            Duration::from_secs(10),
+            connect(vec![silent, refusing, working], Segments::Full),
+        );
         assert_eq!(connected.await.unwrap().unwrap().peer_addr().unwrap(), working);
-        let error = connect(vec![refusing, refusing]).await.unwrap_err();
+        let error = connect(vec![refusing, refusing], Segments::Full).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     }
 }

@@ -97,11 +97,19 @@ impl Stream {
     /// # Errors
     /// The OS error of the last attempt, with the address.
     pub async fn dial(address: &str) -> io::Result<Self> {
+        Self::dial_with(address, super::Segments::Full).await
+    }
+
+    /// Like [`Self::dial`], with a choice of the segments' size.
+    ///
+    /// # Errors
+    /// The OS error of the last attempt, with the address.
+    pub async fn dial_with(address: &str, segments: super::Segments) -> io::Result<Self> {
         let named = |error: io::Error| {
             io::Error::new(error.kind(), format!("cannot connect to {address}: {error}"))
         };
         let resolved = super::names::resolve(address).await.map_err(named)?;
-        super::staggered::connect(resolved).await.and_then(Self::tcp).map_err(named)
+        super::staggered::connect(resolved, segments).await.and_then(Self::tcp).map_err(named)
     }
 
     /// Wraps a TCP connection. It disables Nagle's algorithm, and enables keepalive, which detects

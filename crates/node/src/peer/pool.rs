@@ -7,7 +7,7 @@ use super::{
     routes::Routes,
 };
 use bytes::{Buf, Bytes};
-use holdfast_io::net::Stream;
+use holdfast_io::net::{Segments, Stream};
 use holdfast_link::greeting::{self, GreetingError};
 use holdfast_meta::{BoxFuture, FeatureLevel, Transport};
 use holdfast_types::{ClusterId, NodeId};
@@ -38,6 +38,7 @@ pub(crate) struct PeerPool {
     idle: IdleConnections,
     /// See [`Self::for_small_probes`].
     reserved: IdleConnections,
+    segments: Segments,
 }
 
 type IdleConnections = Arc<Mutex<HashMap<String, Vec<IdleConnection>>>>;
@@ -61,13 +62,14 @@ impl PeerPool {
             routes: Arc::default(),
             idle: Arc::default(),
             reserved: Arc::default(),
+            segments: Segments::Full,
         }
     }
 
-    /// A pool whose connections carry nothing large. A wrong MTU ends all the others, and can also
-    /// stop the TLS handshakes of new ones.
+    /// A pool whose connections send only small packets, also in their TLS handshakes. A wrong MTU
+    /// ends all other connections.
     pub(super) fn for_small_probes(&self) -> Self {
-        Self { idle: self.reserved.clone(), ..self.clone() }
+        Self { idle: self.reserved.clone(), segments: Segments::Small, ..self.clone() }
     }
 
     /// The paths to running nodes that fail.
@@ -222,7 +224,7 @@ impl PeerPool {
         let (links, address, (sender, receiver)) =
             (self.clone(), address.to_owned(), oneshot::channel());
         tokio::spawn(async move {
-            let dialled = links.identity.gate.negotiate(&address, &hello).await;
+            let dialled = links.identity.gate.negotiate(&address, &hello, links.segments).await;
             let dialled = dialled.map(|(stream, node, version)| IdleConnection {
                 stream,
                 node,

@@ -114,7 +114,7 @@ fn announce_faults(links: &PeerPool, meta: &MetaGroup, peers: &BTreeMap<NodeId, 
     }
     let question = PeerQuery::Diagnostics(DiagnosticsQuery::AnnouncePathFaults { from, faults });
     for (node, address) in peers.clone() {
-        let (links, question) = (links.clone(), question.clone());
+        let (links, question) = (links.for_small_probes(), question.clone());
         tokio::spawn(async move {
             // The next round repeats an announcement that is lost.
             let _ = links.query(node, &address, &question, ROUND).await;

@@ -283,7 +283,8 @@ async fn the_greeting_refuses_a_member_below_the_level_and_negotiates_with_a_new
         purpose: HelloPurpose::Meta,
     };
     let dial = async |hello: Hello| {
-        let negotiated = gate.negotiate(&other.address, &hello).await;
+        let negotiated =
+            gate.negotiate(&other.address, &hello, holdfast_io::net::Segments::Full).await;
         negotiated.map(|(_, _, version)| version).map_err(|error| error.to_string())
     };
     let member = Some(ClusterId::from_u128(7));

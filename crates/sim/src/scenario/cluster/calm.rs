@@ -17,8 +17,8 @@ use std::ops::Range;
 /// The daemon's default timers.
 pub(super) const LEASE_MS: u64 = 1000;
 pub(super) const SHRINK_AFTER_MS: u64 = 5000;
-/// A replica with a small log sends new credits after every burst. They run the engine, which would
-/// hide a measurement that lasts through the rest.
+/// A replica with a small log sends new credits after every burst. They would run the engine during
+/// its rest.
 const LOG_SEGMENTS: u32 = 32;
 /// The steps of a run. Each is a rest and the burst of requests that ends it.
 const STEPS: u64 = 10;
