@@ -15,10 +15,10 @@ const TOP: &str = "\
 A node (`holdfast node`) takes each setting from its flag, then the environment, then the TOML file named by
 `--config` (or `HOLDFAST_CONFIG`), then its default. An unknown key or an invalid value stops the node at startup,
 with an error that names the file. Where several values are allowed, flag and environment separate them by
-commas, and the file takes a list. Sizes are written as `10GiB`; `10GB`, and `10G` too, are 10 times 1000³ bytes.
+commas, and the file takes a list. [Values](values.md) lists the forms of sizes, durations and addresses.
 
 A number may include its unit, as in `92%`, `2s` or `1GiB`; the file needs quotes around such a value. A switch takes
-`true`, `yes`, `on`, `1` or their opposites. Keys and keywords may be in any case, and spaces around list items are ignored.
+`true`, `yes`, `on`, `1` or their opposites. Keys and keywords may be in any case.
 The node does not expand `~`, variables or wildcards, and refuses a new directory that is written with them.
 
 Configuration, token, key, secret, certificate and export files may be UTF-8 or UTF-16, with or without a byte order mark,
@@ -63,8 +63,7 @@ A node never formats a path where its data is merely not mounted. It recognises 
   that data is gone for good;
 - the file `opened` in the data directory, which says which disk was at which path, for a device that is blank now.
 
-A node whose data directory is not mounted exits. A disk that is missing or unusable fails alone: the node starts, `holdfast disk list`
-shows the disk as `FAILED`, and the node opens it as soon as it is back. `holdfast disk add PATH` formats a replacement at the same path.
+A node whose data directory is not mounted exits. A disk that is [missing or unusable](runbook.md#a-disk-is-missing) fails alone.
 A disk stops the start only at a node's first start, or when the quick start of a single node has no other disk.
 
 A new data directory, disk or log disk must not have a control character in its path. A new disk's directory must be empty; files that appear
