@@ -124,7 +124,7 @@ secure: true
 # nodes do not manage tokens. See docs/kubernetes-security.md.
 tokenSecret: ""
 
-# The sources of the wrapping key, for classes with `encryption: holdfast`. See docs/kubernetes-encryption.md.
+# The sources of the wrapping key, for classes with `encryption: holdfast`. See docs/kubernetes-volumes.md.
 encryption:
   # Your Secret whose entry `keys` has one key on each line. The first key wraps.
   secret: ""

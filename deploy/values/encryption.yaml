@@ -1,4 +1,4 @@
-# A StorageClass whose volumes Holdfast encrypts. Create the Secret first: see docs/kubernetes-encryption.md.
+# A StorageClass whose volumes Holdfast encrypts. Create the Secret first: see docs/kubernetes-volumes.md.
 encryption:
   secret: holdfast-keys
 
