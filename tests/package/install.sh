@@ -34,6 +34,7 @@ if says holdfast systemd-analyze verify $unit holdfast-device@db.service; then f
 systemd-analyze security --offline=true --threshold=25 $unit | tail -1
 [[ -s /usr/share/holdfast/alerts.yaml && -s /usr/share/holdfast/dashboard.json ]] || fail "the monitoring files are missing"
 says man1/holdfast-volume-create.1.gz dpkg --listfiles holdfast || fail "the man pages are missing"
+says doc/holdfast/guide/install.md dpkg --listfiles holdfast || fail "the guide is missing"
 
 chown holdfast /dev/spare
 for disk in /dev/spare $HOLDFAST_DATA_DIR/disk; do

@@ -4,6 +4,8 @@
 
 #[path = "docs/destructive_calls.rs"]
 mod destructive_calls;
+#[path = "docs/manual.rs"]
+mod manual;
 #[path = "docs/waits.rs"]
 mod waits;
 
@@ -118,7 +120,8 @@ fn pages(dir: &str) -> Vec<PathBuf> {
 
 #[test]
 fn the_indexes_list_every_page() {
-    for (index, dir) in [("docs", "docs"), ("docs", "docs/development"), ("docs/adr", "docs/adr")] {
+    let manual = ["docs", "docs/guide", "docs/development"].map(|dir| ("docs", dir));
+    for (index, dir) in manual.into_iter().chain([("docs/adr", "docs/adr")]) {
         let index = root().join(index);
         let text = fs::read_to_string(index.join("README.md")).unwrap();
         for page in pages(dir) {
@@ -158,7 +161,7 @@ fn every_process_test_of_the_default_run_exists() {
 #[test]
 fn every_dependency_has_its_reason() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let reasons = fs::read_to_string(root().join("docs/dependencies.md")).unwrap();
+    let reasons = fs::read_to_string(root().join("docs/development/dependencies.md")).unwrap();
     let section = manifest.split("[workspace.dependencies]").nth(1).unwrap();
     let section = section.split("\n[").next().unwrap();
     let names = section.lines().filter_map(|line| line.split_once(" = ")).map(|(name, _)| name);
@@ -169,7 +172,10 @@ fn every_dependency_has_its_reason() {
         .flat_map(|row| row.split('`').step_by(2))
         .filter(|name| name.starts_with(|first: char| first.is_ascii_lowercase()))
         .collect();
-    assert_eq!(named, used, "docs/dependencies.md (left) differs from Cargo.toml (right)");
+    assert_eq!(
+        named, used,
+        "docs/development/dependencies.md (left) differs from Cargo.toml (right)"
+    );
 }
 
 /// For each format: how its rows in `docs/format.md` begin, and the file and the name of the

@@ -11,10 +11,10 @@ finish() {
 }
 trap finish EXIT
 
-# page N: prints the Nth shell block of docs/hosts.md, without apt commands and with a smaller
+# page NAME N: prints the Nth shell block of docs/NAME.md, without apt commands and with a smaller
 # volume.
 page() {
-    awk -v n="$1" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/hosts.md" |
+    awk -v n="$2" '/^```/ { on = /sh$/ && ++seen == n; next } on' "$here/../../docs/$1.md" |
         sed '/^apt /d; s/100GiB/1GiB/'
 }
 

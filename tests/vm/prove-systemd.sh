@@ -1,5 +1,5 @@
 #!/bin/bash
-# Follows docs/hosts.md on a fresh Debian in QEMU, with the Debian package. It then injects
+# Follows docs/guide on a fresh Debian in QEMU, with the Debian package. It then injects
 # restarts, kills and power cuts while PostgreSQL runs. The two other nodes run on the host. Needs
 # root, cargo-deb, psql and qemu-system-x86_64.
 #   debian.sh DIR && prove-systemd.sh PATH/TO/holdfast DIR [nbd|fuse]
@@ -65,16 +65,16 @@ kernel_is_quiet() {
     fi
 }
 
-say "a fresh machine is set up as in docs/hosts.md"
+say "a fresh machine is set up as in docs/guide"
 mkdir "$work/files"
 "$here/../package/build" "$program" "$work/files/holdfast_test.deb"
 make_machine "$debian/root" "$work/files"
 power_on
 start_others
 [ "$kind" = nbd ] || guest 'echo "install nbd /bin/false" >/etc/modprobe.d/nbd.conf'
-guest "$(page 1)" >"$work/page.log"
+guest "$(page guide/install 1)" >"$work/page.log"
 soon thrice 'node[123]' holdfast disk list
-guest "$(page 2)" >>"$work/page.log"
+guest "$(page guide/install 2; page guide/database 1; page guide/database 2)" >>"$work/page.log"
 says " $kind .*/srv/db" guest 'holdfast device list' || fail "no device of kind $kind"
 guest "pg_conftool set listen_addresses '*'
     echo 'host all all 10.0.0.0/24 trust' >>/etc/postgresql/15/main/pg_hba.conf
