@@ -1,4 +1,4 @@
-//! Deltas: the blocks in which a slot differs from its chunk (ADR 0095).
+//! Deltas: the blocks in which a slot differs from its chunk (ADR 0054).
 //!
 //! ```text
 //! delta   hash of the resulting slot 16 │ mask u16 │ for each bit: place in the chunk u8 │ reference

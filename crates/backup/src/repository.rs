@@ -2,7 +2,7 @@
 //!
 //! Creating the next root with a conditional write is the only commit. A writer that has paused could
 //! create a root that the collector has deleted since, so every writer confirms that its number is
-//! too recent for that (ADR 0094).
+//! too recent for that (ADR 0054).
 
 mod fallback;
 mod pruning;

@@ -169,7 +169,7 @@ pub struct SourceMaps {
     pub reverts: Vec<Revert>,
 }
 
-/// A revert, which is remembered after its snapshot is deleted (ADR 0087).
+/// A revert, which is remembered after its snapshot is deleted (ADR 0014).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revert {
     /// The LSN of the revert's record.

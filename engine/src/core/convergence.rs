@@ -1,4 +1,4 @@
-//! Makes a catch-up converge, or gives up on it (ADR 0071).
+//! Makes a catch-up converge, or gives up on it (ADR 0014).
 //!
 //! A member that is exactly as fast as the others never gains on a client that saturates them. The
 //! engine therefore compares the member's progress with the log's in *rounds*, and limits the

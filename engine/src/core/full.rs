@@ -19,7 +19,7 @@ impl Members {
 
     /// Returns a smaller set of only the streaming members, if they lack a quorum that only full
     /// members could complete. The streaming and the full members together must be a majority, so
-    /// that every majority learns of the new set (ADR 0027).
+    /// that every majority learns of the new set (ADR 0024).
     pub(super) fn set_without_full(
         &self,
         set: &ReplicaSet,

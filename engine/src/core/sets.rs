@@ -15,7 +15,7 @@
 //! - A healthy member that is marked as leaving is removed once enough others are in the set.
 //!
 //! No set has two members on one node, because losing that node would cost two votes. A learner
-//! therefore replaces the leaving member on its node in a single change (ADR 0040).
+//! therefore replaces the leaving member on its node in a single change (ADR 0028).
 //!
 //! At `min_replicas`, an absent member stays in the set unless a learner is ready to take its place.
 //! A lost member or one with a damaged log never stays, because it can be rebuilt only outside the

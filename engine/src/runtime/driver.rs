@@ -197,7 +197,7 @@ impl ShardState {
     /// Returns whether busy polling may help: at most one operation other than reads is in flight.
     /// With more writes in flight, sleeping produces larger batches. A shard without engines does
     /// not poll if a log needs flushes: it mostly waits for that log, and a flush outlasts the
-    /// polling period (ADR 0059).
+    /// polling period (ADR 0036).
     fn may_benefit_from_polling(&self) -> bool {
         let core = self.core.borrow();
         let reads: usize =

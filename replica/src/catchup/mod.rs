@@ -20,7 +20,7 @@
 //!
 //! The catch-up ends when the engine's window can take over or the source has no more records, and
 //! everything fetched is on stable storage. If the window has moved on by then, the engine orders
-//! another catch-up (ADR 0071).
+//! another catch-up (ADR 0014).
 //!
 //! A source with snapshots lists its maps. The replica then repeats *Planning*, *Filling* and
 //! *Jumping* for each frozen map that it lacks, and last for the head (ADR 0052).

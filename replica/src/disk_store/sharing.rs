@@ -39,7 +39,7 @@ struct PartActivity {
     is_applying: bool,
 }
 
-/// The loads on all parts of a drive (ADR 0112). A part locks them for a report or a tick, and never
+/// The loads on all parts of a drive (ADR 0099). A part locks them for a report or a tick, and never
 /// for a request.
 #[derive(Debug, Default)]
 pub(crate) struct DriveLoads {

@@ -1,5 +1,5 @@
 //! Gathers the free slots of a raw device's part into whole extents, which `reclaim` can return to the
-//! other parts (ADR 0112).
+//! other parts (ADR 0099).
 //!
 //! A compaction chooses a *boundary*, and scans all heads as `fold` does. Apply passes then copy each
 //! unshared slot above the boundary to a free slot below it. That is the copy-on-write of a shared

@@ -81,7 +81,7 @@ const FLAGS_END: u32 = 128;
 const _: () = assert!(holdfast_wire::snapshot::SNAPSHOT_LABEL_BYTES_MAX <= REPLICA_LABEL_BYTES_MAX);
 
 /// How far the slots of a replica that was reset may be ahead of its log. An interrupted apply pass
-/// may have overwritten them with records that the log then lost (ADR 0087).
+/// may have overwritten them with records that the log then lost (ADR 0014).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Torn {
     #[default]

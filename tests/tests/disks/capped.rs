@@ -1,4 +1,4 @@
-//! Drives with a cap on requests, like those of a cloud (ADRs 0112 and 0113).
+//! Drives with a cap on requests, like those of a cloud (ADRs 0037 and 0099).
 
 use super::divided::{fio, serve, start_on};
 use crate::support::qemu_io;

@@ -1,4 +1,4 @@
-//! The memory of a node with a large, divided drive (ADR 0112).
+//! The memory of a node with a large, divided drive (ADR 0099).
 
 use super::divided::{fio, serve, start_on};
 use crate::support::qemu_io;

@@ -1,4 +1,4 @@
-//! The requests for a protected volume do not grow with the age of its bucket (ADR 0094).
+//! The requests for a protected volume do not grow with the age of its bucket (ADR 0054).
 
 use super::{
     bucket::Bucket,

@@ -1,4 +1,4 @@
-//! Backups of small writes (ADR 0095).
+//! Backups of small writes (ADR 0054).
 
 use super::{
     bucket::Bucket,

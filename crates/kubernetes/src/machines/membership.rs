@@ -1,5 +1,5 @@
 //! Decides when the node of a departed machine leaves the cluster, and how a machine returns
-//! (ADR 0096). This module does no I/O.
+//! (ADR 0081). This module does no I/O.
 //!
 //! All waiting times count on this controller's own clock, so a restart begins them again.
 

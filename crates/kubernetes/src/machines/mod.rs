@@ -1,4 +1,4 @@
-//! Follows machines as they are drained, deleted and reinstalled (ADRs 0081 and 0096).
+//! Follows machines as they are drained, deleted and reinstalled (ADR 0081).
 //!
 //! [`drain`], [`budget`], [`membership`], [`scheduling_state`] and [`roster`] decide, and do no I/O.
 //! This module and [`guards`] observe the cluster and apply those decisions.

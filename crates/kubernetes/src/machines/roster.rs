@@ -1,5 +1,5 @@
 //! The ConfigMap through which machines and the controller agree on who runs which node, and the
-//! machine's side of that exchange (ADR 0096). This module does no I/O.
+//! machine's side of that exchange (ADR 0081). This module does no I/O.
 //!
 //! A machine writes only the report under its own name. The controller mirrors the catalogue.
 

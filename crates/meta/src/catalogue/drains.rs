@@ -1,4 +1,4 @@
-//! Draining disks, and moves of replicas between the disks of one node (ADR 0040).
+//! Draining disks, and moves of replicas between the disks of one node (ADR 0028).
 
 use super::{Catalogue, ReplicaMember};
 use crate::{CommandOutcome, FeatureLevel, Rejected};

@@ -1,4 +1,4 @@
-//! Decides when a replica that its volume no longer lists may be deleted (ADR 0042).
+//! Decides when a replica that its volume no longer lists may be deleted (ADR 0101).
 //!
 //! The catalogue alone is not enough: it records that the replica was superseded, but the replicas
 //! that superseded it may have been lost since. So the node first asks the volume's members what

@@ -12,7 +12,7 @@
 //!
 //! `engines` plans engine moves. `pass` asks the [planner](crate::planner) for all disks, and marks a
 //! few badly placed replicas at a time, which are then treated like those on a draining node. A
-//! replica may also be replaced on another disk of its own node (ADR 0040). `obstacles` handles the
+//! replica may also be replaced on another disk of its own node (ADR 0028). `obstacles` handles the
 //! replicas that stand in the way of a repair.
 
 mod adapter;

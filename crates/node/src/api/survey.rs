@@ -1,6 +1,5 @@
 //! The periodic health survey. It tracks when conditions began, detects stalled tasks, records
-//! events, and caches cluster-wide metrics so that a scrape queries no other node (ADRs 0057 and
-//! 0072).
+//! events, and caches cluster-wide metrics so that a scrape queries no other node (ADR 0072).
 
 mod provisioning;
 mod tasks;

@@ -1,4 +1,4 @@
-//! The time for decisions that a wrong wall clock must not make (ADR 0092).
+//! The time for decisions that a wrong wall clock must not make (ADR 0088).
 //!
 //! The median of the nodes' clocks outvotes one that is wrong, and the monotonic clock outlasts a
 //! short step of all of them.

@@ -1,5 +1,5 @@
 //! The date for new tokens and client certificates. Adding a grant deletes expired ones, so that date
-//! must not come from one node's wall clock (ADR 0042).
+//! must not come from one node's wall clock (ADR 0088).
 
 use super::Security;
 use crate::clock::now_s;

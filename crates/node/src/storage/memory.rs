@@ -1,4 +1,4 @@
-//! Divides the node's memory budget, which is the limit of its cgroup or machine (ADR 0112).
+//! Divides the node's memory budget, which is the limit of its cgroup or machine (ADR 0099).
 //!
 //! Each use has a fixed fraction, however many shards, drives and parts divide it. The rest is for the
 //! control plane, and for records that remote replicas have not acknowledged.

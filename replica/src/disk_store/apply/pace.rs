@@ -9,7 +9,7 @@
 //!
 //! On a disk that needs flushes, the pass and the WAL *alternate*: a group of apply writes follows
 //! each frame, and the next frame follows that group. Entries would queue behind those writes
-//! anyway, and so they share one frame and one flush (ADR 0058).
+//! anyway, and so they share one frame and one flush (ADR 0037).
 
 use crate::disk_store::{
     apply::log_migration::LogMigration,

@@ -1,4 +1,4 @@
-//! Moves scattered blocks from the WAL to their slots in *log order* (ADR 0058).
+//! Moves scattered blocks from the WAL to their slots in *log order* (ADR 0020).
 //!
 //! The blocks of one slot lie far apart in the WAL, so applying slot by slot takes a read for each
 //! block. A slot that is overwritten in place is therefore only planned when its turn comes. Once

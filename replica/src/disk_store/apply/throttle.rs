@@ -1,4 +1,4 @@
-//! Paces writers by the progress of the apply pass (ADR 0113).
+//! Paces writers by the progress of the apply pass (ADR 0037).
 //!
 //! A pass frees its part of the WAL only with its last checkpoint. The space that is free at its cut
 //! must therefore last until then, and is released to writers in proportion to the work done.

@@ -1,4 +1,4 @@
-//! The calls that keep unapplied records within the node's memory budget (ADR 0112).
+//! The calls that keep unapplied records within the node's memory budget (ADR 0099).
 
 use crate::disk_store::{DiskStore, DiskStoreError};
 use holdfast_io::{Disk, IoQueue};

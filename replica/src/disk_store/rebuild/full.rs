@@ -1,4 +1,4 @@
-//! Frees space on a sink whose catch-up does not fit its disk (ADRs 0070 and 0087).
+//! Frees space on a sink whose catch-up does not fit its disk (ADRs 0014 and 0070).
 
 use crate::disk_store::{
     api::FillError,

@@ -1,4 +1,4 @@
-//! Lets the new replica of a clone share data with a lagging replica of its origin (ADR 0087).
+//! Lets the new replica of a clone share data with a lagging replica of its origin (ADR 0014).
 //!
 //! That replica lacks the snapshot that the clone starts from, but its head is an earlier state of
 //! it. The head is therefore frozen as a hidden map, and only the rest of the snapshot is fetched.

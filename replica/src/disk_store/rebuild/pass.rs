@@ -4,7 +4,7 @@
 //! The log does not move until the last pass. The frozen maps of an abandoned catch-up are therefore
 //! ahead of the log, and stay valid. Its staging head is discarded.
 //!
-//! A head that is filled from a source with a newer revert is *crossing* that revert (ADR 0087).
+//! A head that is filled from a source with a newer revert is *crossing* that revert (ADR 0014).
 //! The records in between no longer fit the head, and may name snapshots that the catch-up skips.
 //! The replica therefore rejects records, and sources that have not applied the revert, until its
 //! log has jumped. The checkpoint that stores the first change to the head also stores this state.

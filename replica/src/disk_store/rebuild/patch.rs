@@ -1,4 +1,4 @@
-//! Stores *patches*, the fetched slots of which a source sent only the changed blocks (ADR 0071).
+//! Stores *patches*, the fetched slots of which a source sent only the changed blocks (ADR 0014).
 //!
 //! A patch is written in place without the WAL, so a crash can leave its blocks at odds with the
 //! map. Two rules make that harmless:

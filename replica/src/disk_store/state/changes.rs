@@ -1,4 +1,4 @@
-//! Changed block tracking on a catch-up source (ADR 0071).
+//! Changed block tracking on a catch-up source (ADR 0014).
 //!
 //! A map records only the LSN of each 64 KiB slot. While a replica is a source, it also remembers
 //! which blocks its records change, so that the sink's next pass costs no more than those writes.

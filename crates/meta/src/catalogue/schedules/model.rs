@@ -137,7 +137,7 @@ impl Volume {
 
     /// Whether the commit that adds an item also deletes the oldest. Otherwise a controller decides
     /// afterwards what has expired, because that depends on dates, or because a wrong clock may
-    /// have caused the run (ADR 0092).
+    /// have caused the run (ADR 0088).
     #[must_use]
     pub fn expires_by_count(&self, key: &ScheduleKey) -> bool {
         self.keeps_only_a_count(key)

@@ -1,4 +1,4 @@
-//! Offers the [gate] the replicas on this node that their volumes no longer list (ADR 0042).
+//! Offers the [gate] the replicas on this node that their volumes no longer list (ADR 0101).
 
 use super::{
     Reconciler,

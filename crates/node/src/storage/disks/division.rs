@@ -1,4 +1,4 @@
-//! Decides how many shards serve a new drive (ADR 0112). It stays whole unless the operator asks for
+//! Decides how many shards serve a new drive (ADR 0099). It stays whole unless the operator asks for
 //! more, because nothing that the kernel reports shows whether several logs pay.
 
 use super::{CandidateDisk, DiskSize};
