@@ -7,19 +7,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The README's section for the quick start. On the other pages, all sections are run but the following.
+/// The README's section for the quick start. On the other pages, all are run but those below.
 const FIRST: &str = "A first session";
 const AFTER_STOP: &str = "Look inside";
 /// These need systemd and further machines (see `tests/vm`), or minutes of load.
-const NOT_RUN: [&str; 4] =
-    ["Start the nodes", "Measure the cluster", "Install PostgreSQL", "Fail over to another machine"];
+const NOT_RUN: [&str; 4] = [
+    "Start the nodes",
+    "Measure the cluster",
+    "Install PostgreSQL",
+    "Fail over to another machine",
+];
 
 /// What takes the place of the guide's large volume, its bucket and its systemd unit.
 const STAND_INS: [(&str, &str); 4] = [
     ("100GiB", "256MiB"),
     ("s3://my-bucket/holdfast --region eu-west-1", "file://$PWD/bucket"),
     ("/etc/holdfast/device/db.conf", "db.conf"),
-    ("systemctl enable --now holdfast-device@db", "holdfast device attach db $(cut -d= -f2 db.conf)"),
+    (
+        "systemctl enable --now holdfast-device@db",
+        "holdfast device attach db $(cut -d= -f2 db.conf)",
+    ),
 ];
 
 /// A command with one of these would change the host, or connect to another one.
@@ -64,7 +71,10 @@ fn run(while_running: &str, after_stop: &str) {
     let options = Options::three(dir.path().join("holdfast-data")).with_small_log();
     let (mut daemon, _) = Daemon::start(&options).unwrap();
     let run = |script: String| {
-        assert!(!FORBIDDEN.iter().any(|&it| script.contains(it)), "a stand-in is missing: {script}");
+        assert!(
+            !FORBIDDEN.iter().any(|&it| script.contains(it)),
+            "a stand-in is missing: {script}"
+        );
         let mut shell = command!("timeout", "240", "unshare", "--mount", "bash", "-exc", script);
         tools::succeed(shell.current_dir(dir.path())).unwrap();
     };

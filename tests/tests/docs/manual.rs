@@ -45,7 +45,8 @@ fn every_linked_heading_exists() {
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         let local = links.filter(|link| !link.contains("://"));
         for (file, anchor) in local.filter_map(|link| link.split_once('#')) {
-            let page = if file.is_empty() { document.clone() } else { document.with_file_name(file) };
+            let page =
+                if file.is_empty() { document.clone() } else { document.with_file_name(file) };
             checked += 1;
             if !has_anchor(&page, anchor) {
                 dead.push(format!("{}: {file}#{anchor}", document.display()));
@@ -54,4 +55,39 @@ fn every_linked_heading_exists() {
     }
     assert!(checked > 100, "no links were found");
     assert!(dead.is_empty(), "{dead:#?}");
+}
+
+/// The phrases of a text that speak of a feature level or an earlier release.
+fn history_in(text: &str) -> Vec<String> {
+    let text = text.to_lowercase();
+    let words = text.split(|it: char| it.is_whitespace() || it == ']');
+    let words = words.map(|word| word.trim_matches(|it: char| !it.is_alphanumeric()));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).chain([""; 3]).collect();
+    let is_history = |phrase: &[&str]| match *phrase {
+        ["feature", "level" | "levels", ..]
+        | ["old" | "older" | "earlier" | "previous", "release" | "releases", ..] => true,
+        ["level", number, ..] => number.parse::<u8>().is_ok(),
+        // A number with a unit is not a version.
+        [_, "s" | "ms" | "times", ..] | [_, "to", _, "s" | "ms"] => false,
+        [word, ..] => matches!(word.as_bytes(), [b'0', b'.', b'1'..=b'9']),
+        [] => false,
+    };
+    words.windows(4).filter(|&phrase| is_history(phrase)).map(|phrase| phrase.join(" ")).collect()
+}
+
+#[test]
+fn only_the_pages_on_upgrades_and_formats_speak_of_levels_and_old_releases() {
+    for text in ["It needs [feature\nlevel](upgrading.md) 4.", "below level 7", "Nodes of 0.5."] {
+        assert_eq!(history_in(text).len(), 1, "{text}");
+    }
+    let indexes = vec![root().join("README.md"), root().join("docs/README.md")];
+    let mut manual = [pages("docs"), pages("docs/guide"), indexes].concat();
+    manual.retain(|page| !page.ends_with("upgrading.md") && !page.ends_with("format.md"));
+    for page in manual {
+        let text = fs::read_to_string(&page).unwrap();
+        // The generated table of settings has to describe this flag.
+        let lines = text.split_inclusive('\n').filter(|it| !it.starts_with("| `--feature-level "));
+        let found = history_in(&lines.collect::<String>());
+        assert!(found.is_empty(), "move to docs/upgrading.md from {}: {found:?}", page.display());
+    }
 }
