@@ -184,6 +184,11 @@ fn read(arg: &Arg, text: &str) -> Result<String, String> {
         let text = found.get_one::<String>("value").unwrap();
         return holdfast_values::time::resolve(text, None, || None).map(|it| it.0.to_string());
     }
+    if value_name(arg) == "VOLUME|LABELS"
+        && let Ok(Some(text)) = found.try_get_one::<String>("value")
+    {
+        return text.parse::<Scope>().map(|it| format!("{:?}", it.selector));
+    }
     macro_rules! format_as {
         ($($Type:ty $(=> $field:ident)?),*) => {$(
             if let Ok(Some(value)) = found.try_get_one::<$Type>("value") {

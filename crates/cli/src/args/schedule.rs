@@ -35,8 +35,9 @@ pub(crate) enum ScheduleCommand<T: Args> {
     /// Remove a schedule. Its snapshots and backups stay.
     Remove {
         /// The volume, or the labels that the schedule selects.
+        // This is parsed later, because a stored selector can have a form that `Scope` refuses.
         #[arg(value_name = "VOLUME|LABELS")]
-        scope: Scope,
+        scope: String,
         /// The schedule.
         name: String,
         #[command(flatten)]

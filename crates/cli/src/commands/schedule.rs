@@ -66,7 +66,15 @@ pub(super) async fn run<T: clap::Args>(
             show(&found, call.output, |found| table(action, found))
         }
         ScheduleCommand::Remove { scope, name, api } => {
-            remove(&api.client().await?, action, scope, name).await
+            let client = api.client().await?;
+            let scope = match scope.parse::<Scope>() {
+                Ok(parsed) => parsed,
+                Err(cause) => match stored_selector(&client, action, scope, name).await? {
+                    Some(selector) => Scope { volume: None, selector, typed: scope.clone() },
+                    None => return Err(Failure::usage(cause)),
+                },
+            };
+            remove(&client, action, &scope, name).await
         }
     }
 }
@@ -176,13 +184,23 @@ async fn selector_to_set(
     scope: &Scope,
     name: &str,
 ) -> Result<Selector, Failure> {
-    let is_typed = |labels: &Selector| selector::is_literally(&scope.typed, labels);
-    if scope.volume.is_some() || is_typed(&scope.selector) {
+    if scope.volume.is_some() || selector::is_literally(&scope.typed, &scope.selector) {
         return Ok(scope.selector.clone());
     }
+    let stored = stored_selector(client, action, &scope.typed, name).await?;
+    Ok(stored.unwrap_or_else(|| scope.selector.clone()))
+}
+
+/// The selector of the schedule `name`, if `typed` spells it out literally.
+async fn stored_selector(
+    client: &Client,
+    action: ScheduleAction,
+    typed: &str,
+    name: &str,
+) -> Result<Option<Selector>, Failure> {
     let mut all = list(client, action).await?.into_iter();
-    let stored = all.find(|it| it.name == name && is_typed(&it.options.selector));
-    Ok(stored.map_or_else(|| scope.selector.clone(), |it| it.options.selector))
+    let stored = all.find(|it| it.volume.is_empty() && it.name == name);
+    Ok(stored.map(|it| it.options.selector).filter(|it| selector::is_literally(typed, it)))
 }
 
 fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {

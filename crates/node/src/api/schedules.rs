@@ -239,8 +239,17 @@ pub(super) fn last_success_ms(
     }
 }
 
-/// Warns if a schedule with a selector applies to no volume.
+/// Warns if a schedule with a selector applies to no volume, or cannot apply to newly labelled ones.
 fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) -> Option<String> {
+    let (name, labels) = (&key.1, selector::show(&spec.options.selector));
+    let is_padded = |text: &str| trim(text) != text;
+    if spec.options.selector.iter().any(|(key, value)| is_padded(key) || is_padded(value)) {
+        return Some(format!(
+            "schedule {name} selects no volume that a command labels now, because the spaces in \
+             {labels:?} are part of its stored labels; remove the schedule, set it again, and label \
+             its volumes again"
+        ));
+    }
     let mut cause = "none has";
     for volume in catalogue.volumes() {
         if spec.options.selector.iter().all(|(key, value)| volume.labels.get(key) == Some(value)) {
@@ -251,7 +260,6 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
             }
         }
     }
-    let (name, labels) = (&key.1, selector::show(&spec.options.selector));
     Some(format!(
         "schedule {name} selects no volume, because {cause} the labels {labels:?}; give a volume \
          these labels, or remove the schedule and set it with other labels"
