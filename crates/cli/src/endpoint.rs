@@ -40,19 +40,22 @@ impl FromStr for Endpoint {
             return Ok(of(None));
         }
         let path = text.strip_prefix("unix:").unwrap_or(text);
-        if text.starts_with("unix:") || (path.contains('/') && !text.contains("://")) {
+        let bare = text.strip_prefix("http://").or(text.strip_prefix("https://")).unwrap_or(text);
+        let address = holdfast_values::address::endpoint(bare.trim_end_matches('/'));
+        let is_path = address.is_err() && path.contains('/') && !text.contains("://");
+        if text.starts_with("unix:") || is_path {
             let path = path.strip_prefix("//").unwrap_or(path);
             if path.is_empty() {
                 return Err("unix: needs a path, such as unix:/run/holdfast/api.sock".to_owned());
             }
             return Ok(of(Some(ApiEndpoint::Unix(path.into()))));
         }
-        let address =
-            text.strip_prefix("http://").or(text.strip_prefix("https://")).unwrap_or(text);
-        let target = address.parse().ok().filter(|_| !address.contains("://"));
-        target.map(|target| of(Some(target))).ok_or_else(|| {
-            format!("{text:?} is not an API address; use http://HOST:PORT or the path of a socket")
-        })
+        match address {
+            Ok(address) => Ok(of(Some(ApiEndpoint::Tcp(address)))),
+            Err(cause) => {
+                Err(format!("{cause}; the API takes http://HOST:PORT or the path of a socket"))
+            }
+        }
     }
 }
 
@@ -168,10 +171,15 @@ mod tests {
         }
         assert_eq!(parsed("data/api.sock"), Ok(Some(ApiEndpoint::Unix("data/api.sock".into()))));
         assert_eq!(parsed("none"), Ok(None));
-        for tcp in ["n1:10829", "http://n1:10829", "http://n1:10829/", "https://n1:10829"] {
+        for tcp in
+            ["n1:10829", "n1:10829/", "http://n1:10829", "http://n1:10829/", "https://n1:10829"]
+        {
             assert_eq!(parsed(tcp), Ok(Some(ApiEndpoint::Tcp("n1:10829".into()))), "{tcp}");
         }
-        for bad in ["", "unix:", "n1", "ftp://x", ":1"] {
+        for released in ["::1:7", "[fe80::1%2]:7", "127.0.0.1:0"] {
+            assert_eq!(parsed(released), Ok(Some(ApiEndpoint::Tcp(released.into()))));
+        }
+        for bad in ["", "unix:", "n1", "ftp://x", ":1", "n1:7,n2:7"] {
             assert!(parsed(bad).is_err(), "{bad}: {:?}", parsed(bad));
         }
     }

@@ -1,13 +1,15 @@
 //! Reads settings from the environment. A node and its clients use the same variable names, often
 //! in the same shell.
 
-use crate::args::typed;
 use clap::{
     Arg, ArgAction, ArgMatches, Command,
     builder::Resettable,
     error::{ContextKind, ContextValue, Error},
 };
-use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process};
+use holdfast_values::switch;
+use std::{
+    any::TypeId, env, ffi::OsString, io, os::unix::process::CommandExt as _, path::Path, process,
+};
 
 /// Begins the name of every variable that is a setting.
 const PREFIX: &str = "HOLDFAST_";
@@ -52,7 +54,10 @@ pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches
 /// The command with keywords in any case, and with the usual spellings of true and false.
 fn lenient(command: Command) -> Command {
     let command = command.mut_args(|arg| match arg.get_action() {
-        ArgAction::SetTrue => arg.value_parser(typed::switch),
+        ArgAction::SetTrue => arg.value_parser(switch),
+        ArgAction::Set if arg.get_value_parser().type_id() == TypeId::of::<bool>() => {
+            arg.value_parser(switch)
+        }
         action if action.takes_values() => arg.ignore_case(true),
         _ => arg,
     });
@@ -103,4 +108,29 @@ pub(crate) fn source_of(error: &Error, typed: &[OsString]) -> Option<String> {
     let mut all = env::vars_os().filter(|(name, _)| named(name));
     let found = all.find(|(_, held)| held.to_str().is_some_and(holds));
     found.map(|(name, _)| name.to_string_lossy().into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory as _;
+
+    fn read(line: &str) -> Result<ArgMatches, Error> {
+        let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+        matches(crate::args::Cli::command(), &words)
+    }
+
+    #[test]
+    fn flags_take_the_usual_spellings_of_true_and_false() {
+        let found = read("holdfast volume place a --local True --reserve no").unwrap();
+        let place = found.subcommand().unwrap().1.subcommand().unwrap().1;
+        assert_eq!(place.get_one::<bool>("local"), Some(&true));
+        assert_eq!(place.get_one::<bool>("reserve"), Some(&false));
+    }
+
+    #[test]
+    fn an_empty_path_in_a_list_is_not_called_a_missing_value() {
+        let error = read("holdfast node --disk /a,").unwrap_err().to_string();
+        assert!(error.contains("write a list"), "{error}");
+    }
 }

@@ -103,25 +103,13 @@ impl Parameters {
                 self.qos.burst_seconds = Some(quantity(name, value, duration::seconds)?)
             }
             "weight" => self.qos.weight = Some(number(name, value)?),
-            "crossZoneReads" => {
-                let allowed = value.parse().map_err(|_| refused(name, value, "true or false"))?;
-                self.qos.cross_zone_reads = Some(allowed);
-            }
-            "reserve" => {
-                self.reserve =
-                    Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
-            }
-            "local" => {
-                self.local = Some(value.parse().map_err(|_| refused(name, value, "true or false"))?)
-            }
+            "crossZoneReads" => self.qos.cross_zone_reads = Some(switch(name, value)?),
+            "reserve" => self.reserve = Some(switch(name, value)?),
+            "local" => self.local = Some(switch(name, value)?),
             "tags" => self.tags = Some(list::tags(value).into_iter().collect()),
-            "zones" => {
-                self.zones = Some(match value {
-                    "soft" => ZoneRule::Soft,
-                    "hard" => ZoneRule::Hard,
-                    _ => return Err(refused(name, value, "soft or hard")),
-                });
-            }
+            "zones" if is_keyword(value, "soft") => self.zones = Some(ZoneRule::Soft),
+            "zones" if is_keyword(value, "hard") => self.zones = Some(ZoneRule::Hard),
+            "zones" => return Err(refused(name, value, "soft or hard")),
             _ => return Ok(false),
         }
         Ok(true)
@@ -235,6 +223,10 @@ pub(crate) fn is_luks(context: &HashMap<String, String>) -> Result<bool, Status>
     Ok(Encryption::of(context)? == Encryption::Luks)
 }
 
+fn switch(name: &str, value: &str) -> Result<bool, Status> {
+    holdfast_values::switch(value).map_err(|_| refused(name, value, "true or false"))
+}
+
 fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
     value.trim().parse().map_err(|_| refused(name, value, "a number"))
 }
@@ -277,6 +269,9 @@ mod tests {
     fn parameters_are_read_as_people_type_them() {
         for (name, typed, plain, wrong, cause) in [
             ("maxBandwidth", " 100 MiB/s\n", "100Mi", "1Gbit", "not bits"),
+            ("local", "True", "true", "maybe", "true or false"),
+            ("reserve", "no\n", "false", "", "true or false"),
+            ("zones", "Hard ", "hard", "strict", "soft or hard"),
             ("blockSize", "4Ki", "4096", "4,096", "comma"),
             ("burstSeconds", "1 Min", "60", "1M", "minutes or months"),
             ("protectionRetention", "7 Days", "7d", "7", "unit"),
@@ -306,7 +301,7 @@ mod tests {
             ("replicas", "two"),
             ("zones", "some"),
             ("blockSize", ""),
-            ("local", "yes"),
+            ("local", "best-effort"),
             ("snapshotSchedules", "hourly=1h/1001"),
             ("encryption", "true"),
         ] {

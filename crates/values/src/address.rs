@@ -50,6 +50,17 @@ pub fn host_and_port(text: &str) -> Result<String, String> {
     }
 }
 
+/// Like [`host_and_port`], for the fields in which releases also accepted an IP address without
+/// brackets, with a scope, or with port 0.
+pub fn endpoint(text: &str) -> Result<String, String> {
+    let is_ip_and_port = trim(text).rsplit_once(':').is_some_and(|(host, port)| {
+        let host = in_brackets(host).unwrap_or(host);
+        let unscoped = host.split_once('%').map_or(host, |(address, _)| address);
+        ip(unscoped).is_ok() && port.parse::<u16>().is_ok()
+    });
+    if is_ip_and_port { Ok(trim(text).to_owned()) } else { host_and_port(text) }
+}
+
 fn split(text: &str) -> Result<(&str, u16), &'static str> {
     let text = trim(text);
     if text.contains('/') {

@@ -30,6 +30,15 @@ pub fn is_keyword(text: &str, keyword: &str) -> bool {
     trim(text).eq_ignore_ascii_case(keyword)
 }
 
+/// Parses the usual spellings of true and false.
+pub fn switch(text: &str) -> Result<bool, &'static str> {
+    match &*trim(text).to_lowercase() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("write true or false"),
+    }
+}
+
 fn quoted(text: &str) -> String {
     match text.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),

@@ -23,6 +23,8 @@ fn cause(text: &str) -> &'static str {
         COMMA
     } else if text.starts_with(['+', '-']) || text.ends_with('%') {
         "it cannot be relative or negative"
+    } else if text.ends_with("Bps") {
+        "a rate ends in /s, not in ps"
     } else if unit.contains("bit") || unit.ends_with("bps") {
         "its unit must count bytes, not bits"
     } else if number.trim_end().parse::<f64>().is_err() {

@@ -23,6 +23,21 @@ fn single_spaced(text: &str) -> String {
     trim(text).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Rewrites a time of day after a date, such as `9:03` or `2:03 pm`, in the form of ISO 8601.
+fn with_iso_clock(spaced: &str) -> Option<String> {
+    let words: Vec<&str> = spaced.split(' ').collect();
+    // A minute or second of one digit may have been cut off.
+    if words.get(1)?.split(':').skip(1).any(|digits| digits.len() < 2) {
+        return None;
+    }
+    let formats = ["%I:%M:%S %p", "%I:%M %p", "%I %p", "%H:%M:%S", "%H:%M"];
+    [3_usize, 2].into_iter().find_map(|end| {
+        let clock = words.get(1..end)?.join(" ");
+        let time = formats.into_iter().find_map(|format| Time::strptime(format, &clock).ok())?;
+        Some(single_spaced(&format!("{} {time} {}", words[0], words[end..].join(" "))))
+    })
+}
+
 /// Formats milliseconds since the Unix epoch, rounded down to a second. `--at` accepts the result.
 #[must_use]
 pub fn show(at_ms: u64) -> String {
@@ -48,9 +63,10 @@ pub fn resolve(
     machine: impl Fn() -> Option<TimeZone>,
 ) -> Result<(u64, String), String> {
     let spaced = single_spaced(text);
-    let text = spaced.as_str();
-    let cause = "it needs a date since 1970 as YEAR-MONTH-DAY, and then a time of day";
-    let invalid = || refusal(text, "a time", cause, "it like \"2026-12-19 14:03:05 +01:00\"");
+    let rewritten = with_iso_clock(&spaced);
+    let text = rewritten.as_deref().unwrap_or(&spaced);
+    let cause = "it needs a date since 1970 as YEAR-MONTH-DAY, a time of day, and at most one zone";
+    let invalid = || refusal(&spaced, "a time", cause, "it like \"2026-12-19 14:03:05 +01:00\"");
     let parse = |text| Pieces::parse(text).ok().filter(|pieces| pieces.time().is_some());
     let (pieces, word) = match parse(text) {
         Some(pieces) => (pieces, None),
@@ -142,6 +158,8 @@ mod tests {
         for (text, flag) in [
             ("2026-12-19 13:03:05 UTC", None),
             ("2026-12-19T13:03:05Z", None),
+            ("2026-12-19 2:03:05 PM", None),
+            ("2026-12-19 8:03:05 -05:00", None),
             ("2026-12-19 14:03:05+01:00", None),
             ("2026-12-19 14:03:05 +0100", None),
             ("2026-12-19 08:03:05 -05:00", None),
@@ -183,6 +201,7 @@ mod tests {
             ("2026-12-19 14:03:05[Europe/Berlin] UTC", None, "twice"),
             ("2026-12-19", None, "is not a time"),
             ("1969-12-19 14:03:05Z", None, "is not a time"),
+            ("2026-12-19 14:3", None, "is not a time"),
             ("yesterday", None, "is not a time"),
         ] {
             let error = resolve(text, flag, berlin).unwrap_err();

@@ -1,7 +1,7 @@
-//! Parsers for numbers in a range, switches, list items and paths. Flags, variables and the
+//! Parsers for numbers in a range, list items and paths. Flags, variables and the
 //! configuration file share them, and each refusal shows the right form.
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use holdfast_values::{
     duration,
     list::{self, FORM as LIST_FORM},
@@ -66,15 +66,6 @@ pub(crate) fn mebibytes(range: RangeInclusive<u32>) -> impl TypedValueParser<Val
     })
 }
 
-/// The value of a flag that takes none on the command line.
-pub(crate) fn switch(text: &str) -> Result<bool, &'static str> {
-    match &*text.trim().to_lowercase() {
-        "true" | "yes" | "on" | "1" => Ok(true),
-        "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err("write true or false"),
-    }
-}
-
 /// One item of a list, of a type that parses itself.
 pub(crate) fn item<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
     list::item(text, str::parse)
@@ -82,7 +73,7 @@ pub(crate) fn item<T: FromStr<Err: Display>>(text: &str) -> Result<T, String> {
 
 /// A path, under which a node may create a directory. See [`clean_path`].
 pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(clean_path)
+    OsStringValueParser::new().try_map(|text| clean_path(PathBuf::from(text)))
 }
 
 /// Trims a path, and refuses one that was meant as a list or for a shell. An existing path is kept

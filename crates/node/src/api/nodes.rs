@@ -42,14 +42,8 @@ pub(super) async fn join(
              only copy; then start it with a new data directory, unused disks and --seed of the other cluster",
         ));
     }
-    let seed = holdfast_values::trim(&join.seed).to_owned();
-    if seed
-        .rsplit_once(':')
-        .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
-    {
-        let message = format!("{seed:?} is not a node address");
-        return Err(ErrorBody::new(ErrorCode::Invalid, message, "give HOST:PORT"));
-    }
+    let seed = holdfast_values::address::endpoint(&join.seed)
+        .map_err(|message| ErrorBody::new(ErrorCode::Invalid, message, ""))?;
     seeds.send_replace(vec![seed.clone()]);
     match timeout(JOIN_MAX, registered.wait_for(|registered| *registered)).await {
         Ok(_) => Ok(()),
