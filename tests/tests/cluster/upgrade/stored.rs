@@ -140,3 +140,17 @@ fn new_drives_of_members_and_of_new_nodes_stay_whole_until_the_level_rises() {
     assert_eq!(items(&until_open(5)).filter(|it| it["shards"] == 2).count(), 1);
     cluster.until_status_is_healthy(0);
 }
+
+#[test]
+#[ignore = "needs release 0.7: run tests/upgrade"]
+fn a_stored_selector_that_is_now_refused_can_be_removed() {
+    let cluster = &formed(Setup { nodes: 1, ..Setup::three() }, V0_7);
+    cluster.create_volume(&["--size", "8MiB"]).unwrap();
+    let labels = "tier=gold tier=silver";
+    cluster.cli(0, &["snapshot", "schedule", "set", labels, "daily", "--keep", "1"]).unwrap();
+    replace(cluster, 0, MANUAL);
+    raise(cluster);
+    assert!(cluster.run_at(0, "snapshot schedule list").contains(labels));
+    cluster.cli(0, &["snapshot", "schedule", "remove", labels, "daily"]).unwrap();
+    assert!(!cluster.run_at(0, "snapshot schedule list").contains(labels));
+}
