@@ -65,7 +65,9 @@ impl Command {
         let released = || Released::of(self).as_ref().map(Released::level);
         match self {
             Self::Attach { access: crate::Access::Restricted { .. }, .. }
-            | Self::Compute(crate::ComputeChange::Restrict { .. }) => FeatureLevel::V8,
+            | Self::Compute(
+                crate::ComputeChange::Restrict { .. } | crate::ComputeChange::Rekey { .. },
+            ) => FeatureLevel::V8,
             Self::Security(crate::SecurityChange::Grant(_, grant))
                 if matches!(grant.right, holdfast_trust::Right::Restricted(_)) =>
             {

@@ -51,6 +51,7 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     tokio::select! {
         () = announce => Ok(()),
         never = uplink.keep_reporting() => match never {},
+        never = uplink.keep_renewing() => match never {},
         never = nbd::accept(clients, uplink.clone()) => match never {},
         served = holdfast_api::server::serve(callers, service, pending()) => {
             served.map_err(|source| NodeError::System { what: "the management API stopped", source })

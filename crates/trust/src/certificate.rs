@@ -4,7 +4,7 @@ use crate::{Fingerprint, PrivateKey, TrustError};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Usage, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, PublicKeyData,
 };
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,10 @@ pub const SERVER_NAME: &str = "holdfast";
 pub const SKEW_MAX_S: u64 = 12 * 3600;
 /// The end of the year 9999, which stands for never (RFC 5280 §4.1.2.5).
 const NEVER_S: u64 = 253_402_300_799;
+/// The extended key usage of a restricted node: a random GUID, in the arc that Microsoft offers for
+/// unregistered identifiers. rcgen cannot encode the 128-bit numbers of the arc 2.25.
+const RESTRICTED_USAGE: &[u64] =
+    &[1, 2, 840, 113556, 1, 8000, 2554, 36666, 38267, 32220, 18821, 43440, 759142, 2414286];
 
 /// The public part of a cluster's certificate authority.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +97,11 @@ fn of_leaf(name: &str, now_s: u64, until_s: u64) -> CertificateParams {
     params
 }
 
+/// A key gets many certificates, and serial numbers must be unique per issuer.
+fn serial(key: Fingerprint, now_s: u64) -> Vec<u8> {
+    [&key.0[..8], &now_s.to_be_bytes()].concat()
+}
+
 fn sign(
     params: &CertificateParams,
     key: &PrivateKey,
@@ -117,9 +126,7 @@ pub(crate) fn for_node(
     let mut params = of_leaf(&name, now_s, now_s.saturating_add(SKEW_MAX_S));
     params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
     params.extended_key_usages.push(Usage::ServerAuth);
-    // A key gets many certificates, and serial numbers must be unique per issuer.
-    let serial = [&key.fingerprint().0[..8], &now_s.to_be_bytes()].concat();
-    params.serial_number = Some(serial.into());
+    params.serial_number = Some(serial(key.fingerprint(), now_s).into());
     sign(&params, key, by)
 }
 
@@ -139,4 +146,25 @@ pub(crate) fn for_client(
         certificate: pem(&sign(&params, &key, by)?),
         key: key.pair()?.serialize_pem(),
     })
+}
+
+/// Issues a restricted node's certificate, which has no host name, and is valid for neither server
+/// nor client authentication. Some TLS clients check only the path to their CA, so the authority
+/// signs under another name, to which no such path leads.
+pub(crate) fn for_restricted(
+    key: &impl PublicKeyData,
+    by: &PrivateKey,
+    now_s: u64,
+    until_s: u64,
+) -> Result<CertificateDer<'static>, TrustError> {
+    let fingerprint = Fingerprint::of(&key.subject_public_key_info());
+    let mut params = of_leaf(&format!("Holdfast restricted node {fingerprint}"), now_s, until_s);
+    params.extended_key_usages = vec![Usage::Other(RESTRICTED_USAGE.to_vec())];
+    params.use_authority_key_identifier_extension = false;
+    params.serial_number = Some(serial(fingerprint, now_s).into());
+    let mut signer = CertificateParams::default();
+    let name = format!("Holdfast signer of restricted nodes {}", by.fingerprint());
+    signer.distinguished_name.push(DnType::CommonName, name);
+    let issuer: Issuer<'_, KeyPair> = Issuer::new(signer, by.pair()?);
+    Ok(params.signed_by(key, &issuer)?.into())
 }

@@ -3,10 +3,15 @@
 use crate::TrustError;
 use aws_lc_rs::digest::{SHA256, digest};
 use rcgen::{KeyPair, PublicKeyData as _};
+use rustls::{
+    crypto::aws_lc_rs::sign::any_ecdsa_type,
+    pki_types::{CertificateDer, PrivateKeyDer},
+    sign::CertifiedKey,
+};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use subtle::ConstantTimeEq as _;
-use zeroize::Zeroize as _;
+use zeroize::{Zeroize as _, Zeroizing};
 
 /// SHA-256 of a public key (its `SubjectPublicKeyInfo`), or of a token's secret. Compared in constant time.
 #[derive(Clone, Copy, Eq, Serialize, Deserialize)]
@@ -79,6 +84,15 @@ impl PrivateKey {
     #[must_use]
     pub fn fingerprint(&self) -> Fingerprint {
         self.public
+    }
+
+    pub(crate) fn with_chain(
+        &self,
+        chain: Vec<CertificateDer<'static>>,
+    ) -> Result<CertifiedKey, TrustError> {
+        let der = Zeroizing::new(PrivateKeyDer::Pkcs8(self.pkcs8.clone().into()));
+        let signer = any_ecdsa_type(&der).map_err(|error| TrustError(error.to_string()))?;
+        Ok(CertifiedKey::new(chain, signer))
     }
 
     pub(crate) fn pair(&self) -> Result<KeyPair, TrustError> {

@@ -1,13 +1,11 @@
 //! A node's private keys, and the latest [`TrustStore`] that it has seen: all that it needs to reach the others.
 
 use crate::{
-    Authority, ClientFiles, Fingerprint, PrivateKey, TrustError, TrustStore, TrustStoreChange,
-    certificate,
+    Authority, ClientFiles, Fingerprint, PrivateKey, RestrictedCertificate, SigningRequest,
+    TrustError, TrustStore, TrustStoreChange, certificate,
 };
 use holdfast_types::{NodeId, codec};
-use rustls::{
-    crypto::aws_lc_rs::sign::any_ecdsa_type, pki_types::PrivateKeyDer, sign::CertifiedKey,
-};
+use rustls::sign::CertifiedKey;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -143,9 +141,20 @@ impl KeyStore {
         let mut chain = vec![certificate::for_node(key, by, hosts, now_s)?];
         let above = self.trust_store.authorities().skip_while(|it| it.key != by.fingerprint());
         chain.extend(above.map(|authority| authority.bridge.clone().into()));
-        let der = Zeroizing::new(PrivateKeyDer::Pkcs8(Vec::from(key.clone()).into()));
-        let signer = any_ecdsa_type(&der).map_err(|error| TrustError(error.to_string()))?;
-        Ok(CertifiedKey::new(chain, signer))
+        key.with_chain(chain)
+    }
+
+    /// Signs the key of a restricted node. It gives no access unless the catalogue lists the key.
+    ///
+    /// # Errors
+    /// The holder of the key has not made the request for `node`.
+    pub fn certify_restricted(
+        &self,
+        node: NodeId,
+        request: &SigningRequest,
+        now_s: u64,
+    ) -> Result<RestrictedCertificate, TrustError> {
+        request.grant(node, self.authority()?.1, now_s)
     }
 
     /// Issues a key and a certificate for a client. They give no access without a grant.

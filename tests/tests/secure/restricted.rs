@@ -9,7 +9,7 @@ use holdfast_link::gate::{
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, PEER_PORT};
 use holdfast_tests::nbd::Connection;
-use holdfast_trust::{KeyStore, Token};
+use holdfast_trust::{RestrictedKey, RestrictedKeys, Token};
 use holdfast_types::NodeId;
 use serde_json::{Value, json};
 use std::fs;
@@ -70,7 +70,9 @@ fn assert_serves(rig: &SecureCluster, node: usize, export: &str) {
 fn assert_holds_only_its_key(rig: &SecureCluster, node: usize) {
     soon("the stored key", || rig.dir(node).join("restricted").exists());
     assert!(!rig.dir(node).join("keys").exists() && !rig.dir(node).join("meta").exists());
-    assert_eq!(stored_keys(rig, node)["authorities"], json!([]));
+    soon("the certificate", || stored_keys(rig, node)["current"]["certificate"].is_object());
+    let keys: RestrictedKeys = serde_json::from_value(stored_keys(rig, node)).unwrap();
+    assert_eq!(keys.candidates().count(), 1);
     assert_eq!(files_with("payroll", rig.dir(node)), "");
 }
 
@@ -115,9 +117,10 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
     let attachment = rig.run_json("volume show payroll")["attachment"].take();
 
     let token: Token = text.parse().unwrap();
-    let keys: KeyStore = serde_json::from_value(stored_keys(rig, 1)).unwrap();
+    let keys: RestrictedKeys = serde_json::from_value(stored_keys(rig, 1)).unwrap();
     let send = async |request: AdmissionRequest| {
-        let mut stream = dial(&rig.at(0, PEER_PORT), &keys, token.authority()).await.unwrap();
+        let mut stream =
+            dial(&rig.at(0, PEER_PORT), keys.current(), token.authority()).await.unwrap();
         admission::send(&mut stream, &request).await.unwrap();
         stream
     };
@@ -185,6 +188,52 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
         );
     });
     assert_eq!(rig.run_json("status")["security"]["generation"], 1);
+}
+
+#[test]
+fn a_restricted_node_renews_its_key_after_a_rotation_and_resumes_after_a_crash() {
+    let rig = &storage(1, 1);
+    let token: Token = start(rig, 1, "restricted").parse().unwrap();
+    let export = attach(rig, 1);
+    assert_holds_only_its_key(rig, 1);
+    fs::remove_file(rig.join_token()).unwrap();
+    let current = || stored_keys(rig, 1)["current"].take();
+    let is_listed = |key: &Value| {
+        let key: RestrictedKey = serde_json::from_value(key.clone()).unwrap();
+        block_on(async {
+            let mut stream = dial(&rig.at(0, PEER_PORT), &key, token.authority()).await.unwrap();
+            let request = AdmissionRequest::Restricted(json!("Status").to_string().into_bytes());
+            admission::send(&mut stream, &request).await.unwrap();
+            admission::restricted_reply(&mut stream).await.unwrap().starts_with(b"{\"Status")
+        })
+    };
+    let old = current();
+    block_on(async {
+        let connection = open(rig, 1, &export).await;
+        rig.run_ok("cluster rotate-keys");
+        soon("a new key", || current()["key"] != old["key"]);
+        assert_eq!(connection.read(0, 4096).await.unwrap()[0], 7);
+    });
+    let new = current();
+    assert_ne!(new["certificate"]["authority"], old["certificate"]["authority"]);
+    assert!(is_listed(&new) && !is_listed(&old));
+
+    let restart_with = |keys: Value| {
+        rig.kill(1).unwrap();
+        let file = rig.dir(1).join("restricted");
+        let mut identity: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        identity["keys"] = keys;
+        fs::write(file, identity.to_string()).unwrap();
+        restart(rig, 1, "restricted");
+        assert_serves(rig, 1, &export);
+    };
+    // The node has crashed after its new key was listed.
+    restart_with(json!({"current": old, "next": {"key": new["key"]}, "earlier": []}));
+    soon("the resumed renewal", || current()["key"] == new["key"]);
+    // The catalogue lists only a key that the node has replaced.
+    restart_with(json!({"current": old, "earlier": [new]}));
+    soon("a third key", || current()["key"] != old["key"]);
+    assert!(is_listed(&current()) && !is_listed(&new));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use holdfast_io::net::{Stream, tls};
 use holdfast_trust::{
-    Fingerprint, KeyPossessionVerifier, KeyStore, SERVER_NAME, check_issuer, now_s,
+    Fingerprint, KeyPossessionVerifier, RestrictedKey, SERVER_NAME, check_issuer, now_s,
 };
 use rustls::pki_types::ServerName;
 use std::{io, sync::Arc};
@@ -12,8 +12,12 @@ use std::{io, sync::Arc};
 ///
 /// # Errors
 /// No such node answers at `address`.
-pub async fn dial(address: &str, keys: &KeyStore, authority: Fingerprint) -> io::Result<Stream> {
-    let own = Arc::new(keys.certify(&[], now_s()).map_err(io::Error::other)?);
+pub async fn dial(
+    address: &str,
+    key: &RestrictedKey,
+    authority: Fingerprint,
+) -> io::Result<Stream> {
+    let own = Arc::new(key.present(now_s()).map_err(io::Error::other)?);
     let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
     let config = tls::client_config(Arc::new(KeyPossessionVerifier), Some(own));
     let mut stream = Stream::dial(address).await?;

@@ -26,6 +26,15 @@ pub enum ComputeChange {
         /// The hash of the token.
         token: Fingerprint,
     },
+    /// Renews the key of a restricted node.
+    Rekey {
+        /// The node.
+        node: NodeId,
+        /// The key that has asked for the renewal, and must still be listed.
+        from: Fingerprint,
+        /// The new key.
+        to: Fingerprint,
+    },
 }
 
 impl Catalogue {
@@ -69,6 +78,7 @@ impl Catalogue {
             ComputeChange::Restrict { id, name, key, token } => {
                 self.join_restricted(*id, name, *key, *token)
             }
+            ComputeChange::Rekey { node, from, to } => self.rekey_restricted(*node, *from, *to),
             ComputeChange::Forget(id) => {
                 let Some(node) = self.node(*id) else { return Ok(CommandOutcome::Gone) };
                 if !self.is_idle(node) {

@@ -73,16 +73,17 @@ impl Catalogue {
         if self.grants().of_restricted(token, name).is_none() {
             return Err(Rejected::Security("the token was revoked".to_owned()));
         }
-        let is_taken = self.trust_store().owner(key).is_some()
-            || self.restricted_node(key).is_some_and(|it| it.name != name);
-        if is_taken {
-            return Err(Rejected::Security("another node has this key".to_owned()));
-        }
+        self.check_key_is_free(key, name)?;
         let id = match self.node_by_name(name).cloned() {
             Some(old) if !old.is_compute => {
                 return Err(Rejected::NodeNameTaken { name: old.name, holder: old.id });
             }
-            Some(old) if old.is_restricted() => old.id,
+            Some(mut old) if old.is_restricted() => {
+                old.replacements += u64::from(old.restricted_key != Some(key));
+                old.restricted_key = Some(key);
+                self.nodes.put(old.id, old);
+                return Ok(CommandOutcome::Done);
+            }
             Some(old) => {
                 self.restrict(old.id)?;
                 old.id
@@ -98,6 +99,30 @@ impl Catalogue {
         check_node(&node.spec())?;
         self.nodes.put(id, node);
         Ok(CommandOutcome::Done)
+    }
+
+    pub(super) fn rekey_restricted(
+        &mut self,
+        id: NodeId,
+        from: Fingerprint,
+        to: Fingerprint,
+    ) -> Result<CommandOutcome, Rejected> {
+        let node = self.node(id).cloned().ok_or(Rejected::NoNode(id))?;
+        if ![Some(from), Some(to)].contains(&node.restricted_key) {
+            return Err(Rejected::Security("the node's key was replaced".to_owned()));
+        }
+        self.check_key_is_free(to, &node.name)?;
+        self.nodes.put(id, Node { restricted_key: Some(to), ..node });
+        Ok(CommandOutcome::Done)
+    }
+
+    fn check_key_is_free(&self, key: Fingerprint, name: &str) -> Result<(), Rejected> {
+        let is_taken = self.trust_store().owner(key).is_some()
+            || self.restricted_node(key).is_some_and(|it| it.name != name);
+        if is_taken {
+            return Err(Rejected::Security("another node has this key".to_owned()));
+        }
+        Ok(())
     }
 
     /// Takes a compute node's key, engines and relays away, and leaves it its attachments.

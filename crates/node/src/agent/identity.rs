@@ -1,4 +1,4 @@
-//! All that a restricted node stores: its key, and how to find and verify the storage nodes.
+//! All that a restricted node stores: its keys, and how to find and verify the storage nodes.
 
 use crate::{
     Config, DataDir, NodeError, added_disks,
@@ -8,7 +8,7 @@ use crate::{
     storage::{catalogue_backups, data_dir::META},
 };
 use holdfast_io::{crashsafe, text};
-use holdfast_trust::{Fingerprint, KeyStore, Token};
+use holdfast_trust::{Fingerprint, RestrictedKeys, Token};
 use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
 use zeroize::Zeroizing;
@@ -23,7 +23,7 @@ pub fn has_joined_as_restricted(data_dir: &Path) -> bool {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Identity {
-    pub(super) keys: KeyStore,
+    pub(super) keys: RestrictedKeys,
     pub(super) contacts: Contacts,
     /// The authority in the latest token. An old token must not bring a retired authority back, but
     /// a new one helps a node that has missed too many rotations.
@@ -67,7 +67,7 @@ impl Identity {
                 return Ok(stored);
             }
             Some(stored) => (stored.keys, stored.contacts.addresses),
-            None => (KeyStore::generate().map_err(|error| unusable(&error.0))?, Vec::new()),
+            None => (RestrictedKeys::generate().map_err(|error| unusable(&error.0))?, Vec::new()),
         };
         let authority = authority.ok_or_else(|| {
             unusable(

@@ -1,4 +1,5 @@
-//! A restricted node's requests to the storage nodes: it joins, reports, and finds its engines.
+//! A restricted node's requests to the storage nodes: it joins, reports, renews its key, and
+//! finds its engines.
 
 use super::identity::{Identity, token};
 use crate::{
@@ -11,6 +12,7 @@ use holdfast_link::gate::{
     admission::{self, AdmissionRequest},
     restricted::dial,
 };
+use holdfast_trust::{RestrictedKey, now_s};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -32,6 +34,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(250);
 /// The pause after a failed join, each of which enters the audit log.
 const JOIN_RETRY: Duration = Duration::from_secs(2);
+/// The pause after a failed renewal, for which nothing waits.
+const RENEW_RETRY: Duration = Duration::from_secs(5);
 /// The timeout for connecting, for a reply that comes from memory, and for storing the identity.
 const QUICK_MAX: Duration = Duration::from_secs(3);
 /// The timeout for a reply that needs other nodes or the metadata group.
@@ -123,20 +127,56 @@ impl Uplink {
         Ok(engine.map_or(source, |it| &it.address).clone())
     }
 
-    async fn connect(&self, address: &str) -> Result<Stream, ErrorBody> {
-        let Identity { keys, contacts, .. } = self.identity.lock().clone();
-        let dialled = timeout(QUICK_MAX, dial(address, &keys, contacts.authority)).await;
-        dialled.map_err(io::Error::from).flatten().map_err(|error| no_answer(address, &error))
+    /// Sends a request on a new connection.
+    async fn call_with(
+        &self,
+        key: &RestrictedKey,
+        address: &str,
+        request: &Request,
+        within: Duration,
+    ) -> Result<(Stream, Reply), ErrorBody> {
+        let authority = self.identity.lock().contacts.authority;
+        let dialled = timeout(QUICK_MAX, dial(address, key, authority)).await;
+        let mut stream = dialled
+            .map_err(io::Error::from)
+            .flatten()
+            .map_err(|error| no_answer(address, &error))?;
+        let reply = exchange(&mut stream, address, request, within).await?;
+        Ok((stream, reply))
+    }
+
+    /// Sends a request with the key that the node at `address` lists. That is not the current one if
+    /// the reply to a renewal was lost, or if that node's catalogue is behind.
+    async fn call(
+        &self,
+        address: &str,
+        request: &Request,
+        within: Duration,
+    ) -> Result<(Stream, Reply), ErrorBody> {
+        let keys = self.identity.lock().keys.clone();
+        let mut keys: Vec<RestrictedKey> = keys.candidates().cloned().collect();
+        let (first_round, mut tried) = (keys.len(), 0);
+        loop {
+            let outcome = self.call_with(&keys[tried], address, request, within).await;
+            tried += 1;
+            if tried == first_round {
+                // A renewal can take effect between two attempts, so the keys get a second round.
+                let now = self.identity.lock().keys.clone();
+                if now.candidates().count() > 1 {
+                    keys.extend(now.candidates().cloned());
+                }
+            }
+            match outcome {
+                Err(error) if error.code == ErrorCode::Unauthorized && tried < keys.len() => {}
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Sends a request to the storage node that answered last.
     pub(super) async fn ask(&self, request: Request) -> Result<Reply, ErrorBody> {
-        self.ask_at(&self.address(None)?, &request).await
-    }
-
-    async fn ask_at(&self, address: &str, request: &Request) -> Result<Reply, ErrorBody> {
-        let mut stream = self.connect(address).await?;
-        exchange(&mut stream, address, request, SLOW_MAX).await
+        let address = self.address(None)?;
+        self.call(&address, &request, SLOW_MAX).await.map(|(_, reply)| reply)
     }
 
     /// Returns a connection on which the volume's engine begins an NBD handshake.
@@ -150,8 +190,7 @@ impl Uplink {
         let request = Request::Open { volume: volume.to_owned(), attachment };
         let mut address = self.address(Some(volume))?;
         for _ in 0..TRIES {
-            let mut stream = self.connect(&address).await?;
-            let reply = exchange(&mut stream, &address, &request, QUICK_MAX).await?;
+            let (stream, reply) = self.call(&address, &request, QUICK_MAX).await?;
             match reply {
                 Reply::Opened(engine) => return Ok((stream, engine)),
                 Reply::Elsewhere(engine) => address = engine.address,
@@ -201,22 +240,23 @@ impl Uplink {
     async fn join(&self, address: &str, unknown: ErrorBody) -> Result<(), ErrorBody> {
         let joined = match token(&self.config) {
             Some(token) => {
-                self.ask_at(address, &Request::Join { name: self.name.clone(), token }).await
+                let key = self.identity.lock().keys.current().clone();
+                let request = Request::Join { name: self.name.clone(), token };
+                self.call_with(&key, address, &request, SLOW_MAX).await.map(drop)
             }
             None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
         };
         if joined.is_err() {
             sleep(JOIN_RETRY).await;
         }
-        joined.map(drop)
+        joined
     }
 
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.
     async fn report_to(&self, address: &str) -> Result<Option<String>, ErrorBody> {
         let request = Request::Report { version: env!("CARGO_PKG_VERSION").to_owned() };
-        let mut stream = self.connect(address).await?;
+        let (mut stream, mut reply) = self.call(address, &request, QUICK_MAX).await?;
         loop {
-            let reply = exchange(&mut stream, address, &request, QUICK_MAX).await?;
             let Reply::Directory(directory) = reply else { return Err(unexpected()) };
             let leader = directory.leader.clone();
             self.remember(&directory).await;
@@ -228,26 +268,80 @@ impl Uplink {
             if matches!(leader, Leader::Unknown) {
                 return Ok(None);
             }
+            reply = match exchange(&mut stream, address, &request, QUICK_MAX).await {
+                // The key of this connection was renewed.
+                Err(error) if error.code == ErrorCode::Unauthorized => {
+                    return Ok(Some(address.to_owned()));
+                }
+                reply => reply?,
+            };
         }
     }
 
     /// Adopts and stores the contacts. A full or hung disk does not stop the reports.
     async fn remember(&self, directory: &Directory) {
-        let identity = {
+        {
             let mut identity = self.identity.lock();
             if directory.contacts.generation >= identity.contacts.generation {
                 identity.contacts.clone_from(&directory.contacts);
             }
-            identity.clone()
-        };
-        let Ok(mut stored) = self.stored.clone().try_lock_owned() else { return };
-        if stored.as_ref() != Some(&identity) {
-            let dir = self.config.data_dir.clone();
-            let write = spawn_blocking(move || match identity.store(&dir) {
-                Ok(()) => *stored = Some(identity),
-                Err(error) => tracing::warn!(%error, "cannot store this node's key; retrying"),
-            });
-            let _ = timeout(QUICK_MAX, write).await;
         }
+        self.store().await;
+    }
+
+    /// Writes the identity if it has changed, and returns whether it is durable.
+    async fn store(&self) -> bool {
+        let Ok(mut stored) = self.stored.clone().try_lock_owned() else { return false };
+        let identity = self.identity.lock().clone();
+        if stored.as_ref() == Some(&identity) {
+            return true;
+        }
+        let dir = self.config.data_dir.clone();
+        let write = spawn_blocking(move || {
+            let written = identity.store(&dir);
+            if let Err(error) = &written {
+                tracing::warn!(%error, "cannot store this node's key; retrying");
+            }
+            *stored = written.is_ok().then_some(identity);
+            stored.is_some()
+        });
+        matches!(timeout(QUICK_MAX, write).await, Ok(Ok(true)))
+    }
+
+    /// Checks after each report whether a renewal is due. Reports and connections never wait for one.
+    pub(super) async fn keep_renewing(&self) -> Infallible {
+        let mut latest = self.latest.subscribe();
+        loop {
+            // This cannot fail, because `self` owns the sender.
+            let _ = latest.changed().await;
+            if let Err(error) = self.renew().await {
+                tracing::warn!(%error, "cannot renew this node's certificate; retrying");
+                sleep(RENEW_RETRY).await;
+            }
+        }
+    }
+
+    async fn renew(&self) -> Result<(), ErrorBody> {
+        let begun = match self.latest.borrow().as_ref() {
+            Some((_, Directory { node, key, contacts, leader: Leader::Here, .. })) => {
+                self.identity.lock().keys.begin_renewal(*node, *key, contacts.authority, now_s())
+            }
+            _ => Ok(None),
+        };
+        let begun = begun.map_err(|it| ErrorBody::new(ErrorCode::Internal, it.0, ""))?;
+        let Some(request) = begun else { return Ok(()) };
+        // 1. Store the new key beside the old one. The next report retries a failed write.
+        if !self.store().await {
+            return Ok(());
+        }
+        // 2. Have it listed and signed. After a crash, either key can repeat this request.
+        let Reply::Certificate(certificate) = self.ask(Request::Renew(request)).await? else {
+            return Err(unexpected());
+        };
+        // 3. Make it the current key.
+        tracing::info!(key = %certificate.key, "a storage node has signed this node's certificate");
+        self.identity.lock().keys.finish_renewal(certificate);
+        self.store().await;
+        Ok(())
     }
 }

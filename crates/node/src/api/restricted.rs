@@ -16,7 +16,7 @@ use holdfast_api::{
     types::{ChangeLabels, ErrorBody, ErrorCode, Expect},
 };
 use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Volume};
-use holdfast_trust::Fingerprint;
+use holdfast_trust::{Fingerprint, now_s};
 use holdfast_types::NodeId;
 use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc};
 
@@ -68,15 +68,30 @@ pub(crate) async fn answer(
         (Request::Join { name, token }, Permit::Token(grant)) => {
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
-            let join = Command::Compute(ComputeChange::Restrict { id, name, key, token });
-            let joined = async {
-                cluster.propose(join).await.map(drop).map_err(|it| errors::refused(cluster, it))
-            };
-            audited(context, event, joined).await
+            let join = ComputeChange::Restrict { id, name, key, token };
+            audited(context, event, propose(cluster, join)).await
+        }
+        (Request::Renew(request), Permit::Member(node)) => {
+            let signed =
+                context.security.gate.key_store().certify_restricted(node.id, &request, now_s());
+            let certificate = signed.map_err(|it| ErrorBody::new(ErrorCode::Invalid, it.0, ""))?;
+            if catalogue.trust_store().authority().is_none_or(|it| it.key != certificate.authority)
+            {
+                let message = "the storage node is finishing a key rotation";
+                return Err(ErrorBody::new(ErrorCode::Unavailable, message, "try again"));
+            }
+            let to = certificate.key;
+            if to != key {
+                let event =
+                    event(format!("node {}", node.name), format!("renew key {key} as {to}"));
+                let rekey = ComputeChange::Rekey { node: node.id, from: key, to };
+                audited(context, event, propose(cluster, rekey)).await?;
+            }
+            Ok(Reply::Certificate(certificate))
         }
         (Request::Report { version }, Permit::Member(node)) => {
             cluster.meta.note_presence(node.id, version);
-            Ok(Reply::Directory(Box::new(directory(cluster, catalogue, node)?)))
+            Ok(Reply::Directory(Box::new(directory(cluster, catalogue, node, key)?)))
         }
         (Request::Status, Permit::Member(node)) => {
             let volumes: Vec<_> = held_by(catalogue, node.id).collect();
@@ -109,6 +124,11 @@ pub(crate) async fn answer(
     }
 }
 
+async fn propose(cluster: &Cluster, change: ComputeChange) -> Result<(), ErrorBody> {
+    let proposed = cluster.propose(Command::Compute(change)).await;
+    proposed.map(drop).map_err(|it| errors::refused(cluster, it))
+}
+
 async fn audited(
     context: &NodeContext,
     event: AuditEvent,
@@ -137,11 +157,13 @@ fn directory(
     cluster: &Cluster,
     catalogue: &Catalogue,
     node: &Node,
+    key: Fingerprint,
 ) -> Result<Directory, ErrorBody> {
     let (meta, trust_store) = (cluster.meta.status(), catalogue.trust_store());
     let leader = meta.leader.filter(|_| stale_reason(&meta).is_none());
     Ok(Directory {
         node: node.id,
+        key,
         contacts: Contacts {
             authority: trust_store.authority().ok_or_else(super::auth::not_secure)?.key,
             generation: trust_store.generation(),

@@ -2,7 +2,7 @@
 //! (ADR 0115). The messages are JSON, so a later release can add fields with defaults.
 
 use holdfast_api::types::{ErrorBody, Status, VolumeStatus};
-use holdfast_trust::{Fingerprint, Token};
+use holdfast_trust::{Fingerprint, RestrictedCertificate, SigningRequest, Token};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 pub(crate) enum Request {
     /// Lists the sender's key under `name`.
     Join { name: String, token: Token },
+    /// Lists this key instead of the sender's, unless they are the same, and asks for its certificate.
+    Renew(SigningRequest),
     /// Says that the sender is alive, and asks for its [`Directory`].
     Report { version: String },
     /// Describes the sender and its volumes.
@@ -38,7 +40,7 @@ impl Request {
     pub(crate) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Join { name, token } => Needs::Token(name, token),
-            Self::Report { .. } | Self::Status => Needs::Membership,
+            Self::Renew(_) | Self::Report { .. } | Self::Status => Needs::Membership,
             Self::Volume { volume } | Self::RecordReplay { volume, .. } => {
                 Needs::Attachment(volume, None)
             }
@@ -50,6 +52,7 @@ impl Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Done,
+    Certificate(RestrictedCertificate),
     Directory(Box<Directory>),
     Status(Box<Status>),
     Volume(Box<VolumeStatus>),
@@ -64,6 +67,8 @@ pub(crate) enum Reply {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Directory {
     pub(crate) node: NodeId,
+    /// The key that the catalogue lists for the node.
+    pub(crate) key: Fingerprint,
     pub(crate) contacts: Contacts,
     pub(crate) leader: Leader,
     /// The engines of the node's volumes, by volume name.

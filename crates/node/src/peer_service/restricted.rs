@@ -27,7 +27,7 @@ pub(super) async fn serve(
     (key, from): (Fingerprint, SocketAddr),
     mut message: Vec<u8>,
 ) -> io::Result<()> {
-    let (context, mut watched) = (&handler.context, None);
+    let (context, mut watched) = (&handler.context, None::<Basis>);
     let (cluster, security) = (&context.cluster, &context.security);
     loop {
         let Ok(request) = serde_json::from_slice::<Request>(&message) else {
@@ -44,6 +44,10 @@ pub(super) async fn serve(
         let (catalogue, now_s) = (cluster.catalogue(), cluster.clock.read().reached_s());
         let permit = match authorize(&catalogue, key, request.needs(), now_s) {
             Ok(permit) => permit,
+            // Every renewal ends a series of reports in this way, so the refusal is not audited.
+            Err(error) if watched.is_some() && matches!(request, Request::Report { .. }) => {
+                return send(&mut stream, &Reply::Refused(error)).await;
+            }
             Err(error) => {
                 let node = catalogue.restricted_node(key);
                 let who =
@@ -59,11 +63,9 @@ pub(super) async fn serve(
             Permit::Holder(node, volume) if matches!(request, Request::Open { .. }) => {
                 let is_here = volume.attached.is_some_and(|at| at.node == cluster.me.id);
                 let number = catalogue.attachment_of(volume, node.id).filter(|_| is_here);
-                Some(Basis { node: node.id, key, attachment: number.map(|it| (volume.id, it)) })
+                Some(Basis::new(node, number.map(|it| (volume.id, it))))
             }
-            Permit::Member(node) | Permit::Holder(node, _) => {
-                Some(Basis { node: node.id, key, attachment: None })
-            }
+            Permit::Member(node) | Permit::Holder(node, _) => Some(Basis::new(node, None)),
         };
         if let Some(basis) = basis.filter(|it| watched != Some(*it)) {
             security.restricted.watch(cluster, basis, &stream);

@@ -76,13 +76,18 @@ pub(crate) fn authorize<'a>(
 /// What a connection depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Basis {
-    pub(crate) node: NodeId,
-    pub(crate) key: Fingerprint,
+    node: NodeId,
+    /// This stands in for the node's key, so that a renewal closes no connection.
+    replacements: u64,
     /// The attachment of an NBD connection.
-    pub(crate) attachment: Option<(VolumeId, AttachmentNo)>,
+    attachment: Option<(VolumeId, AttachmentNo)>,
 }
 
 impl Basis {
+    pub(crate) fn new(node: &Node, attachment: Option<(VolumeId, AttachmentNo)>) -> Self {
+        Self { node: node.id, replacements: node.replacements, attachment }
+    }
+
     fn holds(&self, catalogue: &Catalogue, me: NodeId) -> bool {
         let is_served = |(id, number): (VolumeId, AttachmentNo)| {
             catalogue.volume(id).is_some_and(|volume| {
@@ -90,7 +95,9 @@ impl Basis {
                     && volume.attached.is_some_and(|at| at.node == me)
             })
         };
-        catalogue.node(self.node).is_some_and(|it| it.restricted_key == Some(self.key))
+        catalogue
+            .node(self.node)
+            .is_some_and(|it| it.is_restricted() && it.replacements == self.replacements)
             && self.attachment.is_none_or(is_served)
     }
 }

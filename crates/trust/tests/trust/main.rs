@@ -4,5 +4,6 @@
 mod grants;
 mod possession;
 mod renewal;
+mod restricted;
 
 const NOW: u64 = 1_800_000_000;

@@ -29,6 +29,8 @@ pub struct Node {
     pub is_compute: bool,
     /// The key of a restricted node, which is a compute node that the trust store does not list.
     pub restricted_key: Option<Fingerprint>,
+    /// How often a token has replaced that key. Unlike a renewal, this ends the node's connections.
+    pub replacements: u64,
 }
 
 fields!(Node {
@@ -46,5 +48,6 @@ fields!(Node {
         9 => added_tags,
         10 => is_compute,
         15 => restricted_key,
+        16 => replacements,
     }
 });
