@@ -29,7 +29,7 @@ use uplink::Uplink;
 /// The data directory belongs to a storage node or cannot be used, or a new node has no token.
 pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), NodeError> {
     let data = DataDir::open_or_create(&config.data_dir)?;
-    let identity = Identity::load(&config)?;
+    let identity = Identity::load(&config, &data)?;
     let nbd = Address::Unix(config.nbd_socket.clone().unwrap_or_else(|| data.join("nbd.sock")));
     let api = Address::Unix(data.join(holdfast_api::SOCKET_NAME));
     let (clients, callers) =
@@ -39,11 +39,11 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     }
     let name = config.name.clone().map_or_else(host_name, Ok)?;
     let data_dir = config.data_dir.clone();
-    let uplink = Arc::new(Uplink::new(config, name.clone(), identity));
+    let uplink = Arc::new(Uplink::new(config, name, identity));
     let listener = uri::of_listener("nbd", clients.local_addr());
     let service = Arc::new(LocalApi { uplink: uplink.clone(), listener });
     let announce = async {
-        let node = uplink.accepted().await;
+        let (node, name) = uplink.accepted().await;
         let (nbd, api, backend) = (vec![nbd], vec![api], String::new());
         on_ready(&Ready { data_dir, node, name, nbd, api, peer: None, backend, volume: None });
         pending::<()>().await;

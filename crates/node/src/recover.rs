@@ -146,8 +146,9 @@ pub async fn survey(
     let key_store = security::load(data)?;
     if key_store.is_enrolled(node) {
         uncertain.push(
-            "tokens and clients that were revoked after this copy of the catalogue are valid \
-             again: check `holdfast token list` and `holdfast client list`"
+            "tokens, clients and restricted nodes that were revoked after this copy of the \
+             catalogue are valid again: check `holdfast token list`, `holdfast client list` and \
+             `holdfast node list`"
                 .to_owned(),
         );
     } else if key_store.trust_store().is_secure() || export.catalogue().trust_store().is_secure() {

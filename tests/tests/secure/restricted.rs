@@ -1,15 +1,16 @@
 //! A restricted node serves the volumes that are attached to it, and can do nothing else.
 
-use super::rig::{SecureCluster, assert_contains, expect_failure, files_with, secure};
-use crate::support::{block_on, items, nbd, soon};
+use super::rig::{SecureCluster, assert_contains, expect_failure, files_with, run, secure};
+use crate::support::{block_on, holdfast, items, nbd, soon};
 use holdfast_link::gate::{
     admission::{self, AdmissionReply, AdmissionRequest, Applicant},
     restricted::dial,
 };
 use holdfast_testkit::Wait;
 use holdfast_tests::cluster::{COME_UP_MAX, PEER_PORT};
+use holdfast_tests::daemon::Daemon;
 use holdfast_tests::nbd::Connection;
-use holdfast_trust::{RestrictedKey, RestrictedKeys, Token};
+use holdfast_trust::{Fingerprint, RestrictedKey, RestrictedKeys, Token};
 use holdfast_types::NodeId;
 use serde_json::{Value, json};
 use std::fs;
@@ -73,6 +74,7 @@ fn assert_holds_only_its_key(rig: &SecureCluster, node: usize) {
     soon("the certificate", || stored_keys(rig, node)["current"]["certificate"].is_object());
     let keys: RestrictedKeys = serde_json::from_value(stored_keys(rig, node)).unwrap();
     assert_eq!(keys.candidates().count(), 1);
+    assert!(!rig.dir(node).join("scrubs").exists());
     assert_eq!(files_with("payroll", rig.dir(node)), "");
 }
 
@@ -188,6 +190,7 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
         );
     });
     assert_eq!(rig.run_json("status")["security"]["generation"], 1);
+    soon("the failed probe", || block_on(rig.request(1, "GET", "/readyz", &Value::Null)).is_err());
 }
 
 #[test]
@@ -234,6 +237,42 @@ fn a_restricted_node_renews_its_key_after_a_rotation_and_resumes_after_a_crash()
     restart_with(json!({"current": old, "earlier": [new]}));
     soon("a third key", || current()["key"] != old["key"]);
     assert!(is_listed(&current()) && !is_listed(&new));
+}
+
+#[test]
+fn a_token_replaces_a_restricted_node_only_when_it_is_down() {
+    let rig = &storage(1, 1);
+    start(rig, 1, "restricted");
+    let export = attach(rig, 1);
+    rig.kill(1).unwrap();
+    fs::remove_file(rig.dir(1).join("restricted")).unwrap();
+    restart(rig, 1, "restricted");
+    assert_contains(&rig.log(1), "may still be running");
+    assert_serves(rig, 1, &export);
+}
+
+#[test]
+fn a_restricted_node_recovers_from_a_wrong_token_role_or_name() {
+    let rig = &storage(1, 1);
+    fs::write(rig.join_token(), Token::generate(Fingerprint([1; 32])).unwrap().reveal()).unwrap();
+    rig.start_as(1, |command| command.args(["--role", "restricted"])).unwrap();
+    rig.wait_for_log(1, "another cluster");
+    fs::write(rig.join_token(), rig.run_ok("token create --role restricted --node node2")).unwrap();
+    rig.wait_for_log(1, "ready node");
+    let export = attach(rig, 1);
+    rig.stop(1).unwrap();
+
+    let (dir, peer) = (rig.dir(1).display().to_string(), rig.at(1, PEER_PORT));
+    let node = |more: &str| holdfast(&format!("node --data-dir {dir} --listen {peer} {more}"));
+    expect_failure(run(&mut node("--nbd none --api 127.0.0.1:0")), "--role restricted");
+    rig.start(1).unwrap();
+    rig.wait_for_log(1, "does not let this node join");
+    soon("the exit", || fs::File::open(rig.dir(1).join("lock")).unwrap().try_lock().is_ok());
+
+    let flags = format!("--role restricted --name other --seed {}", rig.at(0, PEER_PORT));
+    let renamed = Daemon::spawn_command(node(&flags)).unwrap();
+    soon("the listed name", || renamed.log().contains("ready node node2"));
+    assert_serves(rig, 1, &export);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use crate::{
     Config, DataDir, NodeError, added_disks,
     cluster::events,
+    controllers::scrub,
     peer::restricted::Contacts,
     security::{self, audit},
     storage::{catalogue_backups, data_dir::META},
@@ -39,7 +40,7 @@ pub(super) fn token(config: &Config) -> Option<Token> {
 
 impl Identity {
     /// Reads the identity, or makes a new one, which need not be stored before it has joined.
-    pub(super) fn load(config: &Config) -> Result<Self, NodeError> {
+    pub(super) fn load(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let dir = &config.data_dir;
         let unusable = |cause: &str| {
             NodeError::Security(format!(
@@ -47,10 +48,12 @@ impl Identity {
                 dir.display()
             ))
         };
-        let has_stored = dir.join(catalogue_backups::DIR).exists()
-            || !DataDir::inspect(dir)?.disks.is_empty()
+        let has_disks = !DataDir::inspect(dir)?.disks.is_empty()
             || !added_disks(dir).is_ok_and(|disks| disks.is_empty());
-        if has_stored {
+        // A start without `--role` formats a disk before the cluster refuses the token.
+        let was_never_admitted = dir.join(FILE).exists()
+            && security::load(data).is_ok_and(|it| !it.trust_store().is_secure());
+        if dir.join(catalogue_backups::DIR).exists() || (has_disks && !was_never_admitted) {
             return Err(unusable(
                 "it belongs to a storage node; drain and remove that node, and use a new data directory",
             ));
@@ -62,28 +65,33 @@ impl Identity {
             Err(error) => return Err(unusable(&error.to_string())),
         };
         let authority = token(config).map(|it| it.authority());
-        let (keys, addresses) = match stored {
-            Some(stored) if authority.is_none_or(|it| it == stored.token_authority) => {
-                return Ok(stored);
-            }
-            Some(stored) => (stored.keys, stored.contacts.addresses),
-            None => (RestrictedKeys::generate().map_err(|error| unusable(&error.0))?, Vec::new()),
-        };
+        if let Some(mut stored) = stored {
+            stored.follow_token(authority.unwrap_or(stored.token_authority));
+            return Ok(stored);
+        }
+        let keys = RestrictedKeys::generate().map_err(|error| unusable(&error.0))?;
         let authority = authority.ok_or_else(|| {
             unusable(
                 "it has no key, and --join-token-file has no token; create one with `holdfast token \
                  create --role restricted --node NAME`",
             )
         })?;
-        let contacts = Contacts { authority, generation: 0, addresses };
+        let contacts = Contacts { authority, generation: 0, addresses: Vec::new() };
         Ok(Self { keys, contacts, token_authority: authority })
+    }
+
+    /// Trusts the authority of a token, unless the previous token had the same one.
+    pub(super) fn follow_token(&mut self, authority: Fingerprint) {
+        if std::mem::replace(&mut self.token_authority, authority) != authority {
+            (self.contacts.authority, self.contacts.generation) = (authority, 0);
+        }
     }
 
     /// Stores an identity that the cluster has accepted, and deletes what a compute node has left
     /// in the directory. This call blocks.
     pub(super) fn store(&self, dir: &Path) -> io::Result<()> {
         // The deletions come first, so that a full disk cannot preserve the cluster's secrets.
-        for name in [security::FILE, META, audit::DIR, events::FILE] {
+        for name in [security::FILE, META, audit::DIR, events::FILE, scrub::FILE] {
             match dir.join(name) {
                 path if path.is_dir() => fs::remove_dir_all(path)?,
                 path if path.exists() => fs::remove_file(path)?,

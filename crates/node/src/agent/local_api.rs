@@ -70,7 +70,7 @@ impl HealthApi for LocalApi {
     }
 
     fn ready(&self) -> ServiceFuture<'_, ()> {
-        Box::pin(async { self.uplink.address(None).map(drop) })
+        Box::pin(async { self.uplink.check_ready() })
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct Uplink {
     latest: watch::Sender<Option<(String, Directory)>>,
     /// The last failure at each address, until a storage node has accepted this node.
     obstacles: Mutex<BTreeMap<String, String>>,
+    /// Why the last join has failed, until a storage node accepts this node again.
+    refusal: Mutex<Option<ErrorBody>>,
 }
 
 pub(super) fn unexpected() -> ErrorBody {
@@ -85,12 +87,36 @@ async fn exchange(
 impl Uplink {
     pub(super) fn new(config: Config, name: String, identity: Identity) -> Self {
         let (identity, latest) = (Mutex::new(identity), watch::Sender::new(None));
-        Self { config, name, identity, stored: Arc::default(), latest, obstacles: Mutex::default() }
+        Self {
+            config,
+            name,
+            identity,
+            stored: Arc::default(),
+            latest,
+            obstacles: Mutex::default(),
+            refusal: Mutex::default(),
+        }
     }
 
-    /// Returns the node's id once a storage node has accepted its key.
-    pub(super) async fn accepted(&self) -> NodeId {
-        self.wait_for(|directory| Some(directory.node)).await
+    /// Returns the node's id and its name in the cluster, once a storage node has accepted its key.
+    pub(super) async fn accepted(&self) -> (NodeId, String) {
+        let (node, name) = self.wait_for(|it| Some((it.node, it.name.clone()))).await;
+        if name != self.name {
+            tracing::warn!(
+                "the data directory belongs to node {name}; use a new one to join as {}",
+                self.name
+            );
+        }
+        (node, name)
+    }
+
+    /// Fails until the node is accepted, and after it was removed or replaced.
+    pub(super) fn check_ready(&self) -> Result<(), ErrorBody> {
+        self.address(None)?;
+        match self.refusal.lock().clone() {
+            Some(error) => Err(ErrorBody { code: ErrorCode::Unavailable, ..error }),
+            None => Ok(()),
+        }
     }
 
     /// Resolves when a later engine of `volume` is at another address than `engine`.
@@ -224,6 +250,9 @@ impl Uplink {
                 && self.latest.borrow().is_none()
             {
                 self.obstacles.lock().insert(address.clone(), error.to_string());
+                if let Some(token) = token(&self.config) {
+                    self.identity.lock().follow_token(token.authority());
+                }
             }
             match outcome {
                 Ok(leader) => (next, logged) = (leader, None),
@@ -246,6 +275,7 @@ impl Uplink {
             }
             None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
         };
+        *self.refusal.lock() = joined.clone().err();
         if joined.is_err() {
             sleep(JOIN_RETRY).await;
         }
@@ -259,6 +289,7 @@ impl Uplink {
         loop {
             let Reply::Directory(directory) = reply else { return Err(unexpected()) };
             let leader = directory.leader.clone();
+            *self.refusal.lock() = None;
             self.remember(&directory).await;
             self.latest.send_replace(Some((address.to_owned(), *directory)));
             if let Leader::At(leader) = leader {

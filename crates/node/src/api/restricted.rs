@@ -6,7 +6,7 @@ use super::{
     view::{ClusterView, stale_reason},
 };
 use crate::{
-    cluster::{Cluster, Scope},
+    cluster::{Cluster, REPORT_MAX, Scope},
     context::NodeContext,
     peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
     security::restricted::Permit,
@@ -19,6 +19,10 @@ use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Vo
 use holdfast_trust::{Fingerprint, now_s};
 use holdfast_types::NodeId;
 use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+/// The silence after which a restricted node counts as down. It allows for the node's search for a new
+/// leader, in which each dead storage node costs it three seconds.
+pub(super) const DOWN_AFTER_MS: u64 = 15_000;
 
 /// Chooses the node that runs the engine when a volume is attached to `user`, and checks that it has
 /// the volume's key. Only a restricted node does not run the engine itself.
@@ -66,6 +70,7 @@ pub(crate) async fn answer(
     let event = |who: String, what: String| AuditEvent { who, from: from.to_string(), what };
     match (request, permit) {
         (Request::Join { name, token }, Permit::Token(grant)) => {
+            check_vacant(cluster, catalogue, &name, key).await?;
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
             let join = ComputeChange::Restrict { id, name, key, token };
@@ -124,6 +129,27 @@ pub(crate) async fn answer(
     }
 }
 
+/// Refuses to replace a running node, because two machines with one token would take turns at writing
+/// to its volumes.
+async fn check_vacant(
+    cluster: &Cluster,
+    catalogue: &Catalogue,
+    name: &str,
+    key: Fingerprint,
+) -> Result<(), ErrorBody> {
+    let holder =
+        catalogue.node_by_name(name).filter(|it| it.restricted_key.is_some_and(|it| it != key));
+    let Some(holder) = holder else { return Ok(()) };
+    let presence = cluster.meta.presence(REPORT_MAX).await;
+    if presence.get(&holder.id).is_some_and(|it| it.silent_ms >= DOWN_AFTER_MS) {
+        return Ok(());
+    }
+    let message = format!("another restricted node named {name} may still be running");
+    let remedy =
+        format!("stop it and wait {} s, or give this machine its own name", DOWN_AFTER_MS / 1000);
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+}
+
 async fn propose(cluster: &Cluster, change: ComputeChange) -> Result<(), ErrorBody> {
     let proposed = cluster.propose(Command::Compute(change)).await;
     proposed.map(drop).map_err(|it| errors::refused(cluster, it))
@@ -163,6 +189,7 @@ fn directory(
     let leader = meta.leader.filter(|_| stale_reason(&meta).is_none());
     Ok(Directory {
         node: node.id,
+        name: node.name.clone(),
         key,
         contacts: Contacts {
             authority: trust_store.authority().ok_or_else(super::auth::not_secure)?.key,

@@ -67,6 +67,7 @@ pub(crate) enum Reply {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Directory {
     pub(crate) node: NodeId,
+    pub(crate) name: String,
     /// The key that the catalogue lists for the node.
     pub(crate) key: Fingerprint,
     pub(crate) contacts: Contacts,

@@ -1,14 +1,10 @@
 //! The health of restricted nodes, and the part of the status that they may see (ADR 0115).
 
 use super::{ClusterView, stale_reason};
-use crate::context::NodeContext;
+use crate::{api::restricted::DOWN_AFTER_MS, context::NodeContext};
 use holdfast_api::types::{NodeStatus, SecurityStatus, Status, VolumeStatus};
 use holdfast_meta::{Catalogue, Node, Volume};
 use std::sync::Arc;
-
-/// The silence after which a restricted node is reported as down. It allows for the node's search for
-/// a new leader, in which each dead storage node costs it three seconds.
-const DOWN_AFTER_MS: u64 = 15_000;
 
 impl ClusterView {
     /// The restricted nodes that have volumes, with the time since the leader has heard from them.
