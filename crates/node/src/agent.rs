@@ -1,6 +1,7 @@
 //! A restricted node (ADR 0115). It offers the Unix sockets of a node to its machine, and forwards
 //! their connections to storage nodes. It runs no other part of the daemon.
 
+mod detour;
 mod identity;
 mod local_api;
 mod nbd;

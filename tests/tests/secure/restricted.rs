@@ -7,7 +7,7 @@ use holdfast_link::gate::{
     restricted::dial,
 };
 use holdfast_testkit::Wait;
-use holdfast_tests::cluster::{COME_UP_MAX, PEER_PORT};
+use holdfast_tests::cluster::{COME_UP_MAX, PEER_PORT, Setup};
 use holdfast_tests::daemon::Daemon;
 use holdfast_tests::nbd::Connection;
 use holdfast_trust::{Fingerprint, RestrictedKey, RestrictedKeys, Token};
@@ -18,7 +18,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Starts the storage nodes, and creates the encrypted volumes `demo` and `payroll`.
 fn storage(count: usize, others: usize) -> SecureCluster {
-    let rig = SecureCluster::founded(secure(count + others));
+    storage_in(secure(count + others), count)
+}
+
+fn storage_in(setup: Setup, count: usize) -> SecureCluster {
+    let rig = SecureCluster::founded(setup);
     (1..count).for_each(|index| rig.start(index).unwrap());
     (0..count).for_each(|index| rig.wait_for_log(index, "ready node"));
     rig.until_at(0, "node list", |nodes| items(nodes).all(|it| it["role"] != "learner"));
@@ -153,6 +157,7 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
         for request in [
             json!({"Join": {"name": "node3", "token": token}}),
             json!({"Volume": {"volume": "payroll"}}),
+            json!({"Tunnel": {"address": rig.at(1, PEER_PORT)}}),
             json!({"RecordReplay": {"volume": "payroll", "attachment": attachment}}),
             json!({"Open": {"volume": "payroll", "attachment": null}}),
             json!({"Open": {"volume": "payroll", "attachment": attachment}}),
@@ -289,6 +294,29 @@ fn the_engine_of_a_restricted_node_fails_over() {
         assert!(read.unwrap().is_err());
     });
     assert_serves(rig, 3, &export);
+}
+
+#[test]
+fn a_restricted_node_reaches_its_engine_and_the_leader_through_another_node() {
+    let rig = &storage_in(secure(4).in_namespaces(), 3);
+    start(rig, 3, "restricted");
+    let export = attach(rig, 3);
+    let nodes = rig.until_at(0, "node list", |all| items(all).any(|it| it["role"] == "leader"));
+    let name = &items(&nodes).find(|it| it["role"] == "leader").unwrap()["name"];
+    let leader = (0..3).find(|index| *name == rig.name(*index)).unwrap();
+    rig.run_ok(&format!("volume move demo --node {}", rig.name(leader)));
+    rig.network().cut(3, leader).unwrap();
+    assert_serves(rig, 3, &export);
+
+    let wait_until_online = |online: bool| {
+        rig.until_at(0, "node list", |all| {
+            items(all).any(|it| it["name"] == "node4" && it["online"] == online)
+        });
+    };
+    rig.kill(3).unwrap();
+    wait_until_online(false);
+    restart(rig, 3, "restricted");
+    wait_until_online(true);
 }
 
 #[test]

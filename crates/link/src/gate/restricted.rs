@@ -17,10 +17,21 @@ pub async fn dial(
     key: &RestrictedKey,
     authority: Fingerprint,
 ) -> io::Result<Stream> {
+    authenticate(Stream::dial(address).await?, key, authority).await
+}
+
+/// Like [`dial`], on a connection that exists.
+///
+/// # Errors
+/// No such node answers on `stream`.
+pub async fn authenticate(
+    mut stream: Stream,
+    key: &RestrictedKey,
+    authority: Fingerprint,
+) -> io::Result<Stream> {
     let own = Arc::new(key.present(now_s()).map_err(io::Error::other)?);
     let name = ServerName::try_from(SERVER_NAME).map_err(io::Error::other)?;
     let config = tls::client_config(Arc::new(KeyPossessionVerifier), Some(own));
-    let mut stream = Stream::dial(address).await?;
     stream.connect_tls(config, name).await?;
     check_issuer(stream.peer_certificates(), &[authority], now_s()).map_err(io::Error::other)?;
     Ok(stream)

@@ -1,17 +1,17 @@
 //! A restricted node's requests to the storage nodes: it joins, reports, renews its key, and
 //! finds its engines.
 
-use super::identity::{Identity, token};
+use super::{
+    detour,
+    identity::{Identity, token},
+};
 use crate::{
     Config,
     peer::restricted::{Directory, Engine, Leader, Reply, Request},
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_io::net::Stream;
-use holdfast_link::gate::{
-    admission::{self, AdmissionRequest},
-    restricted::dial,
-};
+use holdfast_link::gate::admission::{self, AdmissionRequest};
 use holdfast_trust::{RestrictedKey, now_s};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ const JOIN_RETRY: Duration = Duration::from_secs(2);
 /// The pause after a failed renewal, for which nothing waits.
 const RENEW_RETRY: Duration = Duration::from_secs(5);
 /// The timeout for connecting, for a reply that comes from memory, and for storing the identity.
-const QUICK_MAX: Duration = Duration::from_secs(3);
+pub(super) const QUICK_MAX: Duration = Duration::from_secs(3);
 /// The timeout for a reply that needs other nodes or the metadata group.
 const SLOW_MAX: Duration = Duration::from_secs(15);
 
@@ -65,7 +65,7 @@ fn no_answer(address: &str, error: &io::Error) -> ErrorBody {
     ErrorBody::new(ErrorCode::Unavailable, message, "")
 }
 
-async fn exchange(
+pub(super) async fn exchange(
     stream: &mut Stream,
     address: &str,
     request: &Request,
@@ -161,8 +161,8 @@ impl Uplink {
         request: &Request,
         within: Duration,
     ) -> Result<(Stream, Reply), ErrorBody> {
-        let authority = self.identity.lock().contacts.authority;
-        let dialled = timeout(QUICK_MAX, dial(address, key, authority)).await;
+        let identity = self.identity.lock().clone();
+        let dialled = timeout(QUICK_MAX, detour::connect(&identity, key, address)).await;
         let mut stream = dialled
             .map_err(io::Error::from)
             .flatten()

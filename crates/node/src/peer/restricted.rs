@@ -23,6 +23,8 @@ pub(crate) enum Request {
     RecordReplay { volume: String, attachment: u64 },
     /// Turns the connection into an NBD connection that can open only this volume.
     Open { volume: String, attachment: Option<u64> },
+    /// Joins the connection to the peer port of another storage node, which checks the sender itself.
+    Tunnel { address: String },
 }
 
 /// What the sender of a request must have.
@@ -40,7 +42,9 @@ impl Request {
     pub(crate) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Join { name, token } => Needs::Token(name, token),
-            Self::Renew(_) | Self::Report { .. } | Self::Status => Needs::Membership,
+            Self::Renew(_) | Self::Report { .. } | Self::Status | Self::Tunnel { .. } => {
+                Needs::Membership
+            }
             Self::Volume { volume } | Self::RecordReplay { volume, .. } => {
                 Needs::Attachment(volume, None)
             }

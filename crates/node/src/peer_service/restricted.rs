@@ -4,7 +4,10 @@ use super::NodePeerHandler;
 use crate::{
     api,
     frontends::admission::RestrictedClient,
-    peer::restricted::{Reply, Request},
+    peer::{
+        restricted::{Reply, Request},
+        splice,
+    },
     security::restricted::{Basis, Permit, authorize},
 };
 use holdfast_api::{
@@ -19,6 +22,8 @@ use tokio::time::timeout;
 
 /// The time for a node to read a reply, and to send its next report, which is due every second.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The timeout for reaching the far end of a tunnel. The sender waits no longer either.
+const DIAL_MAX: Duration = Duration::from_secs(3);
 
 /// Answers `message`. The connection stays open for another request only after a report.
 pub(super) async fn serve(
@@ -65,11 +70,24 @@ pub(super) async fn serve(
                 let number = catalogue.attachment_of(volume, node.id).filter(|_| is_here);
                 Some(Basis::new(node, number.map(|it| (volume.id, it))))
             }
+            Permit::Member(node) if matches!(request, Request::Tunnel { .. }) => {
+                Some(Basis::of_tunnel(node))
+            }
             Permit::Member(node) | Permit::Holder(node, _) => Some(Basis::new(node, None)),
         };
         if let Some(basis) = basis.filter(|it| watched != Some(*it)) {
             security.restricted.watch(cluster, basis, &stream);
             watched = Some(basis);
+        }
+        if let Request::Tunnel { address } = &request {
+            let is_listed =
+                catalogue.storage_nodes().any(|it| it.peer == *address && it.id != cluster.me.id);
+            if is_listed {
+                return Box::pin(tunnel(stream, address)).await;
+            }
+            let cause = "a tunnel can lead only to another storage node";
+            let error = ErrorBody::new(ErrorCode::Forbidden, cause, "");
+            return send(&mut stream, &Reply::Refused(error)).await;
         }
         let reply =
             api::restricted::answer(context, &catalogue, (key, from), request, permit).await;
@@ -89,6 +107,13 @@ pub(super) async fn serve(
             _ => return Ok(()),
         }
     }
+}
+
+async fn tunnel(mut near: Stream, address: &str) -> io::Result<()> {
+    let far = timeout(DIAL_MAX, Stream::dial(address)).await??;
+    send(&mut near, &Reply::Done).await?;
+    splice(near, far).await;
+    Ok(())
 }
 
 async fn send(stream: &mut Stream, reply: &Reply) -> io::Result<()> {

@@ -81,11 +81,17 @@ pub(crate) struct Basis {
     replacements: u64,
     /// The attachment of an NBD connection.
     attachment: Option<(VolumeId, AttachmentNo)>,
+    /// Whether the connection leads to another storage node.
+    is_tunnel: bool,
 }
 
 impl Basis {
     pub(crate) fn new(node: &Node, attachment: Option<(VolumeId, AttachmentNo)>) -> Self {
-        Self { node: node.id, replacements: node.replacements, attachment }
+        Self { node: node.id, replacements: node.replacements, attachment, is_tunnel: false }
+    }
+
+    pub(crate) fn of_tunnel(node: &Node) -> Self {
+        Self { is_tunnel: true, ..Self::new(node, None) }
     }
 
     fn holds(&self, catalogue: &Catalogue, me: NodeId) -> bool {
@@ -110,8 +116,11 @@ impl RestrictedConnections {
     /// Registers a connection. At the limit, this closes the oldest one of its kind.
     pub(crate) fn watch(&self, cluster: &Cluster, basis: Basis, stream: &Stream) {
         let mut all = self.0.lock();
+        // This node cannot see which volume a tunnel carries.
+        let volumes =
+            if basis.is_tunnel { cluster.catalogue().volumes_on(basis.node).count() } else { 0 };
         let is_alike = |it: &(Basis, ShutdownHandle)| it.0 == basis && !it.1.is_gone();
-        if all.iter().filter(|it| is_alike(it)).count() >= CONNECTIONS_MAX
+        if all.iter().filter(|it| is_alike(it)).count() >= CONNECTIONS_MAX * (1 + volumes)
             && let Some(oldest) = all.iter().position(is_alike)
         {
             all.remove(oldest).1.cut();
