@@ -196,8 +196,11 @@ impl Planner {
         most: u32,
         logged: Option<u64>,
     ) -> Option<(Cost, PartAt)> {
-        let is_striped = self.cluster.volumes[at.volume].is_striped();
-        let own_nodes = if is_striped { self.nodes_of(at.volume) } else { BTreeSet::new() };
+        let volume = &self.cluster.volumes[at.volume];
+        // A full drive does not endanger such a volume, but a node shared with its group does.
+        let stays_apart = volume.reserved_bytes > 0 && volume.replicas == 1;
+        let own_nodes =
+            if volume.is_striped() { self.nodes_of(at.volume) } else { BTreeSet::new() };
         let own_drives = own_nodes.iter().flat_map(|node| &self.drives_of[*node]);
         let own_drives = own_drives
             .filter(|it| self.is_available(**it) && self.cluster.drives[**it].space().is_some());
@@ -215,6 +218,7 @@ impl Planner {
             let (needed, change) = (self.needed_bytes(at, offer.part), offer.cost - now);
             let fill = self.fill(drive, needed);
             let helps = match logged {
+                Some(_) if stays_apart && change[Rule::GroupNodes] > 0 => false,
                 Some(logged) => self.has_space(offer.part, needed.saturating_add(logged)),
                 None => drive != from.drive && change.is_harmless(),
             };

@@ -307,6 +307,10 @@ impl Planner {
 
     /// Gathers a volume's stripes on fewer nodes, or else spreads them over those nodes' parts.
     fn arrange(&mut self, volume: VolumeIndex, moves: &mut Vec<Move>) {
+        if let Some(steps) = self.disentangle(volume) {
+            self.start_together(steps, moves);
+            return;
+        }
         if !self.can_rearrange(volume) {
             return;
         }
@@ -326,6 +330,24 @@ impl Planner {
                 moves.push(self.start(at, from, to, why));
             }
         }
+    }
+
+    /// Gathers the only copy of a volume that shares nodes with its spread group. Members that are
+    /// divided evenly between the same nodes gain nothing by any single move. This move serves the
+    /// group, so it neither waits for rebalancing nor spares the data that clones share.
+    fn disentangle(&mut self, volume: VolumeIndex) -> Option<Vec<Move>> {
+        let whole = &self.cluster.volumes[volume];
+        if whole.group.is_none() || whole.replicas > 1 || !self.has_free_stripes(volume) {
+            return None;
+        }
+        let nodes = Some(self.nodes_of(volume)).filter(|it| it.len() > 1)?;
+        let shared = self.layout(volume).filter(|it| self.cost(it.0, it.1)[Rule::GroupNodes] > 0);
+        let sources = BTreeSet::from_iter(shared.map(|it| self.node(it.1)));
+        sources.into_iter().find_map(|from| {
+            self.vacate(volume, from, &nodes, MoveReason::Gather, |_, _, change| {
+                change.stable() < Cost::default() && change[Rule::StripeSpace] <= 0
+            })
+        })
     }
 
     /// Frees a volume of one of its nodes. No single move may gain anything, so they count as one.
@@ -433,10 +455,15 @@ impl Planner {
         is_mobile && !self.moving.contains(&at)
     }
 
-    /// Whether a volume has several stripes, all of which may move.
+    /// Whether rebalancing may move a volume's stripes together.
     pub(super) fn can_rearrange(&self, index: VolumeIndex) -> bool {
+        self.cluster.volumes[index].is_worth_arranging() && self.has_free_stripes(index)
+    }
+
+    /// Whether a volume has several stripes, all of which may move.
+    fn has_free_stripes(&self, index: VolumeIndex) -> bool {
         let volume = &self.cluster.volumes[index];
         let is_free = |at| self.stripe(at).mobility == Mobility::Free && !self.moving.contains(&at);
-        volume.is_striped() && volume.is_worth_arranging() && self.stripes(index).all(is_free)
+        volume.is_striped() && self.stripes(index).all(is_free)
     }
 }

@@ -157,3 +157,33 @@ fn members_on_each_others_local_nodes_change_places_if_both_copies_fit() {
         assert_eq!(cluster.planner().unmet(0).is_empty(), moves > 0);
     }
 }
+
+#[test]
+fn members_that_are_divided_between_the_same_nodes_move_apart() {
+    for (balancing, shared_gib) in [(Balancing::Off, 0), (Balancing::Automatic, 5)] {
+        let mut cluster = Cluster::uniform(2, 1);
+        let mut member = Volume { group: Some(0), balancing, ..volume(1, 2, 10, 1) };
+        for (layer, stripe) in member.stripes.iter_mut().enumerate() {
+            stripe.layers = vec![(layer, shared_gib * GIB)];
+        }
+        (0..2).for_each(|_| cluster.add_at(member.clone(), &[on(0), on(1)]));
+        cluster.measure();
+        for (layer, drive) in cluster.drives.iter_mut().enumerate() {
+            drive.parts[0].layers.insert(layer, 2);
+        }
+        let mut planner = Planner::new(cluster);
+        assert_eq!(planner.settle(10).len(), 2);
+        assert!(planner.unmet(0).is_empty());
+    }
+}
+
+#[test]
+fn a_full_drive_moves_no_reserved_member_to_the_node_of_another() {
+    for (reserved_bytes, moves) in [(0, 1), (10 * GIB, 0)] {
+        let mut cluster = Cluster::uniform(2, 1);
+        let member = Volume { group: Some(0), reserved_bytes, ..volume(1, 1, 10, 10) };
+        (0..2).for_each(|drive| cluster.add_at(member.clone(), &[on(drive)]));
+        cluster.add_at(volume(1, 1, 85, 85), &[on(0)]);
+        assert_eq!(cluster.rest(&mut Rng(0)), moves);
+    }
+}
