@@ -153,6 +153,7 @@ async fn phases(
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
         if phase.number == scenario.campaign.phases {
+            Box::pin(world.limit_overcommitment()).await?;
             for kind in &scenario.sicknesses {
                 Box::pin(world.sicken(*kind)).await?;
             }
