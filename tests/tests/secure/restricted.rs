@@ -347,6 +347,20 @@ fn a_restricted_node_with_a_volume_is_reported_while_it_is_down() {
 }
 
 #[test]
+fn commands_name_the_restricted_node_that_has_a_volume() {
+    let rig = &storage(1, 1);
+    start(rig, 1, "restricted");
+    assert!(!rig.run_ok("volume list").contains("USED BY"));
+    attach(rig, 1);
+    assert_contains(&rig.run_ok("volume list"), "node2");
+    assert_contains(&rig.run_ok("volume show demo"), "by node2");
+    expect_failure(rig.ask(0, "volume delete demo"), "attached to node node2");
+    rig.run_ok("snapshot create demo first");
+    rig.run_ok("snapshot attach demo@first --node node2");
+    assert_contains(&rig.run_ok("snapshot list"), "attached to node2");
+}
+
+#[test]
 fn a_release_fences_one_of_two_restricted_nodes() {
     let rig = &storage(1, 2);
     let client = holdfast_api::client::Client::of_dir(rig.dir(0));

@@ -39,8 +39,10 @@ pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bo
         "EPOCH",
         "COMMITTED",
         "APPLIED",
+        "USED BY",
     ];
     let mut table = Table::new(&headings, &[1, 2, 5, 6, 9, 10, 11]);
+    let if_wide = |cell: String| if wide { cell } else { String::new() };
     for volume in volumes {
         table.row([
             volume.name.clone(),
@@ -55,16 +57,29 @@ pub(super) fn volumes(volumes: &[VolumeStatus], transfers: &[Transfer], wide: bo
             volume.sessions.to_string(),
             volume.health.state.as_str().to_owned(),
             summary::cell(volume, transfers),
-            volume.epoch.to_string(),
-            volume.commit_lsn.to_string(),
-            volume.applied_lsn.to_string(),
+            if_wide(volume.epoch.to_string()),
+            if_wide(volume.commit_lsn.to_string()),
+            if_wide(volume.applied_lsn.to_string()),
+            remote_users(volume).unwrap_or_default(),
         ]);
     }
     if !wide {
-        table.drop_last_columns(3);
+        for heading in ["EPOCH", "COMMITTED", "APPLIED"] {
+            table.drop_if_empty(heading);
+        }
     }
     table.drop_if_empty("BACKUPS");
+    table.drop_if_empty("USED BY");
     table.to_string()
+}
+
+/// The nodes that use a volume, if one of them has neither its engine nor a relay, like a restricted
+/// node.
+fn remote_users(volume: &VolumeStatus) -> Option<String> {
+    let attached = volume.attached.as_ref()?;
+    let is_remote = |user: &String| *user != attached.node && !volume.relays.contains(user);
+    let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
+    attached.users.keys().any(is_remote).then(|| users.join(","))
 }
 
 /// The disk space of the largest replica of each stripe, if any node reports one.
@@ -222,6 +237,8 @@ pub(super) fn volume(volume: &VolumeStatus, transfers: &[Transfer], wide: bool) 
     if let Some(attached) = volume.attached.as_ref().filter(|attached| attached.shared) {
         let users: Vec<&str> = attached.users.keys().map(String::as_str).collect();
         let _ = writeln!(out, "shared     by {}", users.join(", "));
+    } else if let Some(user) = remote_users(volume) {
+        let _ = writeln!(out, "in use     by {user}");
     }
     for (node, uri) in volume.attached.iter().flat_map(|attached| &attached.readers) {
         let uri = uri.as_ref().map(|uri| format!(" at {uri}")).unwrap_or_default();

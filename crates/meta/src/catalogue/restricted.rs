@@ -20,6 +20,12 @@ impl Node {
 }
 
 impl Volume {
+    /// The node to report as having the attachment `at`: a restricted user, or else the engine's.
+    #[must_use]
+    pub fn reported_node(&self, at: Attachment) -> NodeId {
+        self.restricted_users.first().copied().unwrap_or(at.node)
+    }
+
     /// Whether clients outlive the engine's node, so that the engine must fail over.
     #[must_use]
     pub fn has_remote_clients(&self) -> bool {
@@ -200,7 +206,7 @@ impl Catalogue {
         match self.active(volume)?.attached.filter(|_| shared) {
             None => _ = self.attach_for(node, volume, engine, true)?,
             Some(at) if self.is_shared(volume) && at.read_only == engine.read_only => {}
-            Some(at) => return Err(Rejected::Attached(at.node)),
+            Some(at) => return Err(Rejected::Attached(self.active(volume)?.reported_node(at))),
         }
         let number = shared.then(|| self.next_attachment_no());
         self.update(volume, |held| {

@@ -52,7 +52,7 @@ impl Catalogue {
             Some(at) if !held.shared_attachments.is_empty() && at.read_only == by.read_only => {
                 self.set_relay(held.id, by.node, true)?
             }
-            Some(at) => return Err(Rejected::Attached(at.node)),
+            Some(at) => return Err(Rejected::Attached(held.reported_node(at))),
         };
         let number = self.next_attachment_no();
         self.update(held.id, |held| _ = held.shared_attachments.insert(by.node, number))

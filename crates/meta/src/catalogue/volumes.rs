@@ -235,7 +235,7 @@ impl Volume {
             return Err(Rejected::DeletionProtected(self.name.clone()));
         }
         if let Some(attached) = self.attached {
-            return Err(Rejected::Attached(attached.node));
+            return Err(Rejected::Attached(self.reported_node(attached)));
         }
         if !self.jobs.backups.is_empty() {
             return Err(crate::BackupRejection::Uploading(self.name.clone()).into());

@@ -221,7 +221,7 @@ impl Catalogue {
         volume.check_writable()?;
         volume.check_no_inflow()?;
         if let Some(attached) = volume.attached {
-            return Err(Rejected::Attached(attached.node));
+            return Err(Rejected::Attached(volume.reported_node(attached)));
         }
         // A snapshot that was requested earlier must not capture the reverted data.
         if volume.revert.is_some_and(|other| other != id) || self.is_creating_snapshot(volume.id) {

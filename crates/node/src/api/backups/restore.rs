@@ -400,7 +400,10 @@ async fn demote(
         );
     }
     if let Some(attached) = volume.attached {
-        return Err(errors::refused(&context.cluster, Rejected::Attached(attached.node).into()));
+        return Err(errors::refused(
+            &context.cluster,
+            Rejected::Attached(volume.reported_node(attached)).into(),
+        ));
     }
     let snapshot = format!("before-standby-{}", compact_time(now_s()).unwrap_or_default());
     let label = SnapshotLabel { name: Some(errors::parse(&snapshot)?), ..SnapshotLabel::default() };

@@ -12,7 +12,9 @@ pub(super) fn full_name(snapshot: &Snapshot) -> String {
 pub(super) fn snapshot(catalogue: &Catalogue, snapshot: &Snapshot) -> SnapshotStatus {
     let (label, volume) = (&snapshot.label, catalogue.volume(snapshot.volume));
     let name = label.name.as_ref().map(ToString::to_string).unwrap_or_default();
-    let attached = catalogue.snapshot_view_of(snapshot.id).and_then(|view| view.attached);
+    let attached = catalogue
+        .snapshot_view_of(snapshot.id)
+        .and_then(|view| Some(view.reported_node(view.attached?)));
     let mut clones: Vec<_> =
         catalogue.clones_of(snapshot.id).map(|it| it.name.to_string()).collect();
     clones.sort();
@@ -32,7 +34,7 @@ pub(super) fn snapshot(catalogue: &Catalogue, snapshot: &Snapshot) -> SnapshotSt
         group_id: label.group.map(|id| id.to_string()),
         schedule: label.schedule.as_ref().map(ToString::to_string),
         clones,
-        attached: attached.and_then(|at| Some(catalogue.node(at.node)?.name.clone())),
+        attached: attached.and_then(|node| Some(catalogue.node(node)?.name.clone())),
         exclusive_bytes: None,
         written_bytes: None,
         name,
