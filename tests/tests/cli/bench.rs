@@ -71,3 +71,10 @@ fn a_benchmark_that_cannot_run_says_why() {
         .exits(1, "install the package fio");
     assert_only_demo_remains(cluster);
 }
+
+#[test]
+fn the_space_check_counts_shared_file_systems_and_the_limits_of_disks() {
+    let cluster = Cluster::formed(Setup::three().with(["--capacity=256MiB", "--nearly-full=20"]));
+    cluster.ask(0, "bench --size 32MiB").exits(1, "share its file system");
+    cluster.ask(0, "bench --size 80MiB --replicas 1").exits(1, "smaller --size");
+}

@@ -314,3 +314,17 @@ fn the_undelete_hint_has_an_id_if_the_name_is_ambiguous() {
     let hint = format!("volume undelete {}`", second["id"].as_str().unwrap());
     rig.try_run("volume delete db --trash 1h").exits(0, &hint);
 }
+
+#[test]
+fn the_trash_does_not_give_way_to_a_benchmark() {
+    let rig = with_small_disks(1);
+    rig.create_with_sevens("old", 56, "");
+    rig.trash("old", "1h");
+    rig.refuses("bench --size 80MiB --reserve", "omit --reserve");
+    rig.run("volume undelete old");
+    rig.create_with_sevens("live", 56, "");
+    rig.trash("old", "1h");
+    rig.until("disk list", |it| it[0]["fullness"] != "room" && it[0]["trash_bytes"].is_u64());
+    rig.refuses("bench", "could purge the trash");
+    rig.undelete_sevens("old", 56);
+}

@@ -4,6 +4,7 @@
 //! effect only while fio runs, so the deletion is never skipped.
 
 mod fio;
+mod space;
 
 use super::{
     device,
@@ -88,6 +89,9 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
              run the command on a node, with --data-dir instead of --api";
         return Err(message.to_owned().into());
     }
+    if !client.trash().await?.is_empty() {
+        space::check_creation(&status, create.reserve.then_some(create.size_bytes))?;
+    }
 
     let mut interrupts = Interrupts::new()?;
     let created = match client.create_volume(&create).await {
@@ -106,32 +110,13 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
     let own = client.expecting(Expect { if_id: Some(created.volume.id), ..Expect::default() });
     let measured: Result<Report, Failure> = async {
         let volume = own.attach_volume(name, &AttachVolume::default()).await?.volume;
-        check_space(&status, &volume)?;
+        space::check_writes(&status, &volume)?;
         interrupts.run(measure(&client, &status, &volume, args.runtime)).await
     }
     .await;
     let deleted = delete(&own, name).await.inspect_err(|failure| remark(&failure.to_string()));
     show(&measured?, args.call.output, text)?;
     Ok(deleted.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
-}
-
-/// Refuses to take more than half of a disk's free space, because a full disk purges the trash and
-/// fails the writes of other volumes.
-fn check_space(status: &Status, volume: &VolumeStatus) -> Result<(), String> {
-    let replica_bytes = volume.size_bytes / u64::from(volume.stripes.unwrap_or(1));
-    for disk in &status.disks {
-        let replicas = volume.replicas.iter().filter(|it| it.disk == disk.id).count();
-        let needed = replica_bytes * replicas as u64;
-        if let Some(free) = disk.available_bytes.filter(|free| needed > free / 2) {
-            let (needed, free) = (size::show(needed), size::show(free));
-            return Err(format!(
-                "the benchmark would write {needed} to disk {}:{}, which is more than half of its \
-                 free {free}; give a smaller --size",
-                disk.node, disk.path
-            ));
-        }
-    }
-    Ok(())
 }
 
 async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
