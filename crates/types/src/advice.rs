@@ -101,11 +101,11 @@ commands! {
         "volume recover {volume} --accept-data-loss --from {replica}";
     recover_mixed(volume: Export, replica: Node, stripes: Numbers) =
         "volume recover {volume} --accept-data-loss --from {replica} --accept-mixed-stripes {stripes}";
-    attach(volume: Volume, node: Node) = "volume attach {volume} --node {node}";
-    detach(volume: Volume) = "volume detach {volume}";
-    detach_from(volume: Volume, node: Node) = "volume detach {volume} --node {node}";
-    relay(volume: Volume, node: Node) = "volume relay {volume} --node {node}";
-    move_engine(volume: Volume) = "volume move {volume} --node NODE";
+    attach(volume: Export, node: Node) = "volume attach {volume} --node {node}";
+    detach(volume: Export) = "volume detach {volume}";
+    detach_from(volume: Export, node: Node) = "volume detach {volume} --node {node}";
+    relay(volume: Export, node: Node) = "volume relay {volume} --node {node}";
+    move_engine(volume: Export) = "volume move {volume} --node NODE";
     set_minimum(volume: Volume, replicas: Count, minimum: Count) =
         "volume replicas {volume} {replicas} --min-replicas {minimum}";
     qos(volume: Volume) = "volume qos {volume}";

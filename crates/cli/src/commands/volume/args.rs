@@ -175,8 +175,8 @@ pub(crate) enum VolumeCommand {
     /// A volume that is attached elsewhere is taken over: the other node is fenced and can no
     /// longer read or write it. With --read-only, the existing attachment stays.
     Attach {
-        /// Name of the volume to serve.
-        name: VolumeName,
+        /// The volume or VOLUME@SNAPSHOT to serve.
+        name: DataSource,
         /// Name or id of the node [default: the contacted node]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
@@ -209,8 +209,8 @@ pub(crate) enum VolumeCommand {
     Unrelay(VolumeOnNodeArgs),
     /// Stop serving a volume, and disconnect its clients.
     Detach {
-        /// Name of the volume to stop serving.
-        name: VolumeName,
+        /// The volume or VOLUME@SNAPSHOT to stop serving.
+        name: DataSource,
         /// Detach it only from this node, such as one that was attached with --read-only [default: all]
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
@@ -224,8 +224,8 @@ pub(crate) enum VolumeCommand {
 /// `holdfast volume move`, `relay` and `unrelay`
 #[derive(Debug, Args)]
 pub(crate) struct VolumeOnNodeArgs {
-    /// Name of the volume that moves to the node, or is relayed through it.
-    pub(super) name: VolumeName,
+    /// The volume or VOLUME@SNAPSHOT that moves to the node, or is relayed through it.
+    pub(super) name: DataSource,
     /// Name or id of the node.
     #[arg(long, required = true)]
     node: Option<String>,
