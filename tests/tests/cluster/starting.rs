@@ -1,9 +1,12 @@
 //! Sends every API operation to a node that is held at each stage of its start (ADR 0117).
 
-use crate::support::{block_on, soon};
+use crate::support::{block_on, holdfast, soon};
 use futures_util::future::join_all;
 use holdfast_api::operation::{Needs, Operation};
-use holdfast_tests::cluster::{Cluster, PEER_PORT, Setup};
+use holdfast_tests::{
+    cluster::{Cluster, PEER_PORT, Setup},
+    tools,
+};
 use serde_json::Value;
 use std::{fs, time::Duration};
 
@@ -72,6 +75,10 @@ fn a_joining_node_counts_its_seeds() {
     cluster.start(0).unwrap();
     refuses(cluster, 0, WITHOUT_CATALOGUE, "1 of 3 seeds agree");
     assert!(cluster.run_at(0, "support-bundle").contains("1 of 3 seeds agree"));
+    assert!(cluster.ask(0, "explain -o json").out.contains("1 of 3 seeds agree"));
+    let doctor = tools::run(holdfast("doctor --data-dir").arg(cluster.dir(0))).unwrap();
+    assert!(doctor.out.contains("1 of 3 seeds agree"), "{doctor:?}");
+    soon("the reason in the log", || cluster.log(0).contains("still starting: 1 of 3 seeds"));
     finishes_with(cluster, [1, 2], 0);
 }
 

@@ -102,5 +102,9 @@ async fn idle_schedules(client: &Client) -> Vec<Finding> {
 fn finding(condition: Condition) -> Finding {
     let severity = if condition.is_problem() { Severity::Warning } else { Severity::Note };
     let subject = format!("{} {}", condition.subject.kind, condition.subject.name);
-    Verdict::new(severity, condition.summary, condition.remedy).about("cluster", subject.trim_end())
+    let remedy = match condition.evidence.iter().find(|it| it.label == "reason") {
+        Some(reason) => format!("{} Reason: {}", condition.remedy, reason.value),
+        None => condition.remedy,
+    };
+    Verdict::new(severity, condition.summary, remedy).about("cluster", subject.trim_end())
 }

@@ -102,7 +102,14 @@ pub async fn restricted_reply(stream: &mut (impl AsyncRead + Unpin)) -> io::Resu
 async fn receive<T: DeserializeOwned, const MAX: usize>(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<T> {
-    let bytes = stream.read_u32_le().await? as usize;
+    let length = stream.read_u32_le().await?;
+    // The API has the node's certificate too, so the handshake with its port succeeds.
+    if length.to_le_bytes() == *b"HTTP" {
+        return Err(io::Error::other(
+            "this is the port of an API; use that of the node's --listen",
+        ));
+    }
+    let bytes = length as usize;
     if bytes > MAX {
         return Err(io::Error::other(format!(
             "a message of {bytes} bytes exceeds the limit of {MAX}"
@@ -111,4 +118,14 @@ async fn receive<T: DeserializeOwned, const MAX: usize>(
     let mut body = vec![0; bytes];
     stream.read_exact(&mut body).await?;
     codec::decode::<_, MAX>(&body).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test]
+    async fn a_reply_from_the_api_names_the_wrong_port() {
+        let mut response = b"HTTP/1.1 400 Bad Request".as_slice();
+        let error = super::reply(&mut response).await.unwrap_err();
+        assert!(error.to_string().contains("--listen"), "{error}");
+    }
 }

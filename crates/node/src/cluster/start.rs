@@ -2,7 +2,11 @@
 
 use super::Cluster;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use std::time::Duration;
+use tokio::{sync::watch, time::timeout};
+
+/// How often a node logs why its start has not ended.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The stages that follow the opening of the disks and the metadata store, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +52,14 @@ impl StartProgress {
 }
 
 impl Cluster {
+    /// Runs until the node is up.
+    pub(crate) async fn log_start_obstacles(self) {
+        while timeout(LOG_INTERVAL, self.start.until_up()).await.is_err() {
+            let text = self.with_start_obstacle("this node is still starting".to_owned());
+            tracing::info!(stage = ?self.start.stage(), "{text}");
+        }
+    }
+
     /// Appends to `text` what keeps this node from finishing its start, if anything does.
     pub(crate) fn with_start_obstacle(&self, text: String) -> String {
         let own = self.start.obstacle.lock().clone();

@@ -305,6 +305,7 @@ impl RunningNode {
             shards::allow_redirects(context.cluster.meta.clone(), context.cluster.shard.clone());
         tasks.spawn_until(&stopped, enforce);
         tasks.spawn_until(&stopped, redirect);
+        tasks.spawn_until(&stopped, context.cluster.clone().log_start_obstacles());
         // The disks learn their reservations before any peer can write to them.
         let sent = reserved_space::restore(&context.cluster).await;
         let sent = sent.map_err(|_| NodeError::shard_gone())?;
