@@ -27,6 +27,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_ENTRIES: u64 = 64;
 /// The time within which a node that has moved is found at its new address.
 const MOVED_MAX: Duration = Duration::from_secs(5);
+/// How long a learner that has never registered may be silent. If it returns later, it joins again.
+const ABANDONED_AFTER: Duration = Duration::from_secs(120);
 /// The timeout for a change of voters. The change continues in the background after it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,6 +47,8 @@ struct MembershipView {
     responsive: BTreeSet<NodeId>,
     /// Members that the catalogue has removed.
     removed: BTreeSet<NodeId>,
+    /// Silent members that the catalogue does not list, and that no command can therefore remove.
+    abandoned: BTreeSet<NodeId>,
     /// Members that do not answer now.
     silent: BTreeSet<NodeId>,
     /// Members that have been silent for too long to have merely moved.
@@ -107,8 +111,9 @@ impl MembershipView {
         if self.joint || voters != self.voters {
             return Some(MembershipChange::Voters(voters));
         }
+        let unwanted = self.removed.iter().chain(self.abandoned.difference(&self.voters));
         let gone: BTreeSet<_> =
-            self.removed.iter().filter(|id| self.addresses.contains_key(id)).copied().collect();
+            unwanted.filter(|id| self.addresses.contains_key(id)).copied().collect();
         (!gone.is_empty()).then_some(MembershipChange::Drop(gone))
     }
 
@@ -229,6 +234,8 @@ impl GroupInner {
             let catalogue = self.catalogue.borrow();
             let members = view.addresses.keys();
             view.removed = members.filter(|id| catalogue.was_removed(**id)).copied().collect();
+            view.abandoned = silences.of(ABANDONED_AFTER);
+            view.abandoned.retain(|id| catalogue.node(*id).is_none());
         }
         let works = |id: &&NodeId| !view.removed.contains(id) && !view.lost.contains(id);
         view.target = voters_wanted(config.voters, view.addresses.keys().filter(works).count());
@@ -306,6 +313,14 @@ mod tests {
         assert_eq!(view.next(), Some(MembershipChange::Drop(ids(&[3, 4]))));
         view.voters = ids(&[3]);
         assert_eq!(view.next(), None, "no voter would remain");
+    }
+
+    #[test]
+    fn an_abandoned_join_is_dropped_unless_it_votes() {
+        let mut view = view(&[1, 2, 3], &[4, 5]);
+        view.promotable.clear();
+        view.abandoned = ids(&[3, 4]);
+        assert_eq!(view.next(), Some(MembershipChange::Drop(ids(&[4]))));
     }
 
     #[test]
