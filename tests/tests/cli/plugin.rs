@@ -26,7 +26,12 @@ fn migrate_runs_after_an_installation_over_an_earlier_plugin() {
     for arch in ["amd64", "arm64"] {
         symlink(binary().unwrap(), files.join(format!("holdfast-0.8.0-linux-{arch}"))).unwrap();
     }
-    run(install).exits(0, "");
+    run("sh files/install-plugin files").exits(1, "name another directory");
+    run(&format!("CDPATH=. {install}")).exits(0, "");
+    for (name, verb) in [("kubectl-holdfast", "migrate"), ("kubectl-holdfast-migrate", "")] {
+        symlink(bin.join(name), dir.path().join(name)).unwrap();
+        run(&format!("./{name} {verb} --help")).exits(0, "");
+    }
     fs::remove_dir_all(&files).unwrap();
     // kubectl prefers the plugin with the longest name.
     for line in ["kubectl-holdfast migrate --help", "kubectl-holdfast-migrate --help"] {
