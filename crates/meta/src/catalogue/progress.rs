@@ -77,6 +77,8 @@ pub(crate) struct VolumeProgress {
     /// A committed record of the last of those epochs.
     commit: Lsn,
     held: BTreeMap<ReplicaId, Lsn>,
+    /// The last epoch in which each replica of the set was a voter in sync.
+    synced: BTreeMap<ReplicaId, Epoch>,
 }
 
 fields!(VolumeProgress {
@@ -87,7 +89,9 @@ fields!(VolumeProgress {
         4 => commit,
         5 => held,
     }
-    optional: {}
+    optional: {
+        6 => synced,
+    }
 });
 
 impl VolumeProgress {
@@ -149,16 +153,18 @@ impl Catalogue {
         spans.iter().any(|span| span.epoch > last_epoch && span.first <= commit)
     }
 
-    /// The first recorded epoch after `epoch`, if a log that ends at `end` has had nothing but the starts
-    /// of epochs since then.
+    /// The first recorded epoch after the last one in which `replica` was in sync, if a log that ends at
+    /// `end` has had nothing but the starts of epochs since then. The replica's own last epoch cannot
+    /// tell that, because each of two histories skips epochs at random.
     #[must_use]
     pub fn idle_since(
         &self,
         stripe: StripeRef<'_>,
-        epoch: Epoch,
+        replica: ReplicaId,
         end: (Epoch, Lsn),
     ) -> Option<EpochSpan> {
-        let VolumeProgress { mut spans, commit, .. } = self.progress_of(stripe);
+        let VolumeProgress { mut spans, commit, synced, .. } = self.progress_of(stripe);
+        let epoch = *synced.get(&replica)?;
         // Without an earlier span, the first later one may have been dropped.
         let later = spans.split_off(spans.iter().rposition(|it| it.epoch <= epoch)? + 1);
         let is_idle = later.windows(2).all(|pair| pair[0].first.next() == pair[1].first)
@@ -224,6 +230,7 @@ impl Catalogue {
             for (replica, lsn) in &report.held {
                 let held = progress.held.entry(*replica).or_default();
                 *held = (*held).max(*lsn);
+                progress.synced.insert(*replica, report.span.epoch);
             }
         }
         progress.held.retain(|replica, _| stripe.has_voter(*replica));
@@ -234,6 +241,7 @@ impl Catalogue {
     pub(super) fn release_bounds(&mut self, stripe: &Stripe) {
         if let Some(mut progress) = self.volume_progress.get(stripe.id).cloned() {
             progress.held.retain(|replica, _| stripe.has_voter(*replica));
+            progress.synced.retain(|replica, _| stripe.set.all().any(|it| it.replica == *replica));
             self.volume_progress.put(stripe.id, progress);
         }
     }

@@ -140,16 +140,13 @@ fn idle_history(
     stripe: StripeRef<'_>,
     copies: &[SurvivingReplica],
 ) -> Option<String> {
-    let end_of = |has_diverged: bool| {
-        let side = copies.iter().filter(|it| it.has_diverged() == has_diverged);
-        let ends = side.map(|copy| {
-            let found = copy.found.as_ref().ok()?;
-            (copy.is_authoritative() && found.history == stripe.history).then_some(found.last)
-        });
-        ends.collect::<Option<Vec<_>>>()?.into_iter().max()
-    };
-    let (other, current) = (end_of(true)?, end_of(false)?);
-    let span = catalogue.idle_since(stripe, other.epoch, (current.epoch, current.lsn))?;
+    let ends = copies.iter().filter(|it| !it.has_diverged()).map(|copy| {
+        let found = copy.found.as_ref().ok()?;
+        (copy.is_authoritative() && found.history == stripe.history).then_some(found.last)
+    });
+    let end = ends.collect::<Option<Vec<_>>>()?.into_iter().max()?;
+    let other = copies.iter().find(|it| it.has_diverged())?;
+    let span = catalogue.idle_since(stripe, other.at.replica, (end.epoch, end.lsn))?;
     // The engines of the other stripes may have logged writes.
     let scope = if stripe.volume.id.is_striped() { " to this stripe" } else { "" };
     Some(format!(
