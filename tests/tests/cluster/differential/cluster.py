@@ -42,6 +42,7 @@ class Cluster:
     def __init__(self, root, pid, stripes):
         self.root, self.pid, self.stripes = Path(root), int(pid), int(stripes)
         self.nodes = ["node1", "node2", "node3"]
+        self.killed_ms = 0
 
     def send(self, operation, *parameters, via="node1", **fields):
         """Returns the status and the body. An argument may be a function of this cluster."""
@@ -93,5 +94,6 @@ class Cluster:
         return client
 
     def kill_third_node(self):
+        self.killed_ms = time.time() * 1000
         os.kill(self.pid, signal.SIGKILL)
         self.nodes.pop()

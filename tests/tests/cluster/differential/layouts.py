@@ -84,6 +84,10 @@ def read(cluster, operation):
     if operation.endswith("metrics"):
         # Some metrics are only on the leader's page.
         return 200, [cluster.get(operation, via=node) for node in cluster.nodes]
+    if operation == "events":
+        # A node takes its events with it, and any node may have run the engine of a detached volume.
+        # The survey before the kill has compared the earlier events.
+        return 200, [it for it in cluster.get(operation) if it["at_ms"] >= cluster.killed_ms]
     return cluster.send(operation, *READS[operation], **QUERIES.get(operation, {}))
 
 

@@ -188,6 +188,7 @@ def nodes(test):
     test.do("set_duty", "node3", duty="cordoned")
     test.do("set_scheduling_state", "node3", duty="full")
     test.do("remove_node", "node3", refused=409)
+    test.survey()
     for cluster in test.clusters:
         cluster.kill_third_node()
     write(test, 3)
