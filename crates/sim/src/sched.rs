@@ -42,7 +42,7 @@ impl<E> Schedule<E> {
 
     /// Advances the time for an event that is queued elsewhere. No event here may be due earlier.
     pub fn advance_to(&mut self, now_ns: u64) {
-        debug_assert!(self.due_ns().is_none_or(|due_ns| due_ns >= now_ns));
+        assert!(self.due_ns().is_none_or(|due_ns| due_ns >= now_ns));
         self.now_ns = self.now_ns.max(now_ns);
     }
 

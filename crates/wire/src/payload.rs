@@ -30,7 +30,7 @@ impl PayloadReceiver {
     /// Registers an expected piece with these checksums, and returns an empty placeholder for it.
     #[inline]
     pub(crate) fn expect(&mut self, crcs: &[u32]) -> Buf {
-        debug_assert!((1..=PIECE_BLOCKS_MAX).contains(&crcs.len()));
+        assert!((1..=PIECE_BLOCKS_MAX).contains(&crcs.len()));
         self.crcs.extend_from_slice(crcs);
         self.blocks.push(crcs.len() as u16);
         Buf::zeroes(0)
@@ -43,7 +43,7 @@ impl PayloadReceiver {
 
     /// Allocates a buffer for each expected piece.
     pub(crate) fn begin(&mut self, pool: &BufPool) {
-        debug_assert!(self.filling.is_empty());
+        assert!(self.filling.is_empty());
         (self.filled, self.cursor) = (0, (0, 0));
         let pieces = self.blocks.drain(..);
         self.filling.extend(pieces.map(|blocks| pool.alloc(usize::from(blocks) * BLOCK_BYTES)));
@@ -80,7 +80,7 @@ impl PayloadReceiver {
 
     /// Compares every block with its checksum.
     pub(crate) fn verify(&self, kind: Kind) -> Result<(), FrameError> {
-        debug_assert_eq!(self.missing(), 0);
+        assert_eq!(self.missing(), 0);
         if mutant::active(Mutant::PeerChecksumIgnored) {
             return Ok(());
         }

@@ -71,7 +71,7 @@ impl Decoder {
             slices.push(IoSliceMut::new(free));
             return slices;
         }
-        debug_assert_eq!(
+        assert_eq!(
             self.start, self.end,
             "the receive buffer must be empty while a payload is read"
         );

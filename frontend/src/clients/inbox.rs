@@ -53,7 +53,7 @@ impl PartialPayload {
     }
 
     pub(crate) fn into_payload(self) -> Payload {
-        debug_assert_eq!(self.filled, self.payload.len);
+        assert_eq!(self.filled, self.payload.len);
         self.payload
     }
 
@@ -153,10 +153,7 @@ impl ReceiveBuffer {
             buffers.push(IoSliceMut::new(free));
             return buffers;
         };
-        debug_assert!(
-            self.start == self.end,
-            "the receive buffer must be empty while a payload is read"
-        );
+        assert!(self.start == self.end, "the receive buffer must be empty while a payload is read");
         let missing = filling.missing();
         buffers.extend(filling.rest().take(PARTS_MAX).map(IoSliceMut::new));
         self.direct = buffers.iter().map(|part| part.len()).sum();

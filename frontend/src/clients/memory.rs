@@ -262,7 +262,7 @@ impl MemoryBudget {
             pool.queue.borrow_mut().push_back(account.clone());
             pool.serve_queue();
         }
-        debug_assert_eq!(
+        assert_eq!(
             account.wanted.get(),
             bytes,
             "a connection waits for only one request at a time"

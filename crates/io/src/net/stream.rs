@@ -352,7 +352,7 @@ fn forget<T: AsRawFd>(socket: &AsyncFd<T>, interest: Interest) {
     // Tokio clears its readiness only when an operation returns `WouldBlock`.
     let blocked = |_: &T| io::Result::<()>::Err(io::ErrorKind::WouldBlock.into());
     let outcome = socket.try_io(interest, blocked);
-    debug_assert!(outcome.is_err());
+    assert!(outcome.is_err());
 }
 
 impl AsyncRead for Stream {

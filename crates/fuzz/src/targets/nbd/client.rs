@@ -277,7 +277,7 @@ impl SentRequest {
     fn is_valid(&self, negotiated: &Negotiated) -> bool {
         let Header { flags, command, offset, len, .. } = self.header;
         let (mode, read_only) = (negotiated.mode, negotiated.geometry.read_only);
-        debug_assert_eq!(negotiated.geometry, geometry(read_only));
+        assert_eq!(negotiated.geometry, geometry(read_only));
         let on_sectors = offset.is_multiple_of(SECTOR_BYTES) && len.is_multiple_of(SECTOR_BYTES);
         let end = offset.checked_add(len);
         let inside = on_sectors && end.is_some_and(|end| end <= SIZE_BYTES as u64);

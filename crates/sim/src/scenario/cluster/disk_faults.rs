@@ -170,7 +170,7 @@ impl World {
     /// Classifies the stray writes of a process that has ended. Those that the next process will
     /// detect stay. Those that would silently lose acknowledged state are corrected.
     pub(super) fn settle_stray_writes(&mut self, node: usize, seed: u64) {
-        debug_assert_eq!(self.machines[node].state, MachineState::Down);
+        assert_eq!(self.machines[node].state, MachineState::Down);
         for at in 0..self.params.disks {
             if !self.machines[node].drives[at].disk.has_stray_writes() {
                 continue;

@@ -168,7 +168,7 @@ impl World {
                 let grown = volume.set.learners.is_empty();
                 self.counters.set_grown += u64::from(grown);
                 self.counters.set_shrunk += u64::from(!grown);
-                debug_assert_eq!(members.len(), volume.set.members.len());
+                assert_eq!(members.len(), volume.set.members.len());
             }
             _ => {}
         }
@@ -234,7 +234,7 @@ impl World {
             (Command::ChangeSet { stripe: volume, generation, .. }, answer) => {
                 let Some(attached_volume) = pending.attached_volume else { return Ok(()) };
                 let Some(host) = process.hosts.get_mut(&attached_volume) else { return Ok(()) };
-                debug_assert_eq!(host.volume, *volume, "the reply is for another volume's engine");
+                assert_eq!(host.volume, *volume, "the reply is for another volume's engine");
                 let answer = set_in_force(host, *generation, answer);
                 let (shard, attached_volume) = attached_volume.split();
                 return self.with_core(node, process, shard, |core, shard_io| {
