@@ -1,5 +1,7 @@
 //! Opens TCP connections with a limit on the size of their segments.
 
+#![allow(unsafe_code)]
+
 use std::{io, net::SocketAddr, os::fd::AsRawFd as _, ptr::from_ref};
 use tokio::net::{TcpSocket, TcpStream};
 
