@@ -127,6 +127,7 @@ fn a_restore_under_the_same_name_keeps_the_group_and_the_reservation() {
     rig.until("disk list", |it| it[0]["used_percent"].as_u64() < Some(20));
     rig.run("volume create other --size 128MiB --reserve");
     rig.try_run("backup restore --all --backup two").exits(0, "no longer reserved");
+    rig.try_run("volume restore db@two").exits(0, "left as it is; its space is no longer reserved");
 }
 
 #[test]

@@ -91,8 +91,11 @@ pub(super) async fn restore(
         Some(held) if is_repeated(&held, &request, &source, &point) => {
             let notice =
                 format!("volume {name} was already restored from there, and is left as it is");
-
-            return Ok((name, Some(notice)));
+            // Either a crash has interrupted the first request, or the user has made the volume thin.
+            let thin = (settings.reserve && name == settings.name && !held.reserve).then(|| {
+                "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
+            });
+            return Ok((name, volumes::both(Some(notice), thin)));
         }
         Some(held) if *overwrite => {
             let (cluster, inherited) =
