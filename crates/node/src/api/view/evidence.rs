@@ -45,6 +45,7 @@ impl ClusterView {
                 id,
                 name,
                 backups,
+                copies_snapshot: volume.inflow().is_some_and(|it| it.snapshot().is_some()),
                 transfers: transfers.remove(&id).unwrap_or_default(),
             })
         });

@@ -11,7 +11,7 @@ const FOLLOW_ERROR: &str =
     "Do what the error says. `holdfast backup status` shows the cluster's retries.";
 
 pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
-    let BackupEvidence { id, name, backups, transfers } = volume;
+    let BackupEvidence { id, name, backups, copies_snapshot, transfers } = volume;
     let evidence = report.evidence;
     let restore_or_standby = inflow(evidence, volume);
     let mut add = |draft| report.add_about(Subject::Volume(*id), name, draft);
@@ -52,7 +52,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
     }
     transfers
         .iter()
-        .filter_map(|it| transfer(evidence, it))
+        .filter_map(|it| transfer(evidence, it, *copies_snapshot))
         .chain(restore_or_standby)
         .for_each(add);
 }
@@ -63,7 +63,7 @@ fn warning(cause: Cause, category: &str, summary: String) -> Draft {
 }
 
 fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
-    let BackupEvidence { id, name, backups, transfers } = volume;
+    let BackupEvidence { id, name, backups, copies_snapshot, transfers } = volume;
     let (category, summary, remedy) = if backups.standby {
         (
             "standbys",
@@ -71,11 +71,12 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
             format!("To use it, run `{promote}`.", promote = advice::promote(&name)),
         )
     } else if backups.restoring {
+        let origin = if *copies_snapshot { "source snapshot" } else { "backup target" };
         let fails =
             transfers.iter().any(|it| it.kind == TransferKind::Restore && it.error.is_some());
         let remedy = match fails || has_paused(evidence, *id, TaskKind::Restore) {
             true => {
-                "The restore makes no progress. Check the target and the error that `holdfast \
+                "The restore makes no progress. Check its source and the error that `holdfast \
                      backup status` shows."
             }
             false => "Wait for the restore. `holdfast backup status` shows its progress.",
@@ -84,7 +85,7 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
             "restores",
             format!(
                 "Volume {name} is being restored, so requests for data that has not arrived wait \
-                 for its backup target."
+                 for its {origin}."
             ),
             remedy.into(),
         )
@@ -96,7 +97,7 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
     Some(draft.category(category).fact("source", source).remedy(remedy))
 }
 
-fn transfer(evidence: &Evidence, transfer: &Transfer) -> Option<Draft> {
+fn transfer(evidence: &Evidence, transfer: &Transfer, copies_snapshot: bool) -> Option<Draft> {
     let Transfer { kind, volume, target, error, .. } = transfer;
     let cannot_copy =
         || format!("Volume {volume} cannot copy its data from backup target {target}.");
@@ -106,6 +107,10 @@ fn transfer(evidence: &Evidence, transfer: &Transfer) -> Option<Draft> {
         TransferKind::Protection => (
             "volumes whose protection is behind",
             format!("The protection of volume {volume} in backup target {target} is behind."),
+        ),
+        TransferKind::Restore if copies_snapshot => (
+            "stalled restores",
+            format!("Volume {volume} cannot copy its data from its source snapshot."),
         ),
         TransferKind::Restore => ("stalled restores", cannot_copy()),
         TransferKind::Standby => ("stalled standbys", cannot_copy()),

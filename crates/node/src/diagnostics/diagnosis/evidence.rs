@@ -151,6 +151,8 @@ pub(crate) struct BackupEvidence {
     pub(crate) id: VolumeId,
     pub(crate) name: String,
     pub(crate) backups: VolumeBackups,
+    /// Whether the volume is a clone that copies a snapshot, which involves no backup target.
+    pub(crate) copies_snapshot: bool,
     pub(crate) transfers: Vec<Transfer>,
 }
 

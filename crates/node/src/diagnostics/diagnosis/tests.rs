@@ -189,6 +189,8 @@ fn a_restore_explains_slow_requests_and_a_standby_why_it_cannot_be_attached() {
     evidence.backups.push(BackupEvidence { id: DB, name: "db".into(), ..Default::default() });
     evidence.backups[0].backups.restoring = true;
     assert!(assert_problems(&evidence, &[]).summary.contains("being restored"));
+    evidence.backups[0].copies_snapshot = true;
+    assert!(assert_problems(&evidence, &[]).summary.contains("its source snapshot"));
     (evidence.backups[0].backups.standby, evidence.volumes[0].engine) = (true, None);
     assert!(assert_problems(&evidence, &[]).summary.contains("cannot be attached"));
 }
