@@ -271,10 +271,12 @@ fn scrub_status(stripes: &[ScrubRecord]) -> Option<ScrubStatus> {
 async fn with_usage(cluster: &Cluster, name: &str, mut volume: VolumeStatus) -> VolumeStatus {
     let catalogue = cluster.catalogue();
     let Some(known) = catalogue.find_volume(name) else { return volume };
-    let mut scrubs = Vec::new();
+    let mut scrubs: Vec<Option<ScrubRecord>> = Vec::new();
     for stripe in known.stripes() {
         rebuild_progress::add(cluster, stripe, &mut volume.replicas).await;
-        if let Some(reader) = scrubbing_node(&catalogue, stripe) {
+        // The sum needs every answer, so a silent node is not awaited again for each stripe.
+        let has_failed = matches!(scrubs.last(), Some(None));
+        if let Some(reader) = scrubbing_node(&catalogue, stripe).filter(|_| !has_failed) {
             scrubs.push(cluster.scrub_progress(reader, stripe.id, false).await.ok());
         }
     }

@@ -124,7 +124,15 @@ impl ScrubSchedule {
                 // A date in the future comes from a wrong clock, and must not postpone the scrub.
                 && now_s.abs_diff(known.at_s) >= every_s
         });
-        old.min_by_key(|(_, known)| known.at_s).map(|(stripe, _)| *stripe)
+        let due = old.min_by_key(|(_, known)| known.at_s).map(|(stripe, _)| *stripe)?;
+        // The volume's other stripes follow, so that its progress counts them as waiting. Those with
+        // a recent result were scrubbed before a restart.
+        for stripe in due.volume().stripes().filter(|it| *it != due && served.contains(it)) {
+            if held.get(&stripe).is_some_and(|known| now_s.abs_diff(known.at_s) >= every_s / 2) {
+                asked.entry(stripe).or_insert(now);
+            }
+        }
+        Some(due)
     }
 
     fn set(&self, stripe: StripeId, change: impl FnOnce(&mut ScrubRecord)) {
@@ -370,6 +378,19 @@ mod tests {
             scrubs.requested.lock().is_empty(),
             "the request is dropped when another node serves the volume"
         );
+    }
+
+    #[test]
+    fn a_scheduled_scrub_reports_the_other_stripes_as_waiting() {
+        let dir = tempfile::tempdir().unwrap();
+        let scrubs = ScrubSchedule::load(dir.path().join(FILE)).unwrap();
+        let stripes = Vec::from_iter(holdfast_types::VolumeId::random().with_stripes(3).stripes());
+        for (stripe, age_s) in stripes.iter().zip([0, 3600, 3000]) {
+            scrubs.set(*stripe, |known| known.at_s = now_s() - age_s);
+        }
+        let served = BTreeSet::from_iter(stripes.iter().copied());
+        assert_eq!(scrubs.take_next(&served, 3600, Instant::now()), Some(stripes[1]));
+        assert_eq!([0, 2].map(|at| scrubs.of(stripes[at]).percent), [None, Some(0)]);
     }
 
     #[test]
