@@ -28,17 +28,20 @@ pub(in crate::api) async fn create(
     let name: VolumeName = errors::parse(&create.name)?;
     errors::catch_up(&context.cluster).await?;
     errors::require_level(&context.cluster, FeatureLevel::V4).await?;
-    let mut notice = None;
+    let mut created = None;
     if context.cluster.catalogue().by_name(&name).is_none() {
         match create_new(context, &name, &create, &source).await {
             // A concurrent request has taken the name, perhaps for the same clone.
             Err(error) if error.reason == Reason::Exists => {}
-            created => notice = created?,
+            result => created = Some(result?),
         }
     }
     let held = errors::volume(&context.cluster, name.as_str())?;
     check_same(&context.cluster.catalogue(), &held, create, &source)?;
-    Ok(volumes::both(notice, volumes::wait_ready(&context.cluster, held.id).await?))
+    match created {
+        Some(notice) => Ok(notice),
+        None => volumes::wait_ready(&context.cluster, held.id).await,
+    }
 }
 
 async fn create_new(
@@ -60,6 +63,9 @@ async fn create_new(
             size_bytes: wanted.size_bytes,
             logical_block_bytes: Some(wanted.logical_block_bytes),
             replicas: Some(wanted.replicas),
+            // As with any new volume, only the counts that the user has given must be met at once.
+            allow_degraded: create.allow_degraded
+                || create.replicas.is_none() && create.min_replicas.is_none(),
             min_replicas: create
                 .min_replicas
                 .or((!volume.has_default_minimum).then_some(wanted.min_replicas)),
@@ -106,9 +112,11 @@ async fn create_new(
 
     let from = snapshot.full_name().unwrap_or(volume.name);
     context.cluster.events.record(format!("volume {name}: cloned from {from}"));
-    Ok((count < usize::from(replicas)).then(|| {
+    let degraded = (count < usize::from(replicas)).then(|| {
         format!("the clone starts with {count} of {replicas} replicas, and the rest is built in the background")
-    }))
+    });
+    let id = errors::volume(&context.cluster, name.as_str())?.id;
+    Ok(volumes::both(degraded, volumes::wait_ready(&context.cluster, id).await?))
 }
 
 /// Creates a clone with other stripes than its source. It cannot share the data, and so copies it.

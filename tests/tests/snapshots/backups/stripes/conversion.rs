@@ -66,3 +66,19 @@ fn an_encrypted_copy_is_used_and_survives_a_crash_and_the_deletion_of_its_source
     rig.wait_for_replicas(3);
     rig.check(1, "copy", &model);
 }
+
+#[test]
+fn a_clone_with_other_stripes_starts_while_a_node_is_cordoned_or_down() {
+    let rig = striped_cluster(divided(3));
+    let model = rig.first_contents();
+    rig.run("snapshot create demo first");
+    rig.run(&format!("node cordon {}", rig.name(2)));
+    rig.refuses("volume clone demo@first full --stripes 2 --replicas 3", "3 replicas need 3 nodes");
+    rig.try_run("volume clone demo@first copy --stripes 2").exits(0, "starts degraded");
+    rig.check_attached("copy", &model);
+
+    rig.run(&format!("node uncordon {}", rig.name(2)));
+    rig.stop(2).unwrap();
+    let output = rig.try_run("volume clone demo@first full --stripes 2 --replicas 3");
+    assert_eq!(output.err.matches("2 of 3 replicas are ready").count(), 1, "{output:?}");
+}
