@@ -94,5 +94,6 @@ part_reinstalled() {
     hf node tag "$id" machine-reinstalled &>/dev/null
     eventually id_of node4
     has_single
+    eventually hf node remove "lost-$id" --force
     eventually has_healthy_status hf
 }

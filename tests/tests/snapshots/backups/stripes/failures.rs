@@ -86,7 +86,8 @@ fn only_a_stripe_without_a_quorum_waits_and_is_recovered() {
     // Both nodes are down at once, so that the stripe's replica set cannot shrink.
     let (volume, disks) = (rig.show("volume show demo"), rig.show("disk list"));
     (1..3).for_each(|node| rig.kill(node).unwrap());
-    for lost in items(&volume["replicas"]).filter(|it| it["stripe"] == 1 && it["node"] != "node1") {
+    let is_lost = |it: &&serde_json::Value| it["stripe"] == 1 && it["node"] != "node1";
+    for lost in items(&volume["replicas"]).filter(is_lost) {
         std::fs::remove_dir_all(
             items(&disks).find(|it| it["id"] == lost["disk"]).unwrap()["path"].as_str().unwrap(),
         )
@@ -106,6 +107,9 @@ fn only_a_stripe_without_a_quorum_waits_and_is_recovered() {
     rig.check_snapshot(0, "demo@first", &first);
     rig.run("backup create demo");
     rig.check_restore("demo", &model);
+    for lost in items(&volume["replicas"]).filter(is_lost) {
+        rig.run(&format!("disk remove {}", lost["disk"].as_str().unwrap()));
+    }
     rig.until_status_is_healthy(0);
 }
 
