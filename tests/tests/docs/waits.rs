@@ -5,7 +5,7 @@ use std::fs;
 
 #[test]
 fn every_wait_names_a_test_that_exists() {
-    let page = fs::read_to_string(root().join("docs/waits.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/development/waits.md")).unwrap();
     let tables = page.split("\n\n").filter(|block| block.starts_with("| Wait |"));
     let rows: Vec<_> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(rows.len() > 30, "the tables were not found");
@@ -15,7 +15,7 @@ fn every_wait_names_a_test_that_exists() {
         for link in cell.split("[`").skip(1) {
             let (name, rest) = link.split_once("`](").expect(row);
             let file = rest.split_once(')').expect(row).0;
-            let source = fs::read_to_string(root().join("docs").join(file)).expect(file);
+            let source = fs::read_to_string(root().join("docs/development").join(file)).expect(file);
             let before = source.split_once(&format!("fn {name}()")).expect(name).0;
             let attributes = before.rsplit("\n\n").next().unwrap();
             let is_test = attributes.contains("#[test]") || attributes.contains("#[tokio::test");
