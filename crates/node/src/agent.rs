@@ -5,6 +5,7 @@ mod detour;
 mod identity;
 mod local_api;
 mod nbd;
+mod paths;
 mod uplink;
 
 pub use identity::has_joined_as_restricted;
@@ -53,6 +54,7 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
         () = announce => Ok(()),
         never = uplink.keep_reporting() => match never {},
         never = uplink.keep_renewing() => match never {},
+        never = paths::keep_probing(uplink.clone()) => match never {},
         never = nbd::accept(clients, uplink.clone()) => match never {},
         served = holdfast_api::server::serve(callers, service, pending()) => {
             served.map_err(|source| NodeError::System { what: "the management API stopped", source })

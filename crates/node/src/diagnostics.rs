@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod long_waits;
 mod probe;
 mod rebuild_marks;
+pub(crate) mod restricted_users;
 mod sampler;
 mod shared;
 
@@ -40,6 +41,7 @@ pub(crate) struct Diagnostics {
     sampler: sampler::Sampler,
     rebuild_marks: Mutex<rebuild_marks::RebuildMarks>,
     exceptions: Shared<Result<Exceptions, ShardGone>>,
+    pub(crate) restricted_users: restricted_users::RestrictedUsers,
     /// [`forecast::UsageHistory::record`] must run as a task.
     pub(crate) usage: Arc<forecast::UsageHistory>,
     /// [`disk_pace::DiskPaces::record`] must run as a task.
@@ -66,6 +68,7 @@ impl Diagnostics {
             sampler: sampler::Sampler::default(),
             rebuild_marks: Mutex::default(),
             exceptions: Shared::default(),
+            restricted_users: restricted_users::RestrictedUsers::default(),
             usage: Arc::default(),
             paces: Arc::default(),
             seeds: seeds.iter().filter(|it| !config.optional_seeds.contains(it)).cloned().collect(),
@@ -127,9 +130,10 @@ impl Diagnostics {
             DiagnosticsQuery::TestPaths(nodes) => {
                 DiagnosticsResponse::TestPaths(Box::pin(cluster.test_own_paths(nodes)).await)
             }
-            DiagnosticsQuery::LongWaits => {
-                DiagnosticsResponse::LongWaits(long_waits::local(cluster).await?)
-            }
+            DiagnosticsQuery::LongWaits => DiagnosticsResponse::LongWaits(
+                long_waits::local(cluster).await?,
+                self.restricted_users.cut_off(cluster),
+            ),
             DiagnosticsQuery::Throttled(volume) => {
                 let engine = cluster
                     .shard

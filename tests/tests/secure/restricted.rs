@@ -320,6 +320,35 @@ fn a_restricted_node_reaches_its_engine_and_the_leader_through_another_node() {
 }
 
 #[test]
+fn a_restricted_node_serves_despite_a_wrong_mtu() {
+    let rig = &storage_in(secure(2).in_namespaces(), 1);
+    (0..2).for_each(|node| rig.network().set_mtu(node, 9000, 9000).unwrap());
+    start(rig, 1, "restricted");
+    let export = attach(rig, 1);
+    block_on(async {
+        let connection = open(rig, 1, &export).await;
+        rig.network().set_mtu(1, 9000, 1500).unwrap();
+        rig.wait_for_log(1, "the direct path to a storage node fails");
+        let read = tokio::time::timeout(COME_UP_MAX, connection.read(0, 4096)).await;
+        assert!(read.unwrap().is_err());
+    });
+    assert_serves(rig, 1, &export);
+}
+
+#[test]
+fn a_volume_is_not_healthy_while_its_restricted_node_is_cut_off() {
+    let rig = &storage_in(secure(2).in_namespaces(), 1);
+    start(rig, 1, "restricted");
+    attach(rig, 1);
+    let is_reported = |it: &Value| it["conditions"].to_string().contains("reached from node2");
+    rig.network().cut_one_way(0, 1).unwrap();
+    let volume = rig.until_at(0, "volume show demo", is_reported);
+    assert_ne!(volume["health"]["state"], "healthy");
+    rig.network().heal().unwrap();
+    rig.until_at(0, "volume show demo", |it| !is_reported(it));
+}
+
+#[test]
 fn a_restricted_node_restarts_and_serves_without_the_metadata_quorum() {
     let rig = &storage(3, 1);
     start(rig, 3, "restricted");

@@ -4,15 +4,16 @@
 
 use super::{
     identity::Identity,
+    paths::Paths,
     uplink::{QUICK_MAX, exchange},
 };
 use crate::peer::{
     restricted::{Reply, Request},
     splice,
 };
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_api::types::ErrorCode;
-use holdfast_io::net::Stream;
+use holdfast_io::net::{Segments, Stream};
 use holdfast_link::gate::restricted::{authenticate, dial};
 use holdfast_trust::{Fingerprint, RestrictedKey};
 use std::{
@@ -34,29 +35,78 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The number of failed checks in a row that ends a tunnel.
 const MISSES_MAX: usize = 2;
 
+/// The paths that a connection may take.
+#[derive(Clone, Copy)]
+pub(super) enum Route {
+    /// For short messages: any path, with segments that pass a wrong MTU.
+    Control,
+    /// For NBD: the direct path unless it fails its probes, or else a detour.
+    Data,
+    /// The direct path, with full segments.
+    Direct,
+    /// A tunnel, or else the direct path. Both have small segments.
+    Detour,
+}
+
 /// Returns the first connection that succeeds. The caller sets the deadline.
 pub(super) async fn connect(
     identity: &Identity,
+    paths: &Paths,
     key: &RestrictedKey,
     address: &str,
+    route: Route,
 ) -> io::Result<Stream> {
-    let mut direct = Box::pin(dial(address, key, identity.contacts.authority));
-    let mut detour = Box::pin(through_others(identity, key, address));
-    let early = timeout(HEAD_START, &mut direct).await;
+    let full = dial(address, key, identity.contacts.authority).boxed();
+    let small = dial_small(address, key, identity.contacts.authority).boxed();
+    let tunnel = async move {
+        let stream = through_others(identity, key, address).await;
+        stream.ok_or_else(|| io::Error::other("no other node reaches it either"))
+    };
+    let tunnel = tunnel.boxed();
+    match route {
+        Route::Control => race(small, HEAD_START, tunnel).await,
+        Route::Direct => full.await,
+        Route::Data if !paths.is_avoided(address) => {
+            let direct = async move {
+                let stream = full.await?;
+                paths.add_direct(address, &stream);
+                io::Result::Ok(stream)
+            };
+            race(direct.boxed(), HEAD_START, race(tunnel, HEAD_START / 2, small).boxed()).await
+        }
+        Route::Data | Route::Detour => race(tunnel, HEAD_START / 2, small).await,
+    }
+}
+
+/// Starts `second` when `first` has failed or used up its head start. An error is that of `first`.
+async fn race<'a>(
+    mut first: BoxFuture<'a, io::Result<Stream>>,
+    head_start: Duration,
+    mut second: BoxFuture<'a, io::Result<Stream>>,
+) -> io::Result<Stream> {
+    let early = timeout(head_start, &mut first).await;
     let outcome = match early {
         Ok(outcome) => outcome,
         Err(_) => tokio::select! {
-            outcome = &mut direct => outcome,
-            stream = &mut detour => match stream {
-                Some(stream) => return Ok(stream),
-                None => return direct.await,
+            outcome = &mut first => outcome,
+            outcome = &mut second => match outcome {
+                Ok(stream) => return Ok(stream),
+                Err(_) => return first.await,
             },
         },
     };
     match outcome {
         Ok(stream) => Ok(stream),
-        Err(error) => detour.await.ok_or(error),
+        Err(error) => second.await.or(Err(error)),
     }
+}
+
+async fn dial_small(
+    address: &str,
+    key: &RestrictedKey,
+    authority: Fingerprint,
+) -> io::Result<Stream> {
+    authenticate(Stream::dial_with(address, Segments::Small).await?, key, authority).await
 }
 
 async fn through_others(identity: &Identity, key: &RestrictedKey, address: &str) -> Option<Stream> {
@@ -91,7 +141,7 @@ async fn through_others(identity: &Identity, key: &RestrictedKey, address: &str)
 async fn open(identity: &Identity, via: String, request: &Request) -> Option<(String, Stream)> {
     let keys: Vec<RestrictedKey> = identity.keys.candidates().cloned().collect();
     for key in keys {
-        let mut stream = dial(&via, &key, identity.contacts.authority).await.ok()?;
+        let mut stream = dial_small(&via, &key, identity.contacts.authority).await.ok()?;
         let reply = exchange(&mut stream, &via, request, QUICK_MAX).await;
         match reply {
             Ok(Reply::Done) => return Some((via, stream)),
@@ -116,7 +166,7 @@ async fn carry(
         while misses < MISSES_MAX {
             sleep(CHECK_INTERVAL).await;
             // A failed handshake is an answer too, because the authority may have changed.
-            let answers = timeout(QUICK_MAX, dial(&via, &key, authority)).await.is_ok();
+            let answers = timeout(QUICK_MAX, dial_small(&via, &key, authority)).await.is_ok();
             misses = if answers { 0 } else { misses + 1 };
         }
         far.reset();

@@ -2,8 +2,9 @@
 //! finds its engines.
 
 use super::{
-    detour,
+    detour::{self, Route},
     identity::{Identity, token},
+    paths::Paths,
 };
 use crate::{
     Config,
@@ -42,6 +43,7 @@ pub(super) const QUICK_MAX: Duration = Duration::from_secs(3);
 const SLOW_MAX: Duration = Duration::from_secs(15);
 
 pub(super) struct Uplink {
+    pub(super) paths: Paths,
     config: Config,
     name: String,
     identity: Mutex<Identity>,
@@ -88,6 +90,7 @@ impl Uplink {
     pub(super) fn new(config: Config, name: String, identity: Identity) -> Self {
         let (identity, latest) = (Mutex::new(identity), watch::Sender::new(None));
         Self {
+            paths: Paths::default(),
             config,
             name,
             identity,
@@ -158,11 +161,13 @@ impl Uplink {
         &self,
         key: &RestrictedKey,
         address: &str,
+        route: Route,
         request: &Request,
         within: Duration,
     ) -> Result<(Stream, Reply), ErrorBody> {
         let identity = self.identity.lock().clone();
-        let dialled = timeout(QUICK_MAX, detour::connect(&identity, key, address)).await;
+        let connecting = detour::connect(&identity, &self.paths, key, address, route);
+        let dialled = timeout(QUICK_MAX, connecting).await;
         let mut stream = dialled
             .map_err(io::Error::from)
             .flatten()
@@ -176,6 +181,7 @@ impl Uplink {
     async fn call(
         &self,
         address: &str,
+        route: Route,
         request: &Request,
         within: Duration,
     ) -> Result<(Stream, Reply), ErrorBody> {
@@ -183,7 +189,7 @@ impl Uplink {
         let mut keys: Vec<RestrictedKey> = keys.candidates().cloned().collect();
         let (first_round, mut tried) = (keys.len(), 0);
         loop {
-            let outcome = self.call_with(&keys[tried], address, request, within).await;
+            let outcome = self.call_with(&keys[tried], address, route, request, within).await;
             tried += 1;
             if tried == first_round {
                 // A renewal can take effect between two attempts, so the keys get a second round.
@@ -202,7 +208,7 @@ impl Uplink {
     /// Sends a request to the storage node that answered last.
     pub(super) async fn ask(&self, request: Request) -> Result<Reply, ErrorBody> {
         let address = self.address(None)?;
-        self.call(&address, &request, SLOW_MAX).await.map(|(_, reply)| reply)
+        self.call(&address, Route::Control, &request, SLOW_MAX).await.map(|(_, reply)| reply)
     }
 
     /// Returns a connection on which the volume's engine begins an NBD handshake.
@@ -216,7 +222,11 @@ impl Uplink {
         let request = Request::Open { volume: volume.to_owned(), attachment };
         let mut address = self.address(Some(volume))?;
         for _ in 0..TRIES {
-            let (stream, reply) = self.call(&address, &request, QUICK_MAX).await?;
+            let outcome = self.call(&address, Route::Data, &request, QUICK_MAX).await;
+            if outcome.as_ref().is_err_and(|it| it.code == ErrorCode::Unavailable) {
+                self.paths.doubt(&address);
+            }
+            let (stream, reply) = outcome?;
             match reply {
                 Reply::Opened(engine) => return Ok((stream, engine)),
                 Reply::Elsewhere(engine) => address = engine.address,
@@ -225,6 +235,25 @@ impl Uplink {
         }
         let message = format!("the engine of volume {volume} is moving");
         Err(ErrorBody::new(ErrorCode::Unavailable, message, "try again"))
+    }
+
+    /// The addresses of this node's engines. A node that was removed has none.
+    pub(super) fn engine_addresses(&self) -> BTreeSet<String> {
+        if self.refusal.lock().is_some() {
+            return BTreeSet::new();
+        }
+        let latest = self.latest.borrow();
+        latest.iter().flat_map(|it| it.1.engines.values()).map(|it| it.address.clone()).collect()
+    }
+
+    /// Returns a connection on which the node at `address` echoes probes.
+    pub(super) async fn open_probe(
+        &self,
+        address: &str,
+        route: Route,
+    ) -> Result<Stream, ErrorBody> {
+        let request = Request::Probe;
+        self.call(address, route, &request, QUICK_MAX).await.map(|(stream, _)| stream)
     }
 
     /// Reports to the leader, or to each storage node in turn while there is none.
@@ -271,7 +300,7 @@ impl Uplink {
             Some(token) => {
                 let key = self.identity.lock().keys.current().clone();
                 let request = Request::Join { name: self.name.clone(), token };
-                self.call_with(&key, address, &request, SLOW_MAX).await.map(drop)
+                self.call_with(&key, address, Route::Control, &request, SLOW_MAX).await.map(drop)
             }
             None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
         };
@@ -285,7 +314,8 @@ impl Uplink {
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.
     async fn report_to(&self, address: &str) -> Result<Option<String>, ErrorBody> {
         let request = Request::Report { version: env!("CARGO_PKG_VERSION").to_owned() };
-        let (mut stream, mut reply) = self.call(address, &request, QUICK_MAX).await?;
+        let (mut stream, mut reply) =
+            self.call(address, Route::Control, &request, QUICK_MAX).await?;
         loop {
             let Reply::Directory(directory) = reply else { return Err(unexpected()) };
             let leader = directory.leader.clone();

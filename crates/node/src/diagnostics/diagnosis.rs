@@ -59,6 +59,7 @@ fn apply_rules(report: &mut Report<'_>) {
         latency::bandwidth(report, volume);
         replicas::volume(report, volume);
         waiting::volume(report, volume);
+        waiting::restricted_users(report, volume);
         tasks::share(report, volume);
         load::volume(report, volume);
         throttling::volume(report, volume);

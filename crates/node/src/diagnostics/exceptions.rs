@@ -24,6 +24,8 @@ impl Diagnostics {
             .map(|disk| (disk.disk, self.failure(disk.disk.drive(), &disk.failure).is_some()));
         let mut found = compare(&catalogue, cluster.me.id, census, disks.collect());
         found.not_serving.extend(waits.into_iter().map(|(volume, _)| volume));
+        let cut_off = self.restricted_users.cut_off(cluster);
+        found.not_serving.extend(cut_off.into_iter().map(|(volume, ..)| volume.first_stripe()));
         Ok(found)
     }
 

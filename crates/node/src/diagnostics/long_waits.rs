@@ -6,17 +6,21 @@ use crate::{
     peer::{DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse},
 };
 use holdfast_engine::runtime::ShardGone;
-use holdfast_types::{NodeId, StripeId};
+use holdfast_types::{NodeId, StripeId, VolumeId};
 use std::{collections::BTreeMap, time::Duration};
 
 /// A wait of 15 s must show in every report of health, and a summary is cached for up to 4 s.
-const LONG_WAIT: Duration = Duration::from_secs(11);
+pub(super) const LONG_WAIT: Duration = Duration::from_secs(11);
 /// A relay that reaches its engine leaves the verdict to it for this long, because only the engine
 /// knows whether it throttles a request. It throttles none for longer.
 const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 
 /// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
 pub(crate) type LongWaits = BTreeMap<StripeId, Vec<(NodeId, u64)>>;
+
+/// For each volume, the restricted nodes that do not reach its engine, with their names and their
+/// silence in milliseconds.
+pub(crate) type CutOffUsers = BTreeMap<VolumeId, Vec<(NodeId, String, u64)>>;
 
 /// The long waits at this node's engines, restore gates and relays, in milliseconds.
 pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, ShardGone> {
@@ -37,11 +41,21 @@ pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, Sha
 
 /// Fetches the long waits at `nodes`, and returns them with the nodes that gave no answer. Releases
 /// before 0.8 give none.
-pub(crate) async fn fetch(cluster: &Cluster, nodes: Vec<NodeId>) -> (LongWaits, Vec<NodeId>) {
+pub(crate) async fn fetch(
+    cluster: &Cluster,
+    nodes: Vec<NodeId>,
+) -> (LongWaits, CutOffUsers, Vec<NodeId>) {
     let question = PeerQuery::Diagnostics(DiagnosticsQuery::LongWaits);
     let (mut all, mut unknown) = (LongWaits::new(), Vec::new());
+    let (catalogue, mut cut_off) = (cluster.catalogue(), CutOffUsers::new());
     for (node, answer) in cluster.query_each(nodes, question, REPORT_MAX).await {
-        if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::LongWaits(waits))) = answer {
+        if let Ok(PeerResponse::Diagnostics(DiagnosticsResponse::LongWaits(waits, users))) = answer
+        {
+            for (volume, user, silent_ms) in users {
+                let name =
+                    catalogue.node(user).map_or_else(|| user.to_string(), |it| it.name.clone());
+                cut_off.entry(volume).or_default().push((user, name, silent_ms));
+            }
             for (volume, waited_ms) in waits {
                 all.entry(volume).or_default().push((node, waited_ms));
             }
@@ -49,5 +63,5 @@ pub(crate) async fn fetch(cluster: &Cluster, nodes: Vec<NodeId>) -> (LongWaits, 
             unknown.push(node);
         }
     }
-    (all, unknown)
+    (all, cut_off, unknown)
 }

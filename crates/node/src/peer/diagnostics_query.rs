@@ -60,8 +60,8 @@ pub(crate) enum DiagnosticsResponse {
         Vec<(DriveId, super::DiskPace)>,
     ),
     PathFaults(Vec<super::PathFault>),
-    /// The longest wait of each volume, in milliseconds.
-    LongWaits(Vec<(StripeId, u64)>),
+    /// The longest wait of each volume in milliseconds, and the restricted nodes that are cut off.
+    LongWaits(Vec<(StripeId, u64)>, Vec<crate::diagnostics::restricted_users::CutOffUser>),
     CatalogueLags(bool),
     /// To a query that returns nothing.
     Done,

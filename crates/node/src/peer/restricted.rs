@@ -7,6 +7,10 @@ use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The parts of a probe, each of which is echoed. The first exceeds a jumbo frame, and the second
+/// fits one (ADR 0107). The last confirms that their echoes have arrived.
+pub(crate) const PROBE_BYTES: [usize; 3] = [10 << 10, 4 << 10, 1];
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Lists the sender's key under `name`.
@@ -25,6 +29,8 @@ pub(crate) enum Request {
     Open { volume: String, attachment: Option<u64> },
     /// Joins the connection to the peer port of another storage node, which checks the sender itself.
     Tunnel { address: String },
+    /// Turns the connection into one that echoes probes.
+    Probe,
 }
 
 /// What the sender of a request must have.
@@ -42,9 +48,11 @@ impl Request {
     pub(crate) fn needs(&self) -> Needs<'_> {
         match self {
             Self::Join { name, token } => Needs::Token(name, token),
-            Self::Renew(_) | Self::Report { .. } | Self::Status | Self::Tunnel { .. } => {
-                Needs::Membership
-            }
+            Self::Renew(_)
+            | Self::Report { .. }
+            | Self::Status
+            | Self::Tunnel { .. }
+            | Self::Probe => Needs::Membership,
             Self::Volume { volume } | Self::RecordReplay { volume, .. } => {
                 Needs::Attachment(volume, None)
             }

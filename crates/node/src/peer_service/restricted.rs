@@ -5,7 +5,7 @@ use crate::{
     api,
     frontends::admission::RestrictedClient,
     peer::{
-        restricted::{Reply, Request},
+        restricted::{PROBE_BYTES, Reply, Request},
         splice,
     },
     security::restricted::{Basis, Permit, authorize},
@@ -17,8 +17,12 @@ use holdfast_api::{
 use holdfast_io::net::Stream;
 use holdfast_link::gate::admission::{self, AdmissionRequest};
 use holdfast_trust::Fingerprint;
+use holdfast_types::NodeId;
 use std::{io, net::SocketAddr, time::Duration};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
 
 /// The time for a node to read a reply, and to send its next report, which is due every second.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -79,6 +83,12 @@ pub(super) async fn serve(
             security.restricted.watch(cluster, basis, &stream);
             watched = Some(basis);
         }
+        if let (Request::Probe, Permit::Member(node)) = (&request, permit) {
+            let node = node.id;
+            // The connection lasts, and must not keep an old catalogue in memory.
+            drop(catalogue);
+            return Box::pin(echo(handler, stream, node)).await;
+        }
         if let Request::Tunnel { address } = &request {
             let is_listed =
                 catalogue.storage_nodes().any(|it| it.peer == *address && it.id != cluster.me.id);
@@ -106,6 +116,19 @@ pub(super) async fn serve(
             AdmissionRequest::Restricted(next) => message = next,
             _ => return Ok(()),
         }
+    }
+}
+
+async fn echo(handler: &NodePeerHandler, mut stream: Stream, node: NodeId) -> io::Result<()> {
+    send(&mut stream, &Reply::Done).await?;
+    let context = &handler.context;
+    loop {
+        for bytes in PROBE_BYTES {
+            let mut padding = vec![0_u8; bytes];
+            timeout(IDLE_MAX, stream.read_exact(&mut padding)).await??;
+            timeout(IDLE_MAX, stream.write_all(&padding)).await??;
+        }
+        context.diagnostics.restricted_users.record_probe(&context.cluster, node);
     }
 }
 

@@ -102,7 +102,7 @@ impl ClusterView {
         let focus = Focus::Cluster(volumes.len() as u64);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
-        let (view, transfers, (long_waits, unknown_waits)) = tokio::join!(
+        let (view, transfers, (long_waits, cut_off_users, unknown_waits)) = tokio::join!(
             Self::ask(context, catalogue, &scope, portal_nodes),
             transfers::of_volumes(&context.cluster, catalogue, volumes),
             long_waits::fetch(&context.cluster, serving.into_iter().collect())
@@ -123,7 +123,7 @@ impl ClusterView {
         }
         view.with_conditions(
             &context.cluster,
-            Evidence { focus, long_waits, unknown_waits, ..evidence },
+            Evidence { focus, long_waits, cut_off_users, unknown_waits, ..evidence },
         )
     }
 
@@ -142,7 +142,14 @@ impl ClusterView {
             Focus::Cluster(_) => (None, catalogue.volumes_with_backups().collect()),
         };
         // Boxing the two large futures keeps this one small.
-        let (view, transfers, drains, mut vitals, mut path_faults, (long_waits, unknown_waits)) = tokio::join!(
+        let (
+            view,
+            transfers,
+            drains,
+            mut vitals,
+            mut path_faults,
+            (long_waits, cut_off_users, unknown_waits),
+        ) = tokio::join!(
             Box::pin(Self::ask_with_details(context, catalogue, &scope)),
             transfers::of_volumes(cluster, catalogue, &with_backups),
             Box::pin(drains::unfinished(context, catalogue)),
@@ -160,7 +167,7 @@ impl ClusterView {
         }
         view.with_conditions(
             cluster,
-            Evidence { focus, drains, long_waits, unknown_waits, ..evidence },
+            Evidence { focus, drains, long_waits, cut_off_users, unknown_waits, ..evidence },
         )
     }
 

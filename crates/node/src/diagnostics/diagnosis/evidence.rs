@@ -1,7 +1,7 @@
 //! The input of a diagnosis.
 
 use super::{ChangeEvidence, Component};
-use crate::diagnostics::long_waits::LongWaits;
+use crate::diagnostics::long_waits::{CutOffUsers, LongWaits};
 use crate::peer::{
     HealthHistory, MapCacheSample, PathFault, ProbeReport, Subject, Vitals, VolumeTrace,
 };
@@ -45,6 +45,7 @@ pub(crate) struct Evidence {
     /// The volumes that were examined, by name. The replicas of all others are in sync.
     pub(crate) volumes: Vec<StripeEvidence>,
     pub(crate) long_waits: LongWaits,
+    pub(crate) cut_off_users: CutOffUsers,
     /// The nodes that were asked for their long waits in vain.
     pub(crate) unknown_waits: Vec<NodeId>,
     /// The volumes that use a backup target.

@@ -31,6 +31,32 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     report.add_for(volume, draft);
 }
 
+/// Reports a serving volume whose restricted nodes do not reach its engine.
+pub(super) fn restricted_users(report: &mut Report<'_>, volume: &StripeEvidence) {
+    let (evidence, id) = (report.evidence, volume.id.volume());
+    let Some((users, engine)) = evidence.cut_off_users.get(&id).zip(volume.engine) else { return };
+    if volume.not_serving.is_some() || volume.id != id.first_stripe() {
+        return;
+    }
+    let names: Vec<&str> = users.iter().map(|it| it.1.as_str()).collect();
+    let (names, host) = (names.join(", "), evidence.name(engine));
+    let source =
+        report.failure_at(users.iter().map(|it| it.0).chain([engine]).map(Component::Node));
+    let summary = format!("Volume {} cannot be reached from {names}.", volume.name);
+    let draft = Draft::new(Cause::NotServing, Severity::Critical, Component::Cluster, summary)
+        .category("volumes that restricted nodes cannot reach")
+        .symptom(source.is_some())
+        .follows(source)
+        .facts(users.iter().map(|(_, name, ms)| {
+            measurement(format!("time without a probe from {name}"), time(ms.saturating_mul(1000)))
+        }))
+        .remedy(format!(
+            "Check that Holdfast runs on {names}, and check the routes, firewalls and MTU from \
+             there to {host}. Detach the volume if it is no longer used there."
+        ));
+    report.add_for(volume, draft);
+}
+
 /// The age of the volume's oldest request on each node at which clients have long been waiting.
 pub(super) fn oldest_requests(evidence: &Evidence, volume: &StripeEvidence) -> Vec<Measurement> {
     let waits = evidence.long_waits.get(&volume.id).into_iter().flatten();
