@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import { command } from '../web/lib/command.js';
-import { bytes, sentence, sizeArgument } from '../web/lib/format.js';
+import { bytes, remoteUsers, sentence, sizeArgument } from '../web/lib/format.js';
 import { declarations } from './api-types.js';
 import { Cluster, run } from './cluster.js';
 
@@ -33,6 +33,13 @@ test('a shell and the binary take every word of a command literally', async () =
   for (const line of [command('node cordon', ['-x']), command('volume attach', ['db'], { node: '-x' })]) {
     await assert.rejects(cluster.shell(line), { code: 1, stderr: /no node.*-x/ });
   }
+});
+
+test('a restricted node is named instead of its engine', () => {
+  const attached = { node: 'a', users: { app: 1 } };
+  assert.equal(remoteUsers(attached), 'app');
+  assert.equal(remoteUsers(attached, ['app']), null);
+  assert.equal(remoteUsers({ ...attached, node: 'app' }), null);
 });
 
 test('sizes are whole blocks, and need a unit', async () => {

@@ -120,7 +120,7 @@ export const moveEngine = (volume, nodes) => ({
   about: `The engine leaves ${volume.attached?.node}, and clients stay connected.`,
   operation: 'POST /v1/volumes/{name}/move',
   isLoading: nodes.length === 0,
-  fields: [nodeField(nodes.filter((node) => node.name !== volume.attached?.node))],
+  fields: [nodeField(nodes.filter((node) => !node.restricted && node.name !== volume.attached?.node))],
   plan: ({ node }) => ({
     command: command('volume move', [volume.name], { node: node || 'NODE' }),
     request: { path: { name: volume.name }, body: { node } },

@@ -1,6 +1,6 @@
 // The picture of a volume: its engine above its replicas, which are grouped by zone. Each stripe has a row.
 
-import { bytes, count, plural } from '../lib/format.js';
+import { bytes, count, plural, remoteUsers } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { Rebuild, byStripe, replicaState } from './health.js';
 import { Badge, Icon } from './widgets.js';
@@ -61,13 +61,14 @@ function ReplicaSet({ volume, nodes, members, title }) {
 /** @param {{ volume: Api.VolumeStatus }} props */
 function Engine({ volume: { attached, state, sessions, relays = [], moves_to } }) {
   if (!attached) return html`<div class="box engine absent"><strong>Detached</strong>No engine serves clients</div>`;
+  const users = remoteUsers(attached, relays);
   return html`
     <div class="box engine ${state === 'serving' ? 'good' : 'bad'}">
       <strong><${Icon} name="cpu" />Engine on ${attached.node}</strong>
       <small class="muted">
         ${state === 'serving' ? `Serving ${plural(sessions, 'connection')}` : state}
         ${attached.read_only && ', read-only'}${moves_to && `, moving to ${moves_to}`}
-        ${relays.length > 0 && `, relayed by ${relays.join(', ')}`}
+        ${relays.length > 0 && `, relayed by ${relays.join(', ')}`}${users && `, used by ${users}`}
       </small>
     </div>`;
 }

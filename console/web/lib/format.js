@@ -80,3 +80,12 @@ export function spanArgument(seconds) {
 
 /** The name of one volume, or the number of several. @param {{ name: string }[]} volumes */
 export const named = (volumes) => (volumes.length === 1 ? volumes[0].name : plural(volumes.length, 'volume'));
+
+/**
+ * The nodes that use a volume, if one of them has neither its engine nor a relay, like a restricted node.
+ * @param {{ node: string, users?: object }} attached @param {string[]} relays
+ */
+export function remoteUsers({ node, users = {} }, relays = []) {
+  const names = Object.keys(users);
+  return names.some((it) => it !== node && !relays.includes(it)) ? names.join(', ') : null;
+}

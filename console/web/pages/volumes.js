@@ -8,7 +8,7 @@ import { Trash } from '../components/trash.js';
 import { Badge, Icon, PageHeader, Paged, Pager, Search, Segments, loaded, table } from '../components/widgets.js';
 import { useTargets } from '../lib/backups.js';
 import { useActivity, useDefaults, useHealth } from '../lib/data.js';
-import { bytes, count, plural, sentence } from '../lib/format.js';
+import { bytes, count, plural, remoteUsers, sentence } from '../lib/format.js';
 import { html } from '../lib/html.js';
 import { usePoll } from '../lib/poll.js';
 import { route, setQuery, volumeLink } from '../lib/router.js';
@@ -129,8 +129,9 @@ function replicaDots(volume) {
 }
 
 /** @param {Api.VolumeStatus} volume */
-const attachment = ({ attached, state }) => attached
-  ? html`${attached.node}${state !== 'serving' && html`<small class="muted">${state}</small>`}`
+const attachment = ({ attached, relays, state }) => attached
+  ? html`${remoteUsers(attached, relays) ?? attached.node}${
+    state !== 'serving' && html`<small class="muted">${state}</small>`}`
   : html`<span class="muted">Detached</span>`;
 
 /** @param {{ text: string }} props */

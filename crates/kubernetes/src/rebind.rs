@@ -375,7 +375,7 @@ mod tests {
             let successor = successor
                 .map(|it| (crate::succession::LABEL.to_owned(), json!({"volume": it}).to_string()));
             let record = json!({"namespace": "shop", "claim": "data", "volume": name});
-            let attached = json!({"node": "a", "read_only": false, "users": {"a": 1}});
+            let attached = json!({"node": "engine", "read_only": false, "users": {"a": 1}});
             VolumeStatus {
                 name: name.to_owned(),
                 id: format!("id-{name}"),

@@ -189,6 +189,15 @@ pub struct Attachment {
     pub readers: BTreeMap<String, Option<String>>,
 }
 
+impl Attachment {
+    /// The names of the nodes that use the volume, for a message. Its engine may be elsewhere.
+    #[must_use]
+    pub fn user_names(&self) -> String {
+        let names: Vec<&str> = self.users.keys().map(String::as_str).collect();
+        if names.is_empty() { self.node.clone() } else { names.join(", ") }
+    }
+}
+
 /// A replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]

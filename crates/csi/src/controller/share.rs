@@ -60,7 +60,8 @@ impl ControllerService {
         {
             return Err(Status::failed_precondition(format!(
                 "volume {} cannot be shared while it is attached to node {}",
-                volume.name, attached.node
+                volume.name,
+                attached.user_names()
             )));
         }
         let share = Share {

@@ -78,7 +78,7 @@ impl Rebind {
                     Ok(Rebound::Bind { objects: Vec::new(), detached: Vec::new() })
                 }
                 bind @ Ok(Rebound::Bind { .. }) => match &volume.attached {
-                    Some(attached) => Err(RebindError::InUse(attached.node.clone())),
+                    Some(attached) => Err(RebindError::InUse(attached.user_names())),
                     None => bind,
                 },
                 other => other,
