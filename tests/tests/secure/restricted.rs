@@ -361,6 +361,7 @@ fn a_restricted_node_restarts_and_serves_without_the_metadata_quorum() {
     restart(rig, 3, "restricted");
     assert_eq!(nbd(rig, 3, "single").write(0, &[7; 4096]), 0);
     assert_serves(rig, 3, "single");
+    soon("the advice", || rig.ask(3, "status").out.contains("on a storage node"));
 }
 
 #[test]

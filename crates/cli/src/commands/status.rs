@@ -19,6 +19,8 @@ const NAMED_MAX: usize = 5;
 
 /// Follows a verdict that is not healthy.
 const EXPLAIN_HINT: &str = "Run `holdfast explain [VOLUME]` for the cause and what to do.";
+/// The same on a restricted node, which refuses that command.
+const RESTRICTED_HINT: &str = "Run `holdfast explain [VOLUME]` on a storage node for the cause.";
 
 /// Fetches and prints the cluster's status.
 pub(crate) async fn run(api: &ApiArgs, output: Output) -> Result<ExitCode, Failure> {
@@ -99,7 +101,8 @@ fn table(status: &Status, transfers: &[Transfer]) -> String {
 fn verdict(status: &Status) -> String {
     let problems = problems(status).unwrap_or_else(|| problems_of_earlier_release(status));
     if !problems.is_empty() {
-        return format!("NOT HEALTHY: {}\n{EXPLAIN_HINT}{}", problems.join("; "), causes(status));
+        let hint = if status.is_restricted() { RESTRICTED_HINT } else { EXPLAIN_HINT };
+        return format!("NOT HEALTHY: {}\n{hint}{}", problems.join("; "), causes(status));
     }
     format!(
         "healthy: {}, {}, {}",
