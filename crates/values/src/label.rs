@@ -1,6 +1,7 @@
 //! The labels of volumes and snapshots. A value is free text, so one argument is always one label.
 
-use crate::{list::is_separator, quoted, refusal, trim};
+use crate::{list::is_separator, quoted, refusal, selector::Selector, trim};
+use std::collections::BTreeMap;
 
 /// Parses `KEY=VALUE`, and trims both.
 pub fn parse(text: &str) -> Result<(String, String), String> {
@@ -12,16 +13,54 @@ pub fn parse(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parses `KEY=VALUE`, or `KEY-` for a removal. The key of a removal is literal, because the API
-/// can store one with spaces around it.
-pub fn change(text: &str) -> Result<(String, Option<String>), String> {
-    match text.trim_end().strip_suffix('-') {
-        Some(key) if !key.contains('=') => Ok((key.to_owned(), None)),
-        _ => match parse(text) {
-            Ok((key, value)) => Ok((key, Some(value))),
-            Err(error) => Err(format!("{error} to set a label, or KEY- to remove it")),
-        },
+/// A label to set or to remove.
+#[derive(Clone, Debug)]
+pub struct Change {
+    /// The trimmed key, with its trimmed value unless it is removed.
+    pub clean: (String, Option<String>),
+    /// The label as it was typed, if trimming has changed it. Release 0.7 stored this spelling.
+    pub padded: Option<(String, String)>,
+}
+
+/// Parses `KEY=VALUE`, or `KEY-` for a removal.
+pub fn change(text: &str) -> Result<Change, String> {
+    if let Some(key) = trim(text).strip_suffix('-').filter(|key| !key.contains('=')) {
+        return Ok(Change { clean: (trim(key).to_owned(), None), padded: None });
     }
+    let (key, value) =
+        parse(text).map_err(|error| format!("{error} to set a label, or KEY- to remove it"))?;
+    let typed = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let padded = typed.filter(|typed| typed.0 != key || typed.1 != value);
+    Ok(Change { clean: (key, Some(value)), padded })
+}
+
+/// The literal keys and values that apply `changes` to a volume with the labels `held`.
+///
+/// The catalogue compares labels literally. A change therefore removes the other spellings of its
+/// key that contradict it, and also sets its padded spelling if one of the `selectors` needs that.
+#[must_use]
+pub fn resolve(
+    changes: &[Change],
+    held: &BTreeMap<String, String>,
+    selectors: &[Selector],
+) -> BTreeMap<String, Option<String>> {
+    let mut literal = BTreeMap::<String, Option<String>>::new();
+    for Change { clean: (key, value), padded } in changes {
+        // The last change of a key counts.
+        literal.retain(|earlier, _| trim(earlier) != key.as_str());
+        for (held_key, held_value) in held {
+            if trim(held_key) == key.as_str() && Some(trim(held_value)) != value.as_deref() {
+                literal.insert(held_key.clone(), None);
+            }
+        }
+        literal.insert(key.clone(), value.clone());
+        if let Some((key, value)) = padded
+            && selectors.iter().any(|it| it.get(key) == Some(value))
+        {
+            literal.insert(key.clone(), Some(value.clone()));
+        }
+    }
+    literal
 }
 
 /// Returns a warning if a label was probably meant as a list or as a selector.
@@ -49,4 +88,27 @@ pub(crate) fn split_next(text: &str) -> Option<(&str, &str)> {
         (value.len() < with_key.len() && value.ends_with(is_separator))
             .then(|| (value.trim_end_matches(is_separator), &text[value.len()..]))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_reaches_the_stored_spellings_of_its_label() {
+        let one = |key: &str, value: &str| Selector::from([(key.to_owned(), value.to_owned())]);
+        let (held, selectors) = (one("x ", " y"), [one("x ", " y"), one("v", " w")]);
+        for (typed, expected) in [
+            ("x = y", r#"{"x": Some("y"), "x ": Some(" y")}"#),
+            ("x=y", r#"{"x": Some("y")}"#),
+            ("x = z", r#"{"x": Some("z"), "x ": None}"#),
+            ("x-", r#"{"x": None, "x ": None}"#),
+            ("x -", r#"{"x": None, "x ": None}"#),
+            ("v= w", r#"{"v": Some(" w")}"#),
+            ("a = b", r#"{"a": Some("b")}"#),
+        ] {
+            let literal = resolve(&[change(typed).unwrap()], &held, &selectors);
+            assert_eq!(format!("{literal:?}"), expected, "{typed}");
+        }
+    }
 }

@@ -8,7 +8,37 @@ pub type Selector = BTreeMap<String, String>;
 
 /// Parses labels that are separated by commas, or by spaces or semicolons before a further `KEY=`.
 /// Other spaces belong to a value. `==` means `=`, as in Kubernetes.
+///
+/// If that fails, only commas separate, as in release 0.7. `a=b a=c` is thus one label.
 pub fn parse(text: &str) -> Result<Selector, String> {
+    parse_separated(text).or_else(|refusal| parse_literally(text).ok_or(refusal))
+}
+
+fn parse_literally(text: &str) -> Option<Selector> {
+    let mut selector = Selector::new();
+    for part in text.split(',') {
+        let (key, value) = part.trim().split_once('=')?;
+        let is_label = !key.is_empty() && !key.ends_with('!') && !value.starts_with('=');
+        if !is_label || selector.insert(key.to_owned(), value.to_owned()).is_some() {
+            return None;
+        }
+    }
+    Some(selector)
+}
+
+/// Returns a warning if one of the values was probably meant as further labels.
+#[must_use]
+pub fn notice(selector: &Selector) -> Option<String> {
+    let (key, value) = selector.iter().find(|(_, value)| label::split_next(value).is_some())?;
+    Some(format!(
+        "{} is one value of the key {}; a selector takes each key once, with commas between the \
+         labels, and does not support !=",
+        quoted(value),
+        quoted(key)
+    ))
+}
+
+fn parse_separated(text: &str) -> Result<Selector, String> {
     let form = "KEY=VALUE with each key once, such as tier=gold,env=prod";
     let refuse = |cause: &str| refusal(text, "a selector", cause, form);
     let mut selector = Selector::new();
@@ -61,4 +91,19 @@ pub fn show(selector: &Selector) -> String {
 pub fn is_literally(text: &str, stored: &Selector) -> bool {
     let typed: BTreeSet<String> = list::items(text).map(|it| trim(it).to_owned()).collect();
     typed == pairs(stored).map(|it| trim(&it).to_owned()).collect::<BTreeSet<String>>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_selectors_stay_accepted_with_a_warning() {
+        for value in ["b a=c", "b;a=c", "b c!=d"] {
+            let selector = parse(&format!("a={value}, e=f")).unwrap();
+            assert_eq!(show(&selector), format!("a={value},e=f"));
+            assert!(notice(&selector).unwrap().contains(value));
+        }
+        assert_eq!(notice(&parse("a=b c d=e").unwrap()), None);
+    }
 }

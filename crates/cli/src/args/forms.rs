@@ -115,8 +115,8 @@ const KINDS: &[Kind] = &[
             ("tier: gold", "is not KEY=VALUE"),
             ("tier in (a,b)", "is not KEY=VALUE"),
             ("=gold", "is not KEY=VALUE"),
-            ("env=prod tier != gold", "not supported"),
-            ("tier=a tier=b", "twice"),
+            ("env=prod, tier != gold", "not supported"),
+            ("tier=a, tier=b", "twice"),
             ("db,wal", "a list"),
         ],
     },
@@ -204,7 +204,7 @@ fn read(arg: &Arg, text: &str) -> Result<String, String> {
     }
     format_as!(u8, u32, u64, String, VolumeSize => bytes, Scope => selector);
     format_as!(Duration, DurationArg, IoTimeout, jiff::civil::Time);
-    format_as!((String, String), (String, Option<String>), RequiredTags, TagList);
+    format_as!((String, String), holdfast_values::label::Change => clean, RequiredTags, TagList);
     format_as!(holdfast_meta::Tag, holdfast_meta::VolumeName, super::DataSource);
     format_as!(IpAddr, IpNet, SocketAddr, Listen);
     panic!("add the type of {} here", arg.get_id())

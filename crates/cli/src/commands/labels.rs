@@ -1,6 +1,6 @@
 //! `holdfast volume label`, and `holdfast volume confirm-settings`, which removes a label.
 
-use super::status::listed;
+use super::{schedule, status::listed};
 use crate::{args::ApiArgs, failure::Failure, print::remark};
 use clap::Subcommand;
 use holdfast_api::types::{ChangeLabels, VolumeStatus};
@@ -17,7 +17,7 @@ pub(crate) enum LabelCommand {
         name: VolumeName,
         /// KEY=VALUE sets a label, and KEY- removes it.
         #[arg(value_name = "LABEL", required = true, value_parser = label::change)]
-        changes: Vec<(String, Option<String>)>,
+        changes: Vec<label::Change>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -47,11 +47,17 @@ pub(super) fn remark_doubtful(key: &str, value: &str) {
 pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
     match command {
         LabelCommand::Label { name, changes, api } => {
-            for (key, value) in changes {
+            for label::Change { clean: (key, value), .. } in changes {
                 remark_doubtful(key, value.as_deref().unwrap_or_default());
             }
-            let change = ChangeLabels { labels: changes.iter().cloned().collect() };
-            api.client().await?.label_volume(name.as_str(), &change).await?;
+            let client = api.client().await?;
+            let held = client.volume(name.as_str()).await?.labels;
+            let selectors = match changes.iter().any(|it| it.padded.is_some()) {
+                true => schedule::selectors(&client).await?,
+                false => Vec::new(),
+            };
+            let change = ChangeLabels { labels: label::resolve(changes, &held, &selectors) };
+            client.label_volume(name.as_str(), &change).await?;
         }
         LabelCommand::ConfirmSettings { names, all, api } => {
             let client = api.client().await?;

@@ -146,6 +146,15 @@ async fn list(client: &Client, action: ScheduleAction) -> Result<Vec<ScheduleDet
     }
 }
 
+/// The selectors of the schedules of all actions.
+pub(super) async fn selectors(client: &Client) -> Result<Vec<Selector>, Failure> {
+    let mut all = Vec::new();
+    for action in [Snapshot, Backup, Drill] {
+        all.extend(list(client, action).await?);
+    }
+    Ok(all.into_iter().filter(|it| it.volume.is_empty()).map(|it| it.options.selector).collect())
+}
+
 async fn remove(
     client: &Client,
     action: ScheduleAction,

@@ -19,7 +19,7 @@ use holdfast_api::{
 };
 use holdfast_calendar::Cron;
 use holdfast_meta::{
-    BackupChange, Catalogue, Command, FeatureLevel, Schedule,
+    BackupChange, Catalogue, Command, FeatureLevel, LifecyclePhase, Schedule,
     ScheduleAction::{self, Backup, Drill, Snapshot},
     ScheduleKey, ScheduleOptions, ScheduleSpec, Volume,
 };
@@ -239,15 +239,27 @@ pub(super) fn last_success_ms(
     }
 }
 
-/// Warns if a schedule with a selector applies to no volume, or cannot apply to newly labelled ones.
+/// Warns if a schedule with a selector applies to no volume, or misses one only because of spaces.
 fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) -> Option<String> {
     let (name, labels) = (&key.1, selector::show(&spec.options.selector));
-    let is_padded = |text: &str| trim(text) != text;
-    if spec.options.selector.iter().any(|(key, value)| is_padded(key) || is_padded(value)) {
+    let is_missed = |volume: &Volume| {
+        let has_trimmed = |(key, value): (&String, &String)| {
+            volume.labels.iter().any(|it| trim(it.0) == trim(key) && trim(it.1) == trim(value))
+        };
+        spec.options.selector.iter().all(has_trimmed)
+            && spec
+                .options
+                .selector
+                .iter()
+                .any(|(key, value)| volume.labels.get(key) != Some(value))
+            && volume.phase == LifecyclePhase::Active
+            && volume.schedule(key).is_none()
+    };
+    if let Some(missed) = catalogue.volumes().find(|it| is_missed(it)) {
         return Some(format!(
-            "schedule {name} selects no volume that a command labels now, because the spaces in \
-             {labels:?} are part of its stored labels; remove the schedule, set it again, and label \
-             its volumes again"
+            "schedule {name} misses volume {}, because the spaces in its labels differ from \
+             {labels:?}; label the volume again with exactly that spelling",
+            missed.name
         ));
     }
     let mut cause = "none has";
@@ -260,9 +272,11 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
             }
         }
     }
+    let doubt =
+        selector::notice(&spec.options.selector).map(|it| format!(" ({it})")).unwrap_or_default();
     Some(format!(
-        "schedule {name} selects no volume, because {cause} the labels {labels:?}; give a volume \
-         these labels, or remove the schedule and set it with other labels"
+        "schedule {name} selects no volume, because {cause} the labels {labels:?}{doubt}; give a \
+         volume these labels, or remove the schedule and set it with other labels"
     ))
 }
 

@@ -293,8 +293,8 @@ async fn the_api_reads_typed_text() {
     let saved = node.client.put_schedule("snapshot", &from_value(put).unwrap()).await.unwrap();
     assert_eq!(saved.options.cron.unwrap(), "25 6 * * *");
     assert!(saved.notice.unwrap().contains("selects no volume"));
-    let put = json!({ "name": "t", "selector": { "a ": " b" }, "interval_s": 3600, "keep": 1 });
+    let put = json!({ "name": "t", "selector": { "a": "b a=c" }, "interval_s": 3600, "keep": 1 });
     let saved = node.client.put_schedule("snapshot", &from_value(put).unwrap()).await.unwrap();
-    assert!(saved.notice.unwrap().contains("the spaces in \"a = b\""));
+    assert!(saved.notice.unwrap().contains("each key once"));
     node.stop().await;
 }

@@ -143,14 +143,23 @@ fn new_drives_of_members_and_of_new_nodes_stay_whole_until_the_level_rises() {
 
 #[test]
 #[ignore = "needs release 0.7: run tests/upgrade"]
-fn a_stored_selector_that_is_now_refused_can_be_removed() {
+fn selectors_with_spaces_keep_their_meaning() {
     let cluster = &formed(Setup { nodes: 1, ..Setup::three() }, V0_7);
+    let run = |words: &[&str]| drop(cluster.cli(0, words).unwrap());
+    let list = || cluster.run_at(0, "snapshot schedule list db");
+    let twice = "tier=gold tier=silver";
     cluster.create_volume(&["--size", "8MiB"]).unwrap();
-    let labels = "tier=gold tier=silver";
-    cluster.cli(0, &["snapshot", "schedule", "set", labels, "daily", "--keep", "1"]).unwrap();
+    run(&["snapshot", "schedule", "set", twice, "daily", "--keep", "1"]);
+    run(&["snapshot", "schedule", "set", "x = y", "weekly", "--keep", "1"]);
     replace(cluster, 0, MANUAL);
     raise(cluster);
-    assert!(cluster.run_at(0, "snapshot schedule list").contains(labels));
-    cluster.cli(0, &["snapshot", "schedule", "remove", labels, "daily"]).unwrap();
-    assert!(!cluster.run_at(0, "snapshot schedule list").contains(labels));
+    run(&["snapshot", "schedule", "set", twice, "daily", "--keep", "2"]);
+    run(&["volume", "create", "db", "--size", "8MiB"]);
+    run(&["volume", "label", "db", "x=y"]);
+    assert!(cluster.run_at(0, "snapshot schedule list -o json").contains("misses volume db"));
+    run(&["volume", "label", "db", "x = y", twice]);
+    assert!(list().contains("weekly") && list().contains("daily"), "{}", list());
+    run(&["volume", "label", "db", "x = z"]);
+    run(&["snapshot", "schedule", "remove", twice, "daily"]);
+    assert!(!list().contains("weekly") && !list().contains("daily"), "{}", list());
 }
