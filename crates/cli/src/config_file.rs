@@ -20,6 +20,7 @@ use crate::{
     args::Cli,
     environment::{matches, source_of},
     failure::Failure,
+    padding,
 };
 
 /// The subcommand whose settings a file may hold.
@@ -181,7 +182,10 @@ fn settings(table: &Table) -> Result<Vec<Setting>, Failure> {
         }
         let values = match arg.get_value_delimiter() {
             Some(_) => list(arg, value)?,
-            None => vec![scalar(arg, value)?],
+            None => {
+                let text = scalar(arg, value)?;
+                vec![padding::clean(arg, &text).unwrap_or(text)]
+            }
         };
         found.push((id, values));
     }
@@ -298,6 +302,7 @@ mod tests {
             ("seed = 'a:1, b:2,'", "seed = ['a:1', 'b:2']"),
             ("disk = '/no/a, /no/b'", "disk = ['/no/a', '/no/b']"),
             ("disk_tag = '/a = x, /b=y'", "disk_tag = ['/a=x', '/b=y']"),
+            ("zone = 'a '\nvoters = ' 3'", "zone = 'a'\nvoters = 3"),
             ("tag = ''", "tag = []"),
             ("secure = 'Yes'", "secure = true"),
             ("bootstrap = 'Alone'", "form = 'alone'"),

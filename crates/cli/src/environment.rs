@@ -1,8 +1,9 @@
 //! Reads settings from the environment. A node and its clients use the same variable names, often
 //! in the same shell.
 
+use crate::{args::Cli, padding};
 use clap::{
-    Arg, ArgAction, ArgMatches, Command,
+    Arg, ArgAction, ArgMatches, Command, CommandFactory,
     builder::Resettable,
     error::{ContextKind, ContextValue, Error},
 };
@@ -14,17 +15,23 @@ use std::{
 /// Begins the name of every variable that is a setting.
 const PREFIX: &str = "HOLDFAST_";
 
-/// Restarts the program with clean values if variables end in a carriage return, which a shell leaves when it sources a
-/// file with CRLF line endings. A process cannot change its own environment in safe Rust.
+/// Restarts the program with clean values if variables have [`padding`] or end in a carriage return,
+/// which a shell leaves when it sources a file with CRLF line endings. A process cannot change its own
+/// environment in safe Rust.
 ///
 /// A value that names an existing path is kept, because a node may have its data there.
-pub(crate) fn drop_carriage_returns() -> io::Result<()> {
+pub(crate) fn clean_variables() -> io::Result<()> {
     let clean = |(name, value): (OsString, OsString)| {
         let name = name.into_string().ok()?;
-        let value = value.to_str().filter(|value| value.ends_with('\r'))?;
         let is_ours = name.starts_with(PREFIX) || name.starts_with("VAULT_");
-        (is_ours && !value.split(',').any(|path| path.ends_with('\r') && Path::new(path).exists()))
-            .then(|| (name, value.trim_end_matches('\r').to_owned()))
+        let value = value.to_str().filter(|value| is_ours && padding::is_padded(value))?;
+        let is_path = |path: &str| path.ends_with('\r') && Path::new(path).exists();
+        let cleaned = if value.ends_with('\r') && !value.split(',').any(is_path) {
+            value.trim_end_matches('\r').to_owned()
+        } else {
+            padding::clean_variable(&Cli::command(), &name, value)?
+        };
+        Some((name, cleaned))
     };
     let cleaned: Vec<_> = env::vars_os().filter_map(clean).collect();
     if cleaned.is_empty() {
@@ -41,6 +48,11 @@ pub(crate) fn drop_carriage_returns() -> io::Result<()> {
 /// setting.
 pub(crate) fn matches(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
     let command = lenient(without_empty_env(command));
+    let words = padding::clean_words(&command, typed, matches_with_own_env);
+    matches_with_own_env(command, &words)
+}
+
+fn matches_with_own_env(command: Command, typed: &[OsString]) -> Result<ArgMatches, Error> {
     let called = without_env(command.clone()).try_get_matches_from(typed);
     let command = match called {
         Ok(called) => without_parent_env(command, &called),
@@ -113,11 +125,10 @@ pub(crate) fn source_of(error: &Error, typed: &[OsString]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     fn read(line: &str) -> Result<ArgMatches, Error> {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        matches(crate::args::Cli::command(), &words)
+        matches(Cli::command(), &words)
     }
 
     #[test]
@@ -130,7 +141,7 @@ mod tests {
 
     #[test]
     fn an_empty_path_in_a_list_is_not_called_a_missing_value() {
-        let error = read("holdfast node --disk /a,").unwrap_err().to_string();
+        let error = read("holdfast node --disk ,").unwrap_err().to_string();
         assert!(error.contains("write a list"), "{error}");
     }
 }

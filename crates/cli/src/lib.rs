@@ -24,6 +24,7 @@ mod layout;
 mod log_fields;
 mod log_writer;
 mod offline;
+mod padding;
 mod print;
 mod progress;
 mod quick_start;
@@ -78,10 +79,9 @@ pub fn main() -> ExitCode {
             "cannot disable core dumps, which may contain keys, tokens and data: {error}"
         ));
     }
-    if let Err(error) = environment::drop_carriage_returns() {
-        let remedy = "save the file that sets them with LF line endings";
-        return Failure::usage(format!("variables end in a carriage return ({error}); {remedy}"))
-            .report();
+    if let Err(error) = environment::clean_variables() {
+        let remedy = "remove carriage returns, spaces and commas from the ends of their values";
+        return Failure::usage(format!("cannot clean the variables ({error}); {remedy}")).report();
     }
     let (cli, matches) = match config_file::parse(std::env::args_os()) {
         Ok(parsed) => parsed,
