@@ -30,7 +30,8 @@ impl BackupPolicy {
     /// Returns the policy among a class's parameters, if there is one.
     pub(crate) fn of(parameters: &HashMap<String, String>) -> Result<Option<Self>, Status> {
         let [target, schedules, retention] = NAMES.map(|name| parameters.get(name));
-        let target = match (target, schedules.or(retention)) {
+        let target = target.map(|it| holdfast_values::trim(it).to_owned());
+        let target = match (target.as_ref(), schedules.or(retention)) {
             (None, None) => return Ok(None),
             (Some(target), Some(_)) if is_name(target) => target,
             (Some(target), Some(_)) => return Err(refused(TARGET, target, "a target's name")),

@@ -7,7 +7,7 @@ use crate::{
     schedules::{self, SNAPSHOT_PREFIX, SNAPSHOTS_MAX},
 };
 use holdfast_api::types::{SetQos, SetSchedule, VolumeStatus, ZoneRule};
-use holdfast_values::{duration, is_keyword, list, size};
+use holdfast_values::{duration, is_keyword, list, size, trim};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tonic::Status;
 
@@ -61,7 +61,9 @@ impl Parameters {
                     found.snapshot_schedules =
                         schedules::parse(name, value, SNAPSHOT_PREFIX, SNAPSHOTS_MAX)?;
                 }
-                MAKE_OPTIONS | NFS_OPTIONS | ENCRYPTION => {
+                // Readers of the context compare this value literally.
+                ENCRYPTION => drop(found.context.insert(name.clone(), keyword(value))),
+                MAKE_OPTIONS | NFS_OPTIONS => {
                     drop(found.context.insert(name.clone(), value.clone()))
                 }
                 _ if backup_policy::NAMES.contains(&name.as_str()) => {}
@@ -69,7 +71,7 @@ impl Parameters {
                 _ => return Err(unknown(name, KNOWN)),
             }
         }
-        found.encryption = Encryption::of(fixed)?;
+        found.encryption = Encryption::of(&found.context)?;
         if found.encryption == Encryption::Holdfast {
             // Staging does not depend on this value, and a driver before 0.8 would refuse it.
             found.context.remove(ENCRYPTION);
@@ -162,10 +164,12 @@ impl SnapshotParameters {
     pub(crate) fn of(parameters: &HashMap<String, String>) -> Result<Self, Status> {
         let (mut found, mut is_backup) = (Self::default(), false);
         for (name, value) in parameters {
-            match (name.as_str(), value.as_str()) {
-                ("type", "snapshot" | "backup") => is_backup = value == "backup",
+            match (name.as_str(), keyword(value).as_str()) {
+                ("type", kind @ ("snapshot" | "backup")) => is_backup = kind == "backup",
                 ("type", _) => return Err(refused(name, value, "snapshot or backup")),
-                ("target", _) if is_name(value) => found.target = Some(value.clone()),
+                ("target", _) if is_name(trim(value)) => {
+                    found.target = Some(trim(value).to_owned())
+                }
                 ("target", _) => return Err(refused(name, value, "a backup target's name")),
                 _ => {
                     let field = name.strip_prefix(SIDECAR_PREFIX);
@@ -223,12 +227,16 @@ pub(crate) fn is_luks(context: &HashMap<String, String>) -> Result<bool, Status>
     Ok(Encryption::of(context)? == Encryption::Luks)
 }
 
+fn keyword(value: &str) -> String {
+    trim(value).to_ascii_lowercase()
+}
+
 fn switch(name: &str, value: &str) -> Result<bool, Status> {
     holdfast_values::switch(value).map_err(|_| refused(name, value, "true or false"))
 }
 
 fn number<T: std::str::FromStr>(name: &str, value: &str) -> Result<T, Status> {
-    value.trim().parse().map_err(|_| refused(name, value, "a number"))
+    trim(value).parse().map_err(|_| refused(name, value, "a number"))
 }
 
 /// A bare number, or one with a unit that `parse` reads.
@@ -237,7 +245,7 @@ fn quantity<T: TryFrom<u64>>(
     value: &str,
     parse: fn(&str) -> Result<u64, String>,
 ) -> Result<T, Status> {
-    let amount = value.trim().parse::<u64>().or_else(|_| parse(value));
+    let amount = trim(value).parse::<u64>().or_else(|_| parse(value));
     let amount = amount.map_err(|cause| invalid(name, &cause))?;
     T::try_from(amount).map_err(|_| refused(name, value, "a smaller number"))
 }
@@ -272,6 +280,8 @@ mod tests {
             ("local", "True", "true", "maybe", "true or false"),
             ("reserve", "no\n", "false", "", "true or false"),
             ("zones", "Hard ", "hard", "strict", "soft or hard"),
+            ("encryption", "LUKS\n", "luks", "", "luks or none"),
+            ("backupTarget", " t\n", "t", "t u", "name"),
             ("blockSize", "4Ki", "4096", "4,096", "comma"),
             ("burstSeconds", "1 Min", "60", "1M", "minutes or months"),
             ("protectionRetention", "7 Days", "7d", "7", "unit"),
@@ -286,6 +296,8 @@ mod tests {
             let error = read(wrong).unwrap_err();
             assert!(error.message().contains(name) && error.message().contains(cause), "{error}");
         }
+        let class = SnapshotParameters::of(&map(&[("type", "Backup "), ("target", "t\n")]));
+        assert_eq!(class.unwrap().target.as_deref(), Some("t"));
         let tags = |value: &str| Parameters::of_change(&map(&[("tags", value)])).unwrap();
         assert_eq!((tags("a b;c\n"), tags("none")), (tags("a,b,c"), tags("")));
     }
