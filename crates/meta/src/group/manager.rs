@@ -41,7 +41,7 @@ struct MembershipView {
     joint: bool,
     /// The peer address of every member.
     addresses: BTreeMap<NodeId, String>,
-    /// The learners that respond and are nearly caught up.
+    /// The registered learners that respond and are nearly caught up.
     promotable: BTreeSet<NodeId>,
     /// Voters that answer although a learner is listed at their address: nodes that moved.
     responsive: BTreeSet<NodeId>,
@@ -149,7 +149,7 @@ impl GroupInner {
                 others.extend(self.catalogue.borrow().all_nodes().map(|node| node.id));
                 others.remove(&self.me());
                 silences.count(&self.shared.responders, others, Instant::now());
-                self.change_group(&silences).await;
+                self.change_group(&silences, tuning).await;
                 self.track_presence(&silences).await;
             } else {
                 self.presence.lock().clear();
@@ -182,8 +182,8 @@ impl GroupInner {
         }
     }
 
-    async fn change_group(&self, silences: &SilenceTracker) {
-        let view = self.view(silences).await;
+    async fn change_group(&self, silences: &SilenceTracker, tuning: Tuning) {
+        let view = self.view(silences, tuning).await;
         let Some(change) = view.next() else { return };
         tracing::info!(?change, voters = ?view.voters, "changing the membership of the metadata group");
         let ids = |ids: BTreeSet<NodeId>| ids.into_iter().map(RaftId).collect();
@@ -208,7 +208,7 @@ impl GroupInner {
         }
     }
 
-    async fn view(&self, silences: &SilenceTracker) -> MembershipView {
+    async fn view(&self, silences: &SilenceTracker, tuning: Tuning) -> MembershipView {
         let config = &self.shared.config;
         let mut close = Vec::new();
         let mut view = MembershipView {
@@ -230,15 +230,23 @@ impl GroupInner {
                 close.push(id.0);
             }
         }
+        // A node may still be rejected, or fail to format a disk, until it has registered. As a voter it
+        // would then count against the quorum, and no command could remove it.
+        let mut eligible: BTreeSet<NodeId> = view.addresses.keys().copied().collect();
         {
             let catalogue = self.catalogue.borrow();
             let members = view.addresses.keys();
             view.removed = members.filter(|id| catalogue.was_removed(**id)).copied().collect();
             view.abandoned = silences.of(ABANDONED_AFTER);
             view.abandoned.retain(|id| catalogue.node(*id).is_none());
+            if tuning.awaits_registration {
+                eligible.retain(|id| catalogue.node(*id).is_some_and(|node| !node.is_compute));
+            }
         }
+        close.retain(|id| eligible.contains(id));
         let works = |id: &&NodeId| !view.removed.contains(id) && !view.lost.contains(id);
-        view.target = voters_wanted(config.voters, view.addresses.keys().filter(works).count());
+        view.target =
+            voters_wanted(config.voters, eligible.union(&view.voters).filter(works).count());
         // Skip the probes if no learner would be promoted anyway.
         let wanted = MembershipView { promotable: close.iter().copied().collect(), ..view.clone() };
         if wanted.next() == view.next() {

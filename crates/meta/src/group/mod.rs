@@ -66,11 +66,19 @@ struct Tuning {
     keep_logs: u64,
     /// Whether a new cluster starts at the newest feature level. Earlier releases store none.
     raises_at_formation: bool,
+    /// Whether a learner must be in the catalogue before it votes. A group without a node around it
+    /// never registers.
+    awaits_registration: bool,
 }
 
 impl Default for Tuning {
     fn default() -> Self {
-        Self { snapshot_logs: 2000, keep_logs: 500, raises_at_formation: true }
+        Self {
+            snapshot_logs: 2000,
+            keep_logs: 500,
+            raises_at_formation: true,
+            awaits_registration: true,
+        }
     }
 }
 

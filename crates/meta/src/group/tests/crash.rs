@@ -12,7 +12,7 @@ const ROUNDS: u128 = 12;
 fn host(dir: &std::path::Path) -> Host {
     let mut host = Host::new(&Arc::default(), 1);
     // Low thresholds interleave snapshots and purges with the proposals.
-    host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5, ..Tuning::default() };
+    host.tuning = Tuning { snapshot_logs: 30, keep_logs: 5, ..host.tuning };
     std::os::unix::fs::symlink(dir, host.dir.path().join("meta")).unwrap();
     host
 }

@@ -221,7 +221,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot() {
     let mut hosts = new_hosts(&Arc::default(), 3);
     let seeds = seeds(&hosts);
     for host in &mut hosts {
-        host.tuning = Tuning { snapshot_logs: 20, keep_logs: 5, ..Tuning::default() };
+        host.tuning = Tuning { snapshot_logs: 20, keep_logs: 5, ..host.tuning };
         host.go(&seeds).await;
     }
     for host in &hosts {

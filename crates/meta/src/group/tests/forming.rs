@@ -119,6 +119,21 @@ async fn nodes_beyond_the_seeds_join_through_any_member_as_learners() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_learner_votes_only_once_it_has_registered() {
+    let mut hosts = new_hosts(&Arc::default(), 3);
+    let first = seeds(&hosts[..1]);
+    for host in &mut hosts {
+        host.tuning = Tuning::default();
+        host.join(&first).await;
+    }
+    // Host 2 has joined earlier and has the lower id, so it would otherwise be promoted first.
+    propose(&hosts[2], put_node(3)).await.unwrap();
+    until_voters(&hosts[0], &[1, 3]).await;
+    propose(&hosts[1], put_node(2)).await.unwrap();
+    until_voters(&hosts[0], &[1, 2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_one_grows_to_three_voters() {
     let world = Arc::new(TestCluster::default());
     let mut first = Host::new(&world, 1);

@@ -123,7 +123,7 @@ impl Host {
             voters: Some(3),
             replace_after_ms: u64::MAX,
             seeds: Vec::new(),
-            tuning: Tuning::default(),
+            tuning: Tuning { awaits_registration: false, ..Tuning::default() },
             level_policy: LevelPolicy::Auto,
             is_compute: false,
             group: None,

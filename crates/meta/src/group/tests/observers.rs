@@ -9,7 +9,7 @@ async fn an_observer_passes_a_purged_log_and_follows_the_next_leader() {
     let mut hosts = new_hosts(&world, 3);
     let seeds = seeds(&hosts);
     for host in &mut hosts {
-        host.tuning = Tuning { snapshot_logs: 5, keep_logs: 0, ..Tuning::default() };
+        host.tuning = Tuning { snapshot_logs: 5, keep_logs: 0, ..host.tuning };
     }
     start_all(&mut hosts, &seeds).await;
     all_see_voters(&hosts, &[1, 2, 3]).await;
