@@ -205,6 +205,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Metadata snapshot", "crates/meta/src/raft/snapshot.rs", "VERSION"),
     ("Catalogue export", "crates/meta/src/export.rs", "VERSION"),
     ("A node's `keys` file", "crates/trust/src/key_store.rs", "MAGIC"),
+    ("A restricted node's", "crates/node/src/agent/identity.rs", "VERSION"),
     ("Objects in a backup target", "crates/backup/src/crypto.rs", "VERSION"),
     ("Wire frame", "crates/wire/src/frame.rs", "FRAME_VERSION"),
     ("Wire protocol", "crates/wire/src/peer.rs", "PROTOCOL_VERSION"),

@@ -8,6 +8,7 @@ mod nbd;
 mod paths;
 mod uplink;
 
+pub(crate) use identity::Identity;
 pub use identity::has_joined_as_restricted;
 
 use crate::{
@@ -19,7 +20,6 @@ use crate::{
     uri,
 };
 use holdfast_io::net::Address;
-use identity::Identity;
 use local_api::LocalApi;
 use std::{future::pending, sync::Arc};
 use uplink::Uplink;

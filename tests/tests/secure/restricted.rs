@@ -12,6 +12,7 @@ use holdfast_tests::daemon::Daemon;
 use holdfast_tests::nbd::Connection;
 use holdfast_trust::{Fingerprint, RestrictedKey, RestrictedKeys, Token};
 use holdfast_types::NodeId;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -277,6 +278,46 @@ fn a_restricted_node_recovers_from_a_wrong_token_role_or_name() {
     let flags = format!("--role restricted --name other --seed {}", rig.at(0, PEER_PORT));
     let renamed = Daemon::spawn_command(node(&flags)).unwrap();
     soon("the listed name", || renamed.log().contains("ready node node2"));
+    assert_serves(rig, 1, &export);
+}
+
+#[test]
+fn a_restricted_node_keeps_a_file_that_it_cannot_read() {
+    let rig = &storage(1, 1);
+    start(rig, 1, "restricted");
+    assert_holds_only_its_key(rig, 1);
+    rig.stop(1).unwrap();
+    let file = rig.dir(1).join("restricted");
+    let newer = fs::read_to_string(&file).unwrap().replace("\"version\":1", "\"version\":2");
+    let (dir, seed) = (rig.dir(1).display().to_string(), rig.at(0, PEER_PORT));
+    let command = format!("node --role restricted --data-dir {dir} --seed {seed}");
+    for (text, cause) in [("{", "is damaged"), (newer.as_str(), "format version 2")] {
+        fs::write(&file, text).unwrap();
+        expect_failure(run(&mut holdfast(&command)), cause);
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    }
+}
+
+#[test]
+fn a_restricted_node_follows_only_a_token_whose_authority_works() {
+    let rig = &storage(1, 1);
+    let first = start(rig, 1, "restricted");
+    let export = attach(rig, 1);
+    rig.stop(1).unwrap();
+    fs::write(rig.join_token(), Token::generate(Fingerprint([1; 32])).unwrap().reveal()).unwrap();
+    restart(rig, 1, "restricted");
+    fs::write(rig.join_token(), first).unwrap();
+
+    rig.freeze(1).unwrap();
+    for _ in 0..7 {
+        rig.run_ok("cluster rotate-keys");
+    }
+    // An open connection would tell the node of the new authority.
+    rig.stop(0).unwrap();
+    restart(rig, 0, "storage");
+    rig.signal(1, Signal::CONT).unwrap();
+    soon("the refusal", || rig.ask(1, "status").err.contains("unknown authority"));
+    fs::write(rig.join_token(), rig.run_ok("token create --role restricted --node node2")).unwrap();
     assert_serves(rig, 1, &export);
 }
 

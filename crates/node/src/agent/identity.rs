@@ -9,12 +9,13 @@ use crate::{
     storage::{catalogue_backups, data_dir::META},
 };
 use holdfast_io::{crashsafe, text};
-use holdfast_trust::{Fingerprint, RestrictedKeys, Token};
+use holdfast_trust::{Fingerprint, RestrictedKeys, Token, now_s};
 use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
 use zeroize::Zeroizing;
 
 const FILE: &str = "restricted";
+const VERSION: u32 = 1;
 
 /// Whether the last node in this data directory was a restricted one that had joined its cluster.
 #[must_use]
@@ -23,12 +24,13 @@ pub fn has_joined_as_restricted(data_dir: &Path) -> bool {
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
+    version: u32,
     pub(super) keys: RestrictedKeys,
     pub(super) contacts: Contacts,
-    /// The authority in the latest token. An old token must not bring a retired authority back, but
-    /// a new one helps a node that has missed too many rotations.
-    token_authority: Fingerprint,
+    /// The hash of a token that is no newer than the contacts. It must not bring a retired authority
+    /// back, but another token helps a node that has missed too many rotations.
+    pub(super) known_token: Fingerprint,
 }
 
 /// The join token. Its file is read at each use, so it can be replaced without a restart.
@@ -39,6 +41,39 @@ pub(super) fn token(config: &Config) -> Option<Token> {
 }
 
 impl Identity {
+    /// Reads the stored identity, if there is one. This call blocks.
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, NodeError> {
+        let path = dir.join(FILE);
+        let read = match fs::read(&path).map(Zeroizing::new) {
+            Ok(bytes) => Self::decode(&bytes).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.to_string()),
+        };
+        read.map_err(|cause| NodeError::Security(format!("cannot use {}: {cause}", path.display())))
+    }
+
+    /// The error omits the parser's message, which may quote a key.
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Header {
+            version: u32,
+        }
+        if let Ok(Header { version }) = serde_json::from_slice::<Header>(bytes)
+            && version > VERSION
+        {
+            return Err(format!(
+                "it has format version {version}, and this release reads only version {VERSION}; \
+                 return to the newer release"
+            ));
+        }
+        let is_usable = |it: &Self| it.keys.candidates().all(|key| key.present(now_s()).is_ok());
+        let damaged = "it is damaged; delete it, and start the node with a valid token";
+        serde_json::from_slice::<Self>(bytes)
+            .ok()
+            .filter(is_usable)
+            .ok_or_else(|| damaged.to_owned())
+    }
+
     /// Reads the identity, or makes a new one, which need not be stored before it has joined.
     pub(super) fn load(config: &Config, data: &DataDir) -> Result<Self, NodeError> {
         let dir = &config.data_dir;
@@ -58,33 +93,19 @@ impl Identity {
                 "it belongs to a storage node; drain and remove that node, and use a new data directory",
             ));
         }
-        let stored = match fs::read(dir.join(FILE)).map(Zeroizing::new) {
-            // A damaged file is replaced like a lost one.
-            Ok(bytes) => serde_json::from_slice::<Self>(&bytes).ok(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(unusable(&error.to_string())),
-        };
-        let authority = token(config).map(|it| it.authority());
-        if let Some(mut stored) = stored {
-            stored.follow_token(authority.unwrap_or(stored.token_authority));
+        if let Some(stored) = Self::read(dir)? {
             return Ok(stored);
         }
         let keys = RestrictedKeys::generate().map_err(|error| unusable(&error.0))?;
-        let authority = authority.ok_or_else(|| {
+        let token = token(config).ok_or_else(|| {
             unusable(
                 "it has no key, and --join-token-file has no token; create one with `holdfast token \
                  create --role restricted --node NAME`",
             )
         })?;
-        let contacts = Contacts { authority, generation: 0, addresses: Vec::new() };
-        Ok(Self { keys, contacts, token_authority: authority })
-    }
-
-    /// Trusts the authority of a token, unless the previous token had the same one.
-    pub(super) fn follow_token(&mut self, authority: Fingerprint) {
-        if std::mem::replace(&mut self.token_authority, authority) != authority {
-            (self.contacts.authority, self.contacts.generation) = (authority, 0);
-        }
+        let contacts =
+            Contacts { authority: token.authority(), generation: 0, addresses: Vec::new() };
+        Ok(Self { version: VERSION, keys, contacts, known_token: token.fingerprint() })
     }
 
     /// Stores an identity that the cluster has accepted, and deletes what a compute node has left

@@ -12,8 +12,11 @@ use crate::{
 };
 use holdfast_api::types::{ErrorBody, ErrorCode};
 use holdfast_io::net::Stream;
-use holdfast_link::gate::admission::{self, AdmissionRequest};
-use holdfast_trust::{RestrictedKey, now_s};
+use holdfast_link::gate::{
+    admission::{self, AdmissionRequest},
+    restricted::dial,
+};
+use holdfast_trust::{RestrictedKey, Token, now_s};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -279,9 +282,9 @@ impl Uplink {
                 && self.latest.borrow().is_none()
             {
                 self.obstacles.lock().insert(address.clone(), error.to_string());
-                if let Some(token) = token(&self.config) {
-                    self.identity.lock().follow_token(token.authority());
-                }
+            }
+            if outcome.is_err() {
+                Box::pin(self.follow_new_token(&address)).await;
             }
             match outcome {
                 Ok(leader) => (next, logged) = (leader, None),
@@ -295,8 +298,30 @@ impl Uplink {
         }
     }
 
+    async fn token(&self) -> Option<Token> {
+        let config = self.config.clone();
+        timeout(QUICK_MAX, spawn_blocking(move || token(&config))).await.ok()?.ok()?
+    }
+
+    /// Trusts the authority of a new token if it has certified the node at `address`. A wrong or
+    /// outdated token therefore never displaces an authority that works.
+    async fn follow_new_token(&self, address: &str) {
+        let Some(token) = self.token().await else { return };
+        let (known, authority) = (self.identity.lock().clone(), token.authority());
+        if known.known_token == token.fingerprint() || known.contacts.authority == authority {
+            return;
+        }
+        let dialled = timeout(QUICK_MAX, dial(address, known.keys.current(), authority)).await;
+        if matches!(dialled, Ok(Ok(_))) {
+            let mut identity = self.identity.lock();
+            identity.known_token = token.fingerprint();
+            identity.contacts.authority = authority;
+            identity.contacts.generation = 0;
+        }
+    }
+
     async fn join(&self, address: &str, unknown: ErrorBody) -> Result<(), ErrorBody> {
-        let joined = match token(&self.config) {
+        let joined = match self.token().await {
             Some(token) => {
                 let key = self.identity.lock().keys.current().clone();
                 let request = Request::Join { name: self.name.clone(), token };
@@ -341,6 +366,10 @@ impl Uplink {
 
     /// Adopts and stores the contacts. A full or hung disk does not stop the reports.
     async fn remember(&self, directory: &Directory) {
+        let has_rotated = directory.contacts.generation > self.identity.lock().contacts.generation;
+        if has_rotated && let Some(token) = self.token().await {
+            self.identity.lock().known_token = token.fingerprint();
+        }
         {
             let mut identity = self.identity.lock();
             if directory.contacts.generation >= identity.contacts.generation {

@@ -7,7 +7,9 @@
 mod listeners;
 
 use crate::{
-    Config, DataDir, NodeError, added_disks, divided_disks,
+    Config, DataDir, NodeError, added_disks,
+    agent::Identity,
+    divided_disks,
     security::{self, wrapping_keys},
 };
 use holdfast_api::{
@@ -103,8 +105,17 @@ impl Successor {
 
     async fn check_all(&mut self) -> Result<(), TakeoverError> {
         let status = self.predecessor.status().await?;
-        // A node outside a cluster serves nothing, and a restricted one has no disk, key or catalogue.
-        if status.cluster.id.is_none() || status.is_restricted() {
+        // A restricted node has no disk, wrapping key or catalogue.
+        if status.is_restricted() {
+            let dir = self.config.data_dir.clone();
+            let read = spawn_blocking(move || Identity::read(&dir).map(drop).map_err(Box::new));
+            return read
+                .await
+                .map_err(|_| TakeoverError::Unfinished)?
+                .map_err(TakeoverError::Start);
+        }
+        // A node outside a cluster serves nothing.
+        if status.cluster.id.is_none() {
             return Ok(());
         }
         if let Some(level) = status.feature_level.as_ref().map(|it| it.current)
