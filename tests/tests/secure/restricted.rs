@@ -322,6 +322,36 @@ fn a_restricted_node_follows_only_a_token_whose_authority_works() {
 }
 
 #[test]
+fn a_token_does_not_replace_a_running_compute_node() {
+    let rig = &storage(1, 2);
+    start(rig, 1, "compute");
+    let export = attach(rig, 1);
+    let token = rig.run_ok("token create --role restricted --node node2");
+    let (dir, seed) = (rig.dir(2).display().to_string(), rig.at(0, PEER_PORT));
+    let mut command =
+        holdfast(&format!("node --role restricted --name node2 --data-dir {dir} --seed {seed}"));
+    command.env("HOLDFAST_JOIN_TOKEN", token.trim());
+    let twin = Daemon::spawn_command(command).unwrap();
+    soon("the refusal", || twin.log().contains("a compute node named node2 is running"));
+    assert_serves(rig, 1, &export);
+
+    drop(twin);
+    rig.run_ok("volume detach demo");
+    rig.run_ok("node remove node2 --force");
+    assert!(!rig.run_ok("token list").contains("node2"));
+}
+
+#[test]
+fn a_removal_revokes_the_token_of_a_restricted_node_that_is_not_listed() {
+    let rig = &storage(1, 0);
+    rig.run_ok("token create --role restricted --node app1");
+    rig.run_ok("token create --role restricted --node app2");
+    rig.run_ok("node remove app1");
+    let tokens = rig.run_ok("token list");
+    assert!(!tokens.contains("app1") && tokens.contains("app2"), "{tokens}");
+}
+
+#[test]
 fn the_engine_of_a_restricted_node_fails_over() {
     let rig = &storage(3, 1);
     start(rig, 3, "restricted");

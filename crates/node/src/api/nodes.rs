@@ -1,6 +1,6 @@
 //! Adds, removes and updates nodes and disks.
 
-use super::{disk_takeover, errors};
+use super::{disk_takeover, errors, grants};
 use crate::{
     DiskConfig, NodeError, StoreConfig,
     cluster::{Cluster, PROPOSE_MAX},
@@ -65,6 +65,11 @@ pub(super) async fn remove(
 ) -> Result<(), ErrorBody> {
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
+    // A restricted node that was forgotten would return with its token, and may do so meanwhile.
+    let is_absent = || context.cluster.catalogue().node_by_name(node).is_none();
+    if is_absent() && grants::revoke_restricted(context, node).await? && is_absent() {
+        return Ok(());
+    }
     // Accept ids from the trust store too, because a recovered catalogue may trust the key of a
     // node that it does not list.
     let listed = context.cluster.catalogue().trust_store().nodes();
@@ -72,6 +77,7 @@ pub(super) async fn remove(
         Ok(id) if listed.contains(&id) => id,
         _ => errors::node(&context.cluster, Some(node))?,
     };
+    let compute = context.cluster.catalogue().node(id).filter(|it| it.is_compute).cloned();
     let is_restricted = context.cluster.catalogue().is_restricted(id);
     let removed = context.cluster.meta.remove_node(id, force, PROPOSE_MAX).await;
     removed.map_err(|error| errors::refused(&context.cluster, error))?;
@@ -88,6 +94,10 @@ pub(super) async fn remove(
                 "the node's key will be revoked when the metadata group is available",
             )
         })?;
+        // A compute node may already have the token for its conversion.
+        if let Some(compute) = compute {
+            grants::revoke_restricted(context, &compute.name).await?;
+        }
         security::propagate(&context.security).await;
     }
     Ok(())

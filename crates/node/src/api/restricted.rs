@@ -138,8 +138,17 @@ async fn check_vacant(
     key: Fingerprint,
 ) -> Result<(), ErrorBody> {
     let holder =
-        catalogue.node_by_name(name).filter(|it| it.restricted_key.is_some_and(|it| it != key));
+        catalogue.node_by_name(name).filter(|it| it.is_compute && it.restricted_key != Some(key));
     let Some(holder) = holder else { return Ok(()) };
+    // A compute node can be asked, so its conversion need not wait for a silence.
+    if !holder.is_restricted() {
+        if cluster.summary(holder.id).await.is_err() {
+            return Ok(());
+        }
+        let message = format!("a compute node named {name} is running");
+        let remedy = "stop it, or give this machine its own name";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
     let presence = cluster.meta.presence(REPORT_MAX).await;
     if presence.get(&holder.id).is_some_and(|it| it.silent_ms >= DOWN_AFTER_MS) {
         return Ok(());
