@@ -165,6 +165,10 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
         ] {
             assert_contains(&ask(request).await.1, "forbidden");
         }
+        let other: Token =
+            rig.run_ok("token create --role restricted --node node1").parse().unwrap();
+        let join = json!({"Join": {"name": "node1", "token": other}});
+        assert_contains(&ask(join).await.1, "a storage node has the name");
         for request in [json!("Status"), json!({"Report": {"version": "1"}})] {
             let (_, reply) = ask(request).await;
             assert!(reply.contains("demo") && !reply.contains("payroll"), "{reply}");

@@ -137,9 +137,13 @@ async fn check_vacant(
     name: &str,
     key: Fingerprint,
 ) -> Result<(), ErrorBody> {
-    let holder =
-        catalogue.node_by_name(name).filter(|it| it.is_compute && it.restricted_key != Some(key));
+    let holder = catalogue.node_by_name(name).filter(|it| it.restricted_key != Some(key));
     let Some(holder) = holder else { return Ok(()) };
+    if !holder.is_compute {
+        let message = format!("a storage node has the name {name}");
+        let remedy = "drain and remove that node, or give this machine its own name";
+        return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    }
     // A compute node can be asked, so its conversion need not wait for a silence.
     if !holder.is_restricted() {
         if cluster.summary(holder.id).await.is_err() {
