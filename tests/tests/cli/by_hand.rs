@@ -1,6 +1,6 @@
 //! Clusters of three nodes that are started separately with `holdfast node`.
 
-use crate::support::demo_cluster;
+use crate::support::{demo_cluster, soon};
 use holdfast_tests::cluster::{Cluster, Setup};
 use serde_json::Value;
 use std::fs;
@@ -75,6 +75,24 @@ fn a_wiped_node_rejoins_with_a_new_id() {
     let status = cluster.until_at(0, "status", votes);
     println!("{status:#}");
     cluster.wait_served(0).unwrap();
+}
+
+#[test]
+fn the_advice_for_a_snapshot_on_a_lost_node_can_be_followed() {
+    let cluster = Cluster::formed(Setup::three());
+    cluster.run_at(0, "volume create db --size 16MiB");
+    cluster.run_at(0, "volume attach db");
+    cluster.run_at(0, "snapshot create db s");
+    cluster.run_at(0, "snapshot attach db@s --node node3");
+    cluster.ask(0, "node remove node3").exits(1, "`holdfast volume detach db@s`");
+    cluster.run_at(0, "volume attach db@s --node node1");
+    cluster.kill(2).unwrap();
+    soon("the removal", || {
+        cluster.ask(0, "volume attach db@s --node node1").code == 0
+            && cluster.ask(0, "node remove node3 --force").code == 0
+    });
+    cluster.ask(0, "volume detach db@s --node node1").exits(1, "`holdfast volume detach db@s`");
+    cluster.run_at(0, "volume detach db@s");
 }
 
 #[test]

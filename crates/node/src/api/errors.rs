@@ -9,7 +9,7 @@ use holdfast_meta::{
     BlockReason, Drive, FeatureLevel, LevelBlocked, ProposeError, Rejected, SnapshotRejection,
     Volume, VolumeName,
 };
-use holdfast_types::NodeId;
+use holdfast_types::{NodeId, advice};
 use std::{fmt::Display, str::FromStr};
 
 /// Converts a failed proposal into an API error.
@@ -35,10 +35,15 @@ fn rejection(cluster: &Cluster, rejected: Rejected) -> ErrorBody {
     let (code, reason, remedy) = match &rejected {
         Rejected::Attached(node) => return attached(&name_of(cluster, *node)),
         Rejected::HoldsAttachment(volume) => {
+            // Attaching a snapshot elsewhere would only add a reader.
+            let remedy = match volume.is_snapshot_view() {
+                true => format!("run `{}` first", advice::detach(volume)),
+                false => "attach it elsewhere, or detach it, first".to_owned(),
+            };
             return ErrorBody::new(
                 ErrorCode::Conflict,
                 format!("volume {volume} is attached to the node"),
-                "attach it elsewhere, or detach it, first",
+                remedy,
             )
             .because(Reason::InUse);
         }

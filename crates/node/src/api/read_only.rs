@@ -131,6 +131,15 @@ pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Res
     let has_engine = volume.attached.is_some_and(|attached| attached.node == node)
         || catalogue.moves_to(volume.id) == Some(node);
     if let Some(holder) = catalogue.engine_refuge(volume, node).filter(|_| has_engine) {
+        if catalogue.node(holder).is_none() {
+            let name = &volume.name;
+            let message = format!(
+                "the engine of {name} cannot return to the node that the volume was attached to, \
+                 because that node was removed"
+            );
+            let remedy = format!("run `{}`, which disconnects all clients", advice::detach(name));
+            return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InUse));
+        }
         let home = MoveVolume { node: holder.to_string() };
         move_engine(cluster, volume.name.as_str(), &Expect::default(), home).await?;
     }
