@@ -167,8 +167,12 @@ impl Catalogue {
         let epoch = *synced.get(&replica)?;
         // Without an earlier span, the first later one may have been dropped.
         let later = spans.split_off(spans.iter().rposition(|it| it.epoch <= epoch)? + 1);
+        // The engine that has found the other history may have logged its start, and committed nothing.
+        let ends_log = |it: &EpochSpan| {
+            end == (it.epoch, it.first) || (end.0 > it.epoch && end.1 == it.first.next())
+        };
         let is_idle = later.windows(2).all(|pair| pair[0].first.next() == pair[1].first)
-            && later.last().is_some_and(|it| (it.epoch, it.first) == end && commit <= it.first);
+            && later.last().is_some_and(|it| ends_log(it) && commit <= it.first);
         later.first().copied().filter(|_| is_idle)
     }
 
