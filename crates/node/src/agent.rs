@@ -9,7 +9,6 @@ mod paths;
 mod uplink;
 
 pub(crate) use identity::Identity;
-pub use identity::has_joined_as_restricted;
 
 use crate::{
     Config, DataDir, NodeError, Ready,

@@ -49,7 +49,7 @@ mod startup;
 mod storage;
 pub mod uri;
 
-pub use agent::{has_joined_as_restricted, run_restricted};
+pub use agent::run_restricted;
 pub use api::stored_volume;
 pub use config::{
     Config, DiskConfig, FORMAT_VERSION, IscsiConfig, LogDisk, NvmeConfig, PlacementConfig,
@@ -66,7 +66,9 @@ pub use startup::shards::shard_count;
 pub use startup::successor::{Successor, TakeoverError};
 pub use storage::added_disks::added_disks;
 pub use storage::catalogue_backups;
-pub use storage::data_dir::{DataDir, DataDirSummary, MARKER, check_mounted};
+pub use storage::data_dir::{
+    DataDir, DataDirSummary, MARKER, check_mounted, has_joined_as_restricted,
+};
 pub use storage::disk_parts::divided_disks;
 pub use storage::disks::{check_new_disk, check_path, drive_without_first_part};
 pub use storage::known_disks::known_parts;

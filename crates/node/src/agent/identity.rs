@@ -6,7 +6,10 @@ use crate::{
     controllers::scrub,
     peer::restricted::Contacts,
     security::{self, audit},
-    storage::{catalogue_backups, data_dir::META},
+    storage::{
+        catalogue_backups,
+        data_dir::{META, RESTRICTED},
+    },
 };
 use holdfast_io::{crashsafe, text};
 use holdfast_trust::{Fingerprint, RestrictedKeys, Token, now_s};
@@ -14,14 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
 use zeroize::Zeroizing;
 
-const FILE: &str = "restricted";
 const VERSION: u32 = 1;
-
-/// Whether the last node in this data directory was a restricted one that had joined its cluster.
-#[must_use]
-pub fn has_joined_as_restricted(data_dir: &Path) -> bool {
-    data_dir.join(FILE).exists() && !data_dir.join(META).exists()
-}
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
@@ -43,7 +39,7 @@ pub(super) fn token(config: &Config) -> Option<Token> {
 impl Identity {
     /// Reads the stored identity, if there is one. This call blocks.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, NodeError> {
-        let path = dir.join(FILE);
+        let path = dir.join(RESTRICTED);
         let read = match fs::read(&path).map(Zeroizing::new) {
             Ok(bytes) => Self::decode(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -86,7 +82,7 @@ impl Identity {
         let has_disks = !DataDir::inspect(dir)?.disks.is_empty()
             || !added_disks(dir).is_ok_and(|disks| disks.is_empty());
         // A start without `--role` formats a disk before the cluster refuses the token.
-        let was_never_admitted = dir.join(FILE).exists()
+        let was_never_admitted = dir.join(RESTRICTED).exists()
             && security::load(data).is_ok_and(|it| !it.trust_store().is_secure());
         if dir.join(catalogue_backups::DIR).exists() || (has_disks && !was_never_admitted) {
             return Err(unusable(
@@ -119,6 +115,6 @@ impl Identity {
                 _ => {}
             }
         }
-        crashsafe::atomic_write(&dir.join(FILE), &Zeroizing::new(serde_json::to_vec(self)?))
+        crashsafe::atomic_write(&dir.join(RESTRICTED), &Zeroizing::new(serde_json::to_vec(self)?))
     }
 }

@@ -151,7 +151,8 @@ impl RunningNode {
     /// is written.
     async fn open(config: &Config) -> Result<Self, NodeError> {
         let mut data = DataDir::open_or_create(&config.data_dir)?;
-        if config.security.join_token.is_none() && crate::has_joined_as_restricted(&config.data_dir)
+        if config.security.join_token.is_none()
+            && crate::storage::data_dir::has_joined_as_restricted(&config.data_dir)
         {
             let cause = "the data directory belongs to a restricted node; pass --role restricted, \
                 or a join token to change its role, or use a new data directory";

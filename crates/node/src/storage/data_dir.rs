@@ -27,6 +27,14 @@ const MARKER_START: &str = "holdfast data format ";
 const LEFTOVERS: [&str; 4] = [LOCK_FILE, "holdfast.new", "disk", "lost+found"];
 /// The subdirectory of the metadata store.
 pub(crate) const META: &str = "meta";
+/// The file with the identity of a restricted node.
+pub(crate) const RESTRICTED: &str = "restricted";
+
+/// Whether the last node in this data directory was a restricted one that had joined its cluster.
+#[must_use]
+pub fn has_joined_as_restricted(data_dir: &Path) -> bool {
+    data_dir.join(RESTRICTED).exists() && !data_dir.join(META).exists()
+}
 
 /// An open, locked data directory.
 #[derive(Debug)]
