@@ -7,8 +7,11 @@ use super::*;
 pub(crate) fn check_growth<Pass: Fn()>(name: &str, prepare: impl Fn(usize, usize) -> Pass) {
     let passes = [prepare(26, 6554), prepare(256, 65_536)];
     let rounds = [(); 3].map(|()| passes.each_ref().map(time_ms));
-    let [small, large] =
-        [0, 1].map(|size| rounds.iter().map(|it| it[size]).fold(f64::MAX, f64::min));
+    let [small, large] = [0, 1].map(|size| {
+        let mut times = rounds.map(|it| it[size]);
+        times.sort_by(f64::total_cmp);
+        times[1]
+    });
     println!("{name}: {small:.1} ms and {large:.1} ms, {:.1} times as long", large / small);
     assert!(large <= 15.0 * small, "{name}");
 }
