@@ -19,7 +19,7 @@
 //! The modules are layers, and each imports only from those before it (`tests/nodes/layers.rs`):
 //! `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
 //! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`,
-//! `agent`.
+//! `agent`, `successor`.
 
 /// Whether this build has the `dev` profile, whose control plane is not optimised.
 pub const IS_DEVELOPMENT_BUILD: bool = cfg!(debug_assertions);
@@ -47,6 +47,7 @@ pub mod recover;
 mod security;
 mod startup;
 mod storage;
+mod successor;
 pub mod uri;
 
 pub use agent::run_restricted;
@@ -63,7 +64,6 @@ pub use startup::lifecycle::run;
 pub use startup::preflight::check_settings;
 pub use startup::ready::{Ready, ReadyVolume};
 pub use startup::shards::shard_count;
-pub use startup::successor::{Successor, TakeoverError};
 pub use storage::added_disks::added_disks;
 pub use storage::catalogue_backups;
 pub use storage::data_dir::{
@@ -74,3 +74,4 @@ pub use storage::disks::{check_new_disk, check_path, drive_without_first_part};
 pub use storage::known_disks::known_parts;
 pub use storage::memory::arena_bytes;
 pub use storage::mounts::file_system_of;
+pub use successor::{Successor, TakeoverError};

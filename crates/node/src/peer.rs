@@ -28,8 +28,8 @@ mod tunnel;
 pub(crate) use backup_query::{BackupQuery, TransferReport, TransferRole, ViewRead};
 pub(crate) use current_set::CurrentSet;
 pub(crate) use diagnostics_query::{
-    CpuTime, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions, IoSample,
-    LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,
+    CpuTime, CutOffUser, DiagnosticsQuery, DiagnosticsResponse, DiskSample, DiskWork, Exceptions,
+    IoSample, LoadSample, MapCacheSample, MemberTrace, ProbeReport, RebuildSample, ShardSample,
     ThrottledSample, Trend, VolumeSample, VolumeTrace,
 };
 pub(crate) use error::QueryError;

@@ -9,5 +9,4 @@ pub(crate) mod preflight;
 pub(crate) mod quick_start;
 pub(crate) mod ready;
 pub(crate) mod shards;
-pub(crate) mod successor;
 mod tasks;

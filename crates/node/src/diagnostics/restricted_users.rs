@@ -2,14 +2,11 @@
 //! Their clients wait where no engine or relay can see it.
 
 use super::long_waits::LONG_WAIT;
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, peer::CutOffUser};
 use holdfast_meta::{Catalogue, Volume};
 use holdfast_types::{NodeId, VolumeId};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Instant};
-
-/// A volume, a restricted node that does not reach its engine, and for how many milliseconds.
-pub(crate) type CutOffUser = (VolumeId, NodeId, u64);
 
 /// A volume and its user, with the attachment number and the epoch. A change of either restarts the
 /// timeout.

@@ -6,6 +6,9 @@ use holdfast_engine::runtime::{IoTotals, VolumeCounters};
 use holdfast_types::{DiskId, DriveId, NodeId, ReplicaId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
 
+/// A volume, a restricted node that does not reach its engine, and for how many milliseconds.
+pub(crate) type CutOffUser = (VolumeId, NodeId, u64);
+
 /// A query about a node's load or health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum DiagnosticsQuery {
@@ -61,7 +64,7 @@ pub(crate) enum DiagnosticsResponse {
     ),
     PathFaults(Vec<super::PathFault>),
     /// The longest wait of each volume in milliseconds, and the restricted nodes that are cut off.
-    LongWaits(Vec<(StripeId, u64)>, Vec<crate::diagnostics::restricted_users::CutOffUser>),
+    LongWaits(Vec<(StripeId, u64)>, Vec<CutOffUser>),
     CatalogueLags(bool),
     /// To a query that returns nothing.
     Done,

@@ -4,7 +4,7 @@ use holdfast_testkit::layers::upward_imports;
 use std::path::Path;
 
 /// From the lowest layer to the highest.
-const LAYERS: [&str; 18] = [
+const LAYERS: [&str; 19] = [
     "clock",
     "config",
     "error",
@@ -23,6 +23,7 @@ const LAYERS: [&str; 18] = [
     "recover",
     "startup",
     "agent",
+    "successor",
 ];
 
 #[test]
