@@ -250,6 +250,28 @@ fn a_restricted_node_renews_its_key_after_a_rotation_and_resumes_after_a_crash()
 }
 
 #[test]
+fn a_removed_restricted_node_returns_with_a_new_key() {
+    let rig = &storage(1, 1);
+    let token: Token = start(rig, 1, "restricted").parse().unwrap();
+    assert_holds_only_its_key(rig, 1);
+    let old = stored_keys(rig, 1)["current"].take();
+    rig.run_ok("node remove node2 --force");
+    fs::write(rig.join_token(), rig.run_ok("token create --role restricted --node node2")).unwrap();
+    soon("a new key", || stored_keys(rig, 1)["current"]["key"] != old["key"]);
+    assert_holds_only_its_key(rig, 1);
+    attach(rig, 1);
+
+    let key: RestrictedKey = serde_json::from_value(old).unwrap();
+    block_on(async {
+        let mut stream = dial(&rig.at(0, PEER_PORT), &key, token.authority()).await.unwrap();
+        let request = AdmissionRequest::Restricted(json!("Status").to_string().into_bytes());
+        admission::send(&mut stream, &request).await.unwrap();
+        let reply = admission::restricted_reply(&mut stream).await.unwrap();
+        assert_contains(&String::from_utf8(reply).unwrap(), "was removed");
+    });
+}
+
+#[test]
 fn a_token_replaces_a_restricted_node_only_when_it_is_down() {
     let rig = &storage(1, 1);
     start(rig, 1, "restricted");

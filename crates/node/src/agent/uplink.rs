@@ -16,7 +16,7 @@ use holdfast_link::gate::{
     admission::{self, AdmissionRequest},
     restricted::dial,
 };
-use holdfast_trust::{RestrictedKey, Token, now_s};
+use holdfast_trust::{RestrictedKey, RestrictedKeys, Token, now_s};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -50,6 +50,8 @@ pub(super) struct Uplink {
     config: Config,
     name: String,
     identity: Mutex<Identity>,
+    /// The keys of a join that no report has confirmed. A retry needs them if the reply was lost.
+    joining: Mutex<Option<RestrictedKeys>>,
     /// The identity in the data directory. A write holds the lock.
     stored: Arc<tokio::sync::Mutex<Option<Identity>>>,
     /// The latest directory, and the address that it came from.
@@ -97,6 +99,7 @@ impl Uplink {
             config,
             name,
             identity,
+            joining: Mutex::default(),
             stored: Arc::default(),
             latest,
             obstacles: Mutex::default(),
@@ -322,11 +325,7 @@ impl Uplink {
 
     async fn join(&self, address: &str, unknown: ErrorBody) -> Result<(), ErrorBody> {
         let joined = match self.token().await {
-            Some(token) => {
-                let key = self.identity.lock().keys.current().clone();
-                let request = Request::Join { name: self.name.clone(), token };
-                self.call_with(&key, address, Route::Control, &request, SLOW_MAX).await.map(drop)
-            }
+            Some(token) => Box::pin(self.join_with_new_key(address, token)).await,
             None => Err(ErrorBody { remedy: "give it a --join-token-file".to_owned(), ..unknown }),
         };
         *self.refusal.lock() = joined.clone().err();
@@ -334,6 +333,19 @@ impl Uplink {
             sleep(JOIN_RETRY).await;
         }
         joined
+    }
+
+    /// A join with the old key would also admit each copy of it, which a removal has locked out.
+    async fn join_with_new_key(&self, address: &str, token: Token) -> Result<(), ErrorBody> {
+        let new = RestrictedKeys::generate();
+        let new = new.map_err(|it| ErrorBody::new(ErrorCode::Internal, it.0, ""))?;
+        let keys = self.joining.lock().get_or_insert(new).clone();
+        let request = Request::Join { name: self.name.clone(), token };
+        self.call_with(keys.current(), address, Route::Control, &request, SLOW_MAX)
+            .await
+            .map(drop)?;
+        self.identity.lock().keys = keys;
+        Ok(())
     }
 
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.
@@ -345,6 +357,7 @@ impl Uplink {
             let Reply::Directory(directory) = reply else { return Err(unexpected()) };
             let leader = directory.leader.clone();
             *self.refusal.lock() = None;
+            self.joining.lock().take_if(|it| it.current().fingerprint() == directory.key);
             self.remember(&directory).await;
             self.latest.send_replace(Some((address.to_owned(), *directory)));
             if let Leader::At(leader) = leader {

@@ -6,7 +6,7 @@ use super::{
     view::{ClusterView, stale_reason},
 };
 use crate::{
-    cluster::{Cluster, REPORT_MAX, Scope},
+    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, Scope},
     context::NodeContext,
     peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
     security::restricted::Permit,
@@ -70,7 +70,7 @@ pub(crate) async fn answer(
     let event = |who: String, what: String| AuditEvent { who, from: from.to_string(), what };
     match (request, permit) {
         (Request::Join { name, token }, Permit::Token(grant)) => {
-            check_vacant(cluster, catalogue, &name, key).await?;
+            Box::pin(check_vacant(cluster, &name, key)).await?;
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
             let join = ComputeChange::Restrict { id, name, key, token };
@@ -131,12 +131,11 @@ pub(crate) async fn answer(
 
 /// Refuses to replace a running node, because two machines with one token would take turns at writing
 /// to its volumes.
-async fn check_vacant(
-    cluster: &Cluster,
-    catalogue: &Catalogue,
-    name: &str,
-    key: Fingerprint,
-) -> Result<(), ErrorBody> {
+async fn check_vacant(cluster: &Cluster, name: &str, key: Fingerprint) -> Result<(), ErrorBody> {
+    // A catalogue that is behind may list the token, but not the node that has joined with it.
+    let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
+    barrier.map_err(|error| errors::refused(cluster, error))?;
+    let catalogue = cluster.catalogue();
     let holder = catalogue.node_by_name(name).filter(|it| it.restricted_key != Some(key));
     let Some(holder) = holder else { return Ok(()) };
     if !holder.is_compute {
