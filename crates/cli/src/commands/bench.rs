@@ -24,7 +24,7 @@ use clap::Args;
 use fio::{FILL, Figures, Fio, JOBS};
 use holdfast_api::{
     client::{ApiEndpoint, Client, ClientError},
-    types::{AttachVolume, ErrorCode, Expect, Explanation, Reason, Status, VolumeStatus},
+    types::{AttachVolume, Cause, ErrorCode, Expect, Explanation, Reason, Status, VolumeStatus},
 };
 use holdfast_device::DeviceSpec;
 use holdfast_meta::VolumeName;
@@ -162,7 +162,9 @@ async fn measure(
         jobs.push(JobReport {
             name: job.name,
             figures,
-            verdict: explained.as_ref().map_or_else(|error| format!("Unknown: {error}"), verdict),
+            verdict: explained
+                .as_ref()
+                .map_or_else(|error| format!("Unknown: {error}"), |it| verdict(it, job.depth)),
             explanation: explained.ok(),
             command: fio.command_line(job, runtime_s),
         });
@@ -178,8 +180,15 @@ async fn measure(
     })
 }
 
-fn verdict(explanation: &Explanation) -> String {
+fn verdict(explanation: &Explanation, depth: u8) -> String {
     let first = explanation.findings.first();
+    // The engine counts only the requests that have reached it, but fio keeps its queue full.
+    if depth > 1 && first.is_some_and(|it| it.cause == Cause::Client && !it.is_problem()) {
+        let cpu = explanation.findings.iter().find(|it| it.cause == Cause::Cpu);
+        let outside = "Few of the requests were in the engine during the measurement. Check \
+             for a busy CPU or a slow network.";
+        return cpu.map_or(outside, |it| it.summary.as_str()).to_owned();
+    }
     first.map_or("No limit was found in the cluster.", |it| it.summary.as_str()).to_owned()
 }
 
@@ -208,4 +217,23 @@ fn text(report: &Report) -> String {
         super::counted(report.stripes.into(), "stripe"),
         report.node
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Explanation, verdict};
+
+    #[test]
+    fn a_job_with_a_deep_queue_is_not_called_shallow() {
+        let mut explanation = Explanation::default();
+        for (cause, expected) in [("client", "Few of the requests"), ("cpu", "cpu")] {
+            let note = serde_json::json!({
+                "cause": cause, "severity": "info", "summary": cause,
+                "evidence": [], "remedy": "", "volumes": [],
+            });
+            explanation.findings.push(serde_json::from_value(note).unwrap());
+            assert!(verdict(&explanation, 8).starts_with(expected));
+            assert_eq!(verdict(&explanation, 1), "client");
+        }
+    }
 }

@@ -28,7 +28,7 @@ pub(super) struct Job {
     pattern: &'static str,
     request: &'static str,
     /// The queue depth of each connection. A job of depth 1 measures latency, on one connection.
-    depth: u8,
+    pub(super) depth: u8,
 }
 
 pub(super) static FILL: Job = Job { name: "fill", pattern: "write", request: "1m", depth: 8 };
