@@ -109,3 +109,19 @@ fn the_refusal_to_remove_a_lost_node_names_a_deleted_volume_as_commands_accept_i
     cluster.run_at(0, &format!("volume recover {name} --accept-data-loss --from node1"));
     soon("the removal", || remove().code == 0);
 }
+
+#[test]
+fn a_drain_names_a_deleted_volume_by_an_id_that_leads_to_its_snapshots() {
+    let cluster = Cluster::formed(Setup::three());
+    cluster.run_at(0, "volume create web --size 1MiB");
+    let web = cluster.show_at(0, "volume show web");
+    let id = web["id"].as_str().unwrap();
+    cluster.run_at(0, "snapshot create web last");
+    cluster.run_at(0, "volume delete web");
+    let plan = cluster.run_at(0, "node drain node3 --dry-run");
+    assert!(plan.contains(&format!("{id} cannot move")), "{plan}");
+    assert!(cluster.run_at(0, &format!("snapshot list {id}")).contains("web@last"));
+    let explained = cluster.ask(0, &format!("explain {id}")).out;
+    assert!(!explained.contains("prevents"), "{explained}");
+    cluster.ask(0, "snapshot revert web@last").exits(1, "volume was deleted");
+}

@@ -40,7 +40,10 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
             let mut found = client.all_snapshots(filter).await?;
             if let Some(volume) = volume.filter(|_| found.is_empty()) {
                 // A misspelt name is an error, not an empty list.
-                client.volume(&volume).await?;
+                let volume_id = Some(client.volume(&volume).await?.id);
+                // Messages name a deleted volume by its id.
+                let filter = SnapshotFilter { volume_id, ..SnapshotFilter::default() };
+                found = client.all_snapshots(filter).await?;
             }
             for (key, value) in labels {
                 super::labels::remark_doubtful(key, value);
@@ -95,6 +98,11 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
         SnapshotCommand::Revert { snapshot, accept_data_loss, expect, call } => {
             let client = call.client().await?;
             let found = client.snapshot(snapshot.as_str(), SnapshotDetail::default()).await?;
+            if !accept_data_loss && found.volume_deleted {
+                let message = "the snapshot's volume was deleted; clone the snapshot instead \
+                     (holdfast volume clone), or undelete the volume if it is in the trash";
+                return Err(message.to_owned().into());
+            }
             if !accept_data_loss {
                 let SnapshotStatus { volume, created, .. } = found;
                 return Err(format!(

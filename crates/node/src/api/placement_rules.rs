@@ -186,7 +186,7 @@ async fn drain_plan(context: &NodeContext, target: TagOwner) -> MovePlan {
     let drain = preview::drain(&catalogue, &observed, context.rules, target);
     let name = |volume| {
         let known = catalogue.volume(volume);
-        known.map_or_else(|| volume.to_string(), |volume| volume.name.to_string())
+        known.map_or_else(|| volume.to_string(), Volume::shown_name)
     };
     let stuck = drain.stuck.into_iter();
     let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });

@@ -51,7 +51,11 @@ async fn verify_stripe(
         let causes: Vec<String> = walked.errors.into_iter().flatten().collect();
         return Err(ErrorBody::new(
             ErrorCode::Unavailable,
-            format!("no replica of {} can be queried: {}", stripe.volume.name, causes.join("; ")),
+            format!(
+                "no replica of {} can be queried: {}",
+                stripe.volume.described_name(),
+                causes.join("; ")
+            ),
             "see `holdfast status` for its nodes",
         ));
     };

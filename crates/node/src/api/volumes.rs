@@ -421,8 +421,8 @@ pub(super) async fn wait_ready(
                     volume.name,
                     missing.join(", ")
                 ),
-                "it can be served once a majority of its replicas is ready; start those nodes, \
-                 or delete the volume",
+                "it can be served once a majority of its replicas is ready; start those nodes or \
+                 repair their disks (see `holdfast explain`), or delete the volume",
             ));
         }
         let left = if quorum { ALL_READY_MAX } else { CREATE_MAX }.saturating_sub(waited);

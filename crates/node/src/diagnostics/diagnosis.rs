@@ -108,6 +108,10 @@ fn summary(evidence: &Evidence, conditions: &Conditions, findings: &[Condition])
         {
             "healthy"
         }
+        // Only a deleted volume is shown under its id.
+        (None, _) if volume.name == volume.id.volume().to_string() => {
+            "healthy, but it was deleted and cannot be attached"
+        }
         (None, _) => "healthy and detached, and nothing prevents attaching it",
         (Some(_), Some(true)) => "healthy and idle",
         (Some(_), _) => "healthy",

@@ -26,7 +26,7 @@ pub(super) async fn unfinished(
                 && context.cluster.was_just_handed_over(id);
             let volume =
                 catalogue.volume(id).filter(|it| it.engine_move.is_none() && !has_moved)?;
-            Some(format!("volume {} cannot move: {reason}", volume.name))
+            Some(format!("volume {} cannot move: {reason}", volume.described_name()))
         });
         let subject = match target {
             TagOwner::Node(id) => Subject::Node(id),
