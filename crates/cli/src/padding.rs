@@ -14,10 +14,16 @@ pub(crate) fn is_padded(text: &str) -> bool {
     trim(text) != text || without_empty_items(text) != text
 }
 
+/// Whether the argument takes a name. No name has spaces, but often only the node checks that.
+fn takes_name(arg: &Arg) -> bool {
+    let names = arg.get_value_names().unwrap_or_default();
+    names.iter().any(|it| matches!(it.as_str(), "NAME" | "NODE" | "TARGET" | "VOLUME"))
+}
+
 /// The text that `arg` should get in place of `text`, if that is another one.
 ///
-/// A single value that the argument accepts stays, because its spaces can belong to a path or a label.
-/// So does a text without any content, which usually comes from unset variables.
+/// Except for a name, a single value that the argument accepts stays, because its spaces can belong to
+/// a path or a label. So does a text without any content, which usually comes from unset variables.
 pub(crate) fn clean(arg: &Arg, text: &str) -> Option<String> {
     let accepts = |text: &str| {
         let alone = Arg::new("value").value_parser(arg.get_value_parser().clone());
@@ -26,7 +32,10 @@ pub(crate) fn clean(arg: &Arg, text: &str) -> Option<String> {
     };
     let cleaned = match arg.get_value_delimiter() {
         Some(_) => without_empty_items(text),
-        None if trim(text) != text && !accepts(text) && accepts(trim(text)) => {
+        None if trim(text) != text
+            && (takes_name(arg) || !accepts(text))
+            && accepts(trim(text)) =>
+        {
             trim(text).to_owned()
         }
         None => return None,
@@ -123,6 +132,21 @@ mod tests {
         for doubtful in ["node|--seed|,", "node|--zone| ", "snapshot|create|db,|wal"] {
             assert!(read(doubtful).is_err(), "{doubtful}");
         }
+    }
+
+    #[test]
+    fn names_that_only_the_node_checks_ignore_padding() {
+        for plain in [
+            "snapshot|schedule|remove|db|weekly",
+            "backup|target|remove|vault",
+            "backup|create|db|--to|vault",
+            "volume|detach|db|--node|n1",
+            "node|remove|n1",
+            "explain|db",
+        ] {
+            assert_eq!(read(&format!("{plain} \r")).unwrap(), read(plain).unwrap());
+        }
+        assert!(read("snapshot|create|db|s|--before|a, ").unwrap().contains("\"a, \""));
     }
 
     #[test]

@@ -41,6 +41,7 @@ pub(crate) enum KubernetesCommand {
         /// The directory to read.
         source: PathBuf,
         /// An earlier copy of that directory.
+        #[arg(value_name = "COPY")]
         target: PathBuf,
     },
     /// Delete the pods on this machine whose device has failed. Runs until SIGTERM or Ctrl-C.
