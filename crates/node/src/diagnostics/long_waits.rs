@@ -18,9 +18,9 @@ const LONG_WAIT_UNDER_LIMITS: Duration = Duration::from_secs(30);
 /// For each volume, the nodes at which its clients wait, with the longest wait in milliseconds.
 pub(crate) type LongWaits = BTreeMap<StripeId, Vec<(NodeId, u64)>>;
 
-/// For each volume, the restricted nodes that do not reach its engine, with their names and their
-/// silence in milliseconds.
-pub(crate) type CutOffUsers = BTreeMap<VolumeId, Vec<(NodeId, String, u64)>>;
+/// For each volume and node that claims its engine, the restricted nodes that do not reach that node,
+/// with their names and their silence in milliseconds.
+pub(crate) type CutOffUsers = BTreeMap<(VolumeId, NodeId), Vec<(NodeId, String, u64)>>;
 
 /// The long waits at this node's engines, restore gates and relays, in milliseconds.
 pub(super) async fn local(cluster: &Cluster) -> Result<Vec<(StripeId, u64)>, ShardGone> {
@@ -54,7 +54,7 @@ pub(crate) async fn fetch(
             for (volume, user, silent_ms) in users {
                 let name =
                     catalogue.node(user).map_or_else(|| user.to_string(), |it| it.name.clone());
-                cut_off.entry(volume).or_default().push((user, name, silent_ms));
+                cut_off.entry((volume, node)).or_default().push((user, name, silent_ms));
             }
             for (volume, waited_ms) in waits {
                 all.entry(volume).or_default().push((node, waited_ms));

@@ -34,7 +34,9 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
 /// Reports a serving volume whose restricted nodes do not reach its engine.
 pub(super) fn restricted_users(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, id) = (report.evidence, volume.id.volume());
-    let Some((users, engine)) = evidence.cut_off_users.get(&id).zip(volume.engine) else { return };
+    let Some(engine) = volume.engine else { return };
+    // A node that has missed a failover gets no probes either, so only the engine's report counts.
+    let Some(users) = evidence.cut_off_users.get(&(id, engine)) else { return };
     if volume.not_serving.is_some() || volume.id != id.first_stripe() {
         return;
     }

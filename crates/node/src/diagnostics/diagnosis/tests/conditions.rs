@@ -183,6 +183,16 @@ fn a_long_wait_is_never_healthy_and_blames_no_node() {
 }
 
 #[test]
+fn missing_probes_count_only_at_the_current_engine() {
+    for (reporter, state) in [(1, InDanger), (2, Healthy)] {
+        let mut evidence = unprobed();
+        let users = vec![(node(4), "app".to_owned(), 15_000)];
+        evidence.cut_off_users.insert((DB, node(reporter)), users);
+        assert_eq!(Conditions::of(&evidence).state(DB), state);
+    }
+}
+
+#[test]
 fn a_node_with_a_hung_store_judges_only_volumes_whose_engine_answers() {
     let mut evidence = Evidence { is_store_hung: true, ..unprobed() };
     assert_eq!(Conditions::of(&evidence).state(DB), Healthy);
