@@ -488,6 +488,25 @@ fn commands_name_the_restricted_node_that_has_a_volume() {
 }
 
 #[test]
+fn a_restricted_node_is_not_told_that_another_user_is_cut_off() {
+    let rig = &storage(1, 2);
+    start(rig, 1, "restricted");
+    start(rig, 2, "restricted");
+    block_on(async {
+        let client = holdfast_api::client::Client::of_dir(rig.dir(0));
+        for node in ["node2", "node3"] {
+            let to =
+                holdfast_api::types::AttachVolume { node: Some(node.into()), read_only: false };
+            client.share_volume("demo", &to).await.unwrap();
+        }
+    });
+    rig.kill(2).unwrap();
+    rig.until_at(0, "volume show demo", |it| it["health"].to_string().contains("from node3"));
+    let volume = rig.until_at(1, "volume show demo", |it| it["health"]["state"] == "healthy");
+    assert!(!volume["health"].to_string().contains("node3"), "{volume}");
+}
+
+#[test]
 fn a_release_fences_one_of_two_restricted_nodes() {
     let rig = &storage(1, 2);
     let client = holdfast_api::client::Client::of_dir(rig.dir(0));

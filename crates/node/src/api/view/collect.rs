@@ -66,7 +66,8 @@ impl ClusterView {
         let volume = catalogue.find_volume(name).or(placeholder.as_ref());
         let volume = volume.ok_or_else(|| errors::no_volume(name))?;
         let serving = volume.serving_nodes().collect();
-        let status = Self::describe(context, &catalogue, &[volume], serving).await.status(volume);
+        let status =
+            Self::describe(context, &catalogue, &[volume], serving, None).await.status(volume);
         if placeholder.is_none() {
             return Ok(status);
         }
@@ -87,26 +88,32 @@ impl ClusterView {
         volumes: &[&Volume],
     ) -> Vec<VolumeStatus> {
         let nodes = with_volumes(Scope::default(), catalogue, volumes).nodes().collect();
-        let view = Self::describe(context, catalogue, volumes, nodes).await;
+        let view = Self::describe(context, catalogue, volumes, nodes, None).await;
         volumes.iter().map(|volume| view.status(volume)).collect()
     }
 
     /// Asks only the nodes of `volumes`, so no other conditions are complete. It also refreshes the
-    /// iSCSI and NVMe addresses of `portal_nodes`.
+    /// iSCSI and NVMe addresses of `portal_nodes`. A view for a `restricted` node ignores the paths of
+    /// the other restricted nodes.
     pub(super) async fn describe(
         context: &NodeContext,
         catalogue: &Arc<Catalogue>,
         volumes: &[&Volume],
         portal_nodes: Vec<NodeId>,
+        restricted: Option<NodeId>,
     ) -> Self {
         let focus = Focus::Cluster(volumes.len() as u64);
         let scope = with_volumes(Scope::default(), catalogue, volumes);
         let serving: BTreeSet<NodeId> = volumes.iter().flat_map(|it| it.serving_nodes()).collect();
-        let (view, transfers, (long_waits, cut_off_users, unknown_waits)) = tokio::join!(
+        let (view, transfers, (long_waits, mut cut_off_users, unknown_waits)) = tokio::join!(
             Self::ask(context, catalogue, &scope, portal_nodes),
             transfers::of_volumes(&context.cluster, catalogue, volumes),
             long_waits::fetch(&context.cluster, serving.into_iter().collect())
         );
+        cut_off_users.retain(|_, users| {
+            users.retain(|user| restricted.is_none_or(|node| node == user.0));
+            !users.is_empty()
+        });
         let mut evidence = view.to_evidence(context, volumes, Some(volumes), transfers);
         // The paths show whether the silent nodes are down, or this node is cut off from them.
         let answering: Vec<NodeId> = scope.nodes().filter(|it| evidence.is_up(*it)).collect();
