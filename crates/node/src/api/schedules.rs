@@ -275,8 +275,8 @@ fn idle_notice(catalogue: &Catalogue, key: &ScheduleKey, spec: &ScheduleSpec) ->
     let doubt =
         selector::notice(&spec.options.selector).map(|it| format!(" ({it})")).unwrap_or_default();
     Some(format!(
-        "schedule {name} selects no volume, because {cause} the labels {labels:?}{doubt}; give a \
-         volume these labels, or remove the schedule and set it with other labels"
+        "schedule {name} selects no volume, because {cause} the labels {labels:?}; give a \
+         volume these labels, or remove the schedule and set it with other labels{doubt}"
     ))
 }
 
