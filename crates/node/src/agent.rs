@@ -44,13 +44,13 @@ pub async fn run_restricted(config: Config, on_ready: fn(&Ready)) -> Result<(), 
     let listener = uri::of_listener("nbd", clients.local_addr());
     let service = Arc::new(LocalApi { uplink: uplink.clone(), listener });
     let announce = async {
-        let (node, name) = uplink.accepted().await;
+        let (node, name) = uplink.accepted().await.map_err(NodeError::Security)?;
         let (nbd, api, backend) = (vec![nbd], vec![api], String::new());
         on_ready(&Ready { data_dir, node, name, nbd, api, peer: None, backend, volume: None });
-        pending::<()>().await;
+        pending::<Result<(), NodeError>>().await
     };
     tokio::select! {
-        () = announce => Ok(()),
+        refused = announce => refused,
         never = uplink.keep_reporting() => match never {},
         never = uplink.keep_renewing() => match never {},
         never = paths::keep_probing(uplink.clone()) => match never {},

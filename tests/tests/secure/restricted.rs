@@ -301,9 +301,11 @@ fn a_restricted_node_recovers_from_a_wrong_token_role_or_name() {
     rig.wait_for_log(1, "does not let this node join");
     soon("the exit", || fs::File::open(rig.dir(1).join("lock")).unwrap().try_lock().is_ok());
 
-    let flags = format!("--role restricted --name other --seed {}", rig.at(0, PEER_PORT));
-    let renamed = Daemon::spawn_command(node(&flags)).unwrap();
-    soon("the listed name", || renamed.log().contains("ready node node2"));
+    let seed = rig.at(0, PEER_PORT);
+    let named = |name: &str| node(&format!("--role restricted --name {name} --seed {seed}"));
+    expect_failure(run(&mut named("other")), "--name node2");
+    let original = Daemon::spawn_command(named("node2")).unwrap();
+    soon("the start", || original.log().contains("ready node node2"));
     assert_serves(rig, 1, &export);
 }
 

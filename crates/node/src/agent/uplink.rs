@@ -108,15 +108,17 @@ impl Uplink {
     }
 
     /// Returns the node's id and its name in the cluster, once a storage node has accepted its key.
-    pub(super) async fn accepted(&self) -> (NodeId, String) {
+    /// Another name is an error, because a copy of a machine would write to the volumes of the original.
+    pub(super) async fn accepted(&self) -> Result<(NodeId, String), String> {
         let (node, name) = self.wait_for(|it| Some((it.node, it.name.clone()))).await;
         if name != self.name {
-            tracing::warn!(
-                "the data directory belongs to node {name}; use a new one to join as {}",
+            return Err(format!(
+                "the data directory belongs to node {name}; use a new one to join as {}, or pass \
+                 --name {name} if this is the same machine",
                 self.name
-            );
+            ));
         }
-        (node, name)
+        Ok((node, name))
     }
 
     /// Fails until the node is accepted, and after it was removed or replaced.
