@@ -3,8 +3,10 @@
 use super::{MANUAL, V0_6, V0_7, formed, raise, replace, start};
 use crate::support::{items, qemu_io, soon};
 use holdfast_tests::cluster::{Cluster, Setup};
+use holdfast_tests::tools;
 use serde_json::Value;
 use std::ffi::OsString;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const DAY_MS: u64 = 86_400_000;
@@ -149,8 +151,12 @@ fn selectors_with_spaces_keep_their_meaning() {
     let list = || cluster.run_at(0, "snapshot schedule list db");
     let twice = "tier=gold tier=silver";
     cluster.create_volume(&["--size", "8MiB"]).unwrap();
-    run(&["snapshot", "schedule", "set", twice, "daily", "--keep", "1"]);
-    run(&["snapshot", "schedule", "set", "x = y", "weekly", "--keep", "1"]);
+    // The command parses a selector, so it must be that of 0.7 too.
+    for (selector, name) in [(twice, "daily"), ("x = y", "weekly")] {
+        let mut set = Command::new(V0_7.program().unwrap());
+        set.args(["snapshot", "schedule", "set", selector, name, "--keep", "1", "--data-dir"]);
+        tools::succeed(set.arg(cluster.dir(0))).unwrap();
+    }
     replace(cluster, 0, MANUAL);
     raise(cluster);
     run(&["snapshot", "schedule", "set", twice, "daily", "--keep", "2"]);
