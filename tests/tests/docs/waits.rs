@@ -15,7 +15,8 @@ fn every_wait_names_a_test_that_exists() {
         for link in cell.split("[`").skip(1) {
             let (name, rest) = link.split_once("`](").expect(row);
             let file = rest.split_once(')').expect(row).0;
-            let source = fs::read_to_string(root().join("docs/development").join(file)).expect(file);
+            let source =
+                fs::read_to_string(root().join("docs/development").join(file)).expect(file);
             let before = source.split_once(&format!("fn {name}()")).expect(name).0;
             let attributes = before.rsplit("\n\n").next().unwrap();
             let is_test = attributes.contains("#[test]") || attributes.contains("#[tokio::test");
