@@ -492,6 +492,7 @@ fn commands_name_the_restricted_node_that_has_a_volume() {
 #[test]
 fn a_restricted_node_is_not_told_that_another_user_is_cut_off() {
     let rig = &storage(1, 2);
+    rig.run_ok("volume replicas demo 1");
     start(rig, 1, "restricted");
     start(rig, 2, "restricted");
     block_on(async {
