@@ -41,6 +41,8 @@ pub(super) fn changes(node: &NodeStatus, situation: Situation) -> Vec<Change> {
         // other controller is still corrected.
         (true, NodeDuty::Full) if wanted == NodeDuty::Full => vec![Change::Untag],
         (_, now) if now == wanted => Vec::new(),
+        // An operator drains the node of a drained machine in order to remove it.
+        (_, NodeDuty::Draining) if situation == Situation::Drained => Vec::new(),
         (true, _) => vec![Change::Set(wanted)],
         (false, NodeDuty::Full) => vec![Change::Tag, Change::Set(wanted)],
         (false, _) => Vec::new(),
@@ -59,6 +61,7 @@ mod tests {
         assert_eq!(changes(&node, Needed), [Tag, Set(NodeDuty::Draining)]);
         (node.tags, node.duty) = (vec![TAG.to_owned()], NodeDuty::Draining);
         assert_eq!(changes(&node, Departed), []);
+        assert_eq!(changes(&node, Drained), []);
         assert_eq!(changes(&node, Cordoned), [Set(NodeDuty::Cordoned)]);
         assert_eq!(changes(&node, InService), [Set(NodeDuty::Full)]);
         node.duty = NodeDuty::Full;
