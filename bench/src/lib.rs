@@ -13,6 +13,7 @@ mod delay;
 mod fio;
 pub mod floor;
 mod install;
+mod logs;
 mod machine;
 mod nodes;
 mod options;

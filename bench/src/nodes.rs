@@ -1,11 +1,13 @@
 //! A cluster of Holdfast nodes, and the steps that scenarios take on it.
 
 use crate::fio::{Figures, Fio, FioTarget, Job, Length, UNLIMITED_S};
+use crate::logs;
 use crate::options::Options;
 use crate::sampling::{Process, wait, wait_quiet};
 use holdfast_api::client::{Client, ClientError};
 use holdfast_api::types::{CreateSnapshot, SnapshotFilter};
 use holdfast_tests::cluster::{Cluster, Setup, VOLUME};
+use holdfast_tests::machine::FastDrive;
 use holdfast_tests::nbd::{Connection, Request, wire};
 use holdfast_tests::{Error, Result};
 use serde_json::Value;
@@ -21,6 +23,8 @@ pub(crate) const LOG_MIB: u64 = 4096;
 /// With a log of this size, a load of a few seconds includes apply passes.
 pub(crate) const SMALL_LOG_MIB: u64 = 256;
 const BLOCK_BYTES: u32 = 4096;
+/// The size of each sparse fast drive, which determines its default log.
+const FAST_DRIVE_BYTES: u64 = 16 << 30;
 
 /// A running cluster, whose nodes exit with this process however it ends. Clients connect to node
 /// 0.
@@ -34,6 +38,8 @@ pub(crate) struct Nodes {
     kept: RefCell<VecDeque<String>>,
     snapshots: Cell<u64>,
     writes: Cell<u64>,
+    /// This field follows the cluster, so that the drives outlive their nodes.
+    _drives: Vec<FastDrive>,
 }
 
 /// Configures three nodes with the default settings.
@@ -42,7 +48,7 @@ pub(crate) fn defaults() -> Setup {
 }
 
 /// Configures three nodes with `args`, and with logs of `log_mib` unless `args` set their size.
-pub(crate) fn setup(log_mib: u64, args: &[String]) -> Setup {
+pub(crate) fn with_log(log_mib: u64, args: &[String]) -> Setup {
     let setup = defaults();
     if args.iter().any(|arg| arg.starts_with("--wal-")) {
         return setup.with(args);
@@ -52,19 +58,31 @@ pub(crate) fn setup(log_mib: u64, args: &[String]) -> Setup {
     setup.with(["--wal-segment-mib", &mib, "--wal-segments", &count]).with(args)
 }
 
-/// The log size of `setup(LOG_MIB, args)`.
-pub(crate) fn log_bytes(args: &[String]) -> u64 {
-    let value = |flag: &str| args.iter().skip_while(|arg| *arg != flag).nth(1)?.parse::<u64>().ok();
-    match (value("--wal-segment-mib"), value("--wal-segments")) {
-        (None, None) => LOG_MIB << 20,
-        (mib, segments) => (mib.unwrap_or(64) * segments.unwrap_or(16)) << 20,
+/// Like [`with_log`], but nodes keep their default logs if `args` give the size of their disks.
+pub(crate) fn setup(log_mib: u64, args: &[String]) -> Setup {
+    match logs::default_bytes(args) {
+        Some(_) => defaults().with(args),
+        None => with_log(log_mib, args),
     }
 }
 
 impl Nodes {
     /// Starts a cluster, of another `program` if one is given, and waits for its logs.
     pub(crate) fn start(dir: &Path, setup: Setup, program: Option<PathBuf>) -> Result<Self> {
-        Self::bootstrap(Cluster::prepare(dir, setup)?, program)
+        let default_bytes = logs::default_bytes(&setup.args);
+        let nodes = Self::bootstrap(Cluster::prepare(dir, setup)?, program)?;
+        if let Some(bytes) = default_bytes {
+            logs::grow(&nodes, bytes)?;
+        }
+        Ok(nodes)
+    }
+
+    /// Starts a cluster whose nodes have a new [`FastDrive`] each.
+    pub(crate) fn on_fast_drives(dir: &Path, setup: Setup) -> Result<Self> {
+        let drives = (0..setup.nodes).map(|_| FastDrive::new(FAST_DRIVE_BYTES));
+        let drives = drives.collect::<Result<Vec<_>>>()?;
+        let nodes = Self::on_drives(dir, setup, drives.iter().map(|it| it.device.path()))?;
+        Ok(Self { _drives: drives, ..nodes })
     }
 
     /// Starts a cluster whose nodes have one of `drives` each.
@@ -83,14 +101,20 @@ impl Nodes {
             cluster.set_program(node, program.clone());
             cluster.start(node)
         })?;
-        wait("formatted logs", || {
-            Ok(!cluster.json(0, &["status"])?["disks"].to_string().contains("new log"))
-        })?;
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(Error::io("start a runtime"))?;
         let api = Client::of_dir(cluster.dir(0));
         let (volumes, kept, snapshots, writes) = Default::default();
-        Ok(Self { cluster, api, runtime, volumes, kept, snapshots, writes })
+        let nodes =
+            Self { cluster, api, runtime, volumes, kept, snapshots, writes, _drives: Vec::new() };
+        nodes.wait_for_logs().map(|()| nodes)
+    }
+
+    /// Waits until no disk is preparing a new log.
+    pub(crate) fn wait_for_logs(&self) -> Result<()> {
+        wait("formatted logs", || {
+            Ok(!self.cluster.json(0, &["status"])?["disks"].to_string().contains("new log"))
+        })
     }
 
     /// Starts three nodes with small logs, and fills [`VOLUME`]. Clusters that run at the same time
@@ -239,12 +263,16 @@ impl Nodes {
 
     /// The reads, writes and flushes that all nodes have sent to their disks.
     pub(crate) fn disk_requests(&self) -> Result<f64> {
-        let of_node = |node| -> Result<f64> {
-            let page = self.call(Client::of_dir(self.cluster.dir(node)).metrics())?;
-            let series = page.lines().filter(|it| it.starts_with("holdfast_disk_operations_total"));
-            Ok(series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
-        };
-        (0..self.cluster.len()).map(of_node).sum()
+        (0..self.cluster.len())
+            .map(|node| self.metric(node, "holdfast_disk_operations_total"))
+            .sum()
+    }
+
+    /// The sum of a metric's series on one node.
+    pub(crate) fn metric(&self, node: usize, name: &str) -> Result<f64> {
+        let page = self.call(Client::of_dir(self.cluster.dir(node)).metrics())?;
+        let series = page.lines().filter(|it| it.starts_with(name));
+        Ok(series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
     }
 
     /// Waits until the logs are applied and the nodes have stopped writing.

@@ -97,6 +97,9 @@ pub(crate) struct Options {
     /// The simulated machine of each node
     #[arg(long, value_enum, default_value_t = Machine::Cloud)]
     pub(crate) machine: Machine,
+    /// Run default nodes on write-through loop devices over tmpfs, instead of in --dir
+    #[arg(long)]
+    pub(crate) fast_drives: bool,
     /// Use tiny sizes and one short round, which only shows that the measurement works
     #[arg(long)]
     pub(crate) smoke: bool,
@@ -106,7 +109,8 @@ pub(crate) struct Options {
     /// The directory for outcome.json, report.md and the plot
     #[arg(long, default_value = "target/bench")]
     pub(crate) out: PathBuf,
-    /// Further arguments for every Holdfast node
+    /// Further arguments for every Holdfast node. With `--capacity SIZE`, most scenarios use the
+    /// default log of such a disk instead of choosing one
     #[arg(last = true)]
     pub(crate) node_args: Vec<String>,
     // The remaining flags are released spellings of --area, --seconds and --peers.

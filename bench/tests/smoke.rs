@@ -39,11 +39,11 @@ fn publish_continues_after_a_failed_table_and_rewrites_the_manual() {
     fs::write(path("README.md"), include_str!("../../README.md")).unwrap();
     fs::write(path("docs/performance.md"), include_str!("../../docs/performance.md")).unwrap();
     fs::write(path("docs/performance.json"), r#"{"measurements":[]}"#).unwrap();
-    // This file takes the place of the second table's report directory.
-    fs::write(path("cpu"), "").unwrap();
+    // This file takes the place of the directory of `fast`, which runs first and has replaced `cpu`.
+    fs::write(path("fast"), "").unwrap();
     let output = bench.output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && log.ends_with("run `publish cpu`\n"), "{log}");
+    assert!(!output.status.success() && log.ends_with("run `publish fast`\n"), "{log}");
     let text = |file| fs::read_to_string(path(file)).unwrap();
     assert!(text("docs/performance.md").contains("holdfast-bench snapshots --smoke"));
     assert!(text("docs/images/steady.svg").contains("With snapshots"));
@@ -105,6 +105,12 @@ fn a_delay_between_the_nodes_reaches_their_writes() {
 }
 
 #[test]
+fn the_network_is_measured_on_fast_drives() {
+    let table = measure("network --fast-drives --rows rebuild");
+    assert!(table.get("Rebuild, MB/s", "Ratio") > Some(0.0), "{table:?}");
+}
+
+#[test]
 fn stripes_are_compared_with_one() {
     let table = measure("stripes");
     for row in [
@@ -138,6 +144,10 @@ fn fast_drives_have_every_figure() {
         "4k-randrw70-qd32, IOPS",
         "Sustained 4k-randwrite-qd32 after a snapshot, IOPS",
         "FUSE to NBD: write and flush, IOPS",
+        "Stripes to one: 4k-randwrite-qd32 on each connection, busiest shard µs",
+        "Stripes to one: 4k-randwrite-qd32 on each connection, all threads µs",
+        "Stripes to one: 1m-write-qd8, MB/s",
+        "Stripes to one: 1m-read-qd8, MB/s",
         "Stripes to one: 4k-randwrite-qd128, busiest shard µs",
     ] {
         assert!(table.get(row, "Result") > Some(0.0), "{table:?}");

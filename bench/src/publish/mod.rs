@@ -4,7 +4,8 @@ mod pages;
 mod tables;
 
 use crate::report::{Measurement, Report};
-use clap::builder::PossibleValuesParser;
+use crate::work_dir::WorkDir;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use holdfast_tests::{Error, Result, command, daemon};
 use std::path::PathBuf;
 use std::time::Instant;
@@ -15,13 +16,13 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[derive(clap::Args)]
 pub(crate) struct PublishArgs {
     /// Measure only these tables, and keep the others
-    #[arg(value_parser = PossibleValuesParser::new(TABLES.iter().map(|table| table.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(TABLES.iter().map(spellings)))]
     tables: Vec<String>,
     /// The commit and build profile of HOLDFAST_BIN, as the page shows them [default: HEAD]
     #[arg(long)]
     commit: Option<String>,
-    /// Skip a table that is not expected to finish within this time from the start
-    #[arg(long, default_value_t = 30)]
+    /// Skip a table that is not expected to finish within this time, not counting failed tables
+    #[arg(long, default_value_t = 45)]
     minutes: u32,
     /// A directory on the disk to measure, which also receives each table's full report
     #[arg(long, default_value = "target/bench")]
@@ -37,6 +38,10 @@ pub(crate) struct PublishArgs {
     render_only: bool,
 }
 
+fn spellings(table: &Published) -> PossibleValue {
+    PossibleValue::new(table.name).aliases(table.alias)
+}
+
 pub(crate) fn run(args: &PublishArgs) -> Result<()> {
     let root = args.root.clone().unwrap_or_else(|| ROOT.into());
     let mut report = Report::load(&root.join(pages::OUTCOME))?;
@@ -47,11 +52,13 @@ pub(crate) fn run(args: &PublishArgs) -> Result<()> {
     }
     eprintln!("measuring {}", daemon::binary()?.display());
     let (began, mut missing, mut commit) = (Instant::now(), Vec::new(), args.commit.clone());
-    let is_wanted = |name| args.tables.is_empty() || args.tables.iter().any(|it| it == name);
-    for table in TABLES.iter().filter(|table| is_wanted(table.name)) {
-        let elapsed_s = began.elapsed().as_secs();
-        eprintln!("== {}, after {elapsed_s} s", table.name);
-        let measured = match elapsed_s + table.minutes * 60 <= u64::from(args.minutes) * 60 {
+    let is_named =
+        |table: &Published| args.tables.iter().any(|it| spellings(table).matches(it, false));
+    let mut spent_s = 0;
+    for table in TABLES.iter().filter(|table| args.tables.is_empty() || is_named(table)) {
+        eprintln!("== {}, after {} s", table.name, began.elapsed().as_secs());
+        let started = Instant::now();
+        let measured = match spent_s + table.minutes * 60 <= u64::from(args.minutes) * 60 {
             true => measure(table, args),
             false => Err(Error::Tool("too little time is left; see --minutes".to_owned())),
         };
@@ -59,13 +66,19 @@ pub(crate) fn run(args: &PublishArgs) -> Result<()> {
             // Label all tables with one commit, because the binary stays the same even if the
             // checkout changes during the run.
             measured.machine.commit = commit.get_or_insert(measured.machine.commit).clone();
-            report.measurements.retain(|old| old.name != table.name);
-            report.measurements.push(measured);
-            pages::update(&root, &report)
+            let others = report.measurements.iter().filter(|old| old.name != table.name);
+            let next = Report { measurements: others.cloned().chain([measured]).collect() };
+            pages::update(&root, &next).map(|()| next)
         });
-        if let Err(error) = saved {
-            eprintln!("{}: {error}", table.name);
-            missing.push(table.name);
+        match saved {
+            Ok(next) => {
+                report = next;
+                spent_s += started.elapsed().as_secs();
+            }
+            Err(error) => {
+                eprintln!("{}: {error}", table.name);
+                missing.push(table.name);
+            }
         }
     }
     eprintln!("== finished after {} s", began.elapsed().as_secs());
@@ -75,21 +88,25 @@ pub(crate) fn run(args: &PublishArgs) -> Result<()> {
     }
 }
 
-/// Runs the table's command in a process of its own, so that a crash loses only that table.
+/// Runs the table's command in its own process and directory, so that a crash loses only that table.
 fn measure(table: &Published, args: &PublishArgs) -> Result<Measurement> {
-    let dir = table.dir.filter(|_| !args.smoke).map_or_else(|| args.dir.clone(), PathBuf::from);
     let (out, mut words) = (args.dir.join(table.name), table.command.split(' '));
     let mut bench = command!(std::env::current_exe().map_err(Error::io("find this program"))?);
     bench.env("HOLDFAST_BIN", daemon::binary()?).args(words.next());
-    bench.arg("--dir").arg(dir).arg("--out").arg(&out).args(args.smoke.then_some("--smoke"));
+    bench.arg("--dir").arg(&out).arg("--out").arg(&out).args(args.smoke.then_some("--smoke"));
     let status = bench.args(words).status().map_err(Error::io("run a measurement"))?;
+    // Free the space that a crashed run has left. The next run of this table reports a failure.
+    drop(WorkDir::take(&out));
     let report = status.success().then(|| Report::load(&out.join("outcome.json"))).transpose()?;
     let measured = report.and_then(|mut report| report.measurements.pop());
-    let measured = measured.ok_or_else(|| Error::Tool(format!("the run failed with {status}")))?;
-    let command = match table.dir {
-        _ if args.smoke => table.command.replacen(' ', " --smoke ", 1),
-        Some(dir) => table.command.replacen(' ', &format!(" --dir {dir} "), 1),
-        None => table.command.to_owned(),
+    let mut measured =
+        measured.ok_or_else(|| Error::Tool(format!("the run failed with {status}")))?;
+    if let Some(drives) = table.drives {
+        drives.clone_into(&mut measured.machine.file_system);
+    }
+    let command = match args.smoke {
+        true => table.command.replacen(' ', " --smoke ", 1),
+        false => table.command.to_owned(),
     };
     Ok(Measurement { name: table.name.to_owned(), command, ..measured })
 }

@@ -13,9 +13,11 @@ const PAGE: &str = "docs/performance.md";
 const README: &str = "README.md";
 const UNMEASURED: &str = "Not measured";
 
+/// Writes nothing if the report cannot be rendered.
 pub(super) fn update(root: &Path, report: &Report) -> Result<()> {
+    let files = render(root, report)?;
     report.store(&root.join(OUTCOME))?;
-    render(root, report)?.iter().try_for_each(|(path, text)| write(&root.join(path), text))
+    files.iter().try_for_each(|(path, text)| write(&root.join(path), text))
 }
 
 /// Returns the path and the new contents of the page, its plots and the README.
@@ -39,7 +41,7 @@ fn render(root: &Path, report: &Report) -> Result<Vec<(String, String)>> {
         1 => format!("All tables are from {origin}.\n"),
         _ => format!("The figures for {} are from {origin}.\n", names.join(", ")),
     });
-    replace(&mut page, "machine", &sentences.collect::<String>())?;
+    replace(&mut page, "origin", &sentences.collect::<String>())?;
     replace(&mut readme, "figures", &headlines(&page)?)?;
     files.extend([(PAGE.to_owned(), page), (README.to_owned(), readme)]);
     Ok(files)
@@ -96,6 +98,14 @@ mod tests {
         let report = Report::load(&Path::new(ROOT).join(OUTCOME)).unwrap();
         for (path, expected) in render(Path::new(ROOT), &report).unwrap() {
             assert!(text(&path) == expected, "{path} is stale; run `publish --render-only`");
+        }
+    }
+
+    #[test]
+    fn no_published_command_tunes_the_nodes() {
+        for table in TABLES {
+            let args = crate::options::tests::parse(table.command).unwrap().node_args;
+            assert!(args.iter().step_by(2).all(|flag| flag == "--capacity"), "{args:?}");
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{Options, Scenario, Table};
 use crate::fio::{Figures, Job, Length, job};
 use crate::install::PERF;
-use crate::nodes::log_bytes;
+use crate::logs::log_bytes;
 use crate::sampling::Sample;
 use crate::subject::{Kind, Subject};
 use crate::syscalls;

@@ -1,25 +1,22 @@
 //! Nodes with default settings on drives so fast that the CPU is the only limit.
 
-use super::{Options, Scenario, Table, both, machine::sustained_writes, stripes};
+use super::{Options, Scenario, Table, both, passes, stripes};
 use crate::fio::{Fio, FioTarget, Job, Length};
 use crate::nodes::{Nodes, defaults};
 use crate::subject::volume_name;
 use holdfast_tests::Result;
 use holdfast_tests::cluster::{Setup, VOLUME};
 use holdfast_tests::device::Device;
-use holdfast_tests::machine::FastDrive;
 use std::path::Path;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "fast",
     about: "Measure default nodes on write-through loop devices over tmpfs; needs root",
-    options: "rows=reads,writes,fuse,snapshot,stripes seconds=5 area=1GiB logged=2GiB seconds_max \
-              stripes node_args",
+    options: "rows=fuse,reads,writes,snapshot,stripes seconds=5 area=1GiB logged=2GiB stripes \
+              node_args",
     run,
 };
 
-/// The size of each sparse drive, which determines its default log.
-const DRIVE_BYTES: u64 = 16 << 30;
 const FUSE_VOLUME: &str = "128MiB";
 const COLUMN: &str = "Result";
 const SIDES: [&str; 2] = ["Baseline", COLUMN];
@@ -27,27 +24,19 @@ const SIDES: [&str; 2] = ["Baseline", COLUMN];
 fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     let setup = defaults().with(&options.node_args);
     if options.rows.iter().any(|row| row != "stripes") {
-        on_fast_drives(&dir.join("three"), setup.clone(), |nodes| {
-            replicated(options, nodes, table)
-        })?;
+        replicated(options, &Nodes::on_fast_drives(&dir.join("three"), setup.clone())?, table)?;
     }
     if options.wants("stripes") {
         let setup = Setup { nodes: 1, ..setup.striped(options.stripes.into()) };
-        on_fast_drives(&dir.join("one"), setup, |nodes| {
-            stripes::costs(options, nodes, &SIDES, table)
-        })?;
+        stripes::costs(options, &Nodes::on_fast_drives(&dir.join("one"), setup)?, &SIDES, table)?;
     }
     Ok(())
 }
 
-fn on_fast_drives(dir: &Path, setup: Setup, work: impl FnOnce(&Nodes) -> Result<()>) -> Result<()> {
-    let drives =
-        (0..setup.nodes).map(|_| FastDrive::new(DRIVE_BYTES)).collect::<Result<Vec<_>>>()?;
-    let nodes = Nodes::on_drives(dir, setup, drives.iter().map(|it| it.device.path()))?;
-    work(&nodes)
-}
-
 fn replicated(options: &Options, nodes: &Nodes, table: &mut Table) -> Result<()> {
+    if options.wants("fuse") {
+        fuse(options, nodes, table)?;
+    }
     nodes.create(VOLUME, options.area.as_u64(), 0, &[])?;
     nodes.fill(VOLUME)?;
     let (target, length) = (nodes.target(VOLUME, 0)?, Length::Seconds(options.seconds));
@@ -58,16 +47,16 @@ fn replicated(options: &Options, nodes: &Nodes, table: &mut Table) -> Result<()>
         table.record("4k-randrw70-qd32, IOPS", COLUMN, Fio::run(mix, &target, length)?.iops());
         nodes.settle()?;
     }
+    let bytes = if options.smoke { 0 } else { options.logged.as_u64() };
     for _ in options.rounds_of("writes") {
-        let (_, iops) = sustained_writes(options, nodes, VOLUME, 32)?;
+        let (_, iops) =
+            passes::in_steady_state(nodes, 32, || passes::iops(nodes, bytes, || Ok(())))?;
         table.record("Sustained 4k-randwrite-qd32, IOPS", COLUMN, iops);
     }
-    if options.wants("fuse") {
-        fuse(options, nodes, table)?;
-    }
     for _ in options.rounds_of("snapshot") {
-        nodes.snapshot(VOLUME)?;
-        let (_, iops) = sustained_writes(options, nodes, VOLUME, 32)?;
+        let snapshot = || nodes.snapshot(VOLUME).map(drop);
+        let (_, iops) =
+            passes::in_steady_state(nodes, 32, || passes::iops(nodes, bytes, snapshot))?;
         table.record("Sustained 4k-randwrite-qd32 after a snapshot, IOPS", COLUMN, iops);
         nodes.delete_snapshots()?;
         nodes.settle()?;

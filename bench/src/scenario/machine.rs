@@ -1,22 +1,21 @@
 //! Three replicas with default settings on simulated machines, beside one such machine's disk.
 
-use super::{Options, Scenario, Table, both};
-use crate::fio::{Figures, Fio, Job, Length};
+use super::{Options, Scenario, Table, passes};
+use crate::fio::{Fio, Job, Length};
 use crate::nodes::{Nodes, defaults};
-use crate::postgres::{Database, LocalDatabase};
+use crate::postgres::{Database, LocalDatabase, Postgres};
 use holdfast_tests::cgroup::Cgroup;
 use holdfast_tests::cluster::{Setup, VOLUME};
 use holdfast_tests::machine::{Cap, SharedCapDrive};
 use holdfast_tests::small_disk::Mounted;
 use holdfast_tests::{Error, Result, command, tools};
 use std::path::Path;
-use std::time::Instant;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "machine",
     about: "Compare default nodes on simulated machines with one of their disks; needs root",
-    options: "rows=reads,snapshot,writes,pgbench machine seconds=10 area=4GiB logged=3GiB \
-              seconds_max=300 pgbench_scale=70 node_args",
+    options: "rows=reads,snapshot,writes,pgbench machine seconds=10 area=4GiB pgbench_scale=70 \
+              node_args",
     run,
 };
 
@@ -24,6 +23,10 @@ const SIDES: [&str; 2] = ["One disk", "Holdfast"];
 /// After a snapshot, the volume gets one random write for this many of its blocks.
 const BLOCKS_PER_WRITE: u64 = 8;
 const CLIENTS: u32 = 16;
+/// The multiple of `--seconds` in which pgbench fills the caches and the nodes' logs.
+const WARM_UP_LENGTHS: u32 = 6;
+/// The multiple of `--seconds` that a round of pgbench takes.
+const ROUND_LENGTHS: u32 = 2;
 /// A quarter of the data in each unit of pgbench's scale.
 const MEMORY_PER_SCALE_BYTES: u64 = (15 << 20) / 4;
 /// The server's processes need this much, however small the database is.
@@ -57,9 +60,15 @@ fn blocks(options: &Options, nodes: &Nodes, table: &mut Table) -> Result<()> {
         table.compare("4k-randread-qd32, IOPS", &SIDES, &[iops_max, iops]);
         table.compare("1m-read-qd8, MB/s", &SIDES, &scan()?);
     }
-    for _ in options.rounds_of("writes") {
-        let (figures, iops) = sustained_writes(options, nodes, VOLUME, 256)?;
-        table.compare("Sustained 4k-randwrite-qd256, IOPS", &SIDES, &[iops_max, iops]);
+    if options.wants("writes") {
+        // Each round is one apply pass of the same continuous load.
+        let (figures, ()) = passes::in_steady_state(nodes, 256, || {
+            for _ in 0..options.rounds {
+                let iops = passes::iops(nodes, 0, || Ok(()))?;
+                table.compare("Sustained 4k-randwrite-qd256, IOPS", &SIDES, &[iops_max, iops]);
+            }
+            Ok(())
+        })?;
         table.record("Longest write, ms", SIDES[1], figures.longest_ms());
     }
     if options.wants("snapshot") {
@@ -74,33 +83,22 @@ fn blocks(options: &Options, nodes: &Nodes, table: &mut Table) -> Result<()> {
     Ok(())
 }
 
-/// Writes `--logged` at random. Returns the client's figures, and the rate until all is applied.
-pub(super) fn sustained_writes(
-    options: &Options,
-    nodes: &Nodes,
-    volume: &str,
-    depth: u32,
-) -> Result<(Figures, f64)> {
-    let (seconds, seconds_max) = (options.seconds, options.seconds_max);
-    let length = match options.smoke {
-        true => Length::Seconds(seconds),
-        false => Length::Written { bytes: options.logged.as_u64(), seconds, seconds_max },
-    };
-    let figures = Fio::run(Job::small("randwrite", depth), &nodes.target(volume, 0)?, length)?;
-    let ended = Instant::now();
-    nodes.settle()?;
-    let iops = figures.requests() / (figures.seconds() + ended.elapsed().as_secs_f64());
-    Ok((figures, iops))
-}
-
 /// The load mixes reads and writes, so the disks of both sides cap their sum.
 fn pgbench(options: &Options, dir: &Path, setup: Setup, cap: Cap, table: &mut Table) -> Result<()> {
     let drive = |name| SharedCapDrive::new(dir, name, options.machine.hardware().drive_bytes, cap);
     let (alone, drives) = (drive("alone")?, [drive("a")?, drive("b")?, drive("c")?]);
     let nodes = Nodes::on_drives(dir, setup, drives.iter().map(|it| it.device.path()))?;
-    // A lazy initialisation would use the disk during the measurement.
-    let eager = "lazy_itable_init=0,lazy_journal_init=0";
-    tools::succeed(&mut command!("mkfs.ext4", "-q", "-E", eager, alone.device.path()))?;
+    // A lazy initialisation would use the disk during the measurement. Few inodes keep it short.
+    let eager = "nodiscard,lazy_itable_init=0,lazy_journal_init=0";
+    tools::succeed(&mut command!(
+        "mkfs.ext4",
+        "-q",
+        "-T",
+        "largefile",
+        "-E",
+        eager,
+        alone.device.path()
+    ))?;
     let _mounted = Mounted::new(alone.device.path(), &dir.join("local"))?;
     let groups = [Cgroup::new()?, Cgroup::new()?];
     let local = LocalDatabase::start(&dir.join("local/postgres"), options.pgbench_scale)?;
@@ -108,16 +106,16 @@ fn pgbench(options: &Options, dir: &Path, setup: Setup, cap: Cap, table: &mut Ta
     let servers = [&local.server, &database.server];
     let bytes = (u64::from(options.pgbench_scale) * MEMORY_PER_SCALE_BYTES).max(MEMORY_BYTES_MIN);
     servers.iter().zip(&groups).try_for_each(|(server, group)| server.confine(group, bytes))?;
-    for round in 0..options.rounds {
-        let rates = both(round, |side| {
-            let server = servers[usize::from(side)];
-            // The first run fills the caches, and starts their writeback.
-            server.pgbench(CLIENTS, options.length(), || Ok(()))?;
-            let tps = server.pgbench(CLIENTS, 3 * options.length(), || Ok(()))?;
-            server.checkpoint()?;
-            nodes.settle().map(|()| tps)
-        })?;
-        table.compare("pgbench, 16 clients, TPS", &SIDES, &rates);
+    // The sides do not alternate, because the nodes would empty their logs in each pause.
+    let rates = |server: &Postgres| -> Result<Vec<f64>> {
+        let run = |lengths: u32| server.pgbench(CLIENTS, lengths * options.length(), || Ok(()));
+        run(WARM_UP_LENGTHS)?;
+        (0..options.rounds).map(|_| run(ROUND_LENGTHS)).collect()
+    };
+    let baseline = rates(&local.server)?;
+    local.server.checkpoint()?;
+    for (one_disk, holdfast) in baseline.into_iter().zip(rates(&database.server)?) {
+        table.compare("pgbench, 16 clients, TPS", &SIDES, &[one_disk, holdfast]);
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ mod fast;
 mod heal;
 mod machine;
 mod network;
+mod passes;
 mod qos;
 mod ratios;
 mod scale;

@@ -5,7 +5,7 @@ use super::{Options, Scenario, Table, both, timed};
 use crate::delay::Delays;
 use crate::fio::{Fio, Job, Length};
 use crate::install::IPTABLES;
-use crate::nodes::{Nodes, SMALL_LOG_MIB, setup};
+use crate::nodes::{Nodes, SMALL_LOG_MIB, defaults, setup};
 use crate::report::median;
 use holdfast_tests::cluster::VOLUME;
 use holdfast_tests::netns::Network;
@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "network",
     about: "Measure writes, reads and rebuilds with a delay between the nodes; needs root",
-    options: "rows=latency,far,large,rebuild area=512MiB no_install node_args",
+    options: "rows=latency,far,large,rebuild area=512MiB fast_drives no_install node_args",
     run,
 };
 
@@ -30,7 +30,11 @@ const PINGS: usize = 200;
 
 fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     IPTABLES.ensure(!options.no_install)?;
-    let nodes = Nodes::start(dir, setup(SMALL_LOG_MIB, &options.node_args).in_namespaces(), None)?;
+    let args = &options.node_args;
+    let nodes = match options.fast_drives {
+        true => Nodes::on_fast_drives(dir, defaults().with(args).in_namespaces())?,
+        false => Nodes::start(dir, setup(SMALL_LOG_MIB, args).in_namespaces(), None)?,
+    };
     nodes.create(VOLUME, options.area.as_u64(), 0, &[])?;
     nodes.fill(VOLUME)?;
     let delays = Delays::start(nodes.cluster.network(), nodes.cluster.len())?;

@@ -2,7 +2,7 @@
 
 use super::{Options, Scenario, Table, both};
 use crate::fio::{Figures, Fio, FioTarget, Job, Length, UNLIMITED_S};
-use crate::nodes::{Nodes, SMALL_LOG_MIB, setup};
+use crate::nodes::{Nodes, SMALL_LOG_MIB, with_log};
 use crate::sampling::{Process, usage, wait};
 use holdfast_api::client::{Client, ClientError};
 use holdfast_api::types::{AttachVolume, CreateSnapshot, CreateVolume, VolumeState};
@@ -32,7 +32,7 @@ fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     let memory_mib = (64 * u32::from(count)).max(512).to_string();
     // Each shard has a log of the same size on both kinds of node.
     let setup = |parts: u64| {
-        setup(parts * SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args)
+        with_log(parts * SMALL_LOG_MIB / u64::from(count.div_ceil(4)), &options.node_args)
             .with(["--client-memory-mib", &memory_mib])
     };
     {
@@ -117,12 +117,13 @@ pub(super) fn costs(
     columns: &[&str; 2],
     table: &mut Table,
 ) -> Result<()> {
+    const UNITS: [&str; 3] = ["MB/s", "busiest shard µs", "all threads µs"];
     let (volumes, processes) = (Volume::pair(nodes.cluster.dir(0), options)?, nodes.processes()?);
-    for (name, job) in [
-        ("4k-randwrite-qd32 on each connection", deep("randwrite", options)),
-        ("4k-randwrite-qd128", Job::small("randwrite", 128)),
-        ("1m-write-qd8", Job::large("write")),
-        ("1m-read-qd8", Job::large("read")),
+    for (name, job, units) in [
+        ("4k-randwrite-qd32 on each connection", deep("randwrite", options), &UNITS[1..]),
+        ("1m-write-qd8", Job::large("write"), &UNITS[..1]),
+        ("1m-read-qd8", Job::large("read"), &UNITS[..1]),
+        ("4k-randwrite-qd128", Job::small("randwrite", 128), &UNITS[1..2]),
     ] {
         for round in 0..options.rounds {
             let sides = both(round, |side| {
@@ -130,12 +131,9 @@ pub(super) fn costs(
                     volumes[usize::from(side)].cpu_us(job, options, &processes)?;
                 Ok([figures.megabytes_per_s(), busiest, all])
             })?;
-            for (at, unit) in ["MB/s", "busiest shard µs", "all threads µs"].iter().enumerate() {
-                table.compare(
-                    &format!("Stripes to one: {name}, {unit}"),
-                    columns,
-                    &sides.map(|it| it[at]),
-                );
+            for (at, unit) in UNITS.into_iter().enumerate().filter(|it| units.contains(&it.1)) {
+                let row = format!("Stripes to one: {name}, {unit}");
+                table.compare(&row, columns, &sides.map(|it| it[at]));
             }
         }
     }

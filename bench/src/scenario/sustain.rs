@@ -5,7 +5,8 @@
 
 use super::{Options, Scenario, Table, timed};
 use crate::fio::{Fio, Job, Length};
-use crate::nodes::{Nodes, log_bytes};
+use crate::logs::log_bytes;
+use crate::nodes::Nodes;
 use crate::sampling::usage;
 use crate::subject::{Subject, VOLUME_STEP_BYTES, volume_name};
 use crate::work_dir::usable_bytes;

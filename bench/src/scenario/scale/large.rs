@@ -1,7 +1,7 @@
 //! Measures which operations take longer when a volume is larger, or when more of it is mapped.
 
-use super::{Options, RESULT, Table, fill, with_nodes};
-use crate::nodes::{Nodes, count};
+use super::{Options, RESULT, Table, fill};
+use crate::nodes::{Nodes, count, defaults};
 use crate::sampling::wait;
 use crate::scenario::timed;
 use holdfast_api::types::{CreateVolume, DiffQuery};
@@ -14,6 +14,8 @@ const GIB: u64 = 1 << 30;
 const LARGE_TIB: u64 = 16;
 /// The default `--lease-ms`, which must pass after a node restarts.
 const LEASE: Duration = Duration::from_secs(1);
+/// A node whose initial log has filled begins to zero a larger one within this time of its start.
+const LOG_GROWTH_DELAY: Duration = Duration::from_secs(5);
 /// The number of blocks that are overwritten between two snapshots.
 const CHANGES: u32 = 1000;
 /// Disables the disk usage thresholds. The mapped data is larger than the file system, which would
@@ -44,7 +46,9 @@ pub(super) fn first_reads(nodes: &Nodes, options: &Options, table: &mut Table) -
 pub(super) fn operations(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {
     options.large_volume.iter().try_for_each(|gib| {
         let record = &mut |row: &str, value| table.record(row, &format!("{gib} GiB"), value);
-        with_nodes(dir, 3, &NO_MOVES, |nodes| large(nodes, gib * GIB, options.rounds, record))
+        let dir = tempfile::tempdir_in(dir).map_err(Error::io("create a data directory"))?;
+        let nodes = Nodes::start(dir.path(), defaults().with(NO_MOVES), None)?;
+        large(&nodes, gib * GIB, options.rounds, record)
     })
 }
 
@@ -62,6 +66,8 @@ fn large(nodes: &Nodes, mapped_bytes: u64, rounds: u32, record: Record<'_>) -> R
     let offset = size_bytes - mapped_bytes;
     let ((), ms) = timed(|| map(nodes, 1, &[(offset, mapped_bytes)]))?;
     eprintln!("mapped {} GiB in {:.0} s", mapped_bytes / GIB, ms / 1e3);
+    std::thread::sleep(LOG_GROWTH_DELAY);
+    nodes.wait_for_logs()?;
 
     (0..rounds).try_for_each(|_| first_read(nodes, VOLUME, record))?;
     record("Memory after restart, MiB", nodes.peak_mib(0)?);

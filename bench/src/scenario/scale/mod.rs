@@ -21,7 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const RESULT: &str = "Result";
-/// No figure here depends on the size of the log, and a small one is formatted quickly.
+/// A small log is formatted quickly. Only `--large-volume` runs with the default log.
 const LOG_MIB: u64 = 64;
 
 fn run(options: &Options, dir: &Path, table: &mut Table) -> Result<()> {

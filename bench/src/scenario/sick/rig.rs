@@ -1,7 +1,7 @@
 //! A cluster that is prepared for one fault.
 
 use super::fault::{ENGINE, FOLLOWER, Fault, Loss, THIRD};
-use crate::nodes::setup;
+use crate::nodes::with_log;
 use holdfast_tests::cluster::{COME_UP_MAX, Cluster, VOLUME};
 use holdfast_tests::device::Thaw;
 use holdfast_tests::injectors::{NameServer, ThrottledDisk, start_by_name};
@@ -30,7 +30,7 @@ pub(super) struct Rig {
 impl Rig {
     /// Starts three nodes in `dir`, and attaches an empty volume.
     pub(super) fn start(dir: &Path, fault: Fault, node_args: &[String]) -> Result<Self> {
-        let cluster = Cluster::prepare(dir, setup(LOG_MIB, node_args).in_namespaces())?;
+        let cluster = Cluster::prepare(dir, with_log(LOG_MIB, node_args).in_namespaces())?;
         let (disks, name_servers) = (Vec::new(), Vec::new());
         let mut rig = Self { cluster, fault, disks, name_servers, data_directory: None };
         (0..rig.cluster.len()).try_for_each(|node| rig.equip(dir, node))?;
