@@ -194,6 +194,9 @@ impl EngineCore {
     #[inline(never)]
     fn review_members(&mut self, now: Instant, gap: Duration) {
         self.refence(self.members.due_for_fence(self.time.now));
+        if self.log.exceeds_share() {
+            self.trim();
+        }
         self.members.update_slow_flags((now, self.time.boot_ms), gap, self.set.shrink_after());
         if !self.log.all_is_committed() && !self.set.is_changing() {
             self.members.clear_leading_members(self.log.commit(), &self.set, &self.time);

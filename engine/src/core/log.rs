@@ -1,6 +1,7 @@
 //! The engine's view of the log: its last LSN, commit LSN, epoch history and volume size. Only the
 //! records in the window are held in memory.
 
+use super::memory::MemoryClaim;
 use super::window::{LogWindow, payload_bytes};
 use super::{CommandBuffer, EngineCommand, epoch_history::EpochHistory, size::SizeTracker};
 use holdfast_types::{Epoch, Lsn};
@@ -20,6 +21,8 @@ pub const WINDOW_RECORDS_MAX: usize = 4 * UNCOMMITTED_RECORDS_MAX as usize;
 #[derive(Debug)]
 pub(super) struct Log {
     window: LogWindow,
+    /// The committed payload in the window. The rest counts against the budget of its clients.
+    claim: MemoryClaim,
     commit: Lsn,
     /// The records up to here are committed, and the volume's minimum number of members has stored
     /// them. It trails `commit` only while a commit quorum is smaller than that minimum.
@@ -38,6 +41,7 @@ impl Log {
     pub(super) fn new(blocks: u64) -> Self {
         Self {
             window: LogWindow::new(Lsn::ZERO),
+            claim: MemoryClaim::default(),
             commit: Lsn::ZERO,
             acknowledged: Lsn::ZERO,
             uncommitted_bytes: 0,
@@ -46,6 +50,10 @@ impl Log {
             epoch_history: EpochHistory::default(),
             size: SizeTracker::of(blocks),
         }
+    }
+
+    pub(super) fn share_memory(&mut self, claim: MemoryClaim) {
+        self.claim = claim;
     }
 
     pub(super) fn window(&self) -> &LogWindow {
@@ -155,7 +163,7 @@ impl Log {
     }
 
     /// Drops committed records up to `confirmed`, and further committed ones while the window
-    /// exceeds its limits.
+    /// exceeds its limits or its part of the node's memory.
     pub(super) fn trim(&mut self, confirmed: Lsn) {
         while self.window.first() <= self.commit
             && (self.window.first() <= confirmed
@@ -164,11 +172,26 @@ impl Log {
         {
             self.window.pop();
         }
+        self.update_claim();
+        while self.exceeds_share() {
+            self.window.pop();
+            self.update_claim();
+        }
+    }
+
+    fn update_claim(&mut self) {
+        self.claim.set(self.window.bytes().saturating_sub(self.uncommitted_bytes));
+    }
+
+    /// Whether the node needs the memory of the oldest record. A record stays while its client waits.
+    pub(super) fn exceeds_share(&self) -> bool {
+        self.claim.is_excessive() && self.window.first() <= self.acknowledged.min(self.commit)
     }
 
     /// Drops all records from the window.
     pub(super) fn close(&mut self) {
         self.window = LogWindow::new(self.last());
+        self.update_claim();
     }
 
     /// Sets the desired size. If the volume is being served and is already that large, it reports

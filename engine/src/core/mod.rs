@@ -57,6 +57,7 @@ mod log;
 mod member;
 mod members;
 mod membership;
+mod memory;
 mod message;
 mod ops;
 mod output;
@@ -99,6 +100,7 @@ pub use log::{
 };
 pub use member::LinkState;
 pub use membership::{Colocated, MembershipUpdate, ReplicaTarget};
+pub use memory::EngineMemory;
 pub use message::{Attach, CatchUp, EngineCommand, EngineConfig, EngineEvent};
 pub use ops::{OPS_MAX, OpTag};
 pub use overflow::{LIGHT_READ_DEPTH, OVERFLOW_GAIN_MS};

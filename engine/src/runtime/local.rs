@@ -4,7 +4,10 @@ use super::{
     DiskChangeError, DiskParts, ReplicaError, SHUTDOWN_DRAIN_MAX, Shard, ShardGone,
     devices::DiskBackend,
 };
-use crate::shard::{RunQueue, ShardCore};
+use crate::{
+    core::EngineMemory,
+    shard::{RunQueue, ShardCore},
+};
 use holdfast_io::{BackingFile, BufPool, DiskWake};
 use holdfast_replica::{Event, NewVolume, ReadError, SlotDigest, Tag};
 use holdfast_types::{DiskId, Epoch, HistoryId, Lsn, ReplicaId, SlotNo, StripeId};
@@ -246,6 +249,11 @@ impl Shard {
     pub fn enlarge_disk(&self, disk: DiskId, device_bytes: u64, capacity_bytes: Option<u64>) {
         let mut core = self.inner.core.borrow_mut();
         core.change_disk(disk, |disk_store| disk_store.enlarge(device_bytes, capacity_bytes));
+    }
+
+    /// See [`ShardCore::limit_memory`].
+    pub fn limit_memory(&self, engines: EngineMemory, catch_up_bytes: u64) {
+        self.inner.core.borrow_mut().limit_memory(engines, catch_up_bytes);
     }
 
     /// Calls [`holdfast_replica::DiskStore::allow_redirects`] on all current and future disks.

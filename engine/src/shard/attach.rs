@@ -90,10 +90,11 @@ impl ShardCore {
         let Some(no) = self.attached_volumes.free_no() else {
             return Err(AttachError::TooMany(ATTACHED_VOLUMES_MAX));
         };
-        let attached_volume =
+        let mut attached_volume =
             AttachedVolume::new(attach, salt, no, self.engine_resources(), now, observer)
                 .map_err(|why| AttachError::Members { volume, why })?;
         self.check_only_copy(&attached_volume, blocks)?;
+        attached_volume.engine.share_memory(&self.memory);
         self.attached_volumes.insert(attached_volume);
         self.connect_replicas();
         Ok(no)

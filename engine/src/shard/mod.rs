@@ -47,7 +47,10 @@ pub use shard_io::{NoopObserver, ShardIo, ShardObserver};
 pub use stream::InvalidReply;
 pub use turn::TurnEnd;
 
-use crate::{core::EngineCommand, lease::LeaseHolder};
+use crate::{
+    core::{EngineCommand, EngineMemory},
+    lease::LeaseHolder,
+};
 use attached_volume::{EngineResources, Reach};
 use attached_volumes::AttachedVolumes;
 use disk_table::DiskTable;
@@ -97,6 +100,7 @@ pub struct ShardCore {
     disks: DiskTable,
     /// Whether [`Self::allow_redirects`] has been called.
     allows_redirects: bool,
+    memory: EngineMemory,
     attached_volumes: AttachedVolumes,
     /// Serves other nodes' requests to the local replicas.
     server: ReplicaServer,
@@ -135,6 +139,7 @@ impl ShardCore {
             run_queue: Rc::default(),
             disks: DiskTable::default(),
             allows_redirects: false,
+            memory: EngineMemory::default(),
             attached_volumes: AttachedVolumes::default(),
             server: ReplicaServer::new(node, granter),
             leases: LeaseHolder::new(),
@@ -146,6 +151,12 @@ impl ShardCore {
             timers: timers::EngineTimers::default(),
             buffers: ScratchBuffers::default(),
         }
+    }
+
+    /// Limits the memory of the engines that start from now on, and of this shard's catch-ups.
+    pub fn limit_memory(&mut self, engines: EngineMemory, catch_up_bytes: u64) {
+        self.memory = engines;
+        self.server.limit_catch_ups(catch_up_bytes);
     }
 
     /// Returns the run queue, which signals when a turn is due.

@@ -25,5 +25,6 @@ pub(crate) mod sink;
 pub(crate) mod snapshot_ops;
 pub(crate) mod space;
 pub(crate) mod storage;
+pub(crate) mod unwritten;
 pub(crate) mod waiters;
 pub(crate) mod wal_queue;

@@ -282,6 +282,9 @@ impl DiskStore {
         if self.health.has_failed() {
             return self.journal.fresh.start(None, &mut self.out);
         }
+        if self.journal.wal_queue.unwritten.take_relief() {
+            self.storage.space.short_wal_quota_grew();
+        }
         let yields = self.pace().holds_frames();
         self.journal.wal.set_yielding(yields);
         self.journal.wal_queue.flush(&mut self.journal.wal, &mut self.replicas, queue);

@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 /// Maximum number of concurrent catch-ups per disk. The others wait in order. Each holds up to four
 /// 4 MiB replies in memory, and a few are enough to saturate a disk.
 pub(super) const PULLS_PER_DISK: usize = 4;
-/// The per-disk limit for catch-ups that continue an earlier catch-up. They bypass the queue,
+const PULL_BYTES: u64 = 16 << 20;
+/// The limit is this many times higher for catch-ups that continue an earlier one. They bypass the queue,
 /// because their backlog would grow again while they waited.
-const CONTINUED_PER_DISK: usize = 2 * PULLS_PER_DISK;
+const CONTINUED_FACTOR: usize = 2;
 /// A catch-up counts as a continuation if it is ordered within this time after the replica's last
 /// successful catch-up.
 const CONTINUES_MS: u64 = 10_000;
@@ -37,6 +38,8 @@ pub(super) struct Pulls {
     scans_paused_ms: BTreeMap<ReplicaKey, u64>,
     /// For each replica whose catch-up has failed, the earliest time to log another failure.
     logs_paused_ms: BTreeMap<ReplicaKey, u64>,
+    /// The memory for replies, which the shard's disks divide.
+    bytes_max: Option<u64>,
     last_number: u64,
     last_link: u64,
 }
@@ -110,8 +113,15 @@ impl ReplicaServer {
         self.start_waiting(replica_key.0, now_ms);
     }
 
+    /// Runs only as many new catch-ups as fit into `bytes`, but at least one for each disk.
+    pub fn limit_catch_ups(&mut self, bytes: u64) {
+        self.pulls.bytes_max = Some(bytes);
+    }
+
     /// Starts a disk's waiting catch-ups, oldest first, up to the concurrency limit.
     fn start_waiting(&mut self, disk: DiskId, now_ms: u64) {
+        let affordable = self.pulls.bytes_max.map_or(usize::MAX, |it| (it / PULL_BYTES) as usize);
+        let limit = (affordable / self.disks.len().max(1)).clamp(1, PULLS_PER_DISK);
         loop {
             let of_disk = self.pulls.pulls.iter().filter(|((on, _), _)| *on == disk);
             let (running, waiting): (Vec<_>, Vec<_>) = of_disk.partition(|(_, pull)| pull.runs);
@@ -119,7 +129,7 @@ impl ReplicaServer {
                 (pull.puller.progress().began_ms.is_none(), pull.number, *replica_key)
             });
             let Some((is_new, _, replica_key)) = waiting.min() else { return };
-            if running.len() >= if is_new { PULLS_PER_DISK } else { CONTINUED_PER_DISK } {
+            if running.len() >= if is_new { limit } else { CONTINUED_FACTOR * limit } {
                 return;
             }
             if let Some(pull) = self.pulls.pulls.get_mut(&replica_key) {

@@ -1,8 +1,13 @@
-//! The memory of a node with a large, divided drive (ADR 0099).
+//! The memory of a node with a large, divided drive, or with a backlog (ADR 0099).
 
 use super::divided::{fio, serve, start_on};
 use crate::support::qemu_io;
-use holdfast_tests::{cgroup::Cgroup, loop_device::LoopDevice};
+use holdfast_tests::{
+    cgroup::Cgroup,
+    cluster::{Cluster, Setup, wrapping_key},
+    loop_device::LoopDevice,
+    machine::Machine,
+};
 use std::fs;
 
 #[test]
@@ -44,4 +49,39 @@ fn eight_busy_parts_and_their_recovery_stay_within_a_memory_limit() {
     load(100);
     load(460);
     cluster.stop(0).unwrap();
+}
+
+#[test]
+fn a_slow_replica_exhausts_neither_its_own_node_nor_that_of_the_engines() {
+    let dir = tempfile::tempdir().unwrap();
+    let slow = LoopDevice::with(&dir.path().join("device"), 64 << 30, &["--direct-io=on"]).unwrap();
+    let groups = [(); 3].map(|()| Cgroup::new().unwrap());
+    groups.iter().for_each(|group| group.limit_memory(512 << 20).unwrap());
+    let cluster = Cluster::temporary(Setup::with_defaults());
+    cluster.exchange_disk(2, slow.path().to_owned());
+    cluster.bootstrap(|index| cluster.start_as(index, |node| groups[index].confine(node))).unwrap();
+    let uris: Vec<_> = (0..8).map(|it| serve(&cluster, &format!("v{it}"))).collect();
+    groups[2].limit_io(slow.path(), [None, Some(5_000_000), None, None]).unwrap();
+    fio("--rw=write --bs=1M --iodepth=2 --size=32M --io_size=120M", &uris);
+    groups[2].limit_io(slow.path(), [None; 4]).unwrap();
+    assert!((0..3).all(|node| !cluster.has_ended(node).unwrap()));
+}
+
+#[test]
+fn a_small_node_survives_protected_writes_while_the_target_is_away() {
+    let cluster = Cluster::formed(Setup { nodes: 1, ..Setup::on(Machine::Small) });
+    let root = cluster.root();
+    fs::create_dir(root.join("store")).unwrap();
+    fs::write(root.join("key"), wrapping_key()).unwrap();
+    let add =
+        format!("backup target add vault file://{0}/store --key-file {0}/key", root.display());
+    cluster.run_at(0, &add);
+    let uris = ["db", "wal"].map(|name| {
+        let uri = serve(&cluster, name);
+        cluster.run_at(0, &format!("volume protect {name} --keep 1d"));
+        uri
+    });
+    fs::rename(root.join("store"), root.join("away")).unwrap();
+    fio("--rw=write --bs=1M --size=32M --io_size=300M", &uris);
+    assert!(!cluster.has_ended(0).unwrap());
 }

@@ -9,8 +9,11 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 /// A segment is closed this long after it began. With the feed's interval and the upload, a write is
 /// then in the target within about five seconds.
 const SEGMENT_MS: u64 = 3_500;
-/// A segment is also closed at this size.
-const SEGMENT_BYTES: usize = 32 << 20;
+/// A segment is also closed at the node's free budget divided by this, because each volume has an
+/// open segment and a queued one beyond the budget.
+const SEGMENT_DIVISOR: usize = 8;
+/// The range of that size.
+const SEGMENT_BYTES: (usize, usize) = (2 << 20, 32 << 20);
 /// An idle volume ships an empty segment this often, which shows that nothing was written.
 const IDLE_MS: u64 = 60_000;
 
@@ -70,7 +73,9 @@ pub(super) async fn run(
         };
         let has_records = segment.last_lsn > segment.after_lsn;
         changed_ms = changed_ms.or(Some(now_ms)).filter(|_| has_records);
-        let is_due = segment.data.len() >= SEGMENT_BYTES
+        let free_bytes = shipment.budget.node.available_permits() << 10;
+        let bytes_max = (free_bytes / SEGMENT_DIVISOR).clamp(SEGMENT_BYTES.0, SEGMENT_BYTES.1);
+        let is_due = segment.data.len() >= bytes_max
             || segment.changes.len() >= CHANGES_MAX / 16
             || changed_ms.is_some_and(|since_ms| now_ms >= since_ms + SEGMENT_MS)
             || segment.stopped;

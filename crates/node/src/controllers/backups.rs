@@ -30,6 +30,7 @@ use crate::{
     frontends::restore_gate::GateLink,
     peer::{BackupQuery, TransferReport},
     security::Security,
+    storage::memory::MemoryBudget,
 };
 use holdfast_backup::{Batch, Error, Owner, ShippingBudget};
 use holdfast_meta::{BackupChange, Command, ProposeError, Volume};
@@ -43,15 +44,15 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The number of backups that a node uploads at the same time. Each holds up to 200 MiB.
+/// The number of backups that a node uploads at the same time, if its memory allows.
 const UPLOADS_MAX: usize = 2;
-/// The number of restores and standbys that a node copies in bulk at the same time. Each holds up
-/// to 200 MiB. On-demand fetches for clients are not limited.
+/// The number of restores and standbys that a node copies in bulk at the same time, if its memory
+/// allows. On-demand fetches for clients are not limited.
 const DOWNLOADS_MAX: usize = 4;
 /// The number of drills that a node runs at the same time. Drills do not count against the limit on
 /// restores.
 const DRILLS_MAX: usize = 1;
-/// The memory for changes that wait for an unreachable store, on the node and for one volume.
+/// The most memory for changes that wait for an unreachable store, on the node and for one volume.
 const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);
 /// The first and the longest pause after a transfer has failed.
 const RETRY_FIRST: Duration = Duration::from_millis(250);
@@ -94,14 +95,16 @@ struct Engine {
 
 impl Backups {
     pub(crate) fn new(cluster: Cluster, security: Arc<Security>) -> Self {
+        let memory = MemoryBudget::of_this_process();
+        let shipping_bytes = memory.shipping_bytes().min(SHIPPING_BYTES.0);
         Self {
             targets: Targets::new(cluster.clone(), security),
             cluster,
             registry: Registry::default(),
-            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
+            uploads: Arc::new(Semaphore::new(memory.transfers().min(UPLOADS_MAX))),
+            downloads: Arc::new(Semaphore::new(memory.transfers().min(DOWNLOADS_MAX))),
             drills: Arc::new(Semaphore::new(DRILLS_MAX)),
-            budget: ShippingBudget::new(SHIPPING_BYTES.0, SHIPPING_BYTES.1),
+            budget: ShippingBudget::new(shipping_bytes, SHIPPING_BYTES.1),
             shippers: Arc::default(),
         }
     }

@@ -4,7 +4,7 @@ use crate::{
     Config, NodeError, SHARDS_MAX,
     frontends::client_limits,
     storage::disks::{self, CandidateDisk, DiskInventory},
-    storage::memory::arena_bytes,
+    storage::memory::{MemoryBudget, arena_bytes},
 };
 use holdfast_engine::runtime::{SetProposal, ShardHandle, ShardParts, SpawnError};
 use holdfast_io::BufPool;
@@ -105,6 +105,10 @@ pub(super) async fn start(
         SpawnError::Thread(source) => NodeError::System { what: "cannot start a thread", source },
         SpawnError::Build(error) => error,
     })?;
+    let budget = MemoryBudget::of_this_process();
+    let (engines, bytes) = (budget.for_engines(), budget.catch_up_bytes(count as u64));
+    // The reconciler reports a shard that has stopped.
+    let _ = shards.each(move |shard| async move { shard.limit_memory(engines, bytes) }).await;
     for (disk, error) in failures.try_iter() {
         // Fail a quick start if no disk opened, because it could not serve its volume.
         if config.volume.is_some() && inventory.open_disks().is_empty() {

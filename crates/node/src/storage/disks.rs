@@ -230,6 +230,7 @@ pub(crate) fn open(
     }
     drive.parts.set_underlying_bytes(extent.free_bytes);
     drive.parts.join(&mut disk_store);
+    disk_store.limit_unwritten(budget.unwritten_bytes(drives, parts));
     if let Some(device_bytes) = extent.device_bytes {
         disk_store.enlarge(device_bytes, config.capacity_bytes);
     }
@@ -327,8 +328,8 @@ pub(crate) async fn add_to_shards(
             Err(error) => failure = failure.or(Some(error)),
         }
     }
-    if opened.is_some() && store.unapplied_bytes_max.is_none() {
-        share_memory(shards, inventory, inventory.count_with(&drive) as u64).await;
+    if opened.is_some() {
+        share_memory(shards, store, inventory, inventory.count_with(&drive) as u64).await;
     }
     match (opened, failure) {
         (Some(id), None) => Ok(id),
@@ -341,14 +342,26 @@ pub(crate) async fn add_to_shards(
     }
 }
 
-/// Gives each open disk its share of the memory for unapplied data, on a node with that many `drives`.
-async fn share_memory(shards: &ShardHandle, inventory: &DiskInventory, drives: u64) {
+/// Gives each open disk its share of the memory for records, on a node with that many `drives`.
+async fn share_memory(
+    shards: &ShardHandle,
+    store: &StoreConfig,
+    inventory: &DiskInventory,
+    drives: u64,
+) {
     let budget = MemoryBudget::of_this_process();
     for (drive, _) in inventory.open_disks() {
-        let bytes = budget.unapplied_bytes(drives, drive.parts().len() as u64);
+        let parts = drive.parts().len() as u64;
+        let follows_budget = store.unapplied_bytes_max.is_none();
+        let limit = move |it: &mut DiskStore| {
+            it.limit_unwritten(budget.unwritten_bytes(drives, parts));
+            if follows_budget {
+                it.limit_unapplied(budget.unapplied_bytes(drives, parts));
+            }
+        };
         for part in drive.parts() {
             // The reconciler reports a shard that has stopped.
-            let _ = shards.change_disk(part, move |it| it.limit_unapplied(bytes)).await;
+            let _ = shards.change_disk(part, limit).await;
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Divides the node's memory budget, which is the limit of its cgroup or machine (ADR 0099).
 //!
-//! Each use has a fixed fraction, however many shards, drives and parts divide it. The rest is for the
-//! control plane, and for records that remote replicas have not acknowledged.
+//! Each use has a fixed fraction, however many shards, drives and parts divide it. Requests, windows,
+//! unwritten payload and catch-ups take their buffers from the arenas first.
 
+use holdfast_engine::core::EngineMemory;
 use holdfast_io::limits::{self, MemoryLimit};
 use std::{num::NonZeroUsize, thread::available_parallelism};
 
@@ -10,6 +11,16 @@ const CLIENTS_DIVISOR: u64 = 4;
 const ARENAS_DIVISOR: u64 = 8;
 const UNAPPLIED_DIVISOR: u64 = 8;
 const MAP_CACHES_DIVISOR: u64 = 16;
+const WINDOWS_DIVISOR: u64 = 8;
+const VERSION_CACHES_DIVISOR: u64 = 32;
+const UNWRITTEN_DIVISOR: u64 = 16;
+const CATCH_UPS_DIVISOR: u64 = 8;
+const SHIPPING_DIVISOR: u64 = 8;
+const TRANSFERS_DIVISOR: u64 = 4;
+/// A disk needs this much payload in flight to stay busy.
+const UNWRITTEN_BYTES_MIN: u64 = 4 << 20;
+/// The most that one backup or restore holds.
+const TRANSFER_BYTES: u64 = 200 << 20;
 /// The memory size that is assumed if the system does not report one.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
@@ -46,6 +57,27 @@ impl MemoryBudget {
         self.bytes / CLIENTS_DIVISOR
     }
 
+    /// New shares for the engines. All shards must get clones of the same value.
+    pub(crate) fn for_engines(self) -> EngineMemory {
+        let share = |divisor: u64| (self.bytes / divisor) as usize;
+        EngineMemory::new(share(WINDOWS_DIVISOR), share(VERSION_CACHES_DIVISOR))
+    }
+
+    /// The memory for the catch-ups of each of `shards` shards.
+    pub(crate) fn catch_up_bytes(self, shards: u64) -> u64 {
+        self.bytes / CATCH_UPS_DIVISOR / shards
+    }
+
+    /// The share of protected writes that wait for their upload.
+    pub(crate) fn shipping_bytes(self) -> u64 {
+        self.bytes / SHIPPING_DIVISOR
+    }
+
+    /// The number of backups that may run at once, and also that of restores.
+    pub(crate) fn transfers(self) -> usize {
+        (self.bytes / TRANSFERS_DIVISOR / TRANSFER_BYTES).max(1) as usize
+    }
+
     fn arena_bytes(self, shards: u64, cpus: u64) -> u64 {
         let resident = (cpus * ARENA_BYTES_PER_CPU).clamp(ARENA_BYTES_MAX, 2 * ARENA_BYTES_MAX);
         (resident.min(self.bytes / ARENAS_DIVISOR) / shards).min(ARENA_BYTES_MAX)
@@ -54,6 +86,11 @@ impl MemoryBudget {
     /// The limit of the map cache of each of a drive's `parts`, on a node with that many `drives`.
     pub(crate) fn map_cache_bytes(self, drives: u64, parts: u64) -> u64 {
         self.bytes / MAP_CACHES_DIVISOR / drives / parts
+    }
+
+    /// Like [`Self::map_cache_bytes`], for the payload that is not durable yet.
+    pub(crate) fn unwritten_bytes(self, drives: u64, parts: u64) -> u64 {
+        (self.bytes / UNWRITTEN_DIVISOR / drives / parts).max(UNWRITTEN_BYTES_MIN)
     }
 
     /// Like [`Self::map_cache_bytes`], for the limit on unapplied data, which also bounds recovery.
@@ -89,6 +126,12 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn a_small_node_runs_one_transfer_at_a_time() {
+        let transfers = |mib: u64| MemoryBudget { bytes: mib << 20 }.transfers();
+        assert_eq!([208, 512, 2048, 3200].map(transfers), [1, 1, 2, 4]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod write;
 pub(super) use poll::VersionPoller;
 pub(super) use read::ExpectedVersions;
 
+use super::memory::MemoryClaim;
 use crate::cipher::{Cipher, Encryption, Salt};
 use holdfast_io::{Buf, BufMut, BufPool};
 use holdfast_types::{DISCARD_SLOTS_MAX, StripeId};
@@ -50,6 +51,12 @@ impl EncryptionState {
                     polls: VersionPolls::default(),
                 }))
             }
+        }
+    }
+
+    pub(super) fn share_memory(&mut self, claim: MemoryClaim) {
+        if let Self::Keyed(keyed) = self {
+            keyed.version_cache.memory = claim;
         }
     }
 

@@ -4,17 +4,23 @@
 //! only this engine knows its factors. An attacker therefore cannot choose an old version with the
 //! same hash as the current one. The hashes of adjacent blocks form a cache *line*. The cache is
 //! direct-mapped: each line has one table entry, and evicts the line that is there.
+//! Consecutive lines belong to different *groups* of entries. A group doubles at a collision, as far
+//! as the node's memory allows.
 
-use crate::cipher::VERSION_BYTES;
+use crate::{cipher::VERSION_BYTES, core::memory::MemoryClaim};
 use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX};
 use holdfast_wire::{BlockAuth, Record, RecordOp};
 use std::ops::Range;
 
 const LINE_BLOCKS: u64 = RECORD_BLOCKS_MAX as u64;
-/// The number of table entries. They use 17 MiB of memory and cover 16 GiB of a volume.
-const CACHE_SLOTS: u64 = 1 << 16;
-/// The number of entries that are allocated together, when the first of them is used.
-const GROUP_SLOTS: usize = 256;
+/// There are more groups than lines in the largest request, so those never evict each other.
+const GROUPS: u64 = 256;
+/// The entries that a group gets when it is first used.
+const GROUP_SLOTS_MIN: usize = 4;
+/// Groups of this size use 17 MiB of memory together, and cover 16 GiB of a volume.
+const GROUP_SLOTS_MAX: usize = 256;
+/// The line number of an unused entry.
+const VACANT: u64 = u64::MAX;
 
 /// The hash of a block's version.
 pub(super) type VersionHash = u32;
@@ -45,13 +51,22 @@ impl CacheLine {
 pub(super) struct VersionCache {
     factors: HashKey,
     groups: Vec<Vec<CacheLine>>,
+    /// The number of entries in all groups.
+    slots: usize,
+    pub(super) memory: MemoryClaim,
     /// A wrapping count of discards. Only a discard can restore a hash that a block had before.
     pub(super) discards: u32,
 }
 
 impl VersionCache {
     pub(super) fn new(factors: HashKey) -> Self {
-        Self { factors, groups: vec![Vec::new(); CACHE_SLOTS as usize / GROUP_SLOTS], discards: 0 }
+        Self {
+            factors,
+            groups: vec![Vec::new(); GROUPS as usize],
+            slots: 0,
+            memory: MemoryClaim::default(),
+            discards: 0,
+        }
     }
 
     pub(super) fn hash_of(&self, block_auth: &BlockAuth) -> VersionHash {
@@ -104,6 +119,8 @@ impl VersionCache {
     /// Forgets every version and every pin.
     pub(super) fn clear(&mut self) {
         self.groups.fill(Vec::new());
+        self.slots = 0;
+        self.memory.set(0);
     }
 
     /// Marks cached blocks as holes. It evicts nothing, because a discard may cover the whole
@@ -122,6 +139,7 @@ impl VersionCache {
     /// Pins the lines that cover `range` and returns their blocks, or `None` if one of their table
     /// entries is already pinned.
     pub(super) fn pin(&mut self, range: BlockRange) -> Option<BlockRange> {
+        lines(range).for_each(|number| self.make_room(number));
         if lines(range).any(|number| self.in_slot_of(number).is_some_and(|line| line.pinned)) {
             return None;
         }
@@ -142,17 +160,41 @@ impl VersionCache {
     }
 
     fn in_slot_of(&self, number: u64) -> Option<&CacheLine> {
-        let slot = (number % CACHE_SLOTS) as usize;
-        self.groups[slot / GROUP_SLOTS].get(slot % GROUP_SLOTS)
+        let group = &self.groups[(number % GROUPS) as usize];
+        group.get(slot_of(number, group.len()))
+    }
+
+    /// Grows the group of a line until the line evicts no other, or the group may not grow.
+    #[cold]
+    fn make_room(&mut self, number: u64) {
+        let group = &mut self.groups[(number % GROUPS) as usize];
+        loop {
+            let len = group.len();
+            let fits = group
+                .get(slot_of(number, len))
+                .is_some_and(|line| line.number == number || line.number == VACANT);
+            let may_grow = len == 0 || len < GROUP_SLOTS_MAX && !self.memory.is_excessive();
+            if fits || !may_grow {
+                return;
+            }
+            let grown = (2 * len).max(GROUP_SLOTS_MIN);
+            let old = std::mem::replace(group, vec![CacheLine::new(VACANT); grown]);
+            for line in old.into_iter().filter(|line| line.number != VACANT) {
+                let slot = slot_of(line.number, grown);
+                group[slot] = line;
+            }
+            self.slots += grown - len;
+            self.memory.set(self.slots * size_of::<CacheLine>());
+        }
     }
 
     fn claim(&mut self, number: u64) -> Option<&mut CacheLine> {
-        let slot = (number % CACHE_SLOTS) as usize;
-        let group = &mut self.groups[slot / GROUP_SLOTS];
-        if group.is_empty() {
-            *group = vec![CacheLine::new(u64::MAX); GROUP_SLOTS];
+        if self.in_slot_of(number).is_none_or(|line| line.number != number) {
+            self.make_room(number);
         }
-        let line = &mut group[slot % GROUP_SLOTS];
+        let group = &mut self.groups[(number % GROUPS) as usize];
+        let slot = slot_of(number, group.len());
+        let line = &mut group[slot];
         if line.number != number && !line.pinned {
             *line = CacheLine::new(number);
         }
@@ -160,6 +202,31 @@ impl VersionCache {
     }
 }
 
+/// The entry of a line in a group with `len` entries, which is zero or a power of two.
+fn slot_of(number: u64, len: usize) -> usize {
+    (number / GROUPS) as usize & len.wrapping_sub(1)
+}
+
 fn lines(range: BlockRange) -> Range<u64> {
     range.start.get() / LINE_BLOCKS..range.end().get().div_ceil(LINE_BLOCKS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::EngineMemory;
+
+    #[test]
+    fn a_cache_grows_within_its_share_and_keeps_its_pinned_lines() {
+        for (share_bytes, expected) in [(32 << 20, 65536..65537), (1 << 20, 2048..8192)] {
+            let mut cache = VersionCache::new(HashKey::default());
+            cache.memory = EngineMemory::new(0, share_bytes).version_cache_claim();
+            assert!(cache.pin(BlockRange::new(BlockNo::new(0), 1)).is_some());
+            let blocks = || (0..65536_u32).map(|line| (u64::from(line) * LINE_BLOCKS, line + 2));
+            blocks().for_each(|(block, hash)| cache.set(block, hash));
+            let known = blocks().filter(|(block, hash)| cache.get(*block) == *hash).count();
+            assert!(expected.contains(&known) && known == cache.slots, "{known} lines");
+            assert_eq!(cache.get(0), 2);
+        }
+    }
 }

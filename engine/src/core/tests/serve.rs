@@ -3,7 +3,7 @@
 use super::rig::{PLENTY, TestEngine};
 use crate::core::replicate::COMMIT_NOTICE_AFTER;
 use crate::core::{
-    EngineEvent, MemberId, SESSION_OPS_MAX, STATUS_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
+    EngineEvent, EngineMemory, MemberId, SESSION_OPS_MAX, STATUS_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
 use holdfast_block::{Op, SessionId};
 use holdfast_replica::ReadError;
@@ -344,6 +344,30 @@ fn a_member_that_falls_behind_the_window_is_not_waited_for() {
     }
     assert!(rig.core.log.window().bytes() <= crate::core::WINDOW_BYTES_MAX);
     assert!(rig.core.log.window().len() <= crate::core::WINDOW_RECORDS_MAX);
+}
+
+#[test]
+fn the_windows_of_a_node_share_one_limit() {
+    let memory = EngineMemory::new(40 << 20, 0);
+    let lagging = || {
+        let mut rig = TestEngine::serving(3);
+        rig.core.share_memory(&memory);
+        rig.write(0, 0, 32 << 20, 1);
+        for member in 0..3 {
+            rig.credits(member, PLENTY);
+        }
+        rig.turn();
+        rig.acks([0, 1], 11 + 128);
+        rig.turn();
+        rig
+    };
+    let mut first = lagging();
+    assert_eq!(first.core.log.window().bytes(), 32 << 20);
+    let second = lagging();
+    // The first volume gives way although it has no further write.
+    let (now, boot_ms) = (first.core.time.now.unwrap(), first.core.time.boot_ms);
+    first.core.tick(now, boot_ms + 1);
+    assert!(first.core.log.window().bytes() + second.core.log.window().bytes() <= 40 << 20);
 }
 
 #[test]

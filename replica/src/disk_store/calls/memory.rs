@@ -9,6 +9,11 @@ impl DiskStore {
         self.journal.next_limit = Some(bytes_max);
     }
 
+    /// Withholds credits while this much payload is not durable yet.
+    pub fn limit_unwritten(&mut self, bytes_max: u64) {
+        self.journal.wal_queue.unwritten.bytes_max = bytes_max;
+    }
+
     /// Whether the log holds more than this store would admit, and so was written under a higher limit.
     pub(crate) fn exceeds_unapplied_limit(&self) -> bool {
         self.replicas.totals().settled > self.journal.limits().admitted_max()

@@ -129,7 +129,8 @@ impl Journal {
         while let Some((entry, pending)) = self.wal_queue.pop_durable(durable) {
             let above_cut = entry > upto;
             match pending {
-                PendingWalEntry::Record { replica_no, lsn, committed } => {
+                PendingWalEntry::Record { replica_no, lsn, committed, payload_bytes } => {
+                    self.wal_queue.unwritten.release(payload_bytes);
                     replicas.commit_durable(replica_no, committed, above_cut);
                     replicas.record_durable(replica_no, lsn, entry);
                 }

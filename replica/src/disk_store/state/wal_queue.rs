@@ -5,7 +5,10 @@
 
 use crate::disk_store::{
     meta::EntryMeta,
-    state::{control_op::ControlOp, replica::ReplicaNo, replicas::ReplicaTable},
+    state::{
+        control_op::ControlOp, replica::ReplicaNo, replicas::ReplicaTable,
+        unwritten::UnwrittenPayload,
+    },
 };
 use holdfast_io::{Buf, IoQueue};
 use holdfast_types::Lsn;
@@ -20,6 +23,7 @@ pub(crate) enum OutboxItem {
         replica_no: ReplicaNo,
         lsn: Lsn,
         charge: u64,
+        payload_bytes: u32,
     },
     Control(ControlOp),
 }
@@ -31,6 +35,7 @@ pub(crate) enum PendingWalEntry {
         replica_no: ReplicaNo,
         lsn: Lsn,
         committed: Lsn,
+        payload_bytes: u32,
     },
     /// A carried-forward copy of a durable record. It replaces the original entry `of`.
     Carried {
@@ -64,6 +69,7 @@ pub(crate) struct WalQueue {
     pub(crate) outbox: VecDeque<OutboxItem>,
     /// The entries that are appended to the WAL but not yet durable.
     pub(crate) pending: VecDeque<(EntryId, PendingWalEntry)>,
+    pub(crate) unwritten: UnwrittenPayload,
     locations: Vec<EntryLocation>,
     framed_upto: EntryId,
     /// Number of records and control entries logged since the last apply pass cut the WAL.
@@ -193,6 +199,7 @@ impl WalQueue {
     /// operations in order, so that they can be rejected.
     #[must_use]
     pub(crate) fn abandon(&mut self) -> Vec<ControlOp> {
+        self.unwritten.clear();
         let mut controls = Vec::new();
         for (_, pending) in self.pending.drain(..) {
             if let PendingWalEntry::Control(control) = pending {

@@ -46,3 +46,23 @@ fn a_lower_limit_starts_a_pass() {
     rig.turn();
     assert!(!rig.disk_store.apply_pass.is_idle());
 }
+
+#[test]
+fn unwritten_payload_withholds_the_credits_of_its_own_volume() {
+    let other = StripeId::from_u128(6);
+    // The first writes go to fresh slots, and the second ones through the log.
+    for start in [0, 1] {
+        let options = DiskStoreOptions::new(u64::MAX, 0, MIB);
+        let mut rig = TestStore::with_log(1, 128 * MIB, 192, options);
+        rig.disk_store.limit_unwritten(4 * MIB);
+        rig.create(other, 64);
+        let mut writer = Writer::create(&mut rig, VOLUME, 64);
+        for nth in 0..32 {
+            writer.write(&mut rig, start, 32, nth);
+        }
+        assert_eq!(rig.disk_store.credits_of(VOLUME).wal_bytes, 0);
+        assert!(rig.disk_store.credits_of(other).wal_bytes >= MIB);
+        writer.commit_all(&mut rig);
+        assert_eq!(rig.disk_store.credits_of(VOLUME).wal_bytes, 4 * MIB);
+    }
+}

@@ -85,6 +85,11 @@ impl Appender<'_> {
     /// free slots for the whole append, including fresh slots.
     fn take_record(&mut self, replica_no: ReplicaNo, record: Record, plenty: bool) {
         let lsn = record.lsn;
+        let payload_bytes = match &record.op {
+            RecordOp::Write { data, .. } => data.len() as u32,
+            _ => 0,
+        };
+        self.journal.wal_queue.unwritten.add(payload_bytes);
         let op = match record.op {
             RecordOp::Write { range, data, crcs } if plenty => {
                 self.journal.fresh.route_write(self.storage, replica_no, lsn, range, data, crcs)
@@ -99,7 +104,7 @@ impl Appender<'_> {
         };
         let record = LogRecord { epoch: record.epoch, op, logged: None };
         let charge = self.replicas.push(replica_no, lsn, record, self.storage);
-        self.journal.wal_queue.send(OutboxItem::Record { replica_no, lsn, charge });
+        self.journal.wal_queue.send(OutboxItem::Record { replica_no, lsn, charge, payload_bytes });
         self.clock.note_activity();
     }
 }

@@ -59,14 +59,28 @@ impl CreditCalculator<'_> {
         !self.health.is_dead() && !self.health.full.is_starved(self.replicas.totals().unapplied)
     }
 
-    /// Returns the credits of one volume. Several engines may spend theirs concurrently, so the WAL
+    /// Returns the credits of one volume, within the memory for unwritten payload. A volume that has
+    /// none may always send a few records, so that the others cannot starve it.
+    pub(crate) fn credits_of_volume(&self, replica_no: ReplicaNo) -> Credits {
+        let mut credits = self.log_credits_of(replica_no);
+        let free_bytes = self.journal.wal_queue.unwritten.free_bytes();
+        if free_bytes < credits.wal_bytes {
+            let is_written =
+                self.replicas.get(replica_no).is_some_and(|it| it.log.durable() >= it.log.last());
+            let least = if is_written { PART_WAL_BYTES_MIN } else { 0 };
+            credits.wal_bytes = credits.wal_bytes.min(free_bytes.max(least));
+        }
+        credits
+    }
+
+    /// Returns a volume's part of the log. Several engines may spend theirs concurrently, so the WAL
     /// bytes are divided among the volumes with unapplied records.
     ///
     /// Unsettled or held records can remain indefinitely if their engine stalls. A volume may
     /// therefore have only as much of them as remains free for all volumes. One stalled volume
     /// takes at most half of the limit and two take a third each, so some is always left. Settled
     /// records are applied soon and do not count.
-    pub(crate) fn credits_of_volume(&self, replica_no: ReplicaNo) -> Credits {
+    fn log_credits_of(&self, replica_no: ReplicaNo) -> Credits {
         let mut credits = self.credits_now();
         let is_active =
             self.replicas.get(replica_no).is_some_and(|replica| replica.totals.unapplied > 0);
@@ -91,7 +105,7 @@ impl CreditCalculator<'_> {
             .filter_map(|replica_no| Some((*replica_no, self.replicas.get(*replica_no)?)));
         let in_the_way = held.filter(|(replica_no, replica)| {
             replica.log.held().is_some_and(|held| held < replica.log.settled())
-                && self.credits_of_volume(*replica_no).wal_bytes < least
+                && self.log_credits_of(*replica_no).wal_bytes < least
         });
         in_the_way.map(|(_, replica)| replica.volume).collect()
     }

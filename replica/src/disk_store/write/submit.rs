@@ -40,7 +40,7 @@ impl WalSubmitter<'_> {
                     self.journal.wal_queue.wait = Some(OutboxWait::Paced);
                     return;
                 }
-                OutboxItem::Record { replica_no, lsn, charge } => {
+                OutboxItem::Record { replica_no, lsn, charge, .. } => {
                     room = room.saturating_sub(*charge);
                     let (replica_no, lsn) = (*replica_no, *lsn);
                     self.log_record(replica_no, lsn)
@@ -75,15 +75,15 @@ impl WalSubmitter<'_> {
             self.replicas.left_outbox(*charge);
         }
         match (sent, entry) {
-            (OutboxItem::Record { replica_no, lsn, .. }, Some(entry)) => {
+            (OutboxItem::Record { replica_no, lsn, payload_bytes, .. }, Some(entry)) => {
                 let committed = self
                     .replicas
                     .get(replica_no)
                     .map_or(Lsn::ZERO, |replica| replica.log.settled());
-                self.journal
-                    .wal_queue
-                    .pending
-                    .push_back((entry, PendingWalEntry::Record { replica_no, lsn, committed }));
+                self.journal.wal_queue.pending.push_back((
+                    entry,
+                    PendingWalEntry::Record { replica_no, lsn, committed, payload_bytes },
+                ));
             }
             (OutboxItem::Control(control), Some(entry)) => {
                 control.logged(entry, self.replicas, self.space);
@@ -93,7 +93,9 @@ impl WalSubmitter<'_> {
                     .push_back((entry, PendingWalEntry::Control(control)));
             }
             // The record or its replica was removed before the record reached the WAL.
-            (OutboxItem::Record { .. }, None) => {}
+            (OutboxItem::Record { payload_bytes, .. }, None) => {
+                self.journal.wal_queue.unwritten.release(payload_bytes);
+            }
             (OutboxItem::Control(control), None) => {
                 self.out.emit(control.superseded_reply(self.replicas, self.health));
             }

@@ -389,3 +389,19 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
     assert_eq!(ended.count(), PULLS_PER_DISK);
     assert_eq!(rig.server.pulls().len(), 2);
 }
+
+#[test]
+fn little_memory_allows_one_catch_up_at_a_time() {
+    let mut rig = TestNode::new();
+    rig.server.limit_catch_ups(1 << 20);
+    for number in 0..2_u64 {
+        let volume = StripeId::from_u128(50 + u128::from(number));
+        rig.create(volume);
+        let conn = ConnId(number);
+        rig.server.open_stream(conn, volume, replica(volume), A, &rig.disk_store).unwrap();
+        rig.send(number, ToReplica::Fence(Fence { volume, ..fence(5, A) }, StreamSession(1)));
+        let _ = rig.replies();
+        rig.send(number, ToReplica::CatchUp(catch_up(1, 5, 0, &[COMPLETE])));
+        assert_eq!(rig.replies().len(), usize::from(number == 0));
+    }
+}

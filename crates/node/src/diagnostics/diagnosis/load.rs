@@ -52,7 +52,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         .remedy(
             "Clients write faster than the disks apply their logs. A larger log absorbs longer \
                  bursts (`--wal-segments`, `--unapplied-mib`). A sustained load needs faster or \
-                 more disks.",
+                 more disks. A node with little memory also limits the writes that queue for its log.",
         );
         report.add_for(volume, draft);
     }
