@@ -11,6 +11,7 @@ mod drive;
 pub mod inspect;
 pub mod inventory;
 mod lease;
+mod memory;
 mod server;
 mod store;
 
@@ -24,6 +25,7 @@ pub use disk_store::{
 };
 pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};
+pub use memory::{MemoryClaim, MemoryShare};
 pub use server::{ConnId, PullId, PullReport, ReplicaServer, ServerOutput};
 pub use store::{
     Deletion, FsckOptions, FsckReport, Inconsistency, PhysSlot, REPLICAS_PER_DISK_MAX, StoreError,

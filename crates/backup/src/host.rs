@@ -1,5 +1,6 @@
 //! The clock, randomness and threads, and two helpers that are built on them.
 
+use crate::TransferMemory;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
@@ -23,6 +24,10 @@ pub trait Host: Send + Sync {
     /// [`Self::cluster_ms`] without its recent steps.
     fn steady_ms(&self) -> u64 {
         self.cluster_ms()
+    }
+    /// The memory for each backup or restore.
+    fn transfer_memory(&self) -> TransferMemory {
+        TransferMemory::AMPLE
     }
     /// Completes after `time`.
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;

@@ -24,10 +24,8 @@ use std::{
 };
 
 const SLOT_BLOCKS: u64 = SLOT / BLOCK;
-/// The number of slots that are downloaded as one *unit*, which equals the size of a pack.
-const UNIT_SLOTS: usize = 512;
 /// The number of units that are downloaded concurrently.
-const UNITS_MAX: usize = 3;
+pub(crate) const UNITS_MAX: usize = 3;
 /// The number of a unit's pieces that are decoded or written concurrently.
 pub(crate) const PIECES_MAX: usize = 4;
 
@@ -236,8 +234,9 @@ impl Image {
         &'a self,
         leaves: BoxStream<'a, Result<Vec<u64>>>,
     ) -> BoxStream<'a, Result<Fetched>> {
-        let units = |slots: Vec<u64>| {
-            let units: Vec<_> = slots.chunks(UNIT_SLOTS).map(|unit| Ok(unit.to_vec())).collect();
+        let unit_slots = self.repository.target.host.transfer_memory().unit_slots();
+        let units = move |slots: Vec<u64>| {
+            let units: Vec<_> = slots.chunks(unit_slots).map(|unit| Ok(unit.to_vec())).collect();
             stream::iter(units)
         };
         let fetch = move |unit: Vec<u64>| async move { self.fetch(&unit, true).await };

@@ -14,8 +14,6 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 const SLOT_BLOCKS: u64 = SLOT / BLOCK;
 /// The number of log objects that are read concurrently.
 const GETS_MAX: usize = 32;
-/// The memory for reading ahead, which all log objects share.
-const READ_AHEAD_BYTES: u64 = 128 << 20;
 /// A read continues across up to this many unneeded frames, to save a request.
 const GAP_FRAMES_MAX: u64 = 4;
 
@@ -211,7 +209,8 @@ impl Overlay {
         {
             return Ok(bytes.slice((start - first) as usize..(end - first) as usize));
         }
-        let budget = READ_AHEAD_BYTES / self.objects.len() as u64;
+        let budget =
+            repository.target.host.transfer_memory().read_ahead_bytes() / self.objects.len() as u64;
         let ahead = if sequential {
             (start + budget).min(object.byte_range(0..object.frames()).end)
         } else {

@@ -14,8 +14,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use std::ops::Range;
 
-/// A pack is uploaded when it has reached this size, which makes 32 requests for each GiB.
-const PACK_BYTES: usize = 32 << 20;
 /// The limit on the plaintext of a frame of data.
 pub(crate) const PLAIN_BYTES_MAX: usize = crate::SLOT as usize;
 /// Allows for zstd's worst-case expansion and for the authentication tag.
@@ -145,8 +143,8 @@ impl Pack {
         references
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= PACK_BYTES
+    pub(crate) fn is_full(&self, bytes_max: usize) -> bool {
+        self.bytes >= bytes_max
     }
 
     /// Returns this pack unless it is empty, and starts the next.

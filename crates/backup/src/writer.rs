@@ -37,10 +37,6 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// The number of pieces, of up to 4 MiB each, that are read and sealed concurrently.
-const PIECES_MAX: usize = 6;
-/// The number of packs that are uploaded concurrently.
-const UPLOADS_MAX: usize = 3;
 /// The number of attempts to upload a pack before the backup falls back to its last checkpoint.
 const UPLOAD_ATTEMPTS: u32 = 4;
 /// The delay before the first checkpoint. The interval doubles up to the maximum, because each
@@ -244,7 +240,7 @@ impl Job<'_> {
         let trees = [&trees[0], &trees[usize::from(start != parent)]];
         let mut builder = TreeBuilder::new(repository, writer, trees[0]).await?;
         let sealed = plan::pieces(self, trees).map_ok(|piece| self.seal(piece));
-        let mut sealed = sealed.try_buffered(PIECES_MAX).boxed();
+        let mut sealed = sealed.try_buffered(host.transfer_memory().sealed_pieces()).boxed();
         let (mut interval_ms, mut checkpoint_ms) = (CHECKPOINT_FIRST_MS, host.monotonic_ms());
         let uploads = &uploads;
         // Ignore a closed channel. The uploader only stops early with an error, which ends this
@@ -298,7 +294,8 @@ impl Job<'_> {
                 Upload::Checkpoint(contents, next_slot) => Ok(Some((contents, next_slot))),
             }
         });
-        let mut uploaded = uploaded.buffered(UPLOADS_MAX).boxed();
+        let memory = self.repository.target.host.transfer_memory();
+        let mut uploaded = uploaded.buffered(memory.uploads()).boxed();
         while let Some(step) = uploaded.try_next().await? {
             let Some((contents, next_slot)) = step else { continue };
             let updated_ms = Now::of(&*self.repository.target.host).latest_ms;

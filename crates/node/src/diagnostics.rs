@@ -93,6 +93,9 @@ impl Diagnostics {
                 report.connection_limit = self.connections.exhausted();
                 DiagnosticsResponse::Probe(report)
             }
+            DiagnosticsQuery::ShortOfMemory => {
+                DiagnosticsResponse::ShortOfMemory(Box::pin(probe::short_of_memory(cluster)).await?)
+            }
             DiagnosticsQuery::MapCaches => {
                 DiagnosticsResponse::MapCaches(probe::map_caches(cluster).await?)
             }

@@ -1,9 +1,9 @@
 //! The engine's view of the log: its last LSN, commit LSN, epoch history and volume size. Only the
 //! records in the window are held in memory.
 
-use super::memory::MemoryClaim;
 use super::window::{LogWindow, payload_bytes};
 use super::{CommandBuffer, EngineCommand, epoch_history::EpochHistory, size::SizeTracker};
+use holdfast_replica::MemoryClaim;
 use holdfast_types::{Epoch, Lsn};
 use holdfast_wire::{Promise, Record, RecordOp, snapshot::SnapshotOp};
 

@@ -8,6 +8,7 @@
 //! [positions](StripePlace::position), summed over the stripes (ADR 0098).
 
 use super::{EncryptionState, EngineCore};
+use holdfast_replica::{MemoryClaim, MemoryShare};
 use holdfast_types::{
     BLOCK_BYTES, BlockNo, BlockRange, Lsn, StripePlace,
     mutant::{Mutant, active},
@@ -24,6 +25,9 @@ use std::{
 const WAKE_BYTES: usize = 4 << 20;
 /// The buffer is dropped when it exceeds this size, which is twice the largest commit.
 const BYTES_MAX: usize = 128 << 20;
+/// A buffer may exceed its part of the node's memory for this long. A loss costs a new base backup, so
+/// one large commit or a briefly delayed reader must not cause it.
+const EXCESS_MS: u64 = 250;
 /// The overhead charged for each change, which limits the buffer to half a million discards.
 const CHANGE_BYTES: usize = 256;
 
@@ -82,6 +86,8 @@ struct Buffer {
     running: usize,
     drained_ms: Option<u64>,
     reader: Option<Waker>,
+    memory: MemoryClaim,
+    excessive_since_ms: Option<u64>,
 }
 
 /// One engine's end of a [`CommitTap`].
@@ -90,13 +96,14 @@ pub(super) struct TapWriter {
     buffer: Weak<Mutex<Buffer>>,
     /// The last LSN and the time of each turn whose records are not all committed.
     turns: VecDeque<(Lsn, u64)>,
+    pub(super) memory: MemoryShare,
 }
 
 impl CommitTap {
     /// Removes and returns what has been committed.
     #[must_use]
     pub fn take(&self) -> Commits {
-        self.0.lock().commits.take()
+        self.0.lock().take()
     }
 
     /// Returns the time at which the engines stopped cleanly, with a valid lease and all records
@@ -110,7 +117,7 @@ impl CommitTap {
     /// Returns `Ready` when the buffer should be emptied without delay.
     pub fn poll_filling(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut buffer = self.0.lock();
-        if buffer.commits.bytes() >= WAKE_BYTES {
+        if buffer.commits.bytes() >= WAKE_BYTES || buffer.excessive_since_ms.is_some() {
             return Poll::Ready(());
         }
         buffer.reader = Some(cx.waker().clone());
@@ -123,6 +130,25 @@ fn plus(lsn: Lsn, positions: u64) -> Lsn {
 }
 
 impl Buffer {
+    fn take(&mut self) -> Commits {
+        self.memory.set(0);
+        self.excessive_since_ms = None;
+        self.commits.take()
+    }
+
+    /// Wakes the reader if the node needs this buffer's memory, and drops the contents if that does
+    /// not help.
+    fn keep_within_share(&mut self, now_ms: u64) {
+        self.memory.set(self.commits.bytes());
+        if !self.memory.is_excessive() {
+            self.excessive_since_ms = None;
+        } else if now_ms >= *self.excessive_since_ms.get_or_insert(now_ms) + EXCESS_MS {
+            self.take();
+        } else if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+
     fn push(
         &mut self,
         stripe: StripePlace,
@@ -182,6 +208,7 @@ impl EngineCore {
     pub fn start_tap(&mut self, tap: &CommitTap, unchanged: bool) {
         let (stripe, mut buffer) = (self.volume.id.place(), tap.0.lock());
         buffer.running += 1;
+        buffer.memory = self.tap.memory.claim();
         let (commits, reached) = (&mut buffer.commits, stripe.position(self.log.commit()));
         commits.last = plus(commits.last, reached);
         commits.blocks = commits.blocks.max(self.log.size().committed());
@@ -190,13 +217,14 @@ impl EngineCore {
             Some(before) => commits.after = plus(commits.after, stripe.position(before)),
             None => drop(commits.take()),
         }
-        self.tap = TapWriter { buffer: Arc::downgrade(&tap.0), turns: VecDeque::new() };
+        self.tap.buffer = Arc::downgrade(&tap.0);
+        self.tap.turns.clear();
         self.tap_sequenced();
     }
 
     /// Notes the time of the records that this turn has sequenced.
     pub(super) fn tap_sequenced(&mut self) {
-        let (TapWriter { buffer, turns }, last) = (&mut self.tap, self.log.last());
+        let (TapWriter { buffer, turns, .. }, last) = (&mut self.tap, self.log.last());
         if buffer.strong_count() > 0 && turns.back().is_none_or(|(noted, _)| *noted < last) {
             turns.push_back((last, self.time.boot_ms));
         }
@@ -211,6 +239,7 @@ impl EngineCore {
             let boot_ms = turns.front().map_or(self.time.boot_ms, |(_, at_ms)| *at_ms);
             buffer.push(self.volume.id.place(), record, &mut self.encryption, boot_ms);
         }
+        buffer.keep_within_share(self.time.boot_ms);
     }
 
     /// Notes that the engine is about to release its leases with nothing in flight.

@@ -171,6 +171,14 @@ impl Shard {
         members.filter_map(|member| Some(core.member(no, member)?.disk)).collect()
     }
 
+    /// Lists the disks that withhold credits for lack of memory, although their logs have space.
+    #[must_use]
+    pub fn disks_short_of_memory(&self) -> Vec<DiskId> {
+        let core = self.inner.core.borrow();
+        let short = core.disk_stores().filter(|(_, it)| it.is_short_of_memory());
+        short.map(|(_, it)| it.disk_id()).collect()
+    }
+
     /// Lists the engines at which a client request has waited for `at_least`, with that wait.
     #[must_use]
     pub fn long_waits(&self, at_least: Duration) -> Vec<(StripeId, Duration)> {

@@ -26,7 +26,13 @@ impl ReplicaServer {
         disk_store: &DiskStore,
     ) -> Result<(), Refusal> {
         self.may_open(volume, replica, disk_store)?;
-        let stream = InboundStream::new(volume, replica, disk_store.disk_id(), from);
+        let stream = InboundStream::new(
+            volume,
+            replica,
+            disk_store.disk_id(),
+            from,
+            self.read_memory.claim(),
+        );
         self.add(conn, AcceptedConn::Stream(Box::new(stream)));
         Ok(())
     }

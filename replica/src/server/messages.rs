@@ -232,11 +232,14 @@ impl ReplicaServer {
                 return;
             };
             let bytes = range.bytes();
-            if stream.read_bytes > 0 && stream.read_bytes + bytes > READ_BYTES_MAX {
+            let is_full =
+                stream.read_bytes + bytes > READ_BYTES_MAX || stream.read_memory.is_excessive();
+            if stream.read_bytes > 0 && is_full {
                 return;
             }
             stream.reads.pop_front();
             stream.read_bytes += bytes;
+            stream.read_memory.set(stream.read_bytes as usize);
             let (volume, epoch) = (stream.volume, stream.epoch);
             let call =
                 self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
@@ -270,6 +273,7 @@ impl ReplicaServer {
         let is_awaited = self.take_pending(conn, RequestKey::Read(tag), call);
         let Some(stream) = self.stream(conn) else { return };
         stream.read_bytes -= bytes;
+        stream.read_memory.set(stream.read_bytes as usize);
         if is_awaited {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::ReadDone { tag, result });

@@ -40,6 +40,7 @@ use self::{
     source::SourceConn,
     stream::InboundStream,
 };
+use crate::MemoryShare;
 use crate::catchup::CatchUpProgress;
 use crate::disk_store::{DiskStore, Event};
 use crate::lease::SharedGranter;
@@ -122,6 +123,7 @@ pub struct ReplicaServer {
     disks: IdMap<DiskId, DiskCredits>,
     calls: PendingCalls,
     pulls: Pulls,
+    read_memory: MemoryShare,
     /// Fencing outputs, which are delivered before everything in `out`.
     fenced: Vec<ServerOutput>,
     out: Vec<ServerOutput>,
@@ -163,11 +165,17 @@ impl ReplicaServer {
             disks: IdMap::default(),
             calls: PendingCalls::default(),
             pulls: Pulls::default(),
+            read_memory: MemoryShare::default(),
             fenced: Vec::new(),
             out: Vec::new(),
             spare: Vec::new(),
             listed: Vec::new(),
         }
+    }
+
+    /// Counts the reads of the streams that open from now on against `share`.
+    pub fn limit_reads(&mut self, share: MemoryShare) {
+        self.read_memory = share;
     }
 
     /// Registers a newly opened disk. Call this before answering any renewal and before any other

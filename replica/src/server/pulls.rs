@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 /// Maximum number of concurrent catch-ups per disk. The others wait in order. Each holds up to four
 /// 4 MiB replies in memory, and a few are enough to saturate a disk.
 pub(super) const PULLS_PER_DISK: usize = 4;
+/// Even with little memory, a short catch-up does not wait for the end of one long rebuild.
+const PULLS_PER_DISK_MIN: usize = 2;
 const PULL_BYTES: u64 = 16 << 20;
 /// The limit is this many times higher for catch-ups that continue an earlier one. They bypass the queue,
 /// because their backlog would grow again while they waited.
@@ -113,7 +115,7 @@ impl ReplicaServer {
         self.start_waiting(replica_key.0, now_ms);
     }
 
-    /// Runs only as many new catch-ups as fit into `bytes`, but at least one for each disk.
+    /// Runs only as many new catch-ups as fit into `bytes`, but at least two for each disk.
     pub fn limit_catch_ups(&mut self, bytes: u64) {
         self.pulls.bytes_max = Some(bytes);
     }
@@ -121,7 +123,8 @@ impl ReplicaServer {
     /// Starts a disk's waiting catch-ups, oldest first, up to the concurrency limit.
     fn start_waiting(&mut self, disk: DiskId, now_ms: u64) {
         let affordable = self.pulls.bytes_max.map_or(usize::MAX, |it| (it / PULL_BYTES) as usize);
-        let limit = (affordable / self.disks.len().max(1)).clamp(1, PULLS_PER_DISK);
+        let limit =
+            (affordable / self.disks.len().max(1)).clamp(PULLS_PER_DISK_MIN, PULLS_PER_DISK);
         loop {
             let of_disk = self.pulls.pulls.iter().filter(|((on, _), _)| *on == disk);
             let (running, waiting): (Vec<_>, Vec<_>) = of_disk.partition(|(_, pull)| pull.runs);

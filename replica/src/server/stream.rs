@@ -1,6 +1,7 @@
 //! The state of one replication stream from a remote engine to a local replica.
 
 use super::credits::StreamCredits;
+use crate::MemoryClaim;
 use crate::disk_store::Tag;
 use holdfast_types::{BlockRange, DiskId, Epoch, Generation, Lsn, NodeId, ReplicaId, StripeId};
 use holdfast_wire::{StreamSession, StreamTag};
@@ -72,11 +73,18 @@ pub(super) struct InboundStream {
     pub(super) reads: VecDeque<WaitingRead>,
     /// Bytes of reads in progress in the disk store.
     pub(super) read_bytes: u64,
+    pub(super) read_memory: MemoryClaim,
     pub(super) balance: StreamCredits,
 }
 
 impl InboundStream {
-    pub(super) fn new(volume: StripeId, replica: ReplicaId, disk: DiskId, from: NodeId) -> Self {
+    pub(super) fn new(
+        volume: StripeId,
+        replica: ReplicaId,
+        disk: DiskId,
+        from: NodeId,
+        read_memory: MemoryClaim,
+    ) -> Self {
         Self {
             volume,
             replica,
@@ -91,6 +99,7 @@ impl InboundStream {
             asked: HashMap::new(),
             reads: VecDeque::new(),
             read_bytes: 0,
+            read_memory,
             balance: StreamCredits::default(),
         }
     }

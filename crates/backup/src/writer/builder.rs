@@ -15,6 +15,7 @@ pub(super) struct TreeBuilder<'a> {
     key: Key,
     cipher: Cipher,
     pack: Pack,
+    pack_bytes: usize,
     contents: Contents,
     top: Node,
     /// The current branch and its index.
@@ -33,6 +34,7 @@ impl<'a> TreeBuilder<'a> {
             key: repository.target.key.clone(),
             cipher: repository.pack_cipher(writer.attempt),
             pack: Pack::new(PackId { attempt: writer.attempt, number: 0 }),
+            pack_bytes: repository.target.host.transfer_memory().pack_bytes(),
             contents: writer.contents,
             top: Node::clone(&*old.node(TOP, 0).await?),
             branch: None,
@@ -84,7 +86,7 @@ impl<'a> TreeBuilder<'a> {
 
     /// Returns the current pack if it is full, or with `force` if it is not empty.
     pub(super) fn take_pack(&mut self, force: bool) -> Option<Pack> {
-        if force || self.pack.is_full() { self.pack.take() } else { None }
+        if force || self.pack.is_full(self.pack_bytes) { self.pack.take() } else { None }
     }
 
     fn store_branch(&mut self, index: u64, branch: &Node) {

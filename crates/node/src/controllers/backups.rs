@@ -44,14 +44,6 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The number of backups that a node uploads at the same time, if its memory allows.
-const UPLOADS_MAX: usize = 2;
-/// The number of restores and standbys that a node copies in bulk at the same time, if its memory
-/// allows. On-demand fetches for clients are not limited.
-const DOWNLOADS_MAX: usize = 4;
-/// The number of drills that a node runs at the same time. Drills do not count against the limit on
-/// restores.
-const DRILLS_MAX: usize = 1;
 /// The most memory for changes that wait for an unreachable store, on the node and for one volume.
 const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);
 /// The first and the longest pause after a transfer has failed.
@@ -101,9 +93,9 @@ impl Backups {
             targets: Targets::new(cluster.clone(), security),
             cluster,
             registry: Registry::default(),
-            uploads: Arc::new(Semaphore::new(memory.transfers().min(UPLOADS_MAX))),
-            downloads: Arc::new(Semaphore::new(memory.transfers().min(DOWNLOADS_MAX))),
-            drills: Arc::new(Semaphore::new(DRILLS_MAX)),
+            uploads: Arc::new(Semaphore::new(memory.transfers().uploads)),
+            downloads: Arc::new(Semaphore::new(memory.transfers().downloads)),
+            drills: Arc::new(Semaphore::new(memory.transfers().drills)),
             budget: ShippingBudget::new(shipping_bytes, SHIPPING_BYTES.1),
             shippers: Arc::default(),
         }

@@ -12,7 +12,10 @@ use crate::{
 use futures_util::future::join_all;
 use holdfast_engine::runtime::{IoTotals, MemberStatus, Shard, ShardGone, VolumeStatus};
 use holdfast_types::{DriveId, NodeId, StripeId, VolumeId};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 use tokio::time::sleep;
 
 /// The length of a probe.
@@ -89,6 +92,20 @@ pub(super) async fn map_caches(cluster: &Cluster) -> Result<Vec<MapCacheSample>,
         })
     });
     Ok(samples.collect())
+}
+
+/// Lists the drives with a part that lacks memory for unwritten payload during a third of one window.
+pub(super) async fn short_of_memory(cluster: &Cluster) -> Result<Vec<DriveId>, ShardGone> {
+    let (start, mut observations, mut counts) = (Instant::now(), 0_u32, BTreeMap::<_, u32>::new());
+    while start.elapsed() < WINDOW {
+        for disk in cluster.shard.gather(Shard::disks_short_of_memory).await? {
+            *counts.entry(disk).or_default() += 1;
+        }
+        observations += 1;
+        sleep(OBSERVATION_PAUSE).await;
+    }
+    counts.retain(|_, count| 3 * *count >= observations);
+    Ok(counts.into_keys().map(|disk| disk.drive()).collect())
 }
 
 /// See [`ProbeReport::shard`].

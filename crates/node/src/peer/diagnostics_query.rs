@@ -42,6 +42,8 @@ pub(crate) enum DiagnosticsQuery {
     CurrentSet(StripeId),
     /// Probes the paths to these nodes now, and lists the nodes that do not answer.
     TestPaths(Vec<NodeId>),
+    /// Lists the disks that lack memory for unwritten payload, over the time that a probe takes.
+    ShortOfMemory,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -71,6 +73,7 @@ pub(crate) enum DiagnosticsResponse {
     /// Absent if the node lags too, or if the volume is gone.
     CurrentSet(Option<super::CurrentSet>),
     TestPaths(Vec<NodeId>),
+    ShortOfMemory(Vec<DriveId>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

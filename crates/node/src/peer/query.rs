@@ -127,6 +127,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::LongWaits
                 | DiagnosticsQuery::CurrentSet(_)
                 | DiagnosticsQuery::TestPaths(_)
+                | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,

@@ -17,8 +17,9 @@ pub(crate) use probe::{await_answer, touch};
 
 use self::prepare::PreparedDisk;
 use crate::{
-    DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout, storage::disk_format,
-    storage::memory::MemoryBudget,
+    DiskConfig, LogDisk, NodeError, StoreConfig, WalLayout,
+    storage::disk_format,
+    storage::memory::{MemoryBudget, tracking_share},
 };
 use holdfast_engine::runtime::{DiskChangeError, DiskParts, ShardHandle};
 use holdfast_io::{BackendChoice, BootClock, BufPool, Clock as _, Disk, fault};
@@ -230,6 +231,7 @@ pub(crate) fn open(
     }
     drive.parts.set_underlying_bytes(extent.free_bytes);
     drive.parts.join(&mut disk_store);
+    disk_store.limit_tracking(tracking_share());
     disk_store.limit_unwritten(budget.unwritten_bytes(drives, parts));
     if let Some(device_bytes) = extent.device_bytes {
         disk_store.enlarge(device_bytes, config.capacity_bytes);

@@ -1,26 +1,57 @@
 //! Divides the node's memory budget, which is the limit of its cgroup or machine (ADR 0099).
 //!
 //! Each use has a fixed fraction, however many shards, drives and parts divide it. Requests, windows,
-//! unwritten payload and catch-ups take their buffers from the arenas first.
+//! unwritten payload and catch-ups take their buffers from the arenas first. That memory is thus
+//! counted twice, which leaves room for the control plane.
 
+use holdfast_backup::TransferMemory;
 use holdfast_engine::core::EngineMemory;
 use holdfast_io::limits::{self, MemoryLimit};
-use std::{num::NonZeroUsize, thread::available_parallelism};
+use holdfast_replica::MemoryShare;
+use std::{num::NonZeroUsize, sync::LazyLock, thread::available_parallelism};
 
-const CLIENTS_DIVISOR: u64 = 4;
-const ARENAS_DIVISOR: u64 = 8;
-const UNAPPLIED_DIVISOR: u64 = 8;
-const MAP_CACHES_DIVISOR: u64 = 16;
-const WINDOWS_DIVISOR: u64 = 8;
-const VERSION_CACHES_DIVISOR: u64 = 32;
-const UNWRITTEN_DIVISOR: u64 = 16;
-const CATCH_UPS_DIVISOR: u64 = 8;
-const SHIPPING_DIVISOR: u64 = 8;
-const TRANSFERS_DIVISOR: u64 = 4;
+/// The MiB that each use gets of each GiB of the budget.
+struct Shares {
+    clients: u64,
+    arenas: u64,
+    unapplied: u64,
+    map_caches: u64,
+    unwritten: u64,
+    remote_reads: u64,
+    windows: u64,
+    catch_ups: u64,
+    tracking: u64,
+    version_caches: u64,
+    taps: u64,
+    shipping: u64,
+    transfers: u64,
+}
+
+const SHARES: Shares = Shares {
+    clients: 256,
+    arenas: 128,
+    unapplied: 128,
+    map_caches: 64,
+    unwritten: 32,
+    remote_reads: 8,
+    windows: 128,
+    catch_ups: 32,
+    tracking: 8,
+    version_caches: 16,
+    taps: 48,
+    shipping: 64,
+    transfers: 112,
+};
+
 /// A disk needs this much payload in flight to stay busy.
 const UNWRITTEN_BYTES_MIN: u64 = 4 << 20;
-/// The most that one backup or restore holds.
-const TRANSFER_BYTES: u64 = 200 << 20;
+/// A further transfer runs only if each then has this much.
+const TRANSFER_BYTES: u64 = 2 * TransferMemory::BYTES_MIN;
+/// The most backups that a node uploads at the same time.
+const UPLOADS_MAX: usize = 2;
+/// The most restores and standbys that a node copies in bulk at the same time. On-demand fetches for
+/// clients are not limited.
+const DOWNLOADS_MAX: usize = 4;
 /// The memory size that is assumed if the system does not report one.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
@@ -37,6 +68,14 @@ const CHARGE_PER_BYTE: u64 = 16;
 /// lengthen restarts.
 const UNAPPLIED_BYTES: (u64, u64) = (4 << 20, 4 << 30);
 
+/// How many transfers of each kind may run at once, and the memory for each.
+pub(crate) struct Transfers {
+    pub(crate) uploads: usize,
+    pub(crate) downloads: usize,
+    pub(crate) drills: usize,
+    pub(crate) each: TransferMemory,
+}
+
 /// The memory that the node may use.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryBudget {
@@ -44,60 +83,87 @@ pub(crate) struct MemoryBudget {
 }
 
 impl MemoryBudget {
+    /// The limit is read once, so that all shares divide the same budget.
     pub(crate) fn of_this_process() -> Self {
-        Self::within(limits::memory().as_ref())
+        static BUDGET: LazyLock<MemoryBudget> =
+            LazyLock::new(|| MemoryBudget::within(limits::memory().as_ref()));
+        *BUDGET
     }
 
     pub(crate) fn within(limit: Option<&MemoryLimit>) -> Self {
         Self { bytes: limit.map_or(ASSUMED_BYTES, |limit| limit.bytes) }
     }
 
+    fn share(self, mib_per_gib: u64) -> u64 {
+        self.bytes / 1024 * mib_per_gib
+    }
+
+    fn on_demand(self, mib_per_gib: u64) -> MemoryShare {
+        MemoryShare::new(self.share(mib_per_gib) as usize)
+    }
+
     /// The share of clients' connections and requests.
     pub(crate) fn client_bytes(self) -> u64 {
-        self.bytes / CLIENTS_DIVISOR
+        self.share(SHARES.clients)
     }
 
     /// New shares for the engines. All shards must get clones of the same value.
     pub(crate) fn for_engines(self) -> EngineMemory {
-        let share = |divisor: u64| (self.bytes / divisor) as usize;
-        EngineMemory::new(share(WINDOWS_DIVISOR), share(VERSION_CACHES_DIVISOR))
+        EngineMemory {
+            windows: self.on_demand(SHARES.windows),
+            version_caches: self.on_demand(SHARES.version_caches),
+            taps: self.on_demand(SHARES.taps),
+            remote_reads: self.on_demand(SHARES.remote_reads),
+        }
     }
 
     /// The memory for the catch-ups of each of `shards` shards.
     pub(crate) fn catch_up_bytes(self, shards: u64) -> u64 {
-        self.bytes / CATCH_UPS_DIVISOR / shards
+        self.share(SHARES.catch_ups) / shards
     }
 
     /// The share of protected writes that wait for their upload.
     pub(crate) fn shipping_bytes(self) -> u64 {
-        self.bytes / SHIPPING_DIVISOR
+        self.share(SHARES.shipping)
     }
 
-    /// The number of backups that may run at once, and also that of restores.
-    pub(crate) fn transfers(self) -> usize {
-        (self.bytes / TRANSFERS_DIVISOR / TRANSFER_BYTES).max(1) as usize
+    /// One transfer of each kind can always run, so that a restore never waits for a backup or a drill.
+    pub(crate) fn transfers(self) -> Transfers {
+        let bytes = self.share(SHARES.transfers);
+        let count = (bytes / TRANSFER_BYTES) as usize;
+        let (uploads, drills) = ((count / 3).clamp(1, UPLOADS_MAX), 1);
+        let downloads = count.saturating_sub(uploads + drills).clamp(1, DOWNLOADS_MAX);
+        let each = TransferMemory::within(bytes / (uploads + downloads + drills) as u64);
+        Transfers { uploads, downloads, drills, each }
     }
 
     fn arena_bytes(self, shards: u64, cpus: u64) -> u64 {
         let resident = (cpus * ARENA_BYTES_PER_CPU).clamp(ARENA_BYTES_MAX, 2 * ARENA_BYTES_MAX);
-        (resident.min(self.bytes / ARENAS_DIVISOR) / shards).min(ARENA_BYTES_MAX)
+        (resident.min(self.share(SHARES.arenas)) / shards).min(ARENA_BYTES_MAX)
     }
 
     /// The limit of the map cache of each of a drive's `parts`, on a node with that many `drives`.
     pub(crate) fn map_cache_bytes(self, drives: u64, parts: u64) -> u64 {
-        self.bytes / MAP_CACHES_DIVISOR / drives / parts
+        self.share(SHARES.map_caches) / drives / parts
     }
 
     /// Like [`Self::map_cache_bytes`], for the payload that is not durable yet.
     pub(crate) fn unwritten_bytes(self, drives: u64, parts: u64) -> u64 {
-        (self.bytes / UNWRITTEN_DIVISOR / drives / parts).max(UNWRITTEN_BYTES_MIN)
+        (self.share(SHARES.unwritten) / drives / parts).max(UNWRITTEN_BYTES_MIN)
     }
 
     /// Like [`Self::map_cache_bytes`], for the limit on unapplied data, which also bounds recovery.
     pub(crate) fn unapplied_bytes(self, drives: u64, parts: u64) -> u64 {
-        let memory_bytes = self.bytes / UNAPPLIED_DIVISOR / drives / parts;
+        let memory_bytes = self.share(SHARES.unapplied) / drives / parts;
         memory_bytes.saturating_mul(CHARGE_PER_BYTE).clamp(UNAPPLIED_BYTES.0, UNAPPLIED_BYTES.1)
     }
+}
+
+/// The share of changed block tracking, which all disks of this process use together.
+pub(crate) fn tracking_share() -> MemoryShare {
+    static SHARE: LazyLock<MemoryShare> =
+        LazyLock::new(|| MemoryBudget::of_this_process().on_demand(SHARES.tracking));
+    SHARE.clone()
 }
 
 /// The size of the buffer arena of each of `shards` shards on this machine. Each disk registers
@@ -129,9 +195,54 @@ mod tests {
     }
 
     #[test]
-    fn a_small_node_runs_one_transfer_at_a_time() {
-        let transfers = |mib: u64| MemoryBudget { bytes: mib << 20 }.transfers();
-        assert_eq!([208, 512, 2048, 3200].map(transfers), [1, 1, 2, 4]);
+    fn the_shares_fit_the_budget() {
+        let Shares {
+            clients,
+            arenas,
+            unapplied,
+            map_caches,
+            unwritten,
+            remote_reads,
+            windows,
+            catch_ups,
+            tracking,
+            version_caches,
+            taps,
+            shipping,
+            transfers,
+        } = SHARES;
+        let all = [
+            clients,
+            arenas,
+            unapplied,
+            map_caches,
+            unwritten,
+            remote_reads,
+            windows,
+            catch_ups,
+            tracking,
+            version_caches,
+            taps,
+            shipping,
+            transfers,
+        ];
+        for bytes in [208 << 20, 512 << 20, 1_000_000_007, 1 << 40] {
+            let sum: u64 = all.iter().map(|it| MemoryBudget { bytes }.share(*it)).sum();
+            assert!(sum <= bytes, "{sum} in {bytes}");
+        }
+    }
+
+    #[test]
+    fn transfers_shrink_to_their_share() {
+        for (gib, expected) in
+            [(1, (1, 1, 32)), (2, (1, 1, 64)), (4, (2, 4, 64)), (16, (2, 4, 256))]
+        {
+            let budget = MemoryBudget { bytes: gib << 30 };
+            let Transfers { uploads, downloads, drills, each } = budget.transfers();
+            assert_eq!((uploads, downloads, each.bytes() >> 20), expected);
+            let bytes = (uploads + downloads + drills) as u64 * each.bytes();
+            assert!(bytes <= budget.share(SHARES.transfers));
+        }
     }
 
     #[test]

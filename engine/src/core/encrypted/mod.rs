@@ -15,9 +15,9 @@ mod write;
 pub(super) use poll::VersionPoller;
 pub(super) use read::ExpectedVersions;
 
-use super::memory::MemoryClaim;
 use crate::cipher::{Cipher, Encryption, Salt};
 use holdfast_io::{Buf, BufMut, BufPool};
+use holdfast_replica::MemoryClaim;
 use holdfast_types::{DISCARD_SLOTS_MAX, StripeId};
 use holdfast_wire::ENCRYPTED_DISCARD_SLOTS_MAX;
 use poll::VersionPolls;

@@ -7,7 +7,8 @@
 //! Consecutive lines belong to different *groups* of entries. A group doubles at a collision, as far
 //! as the node's memory allows.
 
-use crate::{cipher::VERSION_BYTES, core::memory::MemoryClaim};
+use crate::cipher::VERSION_BYTES;
+use holdfast_replica::MemoryClaim;
 use holdfast_types::{BlockNo, BlockRange, RECORD_BLOCKS_MAX};
 use holdfast_wire::{BlockAuth, Record, RecordOp};
 use std::ops::Range;
@@ -214,13 +215,13 @@ fn lines(range: BlockRange) -> Range<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::EngineMemory;
+    use holdfast_replica::MemoryShare;
 
     #[test]
     fn a_cache_grows_within_its_share_and_keeps_its_pinned_lines() {
         for (share_bytes, expected) in [(32 << 20, 65536..65537), (1 << 20, 2048..8192)] {
             let mut cache = VersionCache::new(HashKey::default());
-            cache.memory = EngineMemory::new(0, share_bytes).version_cache_claim();
+            cache.memory = MemoryShare::new(share_bytes).claim();
             assert!(cache.pin(BlockRange::new(BlockNo::new(0), 1)).is_some());
             let blocks = || (0..65536_u32).map(|line| (u64::from(line) * LINE_BLOCKS, line + 2));
             blocks().for_each(|(block, hash)| cache.set(block, hash));

@@ -6,7 +6,7 @@ use crate::core::{
     EngineEvent, EngineMemory, MemberId, SESSION_OPS_MAX, STATUS_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
 use holdfast_block::{Op, SessionId};
-use holdfast_replica::ReadError;
+use holdfast_replica::{MemoryShare, ReadError};
 use holdfast_types::{DISCARD_SLOTS_MAX, Epoch};
 use holdfast_wire::Refusal;
 use std::time::Duration;
@@ -348,7 +348,7 @@ fn a_member_that_falls_behind_the_window_is_not_waited_for() {
 
 #[test]
 fn the_windows_of_a_node_share_one_limit() {
-    let memory = EngineMemory::new(40 << 20, 0);
+    let memory = EngineMemory { windows: MemoryShare::new(40 << 20), ..EngineMemory::default() };
     let lagging = || {
         let mut rig = TestEngine::serving(3);
         rig.core.share_memory(&memory);

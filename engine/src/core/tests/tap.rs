@@ -5,10 +5,10 @@ use crate::{
     Encryption,
     cipher::VolumeKey,
     core::CommitTap,
-    core::{Commits, EngineEvent, SnapshotAction},
+    core::{Commits, EngineEvent, EngineMemory, SnapshotAction},
 };
 use holdfast_block::Op;
-use holdfast_replica::Tag;
+use holdfast_replica::{MemoryShare, Tag};
 use holdfast_types::{Epoch, SnapshotId};
 use holdfast_wire::RecordOp;
 use std::time::Duration;
@@ -130,5 +130,21 @@ fn only_a_detach_with_everything_committed_and_a_lease_counts_as_drained() {
         commit_all(&mut rig);
         assert_eq!(tap.drained_ms(), has_lease.then_some(rig.boot_ms));
         assert_eq!(show(&tap.take()), "11 to 12, 12 0+1 Some(1)");
+    }
+}
+
+#[test]
+fn a_tap_beyond_its_share_is_dropped_only_if_its_reader_stays_away() {
+    for (away_ms, kept_bytes) in [(10, 512 << 10), (300, 0)] {
+        let mut rig = TestEngine::serving(1);
+        let memory = EngineMemory { taps: MemoryShare::new(0), ..EngineMemory::default() };
+        rig.core.share_memory(&memory);
+        let tap = start(&mut rig, false);
+        for tag in 1..3 {
+            rig.send_write(tag, 0, 256 << 10, 1);
+            commit_all(&mut rig);
+            rig.tick(Duration::from_millis(away_ms));
+        }
+        assert_eq!(tap.take().data.len(), kept_bytes);
     }
 }

@@ -1,5 +1,6 @@
-//! The calls that keep unapplied records within the node's memory budget (ADR 0099).
+//! The calls that keep a disk store within the node's memory budget (ADR 0099).
 
+use crate::MemoryShare;
 use crate::disk_store::{DiskStore, DiskStoreError};
 use holdfast_io::{Disk, IoQueue};
 
@@ -12,6 +13,17 @@ impl DiskStore {
     /// Withholds credits while this much payload is not durable yet.
     pub fn limit_unwritten(&mut self, bytes_max: u64) {
         self.journal.wal_queue.unwritten.bytes_max = bytes_max;
+    }
+
+    /// Counts the changed block tracking of later catch-ups against `share`.
+    pub fn limit_tracking(&mut self, share: MemoryShare) {
+        self.peers.awaited.tracking_memory = share;
+    }
+
+    /// Whether unwritten payload limits the credits although the log accepts every record.
+    #[must_use]
+    pub fn is_short_of_memory(&self) -> bool {
+        self.journal.wal_queue.unwritten.is_scarce() && self.journal.wal_queue.wait.is_none()
     }
 
     /// Whether the log holds more than this store would admit, and so was written under a higher limit.

@@ -8,7 +8,7 @@ use crate::disk_store::{
         replicas::ReplicaTable,
     },
 };
-use crate::store::SlotStore;
+use crate::{MemoryShare, store::SlotStore};
 use holdfast_types::{Lsn, StripeId};
 use holdfast_wire::{Refusal, catchup::SourceState};
 use std::collections::BTreeMap;
@@ -37,6 +37,7 @@ pub(crate) struct ApplyWaiters {
     settling: Vec<(Tag, ReplicaNo)>,
     /// The sources that track changed blocks, and until when.
     tracking: BTreeMap<ReplicaNo, u64>,
+    pub(crate) tracking_memory: MemoryShare,
 }
 
 impl ApplyWaiters {
@@ -150,6 +151,7 @@ impl ApplyWaitHandler<'_> {
     /// Reports the source's state. The sink's next pass starts from there, so changes are tracked.
     fn opened(&mut self, tag: Tag, replica_no: ReplicaNo) -> Event {
         if let Some(replica) = self.replicas.get_mut(replica_no) {
+            replica.log.changes.share_memory(self.awaited.tracking_memory.claim());
             replica.log.track_changes();
             self.awaited.keep_tracking(replica_no, self.clock.now_ms());
         }

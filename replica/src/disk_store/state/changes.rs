@@ -4,6 +4,7 @@
 //! which blocks its records change, so that the sink's next pass costs no more than those writes.
 //! The tracker is in memory only. A source that has lost it sends whole slots.
 
+use crate::MemoryClaim;
 use holdfast_types::{
     BlockMask, BlockRange, Lsn, SlotNo,
     mutant::{self, Mutant},
@@ -12,8 +13,9 @@ use std::collections::BTreeMap;
 
 /// The number of adjacent slots in one entry, which then covers 1 MiB with about 64 bytes.
 const ENTRY_SLOTS: u64 = 16;
-/// Beyond this many entries (128 MiB of memory), the oldest interval is forgotten.
-const ENTRIES_MAX: usize = 2 << 20;
+const ENTRY_BYTES: usize = 64;
+/// Beyond this size, or its part of the node's memory, a tracker forgets its oldest interval.
+const BYTES_MAX: usize = 128 << 20;
 /// Beyond this many intervals, the oldest two are merged. Each sink needs two.
 const INTERVALS_MAX: usize = 4;
 
@@ -29,9 +31,22 @@ struct Interval {
 #[derive(Debug, Default)]
 pub(crate) struct ChangeTracker {
     intervals: Vec<Interval>,
+    memory: MemoryClaim,
 }
 
 impl ChangeTracker {
+    pub(crate) fn share_memory(&mut self, claim: MemoryClaim) {
+        self.memory = claim;
+        self.update_claim();
+    }
+
+    /// Returns the size of all intervals.
+    fn update_claim(&mut self) -> usize {
+        let bytes = self.intervals.iter().map(|it| it.entries.len() * ENTRY_BYTES).sum();
+        self.memory.set(bytes);
+        bytes
+    }
+
     pub(crate) fn is_active(&self) -> bool {
         !self.intervals.is_empty()
     }
@@ -56,13 +71,14 @@ impl ChangeTracker {
             let (key, at) = position(slot);
             entries.entry(key).or_default()[at] |= mask;
         }
-        if self.intervals.iter().map(|it| it.entries.len()).sum::<usize>() > ENTRIES_MAX {
+        while self.update_claim() > BYTES_MAX || self.memory.is_excessive() {
             self.intervals.remove(0);
         }
     }
 
     pub(crate) fn clear(&mut self) {
         self.intervals.clear();
+        self.memory.set(0);
     }
 
     /// Returns a superset of the changes after `above`, if the tracker reaches back that far.
@@ -98,4 +114,24 @@ impl Changes<'_> {
 
 fn position(slot: SlotNo) -> (u64, usize) {
     (slot.get() / ENTRY_SLOTS, (slot.get() % ENTRY_SLOTS) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MemoryShare;
+    use holdfast_types::BlockNo;
+
+    #[test]
+    fn the_trackers_of_a_node_share_one_limit() {
+        let share = MemoryShare::new(1 << 20);
+        let trackers = [(); 2].map(|()| {
+            let mut tracker = ChangeTracker::default();
+            tracker.share_memory(share.claim());
+            tracker.begin(Lsn::ZERO);
+            (0..16384).for_each(|mib| tracker.add(BlockRange::new(BlockNo::new(mib * 256), 1)));
+            tracker
+        });
+        assert_eq!(trackers.map(|it| it.since(Lsn::ZERO).is_some()), [true, false]);
+    }
 }

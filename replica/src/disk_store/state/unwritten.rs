@@ -23,8 +23,13 @@ impl UnwrittenPayload {
     }
 
     pub(crate) fn release(&mut self, bytes: u32) {
-        self.was_relieved |= self.bytes > self.bytes_max / 2;
+        self.was_relieved |= self.is_scarce();
         self.bytes -= u64::from(bytes);
+    }
+
+    /// Whether writers may lack credits because of this payload.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.bytes > self.bytes_max / 2
     }
 
     pub(crate) fn clear(&mut self) {

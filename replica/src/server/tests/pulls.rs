@@ -391,10 +391,10 @@ fn catch_ups_beyond_the_per_disk_limit_are_queued() {
 }
 
 #[test]
-fn little_memory_allows_one_catch_up_at_a_time() {
+fn little_memory_allows_two_catch_ups_at_a_time() {
     let mut rig = TestNode::new();
     rig.server.limit_catch_ups(1 << 20);
-    for number in 0..2_u64 {
+    for number in 0..3_u64 {
         let volume = StripeId::from_u128(50 + u128::from(number));
         rig.create(volume);
         let conn = ConnId(number);
@@ -402,6 +402,6 @@ fn little_memory_allows_one_catch_up_at_a_time() {
         rig.send(number, ToReplica::Fence(Fence { volume, ..fence(5, A) }, StreamSession(1)));
         let _ = rig.replies();
         rig.send(number, ToReplica::CatchUp(catch_up(1, 5, 0, &[COMPLETE])));
-        assert_eq!(rig.replies().len(), usize::from(number == 0));
+        assert_eq!(rig.replies().len(), usize::from(number < 2));
     }
 }

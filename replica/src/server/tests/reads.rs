@@ -177,3 +177,14 @@ fn a_truncation_is_answered_once_it_is_durable() {
     assert_matches!(rig.replies().as_slice(), [Send(_, Truncated(Ok(())))]);
     assert_eq!(rig.disk_store.volume_report(VOLUME).unwrap().last_lsn, Lsn::new(1));
 }
+
+#[test]
+fn reads_beyond_the_share_of_memory_run_one_at_a_time() {
+    let (mut rig, _) = TestNode::attached();
+    rig.server.stream(ConnId(1)).unwrap().read_memory = crate::MemoryShare::new(0).claim();
+    for tag in 0..3 {
+        rig.send(1, read(tag, 0, range(0, BLOCKS)));
+    }
+    assert_eq!(rig.server.stream(ConnId(1)).unwrap().reads.len(), 2);
+    assert_eq!(rig.replies().len(), 3);
+}

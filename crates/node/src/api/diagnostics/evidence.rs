@@ -104,10 +104,20 @@ async fn measure(
         probes.push(super::ask(cluster, *node, query, PROBE_MAX));
         caches.push(super::ask(cluster, *node, DiagnosticsQuery::MapCaches, PROBE_MAX));
     }
-    let (probes, caches, loads) =
-        tokio::join!(join_all(probes), join_all(caches), super::loads(cluster, probed.clone()));
-    for ((node, probe), caches) in probed.iter().zip(probes).zip(caches) {
+    let ask =
+        |node: &NodeId| super::ask(cluster, *node, DiagnosticsQuery::ShortOfMemory, PROBE_MAX);
+    let memory: Vec<_> = probed.iter().map(ask).collect();
+    let (probes, caches, memory, loads) = tokio::join!(
+        join_all(probes),
+        join_all(caches),
+        join_all(memory),
+        super::loads(cluster, probed.clone())
+    );
+    for (((node, probe), caches), memory) in probed.iter().zip(probes).zip(caches).zip(memory) {
         let Some(node) = evidence.nodes.get_mut(node) else { continue };
+        if let Ok(DiagnosticsResponse::ShortOfMemory(disks)) = memory {
+            node.short_of_memory = disks;
+        }
         if let Ok(DiagnosticsResponse::MapCaches(caches)) = caches {
             node.map_caches = caches;
         }

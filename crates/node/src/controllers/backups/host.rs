@@ -1,8 +1,8 @@
-//! Gives the backup code the cluster's clock as a witness beside the node's own.
+//! Gives the backup code the cluster's clock as a witness beside the node's own, and its memory.
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, storage::memory::MemoryBudget};
 use futures_util::future::BoxFuture;
-use holdfast_backup::{Host, SystemHost};
+use holdfast_backup::{Host, SystemHost, TransferMemory};
 use std::time::Duration;
 
 pub(super) struct NodeHost(pub(super) Cluster);
@@ -23,6 +23,10 @@ impl Host for NodeHost {
 
     fn steady_ms(&self) -> u64 {
         self.0.clock.read().settled_s.saturating_mul(1000)
+    }
+
+    fn transfer_memory(&self) -> TransferMemory {
+        MemoryBudget::of_this_process().transfers().each
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {

@@ -81,6 +81,8 @@ pub(crate) struct NodeEvidence {
     pub(crate) probe: Option<ProbeReport>,
     /// Empty if the node was not probed, or runs a release before 0.6.
     pub(crate) map_caches: Vec<MapCacheSample>,
+    /// The disks that withheld credits for lack of memory during the probe.
+    pub(crate) short_of_memory: Vec<DriveId>,
     /// Why the node's probe failed.
     pub(crate) not_probed: Option<String>,
 }

@@ -7,7 +7,7 @@ use super::{
     measurements::{self, mean_depth},
     tasks::has_paused,
 };
-use crate::peer::TaskKind;
+use crate::peer::{MemberTrace, TaskKind};
 use holdfast_api::types::{Cause, Severity};
 use holdfast_engine::runtime::OPS_MAX;
 use holdfast_types::{BLOCK_BYTES, advice, size};
@@ -32,7 +32,29 @@ const WARM_PERCENT_MIN: u64 = 90;
 pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (evidence, name) = (report.evidence, &volume.name);
     let (Some(engine), Some(trace)) = (volume.engine, evidence.trace(volume)) else { return };
-    let blocking = || trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
+    let waiting = trace.members.iter().filter(|it| it.log_wait_percent >= LOG_WAIT_PERCENT_MIN);
+    let (short, full): (Vec<&MemberTrace>, Vec<&MemberTrace>) = waiting.partition(|member| {
+        evidence.nodes.get(&member.node).is_some_and(|it| it.short_of_memory.contains(&member.disk))
+    });
+    if let Some(worst) = short.iter().max_by_key(|member| member.log_wait_percent) {
+        let nodes = evidence.names(short.iter().map(|member| member.node));
+        let summary =
+            format!("Writes to volume {name} wait because the write buffers are full on {nodes}.");
+        let draft = Draft::new(
+            Cause::Limit,
+            Severity::Warning,
+            Component::Disk(worst.disk),
+            summary,
+        )
+        .fact("waiting for memory", format!("{} % of the time", worst.log_wait_percent))
+        .facts(measurements::requests(evidence, volume))
+        .remedy(
+            "Clients write faster than the disks store their data. Give the nodes more memory \
+                 for longer bursts. A sustained load needs faster or more disks.",
+        );
+        report.add_for(volume, draft);
+    }
+    let blocking = || full.iter();
     if let Some(worst) = blocking().max_by_key(|member| member.log_wait_percent) {
         let nodes = evidence.names(blocking().map(|member| member.node));
         let summary =
@@ -52,7 +74,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         .remedy(
             "Clients write faster than the disks apply their logs. A larger log absorbs longer \
                  bursts (`--wal-segments`, `--unapplied-mib`). A sustained load needs faster or \
-                 more disks. A node with little memory also limits the writes that queue for its log.",
+                 more disks.",
         );
         report.add_for(volume, draft);
     }

@@ -419,6 +419,8 @@ fn full_logs_limits_and_stuck_requests_are_named() {
     let mut evidence = healthy();
     trace(&mut evidence).members[1].log_wait_percent = 90;
     assert_problems(&evidence, &[(LogFull, "node2")]);
+    evidence.nodes.get_mut(&node(2)).unwrap().short_of_memory.push(disk(2));
+    assert_problems(&evidence, &[(Limit, "node2")]);
     let mut evidence = healthy();
     probe(&mut evidence, 2).connection_limit = Some((4, "raise it".to_owned()));
     assert_problems(&evidence, &[]);

@@ -157,6 +157,10 @@ const MEASURED: &[Change] = &[
     |it| set_round_trips(it, |_, _| 30_000),
     |it| trace(it).members[2].backlog_percent = 100,
     |it| trace(it).members[1].log_wait_percent = 90,
+    |it| {
+        trace(it).members[1].log_wait_percent = 90;
+        node2(it).short_of_memory.push(disk(2));
+    },
     |it| trace(it).io = IoSample::default(),
     |it| trace(it).in_flight_min = 5000,
     |it| trace(it).io.errors = 3,
