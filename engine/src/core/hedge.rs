@@ -1,7 +1,7 @@
 //! Hedged reads: a late fetch goes to another member too, and the first answer counts (ADR 0106).
 //!
 //! Later fetches avoid the late member. Nothing else follows from lateness, so a wrong suspicion
-//! costs only a network hop.
+//! costs only a network hop. A member that is merely busy is not late, and is left to `overflow`.
 
 use super::ops::{Fetch, OpId, OpPart};
 use super::overflow::Overflow;
@@ -10,7 +10,7 @@ use super::{MEMBERS_MAX, MemberId, MemberSet, ReadHandler, Time, member::MemberP
 
 /// The age at which a fetch is late. A client then waits for at most one more tick and the second
 /// read, which stays below half a second.
-const LATE_MS: u64 = 200;
+pub(super) const LATE_MS: u64 = 200;
 /// The shortest interval between searches for late fetches, each of which visits all requests.
 const SEARCH_EVERY_MS: u64 = 50;
 /// How long fetches still avoid a late member after it has answered. A disk that stays slow thus
@@ -129,6 +129,7 @@ impl ReadHandler<'_> {
                 if let Some(fetch) = peek(&op.kind, part)
                     && !fetch.on.is_empty()
                     && is_late(fetch, self.time)
+                    && !hedges.overflow.is_queued(fetch, self.time)
                 {
                     hedges.silent = hedges.silent.union(fetch.on);
                     hedges.avoided = hedges.avoided.union(fetch.on);

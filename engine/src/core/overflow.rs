@@ -5,8 +5,8 @@
 
 use super::ops::{Fetch, InFlightKind, OpPart, OpTable};
 use super::{
-    EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, Time, member::MemberProgress,
-    qos::BYTES_PER_REQUEST, read::peek,
+    EngineCore, LinkState, MEMBERS_MAX, MemberId, MemberSet, Members, Time, hedge::LATE_MS,
+    member::MemberProgress, qos::BYTES_PER_REQUEST, read::peek,
 };
 use std::time::Instant;
 
@@ -25,6 +25,32 @@ const DECAY: u64 = 8;
 const SCALE: u64 = 256;
 /// A longer time without any event is a pause of the engine, or makes the member late.
 const STEP_US_MAX: u128 = 200_000;
+/// A fetch that is answered after this long has come through the member's queue, not from a cache.
+const QUEUED_MS: u64 = LATE_MS / 4;
+/// A queue moves if it needs at most this long for a unit of work. A slower disk counts as sick.
+const UNIT_MS_MAX: u64 = 5;
+/// The same for a fetch of any size.
+const FETCH_MS_MAX: u64 = LATE_MS / 2;
+/// No queue excuses a longer wait.
+const QUEUED_MS_MAX: u64 = 2000;
+
+/// The progress of a member's queue, on the awake clock.
+#[derive(Clone, Copy, Debug, Default)]
+struct QueueHead {
+    /// When the last fetch that came through the queue was sent.
+    asked_ms: u64,
+    /// The time until which the answers so far show that the queue moves.
+    moves_until_ms: u64,
+}
+
+impl QueueHead {
+    #[cold]
+    fn answered(&mut self, fetch: &Fetch, now_ms: u64) {
+        let earned_ms = (work(fetch) * UNIT_MS_MAX).min(FETCH_MS_MAX);
+        self.asked_ms = fetch.asked_ms;
+        self.moves_until_ms = (self.moves_until_ms.max(now_ms) + earned_ms).min(now_ms + LATE_MS);
+    }
+}
 
 /// What a member owes, and how fast it has been.
 #[derive(Clone, Copy, Debug, Default)]
@@ -61,6 +87,7 @@ pub(super) struct Overflow {
     /// The time up to which the backlogs have been measured, while they are.
     measured: Option<Instant>,
     backlogs: [Backlog; MEMBERS_MAX as usize],
+    heads: [QueueHead; MEMBERS_MAX as usize],
 }
 
 impl EngineCore {
@@ -110,6 +137,9 @@ impl Overflow {
     pub(super) fn answered(&mut self, member: MemberId, fetch: &Fetch, time: &Time) {
         if time.awake_ms >= fetch.asked_ms + OVERFLOW_GAIN_MS {
             self.until_ms = time.boot_ms + MEASURE_MS;
+            if time.awake_ms >= fetch.asked_ms + QUEUED_MS {
+                self.heads[usize::from(member.0)].answered(fetch, time.awake_ms);
+            }
         }
         if self.measured.is_some() {
             self.advance(time);
@@ -118,6 +148,15 @@ impl Overflow {
             backlog.owed = backlog.owed.saturating_sub(work(fetch));
             backlog.done += work(fetch) * SCALE;
         }
+    }
+
+    /// Returns whether a fetch only waits for its turn in a queue that moves, and has not passed it.
+    pub(super) fn is_queued(&self, fetch: &Fetch, time: &Time) -> bool {
+        time.awake_ms < fetch.asked_ms + QUEUED_MS_MAX
+            && fetch.on.iter().any(|member| {
+                let head = &self.heads[usize::from(member.0)];
+                time.awake_ms < head.moves_until_ms && head.asked_ms < fetch.asked_ms + LATE_MS
+            })
     }
 
     /// Starts or ends the measurement, and ages it. The backlogs are counted anew, because a fetch

@@ -61,3 +61,22 @@ fn reads_overflow_to_another_zone_only_if_that_is_allowed_or_unavoidable() {
     assert_eq!(used(&[1, 2], true), [true; 3]);
     assert_eq!(used(&[0, 1, 2], false), [true; 3]);
 }
+
+/// Two reads in 8 ms, so that a read waits for 256 ms at depth 64.
+const SLOW: Caps = ([2; 3], 8);
+
+#[test]
+fn a_long_queue_that_moves_stays_in_its_zone() {
+    assert_eq!(served(64, SLOW, &[1, 2], false), [250, 0, 0]);
+}
+
+#[test]
+fn long_queues_that_move_keep_all_members_in_use() {
+    let served = served(192, SLOW, &[], false);
+    assert!(served.iter().all(|it| *it >= 230), "{served:?}");
+}
+
+#[test]
+fn reads_leave_the_zone_of_a_queue_that_hardly_moves() {
+    assert!(served(32, ([1, 50, 50], 70), &[1, 2], false)[1] > 0);
+}
