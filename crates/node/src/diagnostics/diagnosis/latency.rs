@@ -21,6 +21,10 @@ const CONTENDED_WAIT_MIN: f64 = 0.6;
 const SLOW_DISK_MIN_US: u64 = 8000;
 /// A disk that has no faster peer is called slow from this service time on. A hard disk needs less.
 const SLOW_DISK_ALONE_US: u64 = 25_000;
+/// A queue of this depth explains a disk's latency, if it also does more work than its peers.
+const BUSY_DEPTH_MIN: f64 = 8.0;
+/// No load explains a lower rate of operations. A hard disk reaches it.
+const BUSY_OPERATIONS_PER_S_MIN: u64 = 100;
 /// No link with a shorter round trip is called slow. Zones of one region are closer.
 const SLOW_LINK_MIN_US: u64 = 5000;
 /// A link that has no faster peer is called slow from this round trip on.
@@ -184,7 +188,13 @@ pub(super) fn disks(report: &mut Report<'_>) {
         // cannot make this disk look slow.
         let peers_own =
             peers().map(|(_, it, probe)| it.latency_us.saturating_sub(probe.loop_delay_us));
+        // Reads that stay in their zone queue at one disk, while the others only take the writes.
+        let peers_rate = lower_median(peers().map(|(_, peer, _)| peer.operations_per_s));
+        let is_busier = timing.depth >= BUSY_DEPTH_MIN
+            && timing.operations_per_s >= BUSY_OPERATIONS_PER_S_MIN
+            && peers_rate.is_some_and(|rate| timing.operations_per_s / 2 >= rate);
         let stands_out = own_us >= SLOW_DISK_MIN_US
+            && !is_busier
             && lower_median(peers_own).is_some_and(|peers_us| own_us / OUTLIER_FACTOR >= peers_us);
         // The kernel's threads that complete disk operations also wait on a contended machine.
         let has_free_cpu = CpuFractions::of(probe).is_none_or(|it| it.wait < STARVED_WAIT_MIN);

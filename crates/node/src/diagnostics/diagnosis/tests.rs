@@ -247,6 +247,15 @@ fn a_disk_is_slow_if_it_stands_out_for_most_of_the_window() {
     assert!(assert_problems(&evidence, &[(SlowDisk, "node2")]).summary.contains("stalled"));
 }
 
+#[test]
+fn a_disk_that_queues_because_it_does_most_of_the_work_is_not_slow() {
+    let mut evidence = healthy();
+    probe(&mut evidence, 1).disks[0].1 = work(750, 20_000);
+    assert_problems(&evidence, &[(SlowDisk, "node1")]);
+    (2..=3).for_each(|number| probe(&mut evidence, number).disks[0].1 = work(30, 400));
+    assert_problems(&evidence, &[]);
+}
+
 fn set_pace(evidence: &mut Evidence, number: u128, recent_us: u64) {
     let pace = crate::peer::DiskPace {
         recent_us: Some(recent_us),
