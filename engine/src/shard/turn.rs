@@ -33,9 +33,9 @@ use crate::core::{EngineCommand, StateName, StopReason};
 use holdfast_io::Completion;
 use holdfast_replica as replica;
 
-/// The maximum iterations in one turn. Normal turns need far fewer, so the limit only guards
-/// against a livelock.
-const ITERATIONS_MAX: u32 = 1000;
+/// The maximum iterations in one turn. The limit only guards against a livelock. A catch-up that is
+/// short of slots needs the most: one for each of the up to 1,024 writes in a source's reply.
+const ITERATIONS_MAX: u32 = 4096;
 
 /// How a turn has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
