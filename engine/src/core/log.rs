@@ -4,7 +4,7 @@
 use super::window::{LogWindow, payload_bytes};
 use super::{CommandBuffer, EngineCommand, epoch_history::EpochHistory, size::SizeTracker};
 use holdfast_replica::MemoryClaim;
-use holdfast_types::{Epoch, Lsn};
+use holdfast_types::{BLOCK_BYTES, Epoch, Lsn};
 use holdfast_wire::{Promise, Record, RecordOp, snapshot::SnapshotOp};
 
 /// The maximum number of uncommitted records per volume. It bounds what is left in doubt if the
@@ -12,6 +12,9 @@ use holdfast_wire::{Promise, Record, RecordOp, snapshot::SnapshotOp};
 pub const UNCOMMITTED_RECORDS_MAX: u64 = 8192;
 /// The maximum payload of uncommitted records: twice the largest request.
 pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+/// No further discard is sequenced while uncommitted ones cover this much. A replica that paces its
+/// writers takes as long for them as for 256 small writes, and all its volumes queue behind them.
+const UNCOMMITTED_DISCARD_BLOCKS_MAX: u64 = (2 << 30) / BLOCK_BYTES as u64;
 /// The maximum payload in the window, including uncommitted records. Beyond it, committed records
 /// are dropped even if a slow member has not acknowledged them, and that member must catch up.
 pub const WINDOW_BYTES_MAX: usize = 2 * UNCOMMITTED_BYTES_MAX;
@@ -28,6 +31,7 @@ pub(super) struct Log {
     /// them. It trails `commit` only while a commit quorum is smaller than that minimum.
     acknowledged: Lsn,
     uncommitted_bytes: usize,
+    uncommitted_discard_blocks: u64,
     /// The discard and revert records that this engine has committed. Both deallocate blocks.
     discards: u64,
     /// The last snapshot record that this engine has committed.
@@ -45,6 +49,7 @@ impl Log {
             commit: Lsn::ZERO,
             acknowledged: Lsn::ZERO,
             uncommitted_bytes: 0,
+            uncommitted_discard_blocks: 0,
             discards: 0,
             last_snapshot: Lsn::ZERO,
             epoch_history: EpochHistory::default(),
@@ -130,11 +135,18 @@ impl Log {
             && self.uncommitted_bytes + bytes as usize <= UNCOMMITTED_BYTES_MAX
     }
 
+    pub(super) fn has_capacity_for_discard(&self) -> bool {
+        self.uncommitted_discard_blocks < UNCOMMITTED_DISCARD_BLOCKS_MAX
+    }
+
     /// Appends a record and returns its LSN.
     pub(super) fn append(&mut self, epoch: Epoch, op: RecordOp) -> Lsn {
         let lsn = self.last().next();
         let record = Record { lsn, epoch, op };
         self.uncommitted_bytes += payload_bytes(&record);
+        if let RecordOp::Discard { range } = &record.op {
+            self.uncommitted_discard_blocks += range.count;
+        }
         self.window.push(record);
         lsn
     }
@@ -150,12 +162,16 @@ impl Log {
         let from = self.commit.next().max(self.epoch_history.epoch_start());
         for record in self.window.between(from, held) {
             self.uncommitted_bytes -= payload_bytes(record);
-            self.discards += u64::from(matches!(
-                record.op,
-                RecordOp::Discard { .. } | RecordOp::Snapshot(SnapshotOp::Revert { .. })
-            ));
-            if let RecordOp::Snapshot(_) = record.op {
-                self.last_snapshot = record.lsn;
+            match &record.op {
+                RecordOp::Discard { range } => {
+                    self.discards += 1;
+                    self.uncommitted_discard_blocks -= range.count;
+                }
+                RecordOp::Snapshot(op) => {
+                    self.discards += u64::from(matches!(op, SnapshotOp::Revert { .. }));
+                    self.last_snapshot = record.lsn;
+                }
+                RecordOp::Write { .. } | RecordOp::EpochStart | RecordOp::Resize { .. } => {}
             }
         }
         self.commit = held;

@@ -28,6 +28,10 @@ use std::time::{Duration, Instant};
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
 /// Each multiple of this size in a request adds the cost of one small request.
 pub(super) const BYTES_PER_REQUEST: usize = 32 << 10;
+/// The same for a discard. A volume that trims would otherwise count as light, and throttle the others.
+const DISCARDED_BYTES_PER_REQUEST: u64 = 16 << 20;
+/// A longer discard adds no depth, because only a part of it is at the disks at a time.
+const DISCARDED_BYTES_MAX: u64 = 2 << 30;
 /// A share is dropped unless its replica confirms it within this time.
 const DISK_SHARE_LIFETIME: Duration = Duration::from_millis(500);
 
@@ -187,8 +191,8 @@ impl Throttle {
         if self.limits.are_set() {
             self.limits.charge(request, now);
         }
-        if let (Direction::Write, depth) = cost {
-            let writes = u64::from(depth / REQUEST_DEPTH);
+        if let (Direction::Write, _) = cost {
+            let writes = (1 + request.charge_bytes() / BYTES_PER_REQUEST) as u64;
             self.written += writes;
             self.writes.take(writes, now);
         }
@@ -283,10 +287,11 @@ fn cost(request: &Request) -> Option<(Direction, u32)> {
     let direction = match request.op {
         Op::Flush | Op::Identify(_) | Op::Status { .. } => return None,
         Op::Read { .. } => Direction::Read,
-        Op::Write { .. }
-        | Op::CompareAndWrite { .. }
-        | Op::Discard { .. }
-        | Op::WriteZeroes { .. } => Direction::Write,
+        Op::Write { .. } | Op::CompareAndWrite { .. } => Direction::Write,
+        Op::Discard { len, .. } | Op::WriteZeroes { len, .. } => {
+            let requests = 1 + len.min(DISCARDED_BYTES_MAX) / DISCARDED_BYTES_PER_REQUEST;
+            return Some((Direction::Write, requests as u32 * REQUEST_DEPTH));
+        }
     };
     Some((direction, (1 + request.charge_bytes() / BYTES_PER_REQUEST) as u32 * REQUEST_DEPTH))
 }

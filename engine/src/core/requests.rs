@@ -49,9 +49,9 @@ impl Requests {
         self.sessions.waiting() > 0 || self.ops.iter().any(|(_, op)| !op.answered)
     }
 
-    /// Returns the position in the ready queue of the next write that may be sequenced.
-    pub(super) fn next_ready(&self) -> Option<usize> {
-        self.queues.ready.iter().position(|id| !self.is_held_back(*id))
+    /// Returns the position in the ready queue of the next write from `from` on that may be sequenced.
+    pub(super) fn next_ready(&self, from: usize) -> Option<usize> {
+        (from..self.queues.ready.len()).find(|at| !self.is_held_back(self.queues.ready[*at]))
     }
 
     /// Returns whether a snapshot or a pause keeps a write from being sequenced.

@@ -101,7 +101,7 @@ impl EngineCore {
     /// write from reaching a commit quorum.
     #[must_use]
     pub fn members_blocking_writes(&self) -> MemberSet {
-        let next = self.requests.next_ready().and_then(|at| self.requests.queues.ready.get(at));
+        let next = self.requests.next_ready(0).and_then(|at| self.requests.queues.ready.get(at));
         let write = next.and_then(|id| self.requests.ops.write(*id));
         let has_members = || self.set.acknowledges(self.members.streaming());
         let Some(write) = write.filter(|write| write.next != write.end() && has_members()) else {

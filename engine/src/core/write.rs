@@ -24,6 +24,8 @@ enum SequenceOutcome {
     Done,
     /// The write used up its share, or yields to a snapshot, and moves to the back of the queue.
     Yielded,
+    /// The write waits for earlier discards to commit, and lets the writes behind it pass.
+    Deferred,
     /// The write must wait, and blocks the writes behind it.
     Stalled,
     /// The write needs members to reserve space for it.
@@ -133,17 +135,26 @@ impl Sequencer<'_> {
         if !self.state.serves() {
             return None;
         }
-        while let Some(at) = self.requests.next_ready() {
+        // Deferred writes keep their places at the front of the queue, so that none starves.
+        let mut from = 0;
+        while let Some(at) = self.requests.next_ready(from) {
             let id = self.requests.queues.ready[at];
             let progress = self.sequence_one(id);
             if let SequenceOutcome::Stalled = progress {
                 return None;
             }
+            if let SequenceOutcome::Deferred = progress {
+                from = at + 1;
+                continue;
+            }
             self.requests.queues.ready.remove(at);
             match progress {
                 SequenceOutcome::Yielded => self.requests.queues.ready.push_back(id),
                 SequenceOutcome::NeedsReservation(request) => return Some(request),
-                SequenceOutcome::Done | SequenceOutcome::Stalled | SequenceOutcome::Gone => {}
+                SequenceOutcome::Done
+                | SequenceOutcome::Deferred
+                | SequenceOutcome::Stalled
+                | SequenceOutcome::Gone => {}
             }
         }
         None
@@ -171,6 +182,9 @@ impl Sequencer<'_> {
                 return SequenceOutcome::Yielded;
             }
             let record = NextRecord::next(write, self.encryption.discard_slots());
+            if matches!(record.data, RecordSource::None) && !self.log.has_capacity_for_discard() {
+                return SequenceOutcome::Deferred;
+            }
             let cost = record.cost();
             if !self.log.has_capacity_for(cost.wal_bytes) {
                 return SequenceOutcome::Stalled;

@@ -198,3 +198,15 @@ fn a_wait_counts_unless_the_limits_explain_it() {
     assert!(rig.core.longest_wait(rig.now) < Duration::from_secs(1));
     assert!(rig.core.longest_wait(rig.now + 2 * THROTTLE_WAIT_MAX) >= WAIT);
 }
+
+#[test]
+fn a_large_discard_counts_as_many_requests_of_a_share() {
+    for (len, started) in [(4096, 2), (1 << 30, 1)] {
+        let mut rig = Client::new(Qos::default(), 0, 0).rig;
+        let share = DiskShare { depth: Some(3200), ..DiskShare::default() };
+        rig.core.handle(EngineEvent::DiskShare { member: MemberId(0), share });
+        (0..2).for_each(|tag| rig.request(1, tag, Op::Discard { offset: 0, len }));
+        rig.turn();
+        assert_eq!(rig.records.len(), started);
+    }
+}

@@ -174,6 +174,22 @@ fn discards_keep_partial_blocks_and_are_split() {
 }
 
 #[test]
+fn large_discards_enter_the_log_a_few_at_a_time_and_let_writes_pass() {
+    let mut rig = TestEngine::serving(1);
+    let lengths = |rig: &mut TestEngine| -> Vec<u64> {
+        rig.turn();
+        rig.records.drain(..).map(|it| it.range().unwrap().bytes()).collect()
+    };
+    for gib in 0..3 {
+        rig.request(1, gib, Op::Discard { offset: gib << 30, len: 1 << 30 });
+    }
+    rig.write(3, 3 << 30, 4096, 7);
+    assert_eq!(lengths(&mut rig), [1 << 30, 1 << 30, 4096]);
+    rig.ack(0, 12);
+    assert_eq!(lengths(&mut rig), [1 << 30]);
+}
+
+#[test]
 fn write_zeroes_frees_whole_blocks_and_merges_partial_ones() {
     let mut rig = TestEngine::serving(1);
     let zero = |offset, len, keep_allocated| Op::WriteZeroes { offset, len, keep_allocated };
