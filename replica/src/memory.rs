@@ -67,6 +67,15 @@ impl MemoryClaim {
         }
     }
 
+    /// An equal part of the share, which this claim may keep whatever the current holders use.
+    #[must_use]
+    pub fn assured_bytes(&self) -> usize {
+        self.share.as_ref().map_or(usize::MAX, |share| {
+            let holders = share.holders.load(Relaxed) + usize::from(self.units == 0);
+            share.units_max * UNIT_BYTES / holders.max(1)
+        })
+    }
+
     /// Whether the share is overdrawn, and this claim has more than an equal part of it.
     #[inline]
     #[must_use]
@@ -94,6 +103,7 @@ mod tests {
         let memory = MemoryShare::new(64 << 20);
         let (mut large, mut small) = (memory.claim(), memory.claim());
         large.set(60 << 20);
+        assert_eq!((large.assured_bytes(), small.assured_bytes()), (64 << 20, 32 << 20));
         small.set(4 << 20);
         assert!(!large.is_excessive());
         small.set(8 << 20);

@@ -5,7 +5,7 @@
 //! clients' writes if it gains too little. A member that does not gain even at the lowest limit is
 //! *too slow*. It goes on copying, but clients are no longer limited for it.
 
-use super::{LinkState, Log, MemberSet, Members, WINDOW_BYTES_MAX, sets::GROW_LAG_RECORDS};
+use super::{LinkState, Log, MemberSet, Members, sets::GROW_LAG_RECORDS};
 use holdfast_types::Lsn;
 use std::time::{Duration, Instant};
 
@@ -30,8 +30,9 @@ const FAILING_FACTOR: u32 = 2;
 /// A member that needed a limit is too slow if it falls behind again within this multiple of
 /// `shrink_after`.
 const RELAPSE_FACTOR: u32 = 12;
-/// A member with a larger backlog has not caught up, however few records that is.
-const BACKLOG_BYTES_MAX: u64 = WINDOW_BYTES_MAX as u64 / 4;
+/// A member has not caught up while its backlog exceeds the window's capacity divided by this,
+/// however few records that is.
+const BACKLOG_DIVISOR: u64 = 4;
 
 /// The state at the start or the end of a round.
 #[derive(Clone, Copy, Debug)]
@@ -153,7 +154,7 @@ impl Members {
             }
             let is_near = commit.get().saturating_sub(position.get()) <= GROW_LAG_RECORDS
                 && window.spent_at(commit).less(window.spent_at(position)).wal_bytes
-                    <= BACKLOG_BYTES_MAX;
+                    <= log.window_capacity() as u64 / BACKLOG_DIVISOR;
             match link {
                 LinkState::Streaming if is_near => state.caught_up(at, shrink_after),
                 LinkState::Streaming | LinkState::Behind

@@ -65,6 +65,11 @@ impl Log {
         &self.window
     }
 
+    /// The payload that the window can count on keeping for a member that lags.
+    pub(super) fn window_capacity(&self) -> usize {
+        self.claim.assured_bytes().min(WINDOW_BYTES_MAX)
+    }
+
     pub(super) fn epoch_history(&self) -> &EpochHistory {
         &self.epoch_history
     }
