@@ -210,7 +210,8 @@ impl EngineCore {
             now,
             self.set.shrink_after(),
         );
-        throttle.limit_writes(limit);
+        let drift = self.members.bound_drift(self.log.commit(), &self.set, throttle.written(), now);
+        throttle.limit_writes(limit.into_iter().chain(drift).min());
     }
 
     fn sequence(&mut self) {

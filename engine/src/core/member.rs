@@ -1,7 +1,7 @@
 //! The engine's state for one member: its link state, replication progress, credits and retry
 //! timer.
 
-use super::{MemberId, MemberSet, convergence::Convergence, lag::LagTracker};
+use super::{MemberId, MemberSet, convergence::Convergence, drift::Drift, lag::LagTracker};
 use holdfast_types::{Backoff, Lsn};
 use holdfast_wire::{Credits, Promise, Refusal, StreamSession};
 use std::time::{Duration, Instant};
@@ -101,6 +101,7 @@ pub(super) struct MemberProgress {
     pub(super) lease_until_ms: u64,
     pub(super) lag_tracker: LagTracker,
     pub(super) convergence: Convergence,
+    pub(super) drift: Drift,
     /// The time since which the member has not been streaming.
     pub(super) absent_since: Option<Instant>,
     /// The target LSN of a catch-up in progress. The window retains the records after it.
@@ -145,6 +146,7 @@ impl MemberProgress {
             lease_until_ms: 0,
             lag_tracker: LagTracker::default(),
             convergence: Convergence::default(),
+            drift: Drift::default(),
             absent_since: Some(now),
             fetches: None,
             fetches_since_ms: 0,

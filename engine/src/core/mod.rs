@@ -42,6 +42,7 @@ mod conflict;
 mod convergence;
 mod credits;
 mod dispatch;
+mod drift;
 mod edge;
 mod encrypted;
 mod epoch_history;

@@ -334,7 +334,8 @@ impl SetChanger<'_> {
     /// or a slow one. The minimum does not protect the `expendable` members.
     fn smaller_set(&self, streaming: MemberSet, expendable: MemberSet) -> Option<MemberSet> {
         let current = self.set.quorums.current();
-        let dispensable = self.set.removable(expendable);
+        let needed = self.needed_after_stop().without(expendable);
+        let dispensable = self.set.removable(expendable).without(needed);
         let now = self.time.now?;
         let gone = |member: &&MemberProgress| {
             let since = |at| now.saturating_duration_since(at) >= self.set.shrink_after;
@@ -355,6 +356,16 @@ impl SetChanger<'_> {
         let suffices =
             |set: &MemberSet| Quorums::new(*set, None).commits_on(responsive, self.set.minimum());
         smaller.or_else(|| slow.iter().map(without).find(suffices))
+    }
+
+    /// Returns the reachable voters without which the minimum would rest on a stopping one.
+    fn needed_after_stop(&self) -> MemberSet {
+        let current = self.set.quorums.current();
+        let staying = current.without(self.set.stopping.members());
+        match staying != current && staying.len() <= self.set.minimum() {
+            true => staying.and(self.members.which(MemberProgress::is_reachable)),
+            false => MemberSet::EMPTY,
+        }
     }
 
     /// Returns a surplus member, if the other streaming members are as many as wanted. It prefers

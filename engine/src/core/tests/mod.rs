@@ -4,6 +4,7 @@
 mod attach;
 mod catchup;
 mod convergence;
+mod drift;
 mod full;
 mod hedge;
 mod history;

@@ -52,3 +52,12 @@ fn the_set_stays_at_the_minimum_and_while_it_has_a_quorum() {
         assert!(!proposes(&mut rig, 4000), "{members} members, minimum {minimum}");
     }
 }
+
+#[test]
+fn a_slow_member_keeps_its_vote_while_the_minimum_would_rest_on_a_stopping_one() {
+    let mut rig = announced(3, 2);
+    rig.send_write(1, 0, 4096, 7);
+    rig.acks(0..2, 12);
+    assert!(!proposes(&mut rig, 50_000));
+    assert!(proposes(&mut rig, 15_000), "the announcement has expired");
+}
