@@ -5,6 +5,8 @@
 
 mod mailbox;
 mod packed;
+#[cfg(test)]
+mod tests;
 
 use crate::{
     BlockDevice, BlockError, Completion, Context, Geometry, Request, Session, SessionId,
@@ -50,22 +52,21 @@ impl ServerEnd {
     pub async fn serve(self, device: Rc<dyn BlockDevice>, pool: BufPool) {
         let (answers, mut calls) = (Rc::new(RefCell::new(self.0)), self.1);
         let mut sessions = IdMap::<SessionId, Rc<Session>>::default();
-        let mut execute = |call: Call, data: &mut &[u8]| match call {
+        let mut execute = |call: Call| match call {
             Call::Open { session, link, in_background } => {
                 let own = if in_background { device.open_background() } else { device.open() };
                 let answers = Rc::downgrade(&answers);
                 own.act_for(&link, move |Completion { tag, result }| {
                     if let Some(answers) = answers.upgrade() {
-                        let pack =
-                            |out: &mut Vec<u8>| result.map(|reply| PackedReply::pack(reply, out));
-                        answers.borrow_mut().push(|out| Answer { session, tag, result: pack(out) });
+                        let result = result.map(PackedReply::pack);
+                        answers.borrow_mut().push(Answer { session, tag, result });
                     }
                 });
                 sessions.retain(|_, it| !it.is_closed());
                 sessions.insert(session, own);
             }
             Call::Submit { session, tag, context, op } => {
-                let op = op.unpack(&pool, data);
+                let op = op.unpack(&pool);
                 if let Some(own) = sessions.get(&session).filter(|it| !it.is_closed()) {
                     device.submit(own, Request { tag, context, op });
                 }
@@ -119,8 +120,8 @@ impl ClientEnd {
         let weak = Rc::downgrade(&device);
         let driver = poll_fn(move |cx| {
             let Some(device) = weak.upgrade() else { return Poll::Ready(()) };
-            let is_open = answers.receive(cx, |Answer { session, tag, result }, data| {
-                let result = result.map(|reply| reply.unpack(&pool, data));
+            let is_open = answers.receive(cx, |Answer { session, tag, result }| {
+                let result = result.map(|reply| reply.unpack(&pool));
                 if let Some(held) = device.sessions.borrow().get(&session) {
                     held.session.complete(Completion { tag, result });
                 }
@@ -177,8 +178,8 @@ impl BlockDevice for RemoteDevice {
         };
         if !held.is_announced.replace(true) {
             let (link, in_background) = (own.link().clone(), held.in_background);
-            calls.push(|_| Call::Open { session, link, in_background });
+            calls.push(Call::Open { session, link, in_background });
         }
-        calls.push(|out| Call::Submit { session, tag, context, op: PackedOp::pack(op, out) });
+        calls.push(Call::Submit { session, tag, context, op: PackedOp::pack(op) });
     }
 }

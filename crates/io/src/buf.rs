@@ -3,7 +3,7 @@
 //! A [`BufMut`] is filled by its one owner (a socket read, a disk read), then
 //! frozen into a [`Buf`], which can be cloned and sliced freely: the same bytes
 //! go to the WAL, to remote replicas and to readers without a copy.
-//! Both are confined to their shard's thread.
+//! Both are confined to their shard's thread, which only a [`Parcel`] can leave.
 //!
 //! ```
 //! use holdfast_io::BufPool;
@@ -24,7 +24,11 @@
 //! guarantees.
 
 mod buddy;
+mod loan;
 mod memory;
+mod parcel;
+
+pub use self::parcel::Parcel;
 
 use self::memory::{Arena, BufferRef};
 use std::{
@@ -166,7 +170,8 @@ impl Buf {
         Buf { memory: BufferRef::zeroes().narrow(0..len) }
     }
 
-    /// Returns the arena that contains the buffer, or `None` for the heap and [`Self::zeroes`].
+    /// Returns the arena that contains the buffer, or `None` for the heap, a borrowed buffer and
+    /// [`Self::zeroes`].
     #[must_use]
     pub fn arena(&self) -> Option<ArenaId> {
         self.memory.arena()

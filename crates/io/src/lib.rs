@@ -28,7 +28,7 @@ pub mod ublk;
 pub mod waits;
 mod watch;
 
-pub use buf::{ArenaId, Buf, BufMut, BufPool, PoolStats};
+pub use buf::{ArenaId, Buf, BufMut, BufPool, Parcel, PoolStats};
 pub use busy_poll::BusyPoll;
 pub use clock::{BootClock, Clock, ManualClock};
 pub use dirlock::DirLock;

@@ -1,13 +1,15 @@
-//! Requests and replies without their buffers, which cannot leave their thread. The data is copied
-//! to a batch, and from there to the buffers of the other thread.
+//! Requests and replies in a form that can leave their thread, with a [`Parcel`] for each buffer.
 
 use crate::{ClientIdentity, Extent, Op, Payload, Reply, Segments};
-use holdfast_io::BufPool;
+use holdfast_io::{BufPool, Parcel};
+use smallvec::SmallVec;
+
+type Parcels = SmallVec<[Parcel; 1]>;
 
 pub(super) enum PackedOp {
     Read { offset: u64, len: u32 },
-    Write { offset: u64, len: usize },
-    CompareAndWrite { offset: u64, compared: usize, len: usize },
+    Write { offset: u64, data: PackedPayload },
+    CompareAndWrite { offset: u64, compare: Parcels, data: PackedPayload },
     Flush,
     Identify(ClientIdentity),
     Discard { offset: u64, len: u64 },
@@ -17,35 +19,44 @@ pub(super) enum PackedOp {
 
 pub(super) enum PackedReply {
     Done,
-    Data(usize),
+    Data(Parcels),
     Status(Vec<Extent>),
 }
 
-/// Appends `segments`, and returns their length.
-fn put(segments: &Segments, out: &mut Vec<u8>) -> usize {
-    let len = segments.iter().map(|segment| segment.len()).sum();
-    out.reserve(len);
-    segments.iter().for_each(|segment| out.extend_from_slice(segment));
-    len
+pub(super) struct PackedPayload {
+    pieces: Parcels,
+    lead: usize,
+    len: usize,
 }
 
-fn take(pool: &BufPool, offset: u64, len: usize, from: &mut &[u8]) -> Payload {
-    let (bytes, rest) = from.split_at(len);
-    *from = rest;
-    Payload::copy_of(pool, offset, bytes)
+impl PackedPayload {
+    fn pack(Payload { pieces, lead, len }: Payload) -> Self {
+        Self { pieces: pieces.into_iter().map(|it| Parcel::from(it.freeze())).collect(), lead, len }
+    }
+
+    fn unpack(self, pool: &BufPool) -> Payload {
+        let Self { pieces, lead, len } = self;
+        Payload { pieces: pieces.into_iter().map(|it| it.into_mut(pool)).collect(), lead, len }
+    }
+}
+
+fn pack_segments(segments: Segments) -> Parcels {
+    segments.into_iter().map(Parcel::from).collect()
+}
+
+fn unpack_segments(parcels: Parcels, pool: &BufPool) -> Segments {
+    parcels.into_iter().map(|it| it.into_buf(pool)).collect()
 }
 
 impl PackedOp {
-    pub(super) fn pack(op: Op, out: &mut Vec<u8>) -> Self {
+    pub(super) fn pack(op: Op) -> Self {
         match op {
             Op::Read { offset, len } => Self::Read { offset, len },
-            Op::Write { offset, data } => {
-                Self::Write { offset, len: put(&data.into_segments(), out) }
-            }
+            Op::Write { offset, data } => Self::Write { offset, data: PackedPayload::pack(data) },
             Op::CompareAndWrite { offset, compare, data } => Self::CompareAndWrite {
                 offset,
-                compared: put(&compare, out),
-                len: put(&data.into_segments(), out),
+                compare: pack_segments(compare),
+                data: PackedPayload::pack(data),
             },
             Op::Flush => Self::Flush,
             Op::Identify(identity) => Self::Identify(identity),
@@ -57,16 +68,14 @@ impl PackedOp {
         }
     }
 
-    pub(super) fn unpack(self, pool: &BufPool, from: &mut &[u8]) -> Op {
+    pub(super) fn unpack(self, pool: &BufPool) -> Op {
         match self {
             Self::Read { offset, len } => Op::Read { offset, len },
-            Self::Write { offset, len } => {
-                Op::Write { offset, data: take(pool, offset, len, from) }
-            }
-            Self::CompareAndWrite { offset, compared, len } => Op::CompareAndWrite {
+            Self::Write { offset, data } => Op::Write { offset, data: data.unpack(pool) },
+            Self::CompareAndWrite { offset, compare, data } => Op::CompareAndWrite {
                 offset,
-                compare: take(pool, offset, compared, from).into_segments(),
-                data: take(pool, offset, len, from),
+                compare: unpack_segments(compare, pool),
+                data: data.unpack(pool),
             },
             Self::Flush => Op::Flush,
             Self::Identify(identity) => Op::Identify(identity),
@@ -80,18 +89,18 @@ impl PackedOp {
 }
 
 impl PackedReply {
-    pub(super) fn pack(reply: Reply, out: &mut Vec<u8>) -> Self {
+    pub(super) fn pack(reply: Reply) -> Self {
         match reply {
             Reply::Done => Self::Done,
-            Reply::Data(segments) => Self::Data(put(&segments, out)),
+            Reply::Data(segments) => Self::Data(pack_segments(segments)),
             Reply::Status(extents) => Self::Status(extents),
         }
     }
 
-    pub(super) fn unpack(self, pool: &BufPool, from: &mut &[u8]) -> Reply {
+    pub(super) fn unpack(self, pool: &BufPool) -> Reply {
         match self {
             Self::Done => Reply::Done,
-            Self::Data(len) => Reply::Data(take(pool, 0, len, from).into_segments()),
+            Self::Data(parcels) => Reply::Data(unpack_segments(parcels, pool)),
             Self::Status(extents) => Reply::Status(extents),
         }
     }

@@ -9,6 +9,8 @@
 use super::{
     ALIGN, ArenaId, PoolStats,
     buddy::{BuddyAllocator, RUN_PAGES_MAX},
+    loan::{Lender, Loan},
+    parcel::Contents,
 };
 use memmap2::{Advice, MmapOptions, MmapRaw};
 use std::{
@@ -18,7 +20,7 @@ use std::{
     ptr::NonNull,
     rc::Rc,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -26,7 +28,10 @@ use std::{
 /// One mapping, with its allocator and reference counts.
 pub(super) struct Arena {
     id: ArenaId,
-    mapping: MmapRaw,
+    mapping: Arc<MmapRaw>,
+    lender: Arc<Lender>,
+    /// The sum of the runs' lengths over all loans that have not been reclaimed.
+    lent_pages: Cell<usize>,
     buddy: RefCell<BuddyAllocator>,
     /// Indexed by a run's first page.
     runs: Box<[PageRun]>,
@@ -65,9 +70,12 @@ impl Arena {
         let Ok(page_count) = u32::try_from(pages) else {
             panic!("an arena of {bytes} bytes is larger than 16 TiB");
         };
+        let mapping = Arc::new(map(bytes));
         Rc::new(Self {
             id: ArenaId(NEXT_ID.fetch_add(1, Ordering::Relaxed)),
-            mapping: map(bytes),
+            lender: Lender::new(mapping.clone()),
+            mapping,
+            lent_pages: Cell::new(0),
             buddy: RefCell::new(BuddyAllocator::new(page_count)),
             runs: (0..pages).map(|_| PageRun::default()).collect(),
             overflow_buffers: Cell::new(0),
@@ -90,6 +98,7 @@ impl Arena {
     }
 
     pub(super) fn stats(&self) -> PoolStats {
+        self.reclaim();
         PoolStats {
             arena_bytes: self.mapping.len(),
             arena_bytes_used: self.buddy.borrow().used() as usize * ALIGN,
@@ -103,6 +112,7 @@ impl Arena {
     /// [`ALIGN`].
     pub(super) fn alloc(self: &Rc<Self>, bytes: usize) -> BufferRef {
         assert!(bytes > 0 && bytes.is_multiple_of(ALIGN), "not whole pages: {bytes} bytes");
+        self.reclaim();
         let pages = (bytes / ALIGN).try_into().ok().filter(|&pages| pages <= RUN_PAGES_MAX);
         if let Some(pages) = pages
             && let Some(first) = self.buddy.borrow_mut().alloc(pages)
@@ -116,6 +126,40 @@ impl Arena {
         BufferRef::whole(BufferBacking::Heap(Rc::new(HeapBuffer::new(bytes, self))))
     }
 
+    /// Releases the references of the loans that have been dropped.
+    #[inline]
+    fn reclaim(&self) {
+        if self.lent_pages.get() > 0 {
+            self.lender.take_returned(|first| {
+                self.lent_pages.update(|lent| lent - self.pages(first));
+                self.release(first);
+            });
+        }
+    }
+
+    fn pages(&self, first: u32) -> usize {
+        self.runs[first as usize].pages.get() as usize
+    }
+
+    #[inline]
+    fn retain(&self, first: u32) {
+        let references = &self.runs[first as usize].references;
+        let Some(count) = references.get().checked_add(1) else {
+            panic!("the buffer's reference count overflowed");
+        };
+        references.set(count);
+    }
+
+    #[inline]
+    fn release(&self, first: u32) {
+        let run = &self.runs[first as usize];
+        let left = run.references.get() - 1;
+        run.references.set(left);
+        if left == 0 {
+            self.free(first, run.pages.get());
+        }
+    }
+
     #[inline(never)]
     fn free(&self, first: u32, pages: u32) {
         self.buddy.borrow_mut().free(first, pages);
@@ -124,7 +168,9 @@ impl Arena {
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        assert_eq!(self.buddy.get_mut().used(), 0, "the arena was dropped while in use");
+        self.reclaim();
+        let used = self.buddy.get_mut().used() as usize;
+        assert!(used <= self.lent_pages.get(), "the arena was dropped while in use");
     }
 }
 
@@ -182,7 +228,16 @@ pub(super) struct BufferRef {
 enum BufferBacking {
     Arena { arena: Rc<Arena>, first: u32 },
     Heap(Rc<HeapBuffer>),
+    Borrowed(Rc<Loan>),
     Zeroes,
+}
+
+impl Loan {
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: the view lies in a mapping that the loan keeps alive. The loan counts as a
+        // reference, so the arena does not reuse the run, and no reference on its thread is unique.
+        unsafe { std::slice::from_raw_parts(self.base(), self.view.len()) }
+    }
 }
 
 impl BufferRef {
@@ -194,6 +249,7 @@ impl BufferRef {
                 arena.runs[*first as usize].pages.get() as usize * ALIGN,
             ),
             BufferBacking::Heap(heap) => (heap.base.as_ptr(), heap.bytes),
+            BufferBacking::Borrowed(loan) => (loan.base(), loan.view.len()),
             BufferBacking::Zeroes => (zeroes().as_mut_ptr(), ZEROES_BYTES),
         };
         Self { backing, base, len }
@@ -202,6 +258,27 @@ impl BufferRef {
     #[inline]
     pub(super) fn zeroes() -> Self {
         Self::whole(BufferBacking::Zeroes)
+    }
+
+    pub(super) fn borrowed(loan: Loan) -> Self {
+        Self::whole(BufferBacking::Borrowed(Rc::new(loan)))
+    }
+
+    /// Converts the reference into a form that can leave the thread.
+    pub(super) fn pack(self) -> Contents {
+        match self.backing {
+            BufferBacking::Arena { ref arena, first } => {
+                arena.lent_pages.update(|lent| lent + arena.pages(first));
+                arena.retain(first);
+                let start = self.base.addr() - arena.mapping.as_ptr().addr();
+                let view = start..start + self.len;
+                Contents::Lent(Loan { lender: arena.lender.clone(), first, view })
+            }
+            BufferBacking::Heap(_) | BufferBacking::Borrowed(_) => {
+                Contents::Copied(self.bytes().into())
+            }
+            BufferBacking::Zeroes => Contents::Zeroes(self.len),
+        }
     }
 
     /// Narrows the view to `range`, which is relative to the current view.
@@ -223,7 +300,7 @@ impl BufferRef {
     pub(super) fn arena(&self) -> Option<ArenaId> {
         match &self.backing {
             BufferBacking::Arena { arena, .. } => Some(arena.id),
-            BufferBacking::Heap(_) | BufferBacking::Zeroes => None,
+            BufferBacking::Heap(_) | BufferBacking::Borrowed(_) | BufferBacking::Zeroes => None,
         }
     }
 
@@ -235,7 +312,7 @@ impl BufferRef {
                 arena.runs[*first as usize].references.get() == 1
             }
             BufferBacking::Heap(heap) => Rc::strong_count(heap) == 1,
-            BufferBacking::Zeroes => false,
+            BufferBacking::Borrowed(_) | BufferBacking::Zeroes => false,
         }
     }
 
@@ -261,14 +338,11 @@ impl Clone for BufferBacking {
     fn clone(&self) -> Self {
         match self {
             Self::Arena { arena, first } => {
-                let references = &arena.runs[*first as usize].references;
-                let Some(count) = references.get().checked_add(1) else {
-                    panic!("the buffer's reference count overflowed");
-                };
-                references.set(count);
+                arena.retain(*first);
                 Self::Arena { arena: Rc::clone(arena), first: *first }
             }
             Self::Heap(heap) => Self::Heap(Rc::clone(heap)),
+            Self::Borrowed(loan) => Self::Borrowed(Rc::clone(loan)),
             Self::Zeroes => Self::Zeroes,
         }
     }
@@ -278,12 +352,7 @@ impl Drop for BufferBacking {
     #[inline]
     fn drop(&mut self) {
         if let Self::Arena { arena, first } = self {
-            let run = &arena.runs[*first as usize];
-            let left = run.references.get() - 1;
-            run.references.set(left);
-            if left == 0 {
-                arena.free(*first, run.pages.get());
-            }
+            arena.release(*first);
         }
     }
 }
