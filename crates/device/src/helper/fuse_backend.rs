@@ -4,6 +4,7 @@ use super::{
     FORCED_DETACH_REASON, Helper, HelperSignal,
     error::{HelperError, cannot},
     handover::{HandoverState, Offer, next},
+    repoll::repolling,
     run_blocking,
     uplink::{Uplink, geometry},
 };
@@ -46,6 +47,13 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
             (FuseDevice { uplink, server, tree: RefCell::new(Some(Arc::new(tree))) }, None)
         }
     };
+    let relay = async {
+        tokio::select! {
+            biased;
+            served = fuse.serve(helper) => served,
+            never = fuse.uplink.run(helper) => match never {},
+        }
+    };
     let keep = async {
         let device = match inherited {
             Some(device) => device,
@@ -55,8 +63,7 @@ pub(super) async fn serve_device(helper: &Helper, offer: Option<Offer>) -> Resul
     };
     tokio::select! {
         biased;
-        served = fuse.serve(helper) => served.map_err(|error| HelperError::Kernel("FUSE", error)),
-        never = fuse.uplink.run(helper) => match never {},
+        served = repolling(relay) => served.map_err(|error| HelperError::Kernel("FUSE", error)),
         Err(why) = keep => Err(why),
     }
 }

@@ -15,6 +15,7 @@ mod handover;
 mod kinds;
 mod nbd_backend;
 mod nvme_backend;
+mod repoll;
 mod ublk_backend;
 mod ublk_queues;
 mod uplink;
