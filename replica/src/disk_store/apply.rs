@@ -4,6 +4,7 @@ pub(crate) mod batch;
 pub(crate) mod carry_forward;
 pub(crate) mod commit_note;
 pub(crate) mod log_migration;
+mod log_run;
 pub(crate) mod merge;
 pub(crate) mod pace;
 pub(crate) mod pass;

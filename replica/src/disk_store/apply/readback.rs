@@ -1,7 +1,7 @@
 //! Moves scattered blocks from the WAL to their slots in *log order* (ADR 0020).
 //!
 //! The blocks of one slot lie far apart in the WAL, so applying slot by slot takes a read for each
-//! block. A slot that is overwritten in place is therefore only planned when its turn comes. Once
+//! block. A slot that needs no other data is therefore only planned when its turn comes. Once
 //! all slots of the batch are planned, the WAL is read in large requests, and each block is written
 //! as it arrives. The slot's map record is updated after its last block.
 //!
@@ -12,7 +12,8 @@
 //! with its newest version in the batch, and the index serves it from the WAL until the update.
 
 use crate::disk_store::{
-    apply::slot::{Applier, LogRun, SlotUpdate},
+    apply::log_run::{LogRun, READ_BLOCKS_MAX},
+    apply::slot::{Applier, SlotUpdate},
     state::health::ApplyFailure,
     token::{IoPurpose, token},
 };
@@ -26,10 +27,6 @@ use std::{
     collections::{BinaryHeap, VecDeque},
 };
 
-/// Maximum size of one read, which is the largest buffer that the pool serves from its arena.
-const READ_BLOCKS_MAX: usize = 64;
-/// A read continues across this many unwanted blocks. A further request costs about as much.
-const GAP_BLOCKS_MAX: usize = 8;
 /// Runs that are read ahead for each write that may be in flight, so that writes do not wait.
 const READ_AHEAD: usize = 2;
 
@@ -150,12 +147,10 @@ impl Readback {
 
     /// Removes the lowest unread runs that one request can cover.
     fn next_read(&mut self) -> SmallVec<[Transfer; READ_BLOCKS_MAX]> {
-        let bytes = |blocks: usize| (blocks * BLOCK_BYTES) as u64;
         let mut read = SmallVec::<[Transfer; READ_BLOCKS_MAX]>::new();
         while let Some(LowestFirst((next, _))) = self.unread.peek() {
             if let (Some((first, _)), Some((last, _))) = (read.first(), read.last())
-                && (next.offset > last.end() + bytes(GAP_BLOCKS_MAX)
-                    || next.end() > first.offset + bytes(READ_BLOCKS_MAX))
+                && !next.joins(*first, *last)
             {
                 break;
             }
@@ -239,7 +234,7 @@ impl Applier<'_> {
         let transfers = self.readback.reads.remove(number);
         let start = transfers[0].0.offset;
         for (run, key) in transfers {
-            let data = read.slice((run.offset - start) as usize..(run.end() - start) as usize);
+            let data = run.within(&read, start);
             let slot = &self.readback.slots[key as usize];
             slot.update.verify(run, &data)?;
             if slot.is_redirected {

@@ -17,6 +17,7 @@ mod copy;
 
 use crate::disk_store::{
     apply::batch::ApplyBatch,
+    apply::log_run::{self, LogRun, LogRuns},
     apply::merge::{MapUpdate, Merge},
     apply::pace::{APPLY_IN_TURN_MAX, COPIES_IN_FLIGHT_MAX, PLANNED_PER_APPLIED},
     apply::readback::Readback,
@@ -36,11 +37,10 @@ use holdfast_types::{
 use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
-use std::ops::Range;
 
-/// A slot bypasses `readback` if each of its writes would merge at least this many WAL runs.
-/// `readback` would need fewer reads, but would write each run separately.
-const RUNS_PER_WRITE_MIN: usize = 2;
+/// A write costs as much as this many reads. `readback` needs almost no reads, but writes each WAL run
+/// separately.
+const WRITE_COST: usize = 2;
 
 /// A slot that is being applied.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct SlotTask {
     /// Payload to be written, by block.
     data: [Option<Buf>; SLOT_BLOCKS],
     /// Runs of payload to be read from the log first.
-    reads: SmallVec<[LogRun; SLOT_BLOCKS]>,
+    reads: LogRuns,
     /// The blocks to copy, and the record that locates them.
     copied: Option<(BlockMask, MapRecord)>,
     /// The fresh slots that newer records have superseded.
@@ -103,27 +103,6 @@ impl SlotUpdate {
     }
 }
 
-/// Blocks that are adjacent both in their slot and in the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LogRun {
-    /// Byte offset in the log's file.
-    pub(super) offset: u64,
-    first: u8,
-    count: u8,
-}
-
-impl LogRun {
-    /// Returns the numbers of the blocks in their slot.
-    pub(super) fn blocks(self) -> Range<usize> {
-        usize::from(self.first)..usize::from(self.first + self.count)
-    }
-
-    /// Returns the offset in the log's file at which the run ends.
-    pub(super) fn end(self) -> u64 {
-        self.offset + u64::from(self.count) * BLOCK_BYTES as u64
-    }
-}
-
 impl SlotTask {
     fn new(update: SlotUpdate) -> Self {
         Self {
@@ -133,16 +112,6 @@ impl SlotTask {
             copied: None,
             superseded: SmallVec::new(),
             waiting: 0,
-        }
-    }
-
-    /// Sets `reads` to the runs that hold the blocks in `logged`, given each block's offset.
-    fn find_runs(&mut self, logged: BlockMask, offsets: &[u64; SLOT_BLOCKS]) {
-        for i in bits(logged) {
-            match self.reads.last_mut() {
-                Some(last) if last.blocks().end == i && last.end() == offsets[i] => last.count += 1,
-                _ => self.reads.push(LogRun { offset: offsets[i], first: i as u8, count: 1 }),
-            }
         }
     }
 }
@@ -298,7 +267,7 @@ impl Applier<'_> {
         if merge.needs_phys() {
             if task.superseded.is_empty() && merge.fits_redirects() && self.storage.can_redirect() {
                 task.update.outcome = merge.outcome();
-                task.find_runs(uncached, &offsets);
+                task.reads = LogRun::find(uncached, &offsets);
                 let store = &mut self.storage.store;
                 store.prepare_update(id, slot);
                 self.readback.add(
@@ -330,19 +299,24 @@ impl Applier<'_> {
         if merge.moved() != 0 {
             task.copied = map.map(|map| (merge.moved(), map));
         }
-        let is_in_place =
-            merge.new_phys.is_none() && task.superseded.is_empty() && task.copied.is_none();
+        let is_only_logged = task.superseded.is_empty() && task.copied.is_none();
+        let is_new = merge.new_phys.is_some();
         task.update.outcome = merge.outcome();
-        task.find_runs(logged, &offsets);
+        task.reads = LogRun::find(logged, &offsets);
         let writes = (logged & !(logged << 1)).count_ones() as usize;
-        if is_in_place && uncached != 0 && task.reads.len() < RUNS_PER_WRITE_MIN * writes {
+        let cost_alone = || log_run::requests(&task.reads).count() + WRITE_COST * writes;
+        if is_only_logged && uncached != 0 && WRITE_COST * task.reads.len() < cost_alone() {
+            if is_new {
+                // The slot would otherwise count as allocated and as reserved until it is written.
+                self.storage.space.release_unwanted(self.replicas, replica_no, slot, true);
+            }
             self.storage.store.prepare_update(id, slot);
             self.readback.add(task.update, &task.reads, []);
             self.tasks.remove(number);
             return Ok(());
         }
         task.reads.retain(|run| run.blocks().any(|i| uncached & 1 << i != 0));
-        task.waiting = task.reads.len() as u32;
+        task.waiting = log_run::requests(&task.reads).count() as u32;
         if task.copied.is_some() {
             self.batch.copies += 1;
             task.read_kept(number, &self.storage.store, self.out);
@@ -352,11 +326,11 @@ impl Applier<'_> {
             return Ok(());
         }
         let file = self.ring.file;
-        for (i, read) in task.reads.iter().enumerate() {
-            let buf = self.out.pool.alloc(read.blocks().len() * BLOCK_BYTES);
+        for (i, bytes) in log_run::requests(&task.reads) {
+            let buf = self.out.pool.alloc((bytes.end - bytes.start) as usize);
             self.out.ops.push(
                 token(IoPurpose::ApplyRead, number, i as u32),
-                Op::Read { file, offset: read.offset, buf },
+                Op::Read { file, offset: bytes.start, buf },
             );
         }
         Ok(())
@@ -379,10 +353,13 @@ impl Applier<'_> {
         if nth >= copy::COPY_READ {
             task.shared_slot_read(number, nth, read, &self.storage.store, self.out)?;
         } else {
-            let (run, read) = (task.reads[nth as usize], read?);
-            task.update.verify(run, &read)?;
-            for (k, i) in run.blocks().enumerate() {
-                task.data[i] = Some(read.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+            let (runs, read) = (log_run::request(&task.reads, nth as usize), read?);
+            for run in runs {
+                let data = run.within(&read, runs[0].offset);
+                task.update.verify(*run, &data)?;
+                for (k, i) in run.blocks().enumerate() {
+                    task.data[i] = Some(data.slice(k * BLOCK_BYTES..(k + 1) * BLOCK_BYTES));
+                }
             }
         }
         task.waiting -= 1;
