@@ -26,9 +26,6 @@ use std::time::{Duration, Instant};
 /// token bucket's longest delay (`DEBT_MAX`), this stays below the 30 s after which SCSI initiators
 /// and guests give up.
 pub const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(20);
-/// A write that has waited this long starts regardless of shares. On a capped disk, a deep queue
-/// would otherwise take seconds to pass through a share of two requests.
-const SHARE_WAIT_MAX: Duration = Duration::from_millis(200);
 /// Each multiple of this size in a request adds the cost of one small request.
 pub(super) const BYTES_PER_REQUEST: usize = 32 << 10;
 /// The same for a discard. A volume that trims would otherwise count as light, and throttle the others.
@@ -173,16 +170,7 @@ impl Throttle {
         let cause = match self.depth_max {
             _ if in_debt_until.is_some() => ThrottleCause::Limit,
             _ if yields_until.is_some() => ThrottleCause::DiskShare,
-            Some(most) if in_flight > 0 && in_flight + depth > most => {
-                if matches!(direction, Direction::Write) {
-                    let due = request.context.arrived + SHARE_WAIT_MAX;
-                    if now >= due {
-                        return true;
-                    }
-                    self.retry_at = self.retry_at.into_iter().chain([due]).min();
-                }
-                ThrottleCause::DiskShare
-            }
+            Some(most) if in_flight > 0 && in_flight + depth > most => ThrottleCause::DiskShare,
             _ => return true,
         };
         self.cause = Some(cause);

@@ -210,16 +210,3 @@ fn a_large_discard_counts_as_many_requests_of_a_share() {
         assert_eq!(rig.records.len(), started);
     }
 }
-
-#[test]
-fn a_write_waits_only_briefly_for_a_share() {
-    let mut rig = Client::new(Qos::default(), 0, 4096).rig;
-    let share = DiskShare { depth: Some(200), ..DiskShare::default() };
-    rig.core.handle(EngineEvent::DiskShare { member: MemberId(0), share });
-    (0..32).for_each(|tag| rig.write(tag, tag * 4096, 4096, 7));
-    for started in [2, 32] {
-        rig.tick(100 * MS);
-        rig.turn();
-        assert_eq!(rig.core.last_lsn().get(), 11 + started);
-    }
-}
