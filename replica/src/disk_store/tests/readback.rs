@@ -4,6 +4,7 @@ use super::{
     super::DiskStoreOptions,
     rig::{MIB, TestStore, Writer, options},
 };
+use holdfast_io::Op;
 use holdfast_types::{SLOT_BLOCKS, StripeId};
 
 const VOLUME: StripeId = StripeId::from_u128(1);
@@ -65,5 +66,29 @@ fn a_damaged_block_fails_the_disk_unless_it_was_overwritten() {
         assert_eq!(rig.disk.damage("wal", is_it), 1);
         rig.drain();
         assert_eq!(rig.disk_store.failure().is_some(), fails, "damage in {value}");
+    }
+}
+
+#[test]
+fn first_writes_and_sequential_writes_share_their_reads_and_take_no_extra_space() {
+    for stride in [1, 17] {
+        let options =
+            DiskStoreOptions { payload_cache_bytes: 0, unapplied_bytes_max: 16 * MIB, ..options() };
+        let mut rig = TestStore::with_log(1, 64 * MIB, 16, options);
+        rig.create(VOLUME, 64 * stride);
+        let mut writer = Writer::start(&mut rig, VOLUME, 1);
+        for nth in 0..64 {
+            writer.commit_write(&mut rig, nth * stride, 1, 1 + nth);
+            rig.settle();
+        }
+        let (mut reads, available) = (0, rig.disk_store.storage.available());
+        rig.watch_drain(|store, op| {
+            reads += u64::from(matches!(op, Op::Read { .. }));
+            assert!(store.storage.available() + 8 >= available, "slots count twice");
+        });
+        assert!((2..=8).contains(&reads), "{reads} reads for a stride of {stride}");
+        rig.crash();
+        let writer = Writer::serve(&mut rig, VOLUME, 2);
+        (0..64).for_each(|nth| assert_eq!(writer.read(&mut rig, nth * stride, 1), [1 + nth]));
     }
 }

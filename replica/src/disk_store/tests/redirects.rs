@@ -29,21 +29,13 @@ fn shared(seed: u64, slots: u64) -> (TestStore, Subject, SnapshotId) {
 
 /// Applies the log, and returns the number of writes and of the blocks in them.
 fn writes_of_drain(rig: &mut TestStore) -> (usize, usize) {
-    let (mut queue, mut done, mut counts) = (IoQueue::new(), Vec::new(), (0, 0));
-    rig.disk_store.drain();
-    while !rig.disk_store.is_drained() {
-        rig.disk.poll(&mut done);
-        done.drain(..).for_each(|completion| rig.disk_store.complete(completion));
-        rig.disk_store.flush(&mut queue);
-        for (token, op) in queue.drain().collect::<Vec<_>>() {
-            if let Op::Write { bufs, .. } = &op {
-                let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
-                counts = (counts.0 + 1, counts.1 + bytes / BLOCK_BYTES);
-            }
-            queue.push(token, op);
+    let mut counts = (0, 0);
+    rig.watch_drain(|_, op| {
+        if let Op::Write { bufs, .. } = op {
+            let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
+            counts = (counts.0 + 1, counts.1 + bytes / BLOCK_BYTES);
         }
-        rig.disk.submit(&mut queue);
-    }
+    });
     counts
 }
 

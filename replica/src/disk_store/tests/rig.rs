@@ -187,6 +187,22 @@ impl TestStore {
         panic!("timed out waiting for: drained");
     }
 
+    /// Applies the log, and shows each disk operation to `watch`.
+    pub(super) fn watch_drain(&mut self, mut watch: impl FnMut(&DiskStore, &Op)) {
+        let mut done = Vec::new();
+        self.disk_store.drain();
+        while !self.disk_store.is_drained() {
+            self.disk.poll(&mut done);
+            done.drain(..).for_each(|completion| self.disk_store.complete(completion));
+            self.disk_store.flush(&mut self.queue);
+            for (token, op) in self.queue.drain().collect::<Vec<_>>() {
+                watch(&self.disk_store, &op);
+                self.queue.push(token, op);
+            }
+            self.disk.submit(&mut self.queue);
+        }
+    }
+
     /// Runs turns until `pick` accepts an event, and removes that event.
     pub(super) fn wait<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
         for _ in 0..100_000 {
