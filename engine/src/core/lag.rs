@@ -22,6 +22,8 @@ const SLOW_FACTOR: u32 = 6;
 /// An engine that awaits an acknowledgement is ticked several times a second. After a longer gap than
 /// this, its own process did not run, and the acknowledgement may have been in the socket all along.
 const TICK_GAP_MAX: Duration = Duration::from_secs(1);
+/// A member whose acknowledgements trail the commit by this much is probably slow to read, too.
+const TRAILING: Duration = Duration::from_millis(10);
 /// How long the report of a failing path holds. The node repeats it every second.
 const PATH_FAULT_MS: u64 = 3000;
 
@@ -33,6 +35,8 @@ pub(super) struct LagTracker {
     /// The total lateness since the member was last on time.
     late_for: Duration,
     last_late: Option<Instant>,
+    /// Whether the last complete measurement reached [`TRAILING`].
+    has_trailed: bool,
     /// The commit LSN that only this member keeps from advancing, and since when on the awake clock.
     blocks: Option<(Lsn, u64)>,
     /// The commit LSN that this slow member is ahead of, and since when on the awake clock.
@@ -45,6 +49,13 @@ pub(super) struct LagTracker {
 impl LagTracker {
     pub(super) fn is_slow(self) -> bool {
         self.is_slow
+    }
+
+    /// Returns whether the member owes an acknowledgement that is unlikely to come at once.
+    #[inline]
+    pub(super) fn trails(&self, time: &Time) -> bool {
+        self.awaited
+            .is_some_and(|(_, since)| self.has_trailed || time.now >= Some(since + TRAILING))
     }
 
     /// Abandons the current measurement, because the stream has ended. A blocked commit keeps its
@@ -89,7 +100,7 @@ impl LagTracker {
                 self.is_slow |= self.late_for + waited >= long;
             }
             if confirmed {
-                self.awaited = None;
+                (self.awaited, self.has_trailed) = (None, waited >= TRAILING);
                 self.late_for = if is_late { self.late_for + waited } else { Duration::ZERO };
             }
         }

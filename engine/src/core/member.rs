@@ -182,6 +182,12 @@ impl MemberProgress {
         self.is(LinkState::Streaming) && self.introduced && self.matched >= lsn
     }
 
+    /// Like [`Self::is_complete`], but includes the records that are on their way to the member's
+    /// disk. They precede any later request on its stream, and it reads them from memory.
+    pub(super) fn was_sent(&self, lsn: Lsn) -> bool {
+        self.is(LinkState::Streaming) && self.introduced && self.next > lsn
+    }
+
     /// Returns whether the member cannot keep up with the writes.
     pub(super) fn is_slow(&self) -> bool {
         self.is(LinkState::Streaming) && self.lag_tracker.is_slow()

@@ -139,6 +139,8 @@ pub(super) struct Fetch {
     pub(super) asked_ms: u64,
     /// The members that have failed this read.
     pub(super) tried: MemberSet,
+    /// Whether only members that have acknowledged every committed record may be asked.
+    pub(super) needs_complete: bool,
     /// A block that a member in `tried` reported as corrupt.
     pub(super) bad: Option<BlockNo>,
     pub(super) expected: ExpectedVersions,
@@ -154,6 +156,7 @@ impl Fetch {
             hedge: None,
             asked_ms: 0,
             tried: MemberSet::EMPTY,
+            needs_complete: false,
             bad: None,
             expected: ExpectedVersions::default(),
         }

@@ -12,6 +12,10 @@ use std::time::Instant;
 
 /// A read overflows only if that saves this much, because a remote read costs CPU on two nodes.
 pub const OVERFLOW_GAIN_MS: u64 = 2;
+/// A member that needs this long for a unit of work is limited by its disk, and not by a CPU.
+const CAPPED_UNIT_US: u64 = 200;
+/// Reads overflow from such a member as soon as this much work is queued.
+const CAPPED_DEPTH: u64 = 4;
 /// A member keeps this many reads however slow it is, so a light load stays on it.
 pub const LIGHT_READ_DEPTH: u64 = 2;
 /// The further saving that each unit of work needs, which is its time on a link of 2 Gbit/s.
@@ -71,7 +75,19 @@ impl Backlog {
     }
 
     fn delay_us(&self, work: u64) -> u64 {
-        (self.owed + work) * (1 + self.busy_us * SCALE / (self.done + SCALE))
+        (self.owed + work) * self.unit_us()
+    }
+
+    fn unit_us(&self) -> u64 {
+        1 + self.busy_us * SCALE / (self.done + SCALE)
+    }
+
+    /// The delay that a read accepts in order to stay on this member.
+    fn head_start_us(&self) -> u64 {
+        match self.unit_us() {
+            ..CAPPED_UNIT_US => OVERFLOW_GAIN_MS * 1000,
+            unit_us => (CAPPED_DEPTH * unit_us).min(OVERFLOW_GAIN_MS * 1000),
+        }
     }
 }
 
@@ -101,8 +117,10 @@ impl EngineCore {
 impl Overflow {
     /// Returns whether [`Self::choose`] could prefer another member to `first`.
     #[inline]
-    pub(super) fn has_choice(&self, first: &MemberProgress) -> bool {
-        self.measured.is_some() || !self.far.and(first.alone).is_empty()
+    pub(super) fn has_choice(&self, first: &MemberProgress, time: &Time) -> bool {
+        self.measured.is_some()
+            || !self.far.and(first.alone).is_empty()
+            || first.lag_tracker.trails(time)
     }
 
     /// Chooses the member for a fetch among the `prompt` ones, which come nearest first.
@@ -111,16 +129,19 @@ impl Overflow {
         &self,
         prompt: impl Iterator<Item = &'a MemberProgress> + Clone,
         fetch: &Fetch,
+        time: &Time,
     ) -> Option<&'a MemberProgress> {
-        let nearest = prompt.clone().min_by_key(|it| self.far.contains(it.id))?;
+        let is_far = |member: &MemberProgress| self.far.contains(member.id);
+        // Without a member in this zone, the read crosses a zone in any case.
+        let may_cross = self.may_cross == Some(true) || prompt.clone().all(is_far);
+        let allowed = prompt.filter(|it| may_cross || !is_far(it));
+        let nearest = allowed.clone().min_by_key(|it| (it.lag_tracker.trails(time), is_far(it)))?;
         if self.backlog(nearest.id).fetches < LIGHT_READ_DEPTH {
             return Some(nearest);
         }
-        // Without a member in this zone, the read crosses a zone in any case.
-        let may_cross = self.may_cross == Some(true) || self.far.contains(nearest.id);
         let work = work(fetch);
-        let detour_us = OVERFLOW_GAIN_MS * 1000 + work * TRANSFER_US;
-        prompt.filter(|it| may_cross || !self.far.contains(it.id)).min_by_key(|it| {
+        let detour_us = self.backlog(nearest.id).head_start_us() + work * TRANSFER_US;
+        allowed.min_by_key(|it| {
             self.backlog(it.id).delay_us(work) + if it.id == nearest.id { 0 } else { detour_us }
         })
     }

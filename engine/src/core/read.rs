@@ -1,6 +1,6 @@
-//! The read path. A read is served at the current commit LSN by the nearest member that holds every
-//! committed record, preferring members that are neither late (`hedge`) nor busy (`overflow`). If that
-//! member fails, the read is retried on the next. Client reads wait for a quorum's leases.
+//! The read path. A read is served at the current commit LSN by the nearest member that was sent
+//! every committed record, preferring members that are neither late (`hedge`) nor busy (`overflow`). If
+//! that member fails, the read is retried on the next. Client reads wait for a quorum's leases.
 
 use super::ops::{Fetch, InFlightKind, OpId, OpPart, Write};
 use super::{
@@ -60,12 +60,13 @@ impl ReadHandler<'_> {
         let (used, hedges) = (fetch.tried.union(fetch.unanswered), &self.requests.hedges);
         let able = self.members.iter().filter(|member| {
             let lags = member.is(LinkState::Behind) && active(Mutant::LaggingRead);
-            (member.is_complete(at) || lags) && used.and(member.alone).is_empty()
+            let will_hold = || !fetch.needs_complete && member.was_sent(at);
+            (member.is_complete(at) || will_hold() || lags) && used.and(member.alone).is_empty()
         });
         let prompt = match able.clone().find(|member| hedges.is_prompt(member)) {
-            Some(first) if hedges.overflow.has_choice(first) && !is_status => hedges
+            Some(first) if hedges.overflow.has_choice(first, self.time) && !is_status => hedges
                 .overflow
-                .choose(able.clone().filter(|member| hedges.is_prompt(member)), fetch),
+                .choose(able.clone().filter(|member| hedges.is_prompt(member)), fetch, self.time),
             first => first,
         };
         let best = prompt.or_else(|| able.min_by_key(|member| hedges.rank(member)))?;
@@ -236,7 +237,11 @@ impl ReadHandler<'_> {
         else {
             return;
         };
-        fetch.tried.insert(member);
+        // The member may have refused an append that it was sent, and can still catch up.
+        let is_behind = matches!(error, Some(ReadError::Refused(Refusal::Behind { .. })));
+        if !is_behind || std::mem::replace(&mut fetch.needs_complete, true) {
+            fetch.tried.insert(member);
+        }
         if let Some(ReadError::Corrupt { block }) = error {
             fetch.bad = Some(BlockNo::new(*block));
         }

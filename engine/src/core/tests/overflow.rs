@@ -3,6 +3,8 @@
 use super::rig::TestEngine;
 use crate::core::MemberId;
 use holdfast_block::Op;
+use holdfast_types::Lsn;
+use holdfast_wire::Refusal;
 use std::time::Duration;
 
 /// The reads that each member can answer in a period, and the period in milliseconds.
@@ -79,4 +81,37 @@ fn long_queues_that_move_keep_all_members_in_use() {
 #[test]
 fn reads_leave_the_zone_of_a_queue_that_hardly_moves() {
     assert!(served(32, ([1, 50, 50], 70), &[1, 2], false)[1] > 0);
+}
+
+/// Commits a write without the nearest member, and starts a read `after_ms` later.
+fn read_after_write(far: &[u8], after_ms: u64) -> TestEngine {
+    let mut rig = TestEngine::serving(3);
+    rig.core.set_read_zones(far.iter().copied().map(MemberId).collect(), false);
+    rig.send_write(1, 0, 4096, 7);
+    rig.acks_now([1, 2], 12);
+    rig.tick(Duration::from_millis(after_ms));
+    rig.request(1, 2, Op::Read { offset: 0, len: 4096 });
+    rig.turn();
+    rig
+}
+
+#[test]
+fn reads_stay_local_while_the_local_member_still_logs_a_committed_write() {
+    let reader = |far: &[u8], after_ms| read_after_write(far, after_ms).calls[0].0.0;
+    assert_eq!([reader(&[], 1), reader(&[], 50), reader(&[1, 2], 50)], [0, 1, 0]);
+}
+
+#[test]
+fn a_member_that_lacked_a_sent_record_is_asked_again_once_it_has_it() {
+    let mut rig = read_after_write(&[], 1);
+    rig.read_fails(Refusal::Behind { wanted: Lsn::new(12) }.into());
+    for member in [1, 2] {
+        rig.turn();
+        assert_eq!(rig.calls[0].0.0, member);
+        rig.read_fails(Refusal::Suspect.into());
+    }
+    rig.turn();
+    assert!(rig.calls.is_empty());
+    rig.ack(0, 12);
+    assert!(rig.turn().contains(&"read 0 0+1 at 12".to_owned()));
 }
