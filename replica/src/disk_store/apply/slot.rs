@@ -38,9 +38,10 @@ use holdfast_wal::Ring;
 use slab::Slab;
 use smallvec::SmallVec;
 
-/// A write costs as much as this many reads. `readback` needs almost no reads, but writes each WAL run
-/// separately.
-const WRITE_COST: usize = 2;
+/// The relative costs of requests. Flash prefers reads, but a cloud disk counts both alike. `readback`
+/// needs almost no reads, and writes each WAL run separately.
+const READ_COST: usize = 4;
+const WRITE_COST: usize = 5;
 
 /// A slot that is being applied.
 #[derive(Debug)]
@@ -304,7 +305,8 @@ impl Applier<'_> {
         task.update.outcome = merge.outcome();
         task.reads = LogRun::find(logged, &offsets);
         let writes = (logged & !(logged << 1)).count_ones() as usize;
-        let cost_alone = || log_run::requests(&task.reads).count() + WRITE_COST * writes;
+        let cost_alone =
+            || READ_COST * log_run::requests(&task.reads).count() + WRITE_COST * writes;
         if is_only_logged && uncached != 0 && WRITE_COST * task.reads.len() < cost_alone() {
             if is_new {
                 // The slot would otherwise count as allocated and as reserved until it is written.
