@@ -189,6 +189,7 @@ const FORMATS: &[(&str, &str, &str)] = &[
     ("Replica record", "replica/src/disk_store/meta.rs", "META_VERSION"),
     ("Replica label", "crates/meta/src/replica_label.rs", "VERSION_WITH_TRASH"),
     ("Snapshot label", "crates/meta/src/catalogue/model/snapshot.rs", "LABEL_VERSION"),
+    ("Slot list", "crates/io/src/disk/extents/list.rs", "MAGIC"),
     ("Extent table", "crates/io/src/disk/extents/table.rs", "MAGIC"),
     (
         "Label of the marker of a striped",

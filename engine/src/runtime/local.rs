@@ -256,6 +256,11 @@ impl Shard {
         self.inner.core.borrow_mut().limit_memory(engines, catch_up_bytes);
     }
 
+    /// Calls [`holdfast_replica::DiskStore::allow_fragments`] on all current and future disks.
+    pub fn allow_fragments(&self) {
+        self.inner.core.borrow_mut().allow_fragments();
+    }
+
     /// Calls [`holdfast_replica::DiskStore::allow_redirects`] on all current and future disks.
     pub fn allow_redirects(&self) {
         self.inner.core.borrow_mut().allow_redirects();

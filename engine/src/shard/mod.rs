@@ -100,6 +100,8 @@ pub struct ShardCore {
     disks: DiskTable,
     /// Whether [`Self::allow_redirects`] has been called.
     allows_redirects: bool,
+    /// Whether [`Self::allow_fragments`] has been called.
+    allows_fragments: bool,
     memory: EngineMemory,
     attached_volumes: AttachedVolumes,
     /// Serves other nodes' requests to the local replicas.
@@ -139,6 +141,7 @@ impl ShardCore {
             run_queue: Rc::default(),
             disks: DiskTable::default(),
             allows_redirects: false,
+            allows_fragments: false,
             memory: EngineMemory::default(),
             attached_volumes: AttachedVolumes::default(),
             server: ReplicaServer::new(node, granter),

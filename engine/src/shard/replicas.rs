@@ -14,11 +14,21 @@ impl ShardCore {
         if self.allows_redirects {
             disk_store.allow_redirects();
         }
+        if self.allows_fragments {
+            disk_store.allow_fragments();
+        }
         self.server.adopt(&disk_store, since_ms);
         let disk_index = self.disks.add(disk_store);
         self.connect_replicas();
         self.touch();
         disk_index
+    }
+
+    /// Calls [`DiskStore::allow_fragments`] on every disk store, including those added later.
+    pub fn allow_fragments(&mut self) {
+        self.allows_fragments = true;
+        self.disks.iter_mut().for_each(|(_, disk_store)| disk_store.allow_fragments());
+        self.touch();
     }
 
     /// Calls [`DiskStore::allow_redirects`] on every disk store, including those added later.

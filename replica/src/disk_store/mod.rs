@@ -405,6 +405,12 @@ impl DiskStore {
         self.storage.store.allow_redirects();
     }
 
+    /// Lets a part of a raw device return single slots to its drive (ADR 0099). Once it has done so,
+    /// release 0.7 refuses the drive. Other disks are not affected.
+    pub fn allow_fragments(&mut self) {
+        self.storage.store.allow_fragments();
+    }
+
     /// Starts applying and checkpointing everything committed, for an orderly stop or a test.
     pub fn drain(&mut self) {
         self.apply_pass.set_draining(true);

@@ -14,7 +14,9 @@ const GAIN_DIVISOR: u64 = 64;
 /// The shortest time between the starts of two compactions.
 const PAUSE_MS: u64 = 5000;
 /// Writes on other parts wait for a compaction for this long, and then fail for lack of space.
-const AWAITED_MS: u64 = 30_000;
+pub(super) const AWAITED_MS: u64 = 30_000;
+/// A compaction keeps extents contiguous, so it gets this long before `fragments` returns single slots.
+const HEAD_START_MS: u64 = 1000;
 /// A drive is nearly full if a part's share of the free space is below the part's size divided by
 /// this, or below the two extents that growth keeps ready.
 const SHORT_DIVISOR: u64 = 128;
@@ -40,6 +42,10 @@ impl Compaction {
         if !std::mem::replace(&mut self.was_urgent, true) {
             self.began_ms = Some(now_ms);
         }
+    }
+
+    pub(super) fn has_head_start(&self, now_ms: u64) -> bool {
+        self.is_running() && self.began_within(HEAD_START_MS, now_ms)
     }
 
     fn began_within(&self, span_ms: u64, now_ms: u64) -> bool {

@@ -226,7 +226,7 @@ impl SlotStore {
         let mut left = step as u32;
         while left > 0
             && self.growth.running.len() < GROWTH_RUNS_MAX
-            && let Some(run) = self.punched.take_lowest(left)
+            && let Some(run) = self.take_punched(left)
         {
             left -= run.count;
             self.allocate(GrowthStep::Punched(run), run, queue);
@@ -237,6 +237,24 @@ impl SlotStore {
             let run = PhysRun { start: PhysSlot(slots), count: (to - slots) as u32 };
             self.allocate(GrowthStep::End(to), run, queue);
         }
+    }
+
+    /// Takes the lowest punched run. A raw device backs an empty extent in full, so the run never ends
+    /// within one: the rest would be neither free here nor in the drive's pool.
+    fn take_punched(&mut self, max: u32) -> Option<PhysRun> {
+        let mut run = self.punched.take_lowest(max)?;
+        let end = run.start.0 + u64::from(run.count);
+        let tail = PhysRun {
+            start: PhysSlot(end - end % EXTENT_SLOTS),
+            count: (end % EXTENT_SLOTS) as u32,
+        };
+        let may_end_in_empty_extent =
+            tail.count <= run.count && self.punched.contains(PhysSlot(end));
+        if self.superblock.is_thin() && may_end_in_empty_extent {
+            self.punched.add(tail);
+            run.count -= tail.count;
+        }
+        (run.count > 0).then_some(run)
     }
 
     fn allocate(&mut self, step: GrowthStep, run: PhysRun, queue: &mut IoQueue) {

@@ -25,6 +25,7 @@ mod extent;
 mod fold;
 mod forest;
 mod format;
+mod fragments;
 mod frozen_load;
 mod frozen_pages;
 mod fsck;
@@ -86,6 +87,7 @@ use self::{
     collect::Collector,
     compaction::Compaction,
     forest::Volumes,
+    fragments::Fragments,
     frozen_load::FrozenLoads,
     frozen_pages::FrozenPages,
     growth::Growth,
@@ -182,6 +184,8 @@ enum StoreIoPurpose {
     Reclaim = 8,
     /// A read of a frozen map's interior page. The detail is the number of the read.
     LoadInterior = 9,
+    /// A discard of free slots within an extent. The detail is the number of the run.
+    ReturnFragment = 10,
 }
 
 const DETAIL_BITS: u32 = 52;
@@ -215,6 +219,7 @@ fn parse(token: Token) -> (StoreIoPurpose, u64) {
         7 => StoreIoPurpose::Nudge,
         8 => StoreIoPurpose::Reclaim,
         9 => StoreIoPurpose::LoadInterior,
+        10 => StoreIoPurpose::ReturnFragment,
         other => unreachable!("unknown token kind {other}"),
     };
     (work, token.0 & ((1 << DETAIL_BITS) - 1))
@@ -270,6 +275,7 @@ pub(crate) struct SlotStore {
     punched: PunchedSlots,
     reclaim_state: ReclaimState,
     compaction: Compaction,
+    fragments: Fragments,
     removals: Removals,
     checkpoint: Option<Checkpoint>,
     lists: SpareLists,
@@ -363,6 +369,7 @@ impl SlotStore {
             punched: PunchedSlots::default(),
             reclaim_state: ReclaimState::default(),
             compaction: Compaction::default(),
+            fragments: Fragments::default(),
             removals,
             checkpoint: None,
             lists: SpareLists::default(),
@@ -426,6 +433,7 @@ impl SlotStore {
         let is_new_second = now_ms / 1000 != self.now_ms / 1000;
         self.now_ms = now_ms;
         self.review_compaction();
+        self.review_fragments();
         self.review_shares();
         if is_new_second {
             self.unload_unused();
@@ -484,6 +492,9 @@ impl SlotStore {
             }
             (StoreIoPurpose::Grow, result) => self.grown(detail as usize, result),
             (StoreIoPurpose::Reclaim, result) => self.on_reclaimed(result),
+            (StoreIoPurpose::ReturnFragment, result) => {
+                self.fragment_returned(detail as usize, result)
+            }
             (StoreIoPurpose::Nudge, _) => {}
             (_, Err(error)) => self.fail(error),
             // A failure drops the running checkpoint, but its operations in flight still complete.
@@ -512,6 +523,7 @@ impl SlotStore {
             && self.checkpoint.is_none()
             && !self.growth.is_running()
             && !self.reclaim_state.is_running()
+            && !self.fragments.is_running()
             && self.removals.is_idle()
     }
 

@@ -15,7 +15,7 @@ use super::{
     PhysRun, PhysSlot, SLOT_BYTES, SlotStore, StoreIoPurpose, growth::EXTENT_SLOTS,
     slots::SlotAllocator, slots::SlotState, token,
 };
-use holdfast_io::{Disk, DiskError, IoQueue, Op, OpResult};
+use holdfast_io::{Disk, DiskError, IoQueue, Op, OpResult, Token};
 use holdfast_types::mutant::{self, Mutant};
 
 /// Maximum number of slots per operation (16 MiB), because the file system locks the file for its
@@ -124,14 +124,18 @@ impl SlotStore {
         if self.reclaim_state.is_running() || self.failure.is_some() || max < min {
             return;
         }
-        let Some(run) = self.take_surplus(max) else { return };
-        self.slots.set_run(run, SlotState::Held);
+        let Some(run) = self.take_surplus(max) else {
+            return self.return_fragments(queue, reserved_slots);
+        };
         self.reclaim_state.running = Some(run);
+        self.punch(run, token(StoreIoPurpose::Reclaim, 0), queue);
+    }
+
+    /// Starts to return a run of free slots.
+    pub(super) fn punch(&mut self, run: PhysRun, token: Token, queue: &mut IoQueue) {
+        self.slots.set_run(run, SlotState::Held);
         let (file, offset) = self.location(run.start);
-        queue.push(
-            token(StoreIoPurpose::Reclaim, 0),
-            Op::Discard { file, offset, len: run.bytes() },
-        );
+        queue.push(token, Op::Discard { file, offset, len: run.bytes() });
     }
 
     fn take_surplus(&mut self, max: u32) -> Option<PhysRun> {
@@ -158,6 +162,10 @@ impl SlotStore {
         let Some(run) = self.reclaim_state.running.take() else {
             unreachable!("a discard completed without a reclaim in progress")
         };
+        self.on_punched(run, result);
+    }
+
+    pub(super) fn on_punched(&mut self, run: PhysRun, result: Result<OpResult, DiskError>) {
         let why = match result {
             Ok(OpResult::Ignored) => {
                 "neither the file system nor the device supports discard".to_owned()

@@ -92,7 +92,7 @@ impl SlotStore {
         if self.is_compaction_urgent() {
             self.compaction.note_urgent(self.now_ms);
         }
-        usage.vacating[part] = self.is_vacating();
+        usage.vacating[part] = self.is_vacating() || self.offers_fragments();
         self.growth.expects_extents = usage.vacating.contains(&true);
         // The parts whose caches are full divide what the others leave unused, so that a single large
         // volume has as much cache as on an undivided drive.

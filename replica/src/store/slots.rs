@@ -3,6 +3,7 @@
 
 use super::{
     PhysRun, PhysSlot,
+    growth::EXTENT_SLOTS,
     page::{BODY_BYTES, BadPage, HEADER_BYTES, Page, TreeKind},
     tree::PageTree,
 };
@@ -192,6 +193,13 @@ impl SlotAllocator {
         let mut runs =
             numbers.map(|it| PhysRun { start: PhysSlot(it * count), count: count as u32 });
         runs.rfind(|run| run.slots().all(|slot| self.get(slot) == Some(SlotState::Free)))
+    }
+
+    /// Counts the free slots of an extent that lies within the data area.
+    pub(super) fn free_in_extent(&self, extent: u64) -> u64 {
+        let count = (EXTENT_SLOTS / SLOTS_PER_WORD) as usize;
+        let words = &self.words[extent as usize * count..][..count];
+        words.iter().map(|word| u64::from(free_in(*word).count_ones())).sum()
     }
 
     /// Finds a run of `max` free slots nearby, or else the longest of a few candidate runs.

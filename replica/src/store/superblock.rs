@@ -134,7 +134,7 @@ pub(super) enum SuperblockCopy {
 }
 
 impl Superblock {
-    /// Whether this is a part of a raw device, which takes and returns its space in whole extents.
+    /// Whether this is a part of a raw device, which takes its space from the drive's pool of extents.
     pub(super) fn is_thin(&self) -> bool {
         self.device && self.disk.drive().is_divided()
     }

@@ -74,6 +74,10 @@ fn take_turns(cluster: &Cluster, path: &Path) {
         "{disk}"
     );
     qemu_io(&first, &["discard 8M 376M"]);
+    if is_shared {
+        cluster.run_at(0, "snapshot create first new");
+        cluster.run_at(0, "snapshot delete first@old");
+    }
     soon("the space of the other part", || writes(&second, "0 384M"));
     cluster.kill(0).unwrap();
     cluster.start(0).unwrap();
@@ -226,6 +230,15 @@ fn rebalancing_spreads_replicas_over_the_parts_of_a_new_device() {
 
 #[test]
 fn space_that_is_freed_in_small_pieces_serves_the_other_parts() {
+    free_small_pieces_for_another_part(false);
+}
+
+#[test]
+fn space_that_is_freed_between_the_slots_of_a_snapshot_serves_the_other_parts() {
+    free_small_pieces_for_another_part(true);
+}
+
+fn free_small_pieces_for_another_part(is_shared: bool) {
     let dir = tempfile::tempdir().unwrap();
     let device = LoopDevice::new(&dir.path().join("device"), 768 << 20).unwrap();
     let cluster = start(Some(device.path()), "--rebalance asked --fault withhold");
@@ -235,6 +248,10 @@ fn space_that_is_freed_in_small_pieces_serves_the_other_parts() {
         qemu_io(&first, &Vec::from_iter(lines.iter().map(String::as_str)));
     };
     each(|mib| format!("write -P {} {mib}M 8M", 1 + mib / 8));
+    if is_shared {
+        // This snapshot delays the freeing, so that no compaction can precede the second one.
+        cluster.run_at(0, "snapshot create first old");
+    }
     // Every extent keeps some data.
     each(|mib| format!("discard {}M 7M", mib + 1));
     soon("the space of the other part", || writes(&second, "0 384M"));

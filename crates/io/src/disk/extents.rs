@@ -1,22 +1,32 @@
 //! Shares the space of a raw device among the parts of a drive (ADR 0099).
 //!
 //! Each part sees a thinly provisioned device of its own ([`DevicePart`]), whose *extents* come from
-//! one [`ExtentPool`]. An extent has at most one owner, even after a crash: a part uses it only after
-//! its table lists it durably, and returns it only after its table has durably dropped it.
+//! one [`ExtentPool`]. A part can also return single *slots* of an extent, which the pool hands out
+//! when it has no whole extent. A slot has at most one owner, even after a crash: a part uses it only
+//! after its table lists it durably, and returns it only after its table has durably dropped it.
 
+mod free;
+mod list;
+mod page;
 mod part;
+mod plan;
 mod table;
 
 pub use part::DevicePart;
 
-use self::table::{ExtentTable, GROUP_EXTENTS, table_extent};
+use self::{
+    free::FreeSpace,
+    table::{ExtentTable, GROUP_EXTENTS, table_extent},
+};
 use crate::{Disk, OpenMode, signature::HeadAndTail};
 use holdfast_types::DriveId;
 use parking_lot::Mutex;
-use std::{collections::BTreeSet, io};
+use std::io;
 
-/// The unit in which parts take and return space. Their tables then need 256 KiB for each TiB.
+/// The usual unit in which parts take and return space. Their tables then need 256 KiB for each TiB.
 pub const EXTENT_BYTES: u64 = 16 << 20;
+const SLOT_BYTES: u64 = holdfast_types::SLOT_BYTES as u64;
+const EXTENT_SLOTS: u32 = (EXTENT_BYTES / SLOT_BYTES) as u32;
 
 /// The free extents of a device. Only allocations and discards take its lock.
 pub struct ExtentPool {
@@ -28,7 +38,7 @@ pub struct ExtentPool {
 struct PoolState {
     /// The number of extents on the device, including those of the tables.
     count: u32,
-    free: BTreeSet<u32>,
+    free: FreeSpace,
     /// The tables of the parts that have not been opened.
     tables: Vec<Option<ExtentTable>>,
 }
@@ -48,15 +58,15 @@ impl ExtentPool {
         pool.enlarge(device.len(file)?);
         let mut state = pool.state.lock();
         for table in table::load(device, file, drive, state.count, reached_bytes) {
-            if let Some(extent) = table.extents().find(|extent| !state.free.remove(extent)) {
+            if let Err(extent) = table.claim(&mut state.free) {
                 let message =
                     format!("extent {extent} is beyond the end of the device, or has two owners");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             state.tables.push(Some(table));
         }
-        if state.tables.iter().flatten().any(|table| table.lost_page.is_some()) {
-            state.free.clear();
+        if state.tables.iter().flatten().any(|table| table.lost.is_some()) {
+            state.free = FreeSpace::default();
         }
         drop(state);
         Ok(pool)
@@ -68,22 +78,19 @@ impl ExtentPool {
         let count = (HeadAndTail::tail_at(device_bytes) / EXTENT_BYTES) as u32;
         let mut state = self.state.lock();
         let added = state.count..count;
-        state.free.extend(added.filter(|it| *it != table_extent(self.drive, it / GROUP_EXTENTS)));
+        state
+            .free
+            .extents
+            .extend(added.filter(|it| *it != table_extent(self.drive, it / GROUP_EXTENTS)));
         state.count = state.count.max(count);
     }
 
     /// The space that no part owns.
     pub fn free_bytes(&self) -> u64 {
-        self.state.lock().free.len() as u64 * EXTENT_BYTES
+        self.state.lock().free.usable_slots() * SLOT_BYTES
     }
 
     fn bytes(&self) -> u64 {
         u64::from(self.state.lock().count) * EXTENT_BYTES
-    }
-
-    /// Takes the lowest `count` free extents, or none.
-    fn take(&self, count: usize) -> Option<Vec<u32>> {
-        let free = &mut self.state.lock().free;
-        (free.len() >= count).then(|| (0..count).filter_map(|_| free.pop_first()).collect())
     }
 }

@@ -10,6 +10,7 @@ use std::{cell::RefCell, collections::BTreeMap, io, os::fd::BorrowedFd, rc::Rc, 
 
 const FILE: FileId = FileId(0);
 const BLOCK: usize = 4096;
+const SLOT: u64 = holdfast_types::SLOT_BYTES as u64;
 
 /// One of several handles of a device. They take turns, one operation at a time.
 #[derive(Clone)]
@@ -133,7 +134,68 @@ fn no_power_cut_loses_a_write_or_an_extent_or_gives_one_two_owners() {
 }
 
 #[test]
-fn one_part_can_use_all_space_and_returns_only_whole_extents() {
+fn no_power_cut_loses_a_single_slot_or_gives_one_two_owners() {
+    let (mut device, mut rng, mut model) = (Handle::new(9), Rng(1), BTreeMap::new());
+    for _ in 0..1000 {
+        let (_, mut parts) = device.parts().unwrap();
+        for (&(part, slot), fill) in &model {
+            assert_eq!(read(&mut parts[..][part as usize], slot * SLOT, 1), [*fill]);
+        }
+        device.0.borrow_mut().cut_after(rng.below(40));
+        loop {
+            // Six positions compete for four extents.
+            let (part, slot, fill) = (rng.below(3), 256 + rng.below(512), 1 + rng.below(200) as u8);
+            let done = if rng.one_in(4) {
+                let (slot, count) = match rng.one_in(10) {
+                    true => (slot - slot % 256, 256),
+                    false => (slot, 1 + rng.below(256 - slot % 256)),
+                };
+                model.retain(|it, _| !((part, slot)..(part, slot + count)).contains(it));
+                discard(&mut parts[part as usize], slot * SLOT, count * SLOT)
+            } else {
+                model.remove(&(part, slot));
+                write(&mut parts[part as usize], slot * SLOT, &[&[fill]])
+                    .map(|()| _ = model.insert((part, slot), fill))
+            };
+            if done.is_err_and(|it| it.kind == DiskErrorKind::Io) {
+                break;
+            }
+        }
+        device.0.borrow_mut().power_cut();
+    }
+    let (pool, mut parts) = device.parts().unwrap();
+    parts.iter_mut().for_each(|part| discard(part, EXTENT_BYTES, 2 * EXTENT_BYTES).unwrap());
+    assert_eq!(pool.free_bytes(), 4 * EXTENT_BYTES);
+}
+
+#[test]
+fn single_slots_serve_another_part_and_a_lost_list_frees_nothing() {
+    for damaged in [&[0][..], &[1], &[0, 1]] {
+        let mut device = Handle::new(8);
+        let (_, mut parts) = device.parts().unwrap();
+        parts[0].run(Op::Allocate { file: FILE, offset: 0, len: 4 * EXTENT_BYTES }).unwrap();
+        write(&mut parts[0], 257 * SLOT, &[&[5]]).unwrap();
+        (256..1024).step_by(2).for_each(|slot| discard(&mut parts[0], slot * SLOT, SLOT).unwrap());
+        let fills = Vec::from_iter(1..50);
+        write(&mut parts[1], EXTENT_BYTES, &[&fills]).unwrap();
+        // The first discarded slot holds the list.
+        for copy in damaged {
+            device.0.borrow_mut().flip("", 4 * EXTENT_BYTES + copy * SLOT / 2 + 32, 0);
+        }
+        let drive = DriveId::from_u128(7 << 64).divided_into(3);
+        let pool = Arc::new(ExtentPool::load(&mut device, drive, &[]).unwrap());
+        let mut parts = drive
+            .parts()
+            .map(|it| DevicePart::new(Box::new(device.clone()), pool.clone(), it).ok());
+        let found = parts.next().unwrap().map(|mut it| read(&mut it, 257 * SLOT - BLOCK as u64, 2));
+        assert_eq!(found, (damaged.len() == 1).then(|| vec![0, 5]));
+        assert_eq!(pool.free_bytes() > 0, found.is_some());
+        assert_eq!(read(&mut parts.next().flatten().unwrap(), EXTENT_BYTES, fills.len()), fills);
+    }
+}
+
+#[test]
+fn one_part_can_use_all_space_and_a_long_discard_returns_only_whole_extents() {
     let (pool, mut parts) = Handle::new(8).parts().unwrap();
     let border = 2 * EXTENT_BYTES - 2 * BLOCK as u64;
     write(&mut parts[0], 2 * EXTENT_BYTES, &[&[9]]).unwrap();

@@ -302,10 +302,10 @@ impl RunningNode {
         security::start(&context.security, config).await?;
         let mut tasks = Tasks::default();
         let enforce = crate::peer::enforce_level(identity.clone(), context.cluster.meta.clone());
-        let redirect =
-            shards::allow_redirects(context.cluster.meta.clone(), context.cluster.shard.clone());
+        let layouts =
+            shards::allow_layouts(context.cluster.meta.clone(), context.cluster.shard.clone());
         tasks.spawn_until(&stopped, enforce);
-        tasks.spawn_until(&stopped, redirect);
+        tasks.spawn_until(&stopped, layouts);
         tasks.spawn_until(&stopped, context.cluster.clone().log_start_obstacles());
         // The disks learn their reservations before any peer can write to them.
         let sent = reserved_space::restore(&context.cluster).await;

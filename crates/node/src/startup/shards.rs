@@ -124,14 +124,18 @@ pub(super) async fn start(
     Ok((shards, new_drives))
 }
 
-/// Waits for feature level 6, which rules out a downgrade to 0.5, and then lets the disks use the
-/// layout that 0.5 cannot open.
-pub(super) async fn allow_redirects(meta: MetaGroup, shards: ShardHandle) {
+/// Lets the disks use each newer layout once the feature level rules out a downgrade to a release that
+/// cannot open it.
+pub(super) async fn allow_layouts(meta: MetaGroup, shards: ShardHandle) {
     let mut catalogue = meta.catalogue();
     let is_reached = catalogue.wait_for(|it| it.feature_level() >= FeatureLevel::V6).await.is_ok();
     if is_reached {
         // The reconciler reports a shard that has stopped.
         let _ = shards.each(|shard| async move { shard.allow_redirects() }).await;
+    }
+    let is_reached = catalogue.wait_for(|it| it.feature_level() >= FeatureLevel::V8).await.is_ok();
+    if is_reached {
+        let _ = shards.each(|shard| async move { shard.allow_fragments() }).await;
     }
 }
 

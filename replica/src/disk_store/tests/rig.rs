@@ -6,7 +6,7 @@ use crate::disk_store::{
     state::record::LogOp,
 };
 use crate::store::{FsckOptions, PhysSlot, fsck};
-use holdfast_io::{Buf, BufPool, Disk, IoQueue, Op, Token};
+use holdfast_io::{Buf, BufPool, DevicePart, Disk, IoQueue, Op, Token};
 use holdfast_testkit::pick;
 use holdfast_testkit::records;
 pub(super) use holdfast_testkit::records::range;
@@ -29,6 +29,8 @@ pub(super) fn options() -> DiskStoreOptions {
 /// A disk store on a test disk, with synchronous wrappers around its calls.
 pub(super) struct TestStore {
     pub(super) disk: TestDisk,
+    /// Takes the place of `disk` in a store of a `TestDrive`.
+    pub(super) part: Option<DevicePart>,
     pub(super) disk_store: DiskStore,
     pub(super) events: Vec<Event>,
     pub(super) options: DiskStoreOptions,
@@ -38,6 +40,16 @@ pub(super) struct TestStore {
     pub(super) acks: HashMap<StripeId, Ack>,
     /// The history that fences and appends carry.
     pub(super) history: HistoryId,
+}
+
+pub(super) fn disk_of<'a>(
+    disk: &'a mut TestDisk,
+    part: &'a mut Option<DevicePart>,
+) -> &'a mut dyn Disk {
+    match part {
+        Some(part) => part,
+        None => disk,
+    }
 }
 
 /// Returns blocks that are filled with `value`, `value + 1`, and so on.
@@ -81,10 +93,31 @@ impl TestStore {
         let mut disk = TestDisk::delayed(seed, available + u64::from(segments) * MIB);
         let format = FormatOptions { segment_bytes: MIB as u32, segments, capacity_bytes: None };
         DiskStore::format(&mut disk, &format).unwrap();
-        let (disk_store, _) = DiskStore::open(&mut disk, BufPool::new(0), options.clone()).unwrap();
+        Self::open(disk, None, options)
+    }
+
+    pub(super) fn on_part(part: DevicePart) -> Self {
+        Self::open(TestDisk::directory(0), Some(part), options())
+    }
+
+    fn open(mut disk: TestDisk, mut part: Option<DevicePart>, options: DiskStoreOptions) -> Self {
+        let (disk_store, report) =
+            DiskStore::open(disk_of(&mut disk, &mut part), BufPool::new(0), options.clone())
+                .unwrap();
+        assert!(!report.suspect, "{}", report.end);
         let (events, queue) = (Vec::new(), IoQueue::new());
         let acks = HashMap::new();
-        Self { disk, disk_store, events, options, queue, next_tag: 1, acks, history: history() }
+        Self {
+            disk,
+            part,
+            disk_store,
+            events,
+            options,
+            queue,
+            next_tag: 1,
+            acks,
+            history: history(),
+        }
     }
 
     pub(super) fn tag(&mut self) -> Tag {
@@ -96,12 +129,13 @@ impl TestStore {
     pub(super) fn turn(&mut self) {
         self.disk_store.background_due_ms().map(|due_ms| self.disk_store.pace_background(due_ms));
         let mut done = Vec::new();
-        self.disk.poll(&mut done);
+        let disk = disk_of(&mut self.disk, &mut self.part);
+        disk.poll(&mut done);
         for completion in done {
             self.disk_store.complete(completion);
         }
         self.disk_store.flush(&mut self.queue);
-        self.disk.submit(&mut self.queue);
+        disk.submit(&mut self.queue);
         self.disk_store.drain_events(&mut self.events);
         for event in self.events.extract_if(.., |event| matches!(event, Event::Ack(_))) {
             if let Event::Ack(ack) = event {
@@ -137,7 +171,9 @@ impl TestStore {
 
     /// Runs turns until nothing is in flight.
     pub(super) fn settle(&mut self) {
-        self.turn_until("quiet", |it| it.disk.in_flight() == 0);
+        self.turn_until("quiet", |it| {
+            it.part.as_ref().map_or(it.disk.in_flight(), Disk::in_flight) == 0
+        });
     }
 
     /// Submits the queued operations except for the only read, which it returns.
@@ -216,9 +252,13 @@ impl TestStore {
     }
 
     pub(super) fn create(&mut self, volume: StripeId, blocks: u64) {
+        self.create_as(volume, blocks, false);
+    }
+
+    pub(super) fn create_as(&mut self, volume: StripeId, blocks: u64, encrypted: bool) {
         let tag = self.tag();
         let replica = ReplicaId::random();
-        let new = NewVolume { volume, replica, history: history(), blocks, encrypted: false };
+        let new = NewVolume { volume, replica, history: history(), blocks, encrypted };
         self.disk_store.create_volume(tag, &new);
         self.changed(tag).unwrap();
     }
@@ -246,8 +286,12 @@ impl TestStore {
 
     pub(super) fn fence(&mut self, volume: StripeId, epoch: u64) -> Result<Promise, Refusal> {
         let tag = self.tag();
-        self.disk_store
-            .fence(tag, &Fence { history: self.history, ..records::fence(volume, epoch) });
+        let encrypted =
+            self.disk_store.replicas.iter().any(|it| it.volume == volume && it.encrypted);
+        self.disk_store.fence(
+            tag,
+            &Fence { history: self.history, encrypted, ..records::fence(volume, epoch) },
+        );
         self.wait(result_of!(Promised, tag))
     }
 
@@ -396,7 +440,7 @@ impl TestStore {
             .map(PhysSlot)
             .collect();
         let options = FsckOptions { deep: true, skip: &covered, external: &external };
-        let report = fsck(&mut self.disk, &options).unwrap();
+        let report = fsck(disk_of(&mut self.disk, &mut self.part), &options).unwrap();
         assert!(report.faults.is_empty(), "{:?}", report.faults);
     }
 }

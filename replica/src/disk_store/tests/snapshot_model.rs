@@ -10,14 +10,15 @@ use super::{
     usage::{check_counts, check_preview},
 };
 use holdfast_types::SnapshotId;
+use std::ops::Range;
 
-fn any_snapshot(subject: &Subject, rng: &mut Rng) -> Option<SnapshotId> {
+pub(super) fn any_snapshot(subject: &Subject, rng: &mut Rng) -> Option<SnapshotId> {
     let nth = rng.below(subject.snapshots.len().max(1) as u64);
     subject.snapshots.keys().nth(nth as usize).copied()
 }
 
 /// Commits one random record, and lets the background work get a little further.
-fn step(subject: &mut Subject, source: &mut TestStore, rng: &mut Rng, reverts: bool) {
+pub(super) fn step(subject: &mut Subject, source: &mut TestStore, rng: &mut Rng, reverts: bool) {
     // These regions are few enough for writes to overlap, and lie under both interior pages.
     let start = rng.below(6) * (BLOCKS / 6 / 16 * 16) + 16 * rng.below(3);
     match (rng.below(24), any_snapshot(subject, rng)) {
@@ -126,12 +127,15 @@ fn run(seed: u64) {
 }
 
 /// `HOLDFAST_SEEDS=FIRST..END` runs other seeds.
+pub(super) fn seeds(usual: Range<u64>) -> impl Iterator<Item = u64> {
+    let seeds = std::env::var("HOLDFAST_SEEDS").map_or(usual, |seeds| {
+        let (first, end) = seeds.split_once("..").unwrap();
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    seeds.inspect(|seed| eprintln!("seed {seed}"))
+}
+
 #[test]
 fn snapshots_equal_the_model_on_both_replicas_and_nothing_leaks() {
-    let seeds = std::env::var("HOLDFAST_SEEDS").unwrap_or_else(|_| "1..25".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
-    for seed in first.parse().unwrap()..end.parse().unwrap() {
-        eprintln!("seed {seed}");
-        run(seed);
-    }
+    seeds(1..25).for_each(run);
 }

@@ -3,13 +3,13 @@
 
 use super::{
     super::{Event, FillError, FillPass, NewVolume, ReadError, SlotDigest, Tag},
-    rig::{TestStore, Writer, data, history, range, write_op},
+    rig::{TestStore, Writer, data, disk_of, history, range, write_op},
 };
 use crate::store::{FsckOptions, FsckReport, fsck};
 use holdfast_io::BufPool;
 use holdfast_types::{Epoch, Generation, Lsn, ReplicaId, SlotNo, SnapshotId, StripeId, block_crc};
 use holdfast_wire::{
-    Append, Record, RecordOp, Refusal, StreamSession,
+    Append, BlockAuth, Record, RecordOp, Refusal, StreamSession,
     snapshot::{SnapshotOp, SnapshotReply, SnapshotRequest, SourceMap},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -28,27 +28,34 @@ pub(super) struct Subject {
     pub(super) snapshots: BTreeMap<SnapshotId, Content>,
     /// Whether the source runs release 0.6, which does not report its reverts.
     pub(super) hides_reverts: bool,
+    is_encrypted: bool,
     /// Every record that the volume's engine has made.
     log: Vec<Record>,
 }
 
 impl Subject {
     pub(super) fn create(rig: &mut TestStore, number: u128) -> Self {
-        rig.create(StripeId::from_u128(number), BLOCKS);
+        Self::create_as(rig, number, false)
+    }
+
+    pub(super) fn create_as(rig: &mut TestStore, number: u128, is_encrypted: bool) -> Self {
+        rig.create_as(StripeId::from_u128(number), BLOCKS, is_encrypted);
         Self::attach(rig, StripeId::from_u128(number), Content::new())
     }
 
     fn attach(rig: &mut TestStore, id: StripeId, head: Content) -> Self {
         let writer = Writer::attach(rig, id, 2);
         let (snapshots, log) = Default::default();
-        let mut subject = Self { id, writer, head, snapshots, hides_reverts: false, log };
+        let is_encrypted = rig.disk_store.replicas.iter().any(|it| it.volume == id && it.encrypted);
+        let mut subject =
+            Self { id, writer, head, snapshots, hides_reverts: false, is_encrypted, log };
         subject.commit(rig, RecordOp::EpochStart);
         subject
     }
 
     pub(super) fn clone_of(&self, rig: &mut TestStore, snapshot: SnapshotId, number: u128) -> Self {
         let volume = StripeId::from_u128(number);
-        rig.create_clone(volume, snapshot).unwrap();
+        rig.create_clone_as(volume, snapshot, self.is_encrypted).unwrap();
         Self::attach(rig, volume, self.snapshots[&snapshot].clone())
     }
 
@@ -61,7 +68,13 @@ impl Subject {
     pub(super) fn write(&mut self, rig: &mut TestStore, start: u64, count: u64) {
         let value = (self.id.to_bytes()[15] as u64) << 32 | (self.writer.last + 1) << 8;
         self.head.extend((0..count).map(|i| (start + i, value + i)));
-        self.commit(rig, write_op(&BufPool::new(0), start, count, value));
+        let mut op = write_op(&BufPool::new(0), start, count, value);
+        if self.is_encrypted
+            && let RecordOp::Write { crcs, .. } = &mut op
+        {
+            *crcs = crcs.clone().with_auth((value..value + count).map(auth_of).collect());
+        }
+        self.commit(rig, op);
     }
 
     pub(super) fn discard(&mut self, rig: &mut TestStore, start: u64, count: u64) {
@@ -227,7 +240,7 @@ impl Subject {
         rig.drain();
         let found =
             rig.call(|store, tag| store.digest(tag, volume, at, SlotNo::new(0), BLOCKS), digest);
-        assert_same(&found.unwrap(), &self.head, "the head");
+        assert_same(&found.unwrap(), &self.head, self.is_encrypted, "the head");
         let listed = rig.disk_store.snapshots(volume);
         assert!(
             listed.iter().all(|snapshot| snapshot.label == snapshot.id.to_bytes()),
@@ -238,6 +251,7 @@ impl Subject {
             assert_same(
                 &rig.snapshot_digest(volume, *id, Lsn::ZERO).unwrap(),
                 content,
+                self.is_encrypted,
                 &id.to_string(),
             );
         }
@@ -258,18 +272,24 @@ pub(super) fn digest(event: &Event) -> Option<Result<Vec<SlotDigest>, ReadError>
     }
 }
 
-fn assert_same(found: &[SlotDigest], wanted: &Content, what: &str) {
+/// A replica stores authentication metadata without verifying it, so any value serves.
+fn auth_of(value: u64) -> BlockAuth {
+    BlockAuth(std::array::from_fn(|at| value.to_le_bytes()[at % 8]))
+}
+
+fn assert_same(found: &[SlotDigest], wanted: &Content, is_encrypted: bool, what: &str) {
     thread_local!(static CRCS: std::cell::RefCell<BTreeMap<u64, u32>> = const { std::cell::RefCell::new(BTreeMap::new()) });
     let crc = |value: u64| {
         CRCS.with_borrow_mut(|crcs| {
             *crcs.entry(value).or_insert_with(|| block_crc(&data(&BufPool::new(0), value, 1)))
         })
     };
+    let digest = |value| if is_encrypted { auth_of(value).digest(crc(value)) } else { crc(value) };
     let blocks = found.iter().flat_map(|slot| {
         let present = (0..16).filter(|i| slot.mask & 1 << i != 0);
         present.map(|i| (slot.slot.first_block().get() + i as u64, slot.crcs[i]))
     });
-    let mut wanted = wanted.iter().map(|(block, value)| (*block, crc(*value)));
+    let mut wanted = wanted.iter().map(|(block, value)| (*block, digest(*value)));
     for block in blocks {
         assert_eq!(Some(block), wanted.next(), "in {what}");
     }
@@ -293,9 +313,17 @@ impl TestStore {
         volume: StripeId,
         origin: SnapshotId,
     ) -> Result<(), String> {
+        self.create_clone_as(volume, origin, false)
+    }
+
+    fn create_clone_as(
+        &mut self,
+        volume: StripeId,
+        origin: SnapshotId,
+        encrypted: bool,
+    ) -> Result<(), String> {
         let (tag, replica) = (self.tag(), ReplicaId::random());
-        let new =
-            NewVolume { volume, replica, history: history(), blocks: BLOCKS, encrypted: false };
+        let new = NewVolume { volume, replica, history: history(), blocks: BLOCKS, encrypted };
         self.disk_store.create_clone(tag, &new, origin, false, [].into());
         self.changed(tag)
     }
@@ -346,8 +374,11 @@ impl TestStore {
             self.drain();
         }
         self.settle();
-        let report =
-            fsck(&mut self.disk, &FsckOptions { deep: true, ..FsckOptions::default() }).unwrap();
+        let report = fsck(
+            disk_of(&mut self.disk, &mut self.part),
+            &FsckOptions { deep: true, ..FsckOptions::default() },
+        )
+        .unwrap();
         assert!(report.faults.is_empty(), "{:?}", report.faults);
         report
     }

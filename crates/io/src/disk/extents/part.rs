@@ -1,6 +1,6 @@
 //! One part's view of a shared device. It translates addresses, and updates the part's table.
 
-use super::{EXTENT_BYTES, ExtentPool, table::ExtentTable};
+use super::{EXTENT_BYTES, ExtentPool, plan::Plan, table::ExtentTable};
 use crate::{
     BackingFile, Buf, BufPool, Completion, Disk, DiskError, DiskErrorKind, FileId, IoQueue,
     LOG_DISK_PREFIX, Op, OpResult, OpenMode, Token, UnfinishedWrite,
@@ -9,8 +9,9 @@ use holdfast_types::DiskId;
 use slab::Slab;
 use std::{collections::VecDeque, io, ops::Range, os::fd::BorrowedFd, sync::Arc};
 
-/// A thinly provisioned device. A hole reads as zeroes, and an allocation or a write gives it an extent
-/// with undefined contents. A discard returns the extents that it covers in full.
+/// A thinly provisioned device. A hole reads as zeroes, and an allocation or a write gives it space
+/// with undefined contents. A discard returns the extents that it covers in full. A discard that
+/// lies within one extent returns its slots instead, after which release 0.7 refuses the drive.
 pub struct DevicePart {
     device: Box<dyn Disk>,
     pool: Arc<ExtentPool>,
@@ -43,7 +44,7 @@ enum Sent {
     Update,
 }
 
-/// A read or write that spans several extents, or a read of a hole.
+/// A read or write that is not contiguous on the device, or a read of a hole.
 struct Split {
     token: Token,
     op: Op,
@@ -51,12 +52,10 @@ struct Split {
     result: Result<(), DiskError>,
 }
 
-/// An operation that changes the table.
+/// Operations that change the table together. Either all of them are discards, or none is.
 struct Update {
-    token: Token,
-    op: Op,
-    changes: Vec<(u64, Option<u32>)>,
-    released: Vec<u32>,
+    ops: Vec<(Token, Op)>,
+    plan: Plan,
     steps: std::vec::IntoIter<Op>,
 }
 
@@ -72,9 +71,9 @@ impl DevicePart {
         let Some(table) = pool.state.lock().tables[part.part_index()].take() else {
             panic!("part {part} was opened twice")
         };
-        if let Some(page) = table.lost_page {
+        if let Some(page) = &table.lost {
             let message = format!(
-                "both copies of page {page} of the extent table of part {} are damaged",
+                "both copies of {page} of the extent table of part {} are damaged",
                 part.part_index()
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -97,15 +96,8 @@ impl DevicePart {
         })
     }
 
-    fn locate(&self, offset: u64) -> Option<u64> {
-        Some(
-            u64::from(self.table.get(offset / EXTENT_BYTES)?) * EXTENT_BYTES
-                + offset % EXTENT_BYTES,
-        )
-    }
-
-    fn holes_in(&self, bytes: &Range<u64>) -> impl Iterator<Item = u64> {
-        positions(bytes).filter(|position| self.table.get(*position).is_none())
+    fn holes_in(&self, bytes: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        self.table.pieces(bytes.clone()).filter(|(_, found)| found.is_none()).map(|(hole, _)| hole)
     }
 
     fn send(&mut self, sent: Sent, op: Op) {
@@ -117,8 +109,9 @@ impl DevicePart {
         if let Some(failure) = self.failure.clone() {
             return self.finish(token, op, Err(failure));
         }
-        let in_one_extent = self.locate(bytes.start).filter(|_| positions(&bytes).count() == 1);
-        match (&mut op, in_one_extent) {
+        let (found, run_bytes) = self.table.locate(bytes.start);
+        let in_one_run = found.filter(|_| (1..=run_bytes).contains(&(bytes.end - bytes.start)));
+        match (&mut op, in_one_run) {
             _ if self.log_files.contains(&file) => {}
             (Op::Sync { .. }, _) => {}
             (Op::Read { offset, .. } | Op::Write { offset, .. }, Some(at)) => *offset = at,
@@ -133,13 +126,9 @@ impl DevicePart {
 
     fn split(&mut self, token: Token, mut op: Op) {
         let ((file, bytes), split, mut pieces_left) = (target(&op), self.splits.vacant_key(), 0);
-        for position in positions(&bytes) {
-            let start = bytes.start.max(position * EXTENT_BYTES);
-            let (at, len) = (
-                (start - bytes.start) as usize,
-                (bytes.end.min((position + 1) * EXTENT_BYTES) - start) as usize,
-            );
-            let piece = match (&mut op, self.locate(start)) {
+        for (Range { start, end }, found) in Vec::from_iter(self.table.pieces(bytes.clone())) {
+            let (at, len) = ((start - bytes.start) as usize, (end - start) as usize);
+            let piece = match (&mut op, found) {
                 (Op::Read { buf, .. }, None) => {
                     buf[at..at + len].fill(0);
                     continue;
@@ -161,40 +150,43 @@ impl DevicePart {
         }
     }
 
-    fn begin_update(&mut self, token: Token, op: Op) {
-        let ((file, bytes), mut changes, mut released) = (target(&op), Vec::new(), Vec::new());
-        if let Op::Discard { .. } = op {
-            for position in bytes.start.div_ceil(EXTENT_BYTES).max(1)..bytes.end / EXTENT_BYTES {
-                let Some(extent) = self.table.get(position) else { continue };
-                // No later write may reach an extent that is about to change its owner.
-                self.table.set(position, None);
-                changes.push((position, None));
-                released.push(extent);
-            }
-        } else {
-            // The table has pages only for as many positions as the device has extents.
-            let taken = (bytes.end <= self.pool.bytes())
-                .then(|| self.pool.take(self.holes_in(&bytes).count()));
-            let Some(taken) = taken.flatten() else {
-                let (file, message) =
-                    ("the device".to_owned(), "it has too few free extents".to_owned());
-                let (offset, len, kind) =
-                    (bytes.start, bytes.end - bytes.start, DiskErrorKind::NoSpace);
-                return self.finish(
-                    token,
-                    op,
-                    Err(DiskError { op: "allocate", file, offset, len, kind, message }),
-                );
+    /// Starts one update for the discards, or the other operations, at the front of the queue.
+    fn begin_update(&mut self, file: FileId, discards: bool) {
+        let (mut plan, mut ops) = (Plan::default(), Vec::new());
+        let count = self.waiting.iter().take_while(|(_, op)| is_discard(op) == discards).count();
+        for (token, op) in Vec::from_iter(self.waiting.drain(..count)) {
+            let (_, bytes) = target(&op);
+            let is_planned = if discards {
+                plan.discard(&self.table, &bytes)
+            } else {
+                // The table has pages only for as many positions as the device has extents.
+                bytes.end <= self.pool.bytes()
+                    && plan.allocate(&self.table, &bytes, &mut self.pool.state.lock().free)
             };
-            changes.extend(self.holes_in(&bytes).zip(taken.into_iter().map(Some)));
+            if is_planned {
+                ops.push((token, op));
+            } else if discards {
+                self.done.push(Completion {
+                    token,
+                    result: Ok(OpResult::Ignored),
+                    unwritten: None,
+                });
+            } else {
+                self.finish(token, op, Err(no_space(&bytes)));
+            }
         }
-        let mut steps = self.table.updates(file, &changes, &self.heap);
-        steps.extend(released.iter().map(|it| Op::Discard {
+        let mut steps = self.table.updates(file, &mut plan.changes, &self.heap);
+        if discards {
+            // No later write may reach space that is about to change its owner.
+            self.table.apply(std::mem::take(&mut plan.changes));
+        }
+        // The device is not told of single slots, because they are returned only for imminent reuse.
+        steps.extend(plan.released.extents.iter().map(|it| Op::Discard {
             file,
             offset: u64::from(*it) * EXTENT_BYTES,
             len: EXTENT_BYTES,
         }));
-        self.continue_update(Update { token, op, changes, released, steps: steps.into_iter() });
+        self.continue_update(Update { ops, plan, steps: steps.into_iter() });
     }
 
     fn continue_update(&mut self, mut update: Update) {
@@ -202,12 +194,14 @@ impl DevicePart {
             self.update = Some(update);
             return self.send(Sent::Update, step);
         }
-        // Both copies of the table are durable.
-        update.changes.into_iter().for_each(|(position, extent)| self.table.set(position, extent));
-        self.pool.state.lock().free.extend(update.released);
-        match update.op {
-            op @ Op::Write { .. } => self.begin(update.token, op),
-            op => self.finish(update.token, op, Ok(())),
+        // Both copies of every changed page are durable.
+        self.table.apply(update.plan.changes);
+        self.pool.state.lock().free.add(update.plan.released);
+        for (token, op) in update.ops {
+            match op {
+                Op::Write { .. } => self.begin(token, op),
+                _ => self.finish(token, op, Ok(())),
+            }
         }
     }
 
@@ -240,16 +234,15 @@ impl DevicePart {
                     unreachable!("a step belongs to an update")
                 };
                 // The last steps are the device's own discards, which are only hints.
-                let Some(error) =
-                    result.err().filter(|_| update.steps.len() >= update.released.len())
+                let Some(error) = result
+                    .err()
+                    .filter(|_| update.steps.len() >= update.plan.released.extents.len())
                 else {
                     return self.continue_update(update);
                 };
                 self.failure = Some(DiskError { kind: DiskErrorKind::Io, ..error });
-                self.waiting.push_front((update.token, update.op));
-                std::mem::take(&mut self.waiting)
-                    .into_iter()
-                    .for_each(|(token, op)| self.begin(token, op));
+                let waiting = std::mem::take(&mut self.waiting);
+                update.ops.into_iter().chain(waiting).for_each(|(token, op)| self.begin(token, op));
             }
         }
     }
@@ -275,9 +268,9 @@ impl DevicePart {
         completed.drain(..).for_each(|completion| self.complete(completion));
         self.from_device = completed;
         while self.update.is_none()
-            && let Some((token, op)) = self.waiting.pop_front()
+            && let Some((_, op)) = self.waiting.front()
         {
-            self.begin_update(token, op);
+            self.begin_update(target(op).0, is_discard(op));
         }
         self.device.submit(&mut self.queue);
     }
@@ -298,11 +291,18 @@ fn target(op: &Op) -> (FileId, Range<u64>) {
     (file, offset..offset + len)
 }
 
-fn positions(bytes: &Range<u64>) -> Range<u64> {
-    if bytes.is_empty() {
-        0..0
-    } else {
-        bytes.start / EXTENT_BYTES..bytes.end.div_ceil(EXTENT_BYTES)
+fn is_discard(op: &Op) -> bool {
+    matches!(op, Op::Discard { .. })
+}
+
+fn no_space(bytes: &Range<u64>) -> DiskError {
+    DiskError {
+        op: "allocate",
+        file: "the device".to_owned(),
+        offset: bytes.start,
+        len: bytes.end - bytes.start,
+        kind: DiskErrorKind::NoSpace,
+        message: "it has too few free extents".to_owned(),
     }
 }
 
@@ -349,10 +349,7 @@ impl Disk for DevicePart {
 
     fn holes(&mut self, _: FileId) -> Option<Vec<Range<u64>>> {
         let end = self.table.end() * EXTENT_BYTES;
-        let within = Vec::from_iter(
-            self.holes_in(&(0..end)).map(|it| it * EXTENT_BYTES..(it + 1) * EXTENT_BYTES),
-        );
-        Some(within.into_iter().chain(std::iter::once(end..u64::MAX)).collect())
+        Some(self.holes_in(&(0..end)).chain(std::iter::once(end..u64::MAX)).collect())
     }
 
     fn flushes(&self, file: FileId) -> bool {

@@ -8,22 +8,47 @@
 //! 4092  crc                 4   of the bytes before it
 //! ```
 //!
-//! Each page has two copies, and the first intact one counts. An update writes that one last, so a
-//! torn write never leaves an outdated copy in force.
+//! Any other entry with its highest bit set names the slot that holds the position's [`SlotList`].
 
-use super::EXTENT_BYTES;
-use crate::{BufPool, Disk, FileId, Op, OpResult};
+use super::{
+    EXTENT_BYTES, EXTENT_SLOTS,
+    free::FreeSpace,
+    list::{self, SlotList},
+    page::{self, HOLE, PAGE_BYTES},
+};
+use crate::{BufPool, Completion, Disk, FileId, IoQueue, Op, OpResult, Token};
 use holdfast_types::{DiskId, DriveId};
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 /// The entries of a page. The device has page *n* of every part in its *n*th group of this many extents,
 /// so the tables grow with it.
 pub(super) const GROUP_EXTENTS: u32 = 1000;
 const MAGIC: &[u8] = b"HFEXTNT1";
-const PAGE_BYTES: usize = 4096;
-const HEADER_BYTES: usize = 28;
-const CRC_AT: usize = PAGE_BYTES - 4;
-const HOLE: u32 = u32::MAX;
+/// Release 0.7 takes such an entry for an extent beyond the device's end, and refuses the drive.
+const FRAGMENTED: u32 = 1 << 31;
+/// The slot lists that are read concurrently when a drive opens.
+const LIST_READS_MAX: usize = 128;
+
+/// The space behind one position of a part's address space.
+#[derive(Clone)]
+pub(super) enum Backing {
+    Hole,
+    Whole(u32),
+    Fragmented(SlotList),
+}
+
+impl Backing {
+    fn entry(&self) -> u32 {
+        match self {
+            Self::Hole => HOLE,
+            Self::Whole(extent) => *extent,
+            Self::Fragmented(list) => FRAGMENTED | list.home,
+        }
+    }
+}
 
 /// The extent that holds the table pages of a group. In the first group, it follows the first extent of
 /// each part.
@@ -39,12 +64,13 @@ fn page_offset(part: DiskId, page: u32, copy: u64) -> u64 {
 
 pub(super) struct ExtentTable {
     part: DiskId,
-    /// The extent at each position of the part's address space.
+    /// The stored entry of each position of the part's address space.
     entries: Vec<u32>,
+    lists: BTreeMap<u64, SlotList>,
     /// The pages whose second copy is in force.
     on_second_copy: BTreeSet<u32>,
-    /// The first page that the part has written, and of which no copy is intact.
-    pub(super) lost_page: Option<u32>,
+    /// Names the first page that the part has written, and of which no copy is intact.
+    pub(super) lost: Option<String>,
 }
 
 /// Reads the tables of all parts from a device of `count` extents. [`super::ExtentPool::load`]
@@ -61,7 +87,8 @@ pub(super) fn load(
         part,
         entries: vec![part.part_index() as u32],
         on_second_copy: BTreeSet::new(),
-        lost_page: None,
+        lists: BTreeMap::new(),
+        lost: None,
     };
     let (mut tables, pool) = (Vec::from_iter(drive.parts().map(new)), BufPool::new(0));
     for page in 0..count.div_ceil(GROUP_EXTENTS) {
@@ -81,17 +108,61 @@ pub(super) fn load(
             table.decode(page, copies, reached_bytes.get(index).is_some_and(|end| *end > start));
         }
     }
+    tables.iter_mut().for_each(|table| table.load_lists(device, file, &pool));
     tables
 }
 
 impl ExtentTable {
-    pub(super) fn get(&self, position: u64) -> Option<u32> {
-        self.entries.get(position as usize).copied().filter(|extent| *extent != HOLE)
+    fn entry(&self, position: u64) -> u32 {
+        self.entries.get(position as usize).copied().unwrap_or(HOLE)
     }
 
-    pub(super) fn set(&mut self, position: u64, extent: Option<u32>) {
+    fn set_entry(&mut self, position: u64, entry: u32) {
         self.entries.resize(self.entries.len().max(position as usize + 1), HOLE);
-        self.entries[position as usize] = extent.unwrap_or(HOLE);
+        self.entries[position as usize] = entry;
+    }
+
+    pub(super) fn get(&self, position: u64) -> Backing {
+        match self.entry(position) {
+            HOLE => Backing::Hole,
+            extent @ ..FRAGMENTED => Backing::Whole(extent),
+            _ => Backing::Fragmented(self.lists[&position].clone()),
+        }
+    }
+
+    pub(super) fn apply(&mut self, changes: BTreeMap<u64, Backing>) {
+        for (position, backing) in changes {
+            self.set_entry(position, backing.entry());
+            match backing {
+                Backing::Fragmented(list) => self.lists.insert(position, list),
+                Backing::Hole | Backing::Whole(_) => self.lists.remove(&position),
+            };
+        }
+    }
+
+    /// Where `offset` is on the device, and for how many bytes that run or hole continues in its position.
+    pub(super) fn locate(&self, offset: u64) -> (Option<u64>, u64) {
+        let (position, at) = (offset / EXTENT_BYTES, offset % EXTENT_BYTES);
+        match self.entry(position) {
+            extent @ ..FRAGMENTED => {
+                (Some(u64::from(extent) * EXTENT_BYTES + at), EXTENT_BYTES - at)
+            }
+            HOLE => (None, EXTENT_BYTES - at),
+            _ => self.lists[&position].locate(at),
+        }
+    }
+
+    /// Divides `bytes` into contiguous pieces, each with its offset on the device unless it is a hole.
+    pub(super) fn pieces(
+        &self,
+        mut bytes: Range<u64>,
+    ) -> impl Iterator<Item = (Range<u64>, Option<u64>)> {
+        std::iter::from_fn(move || {
+            let (found, len) = (!bytes.is_empty()).then(|| self.locate(bytes.start))?;
+            let piece = bytes.start..bytes.end.min(bytes.start + len);
+            bytes.start = piece.end;
+            Some((piece, found))
+        })
     }
 
     /// The position after the last one that has had an extent since the table was loaded.
@@ -99,20 +170,64 @@ impl ExtentTable {
         self.entries.len() as u64
     }
 
-    pub(super) fn extents(&self) -> impl Iterator<Item = u32> {
-        (0..self.end()).filter_map(|position| self.get(position))
+    /// Removes this part's space from `free`. The error is an extent in which some of it was not free.
+    pub(super) fn claim(&self, free: &mut FreeSpace) -> Result<(), u32> {
+        let mut extents = self.entries.iter().copied().filter(|it| *it < FRAGMENTED);
+        let mut slots = self.lists.values().flat_map(|it| it.slots().flatten().chain([it.home]));
+        let taken = extents.find(|it| !free.extents.remove(it));
+        taken
+            .or_else(|| Some(slots.find(|it| !free.claim_slot(*it))? / EXTENT_SLOTS))
+            .map_or(Ok(()), Err)
     }
 
-    fn header(&self, page: u32) -> Vec<u8> {
-        [MAGIC, &self.part.to_bytes(), &page.to_le_bytes()].concat()
+    fn load_lists(&mut self, device: &mut dyn Disk, file: FileId, pool: &BufPool) {
+        let is_fragmented = |position: &u64| (FRAGMENTED..HOLE).contains(&self.entry(*position));
+        let mut missing = Vec::from_iter((0..self.end()).filter(is_fragmented));
+        for copy in 0..2 {
+            missing
+                .chunks(LIST_READS_MAX)
+                .for_each(|it| self.read_lists(device, file, it, copy, pool));
+            missing.retain(|position| !self.lists.contains_key(position));
+        }
+        if let Some(position) = missing.first() {
+            self.lost.get_or_insert(format!("slot list {position}"));
+        }
+    }
+
+    /// Reads one copy of the lists of `positions`, and keeps the intact ones.
+    fn read_lists(
+        &mut self,
+        device: &mut dyn Disk,
+        file: FileId,
+        positions: &[u64],
+        copy: u64,
+        pool: &BufPool,
+    ) {
+        let home = |position: u64| self.entries[position as usize] & !FRAGMENTED;
+        let (mut queue, mut done) = (IoQueue::new(), Vec::new());
+        for &position in positions {
+            let offset = list::copy_offset(home(position), copy);
+            queue.push(Token(position), Op::Read { file, offset, buf: pool.alloc(PAGE_BYTES) });
+        }
+        device.submit(&mut queue);
+        while done.len() < positions.len() {
+            device.wait(&mut done);
+        }
+        for Completion { token: Token(position), result, .. } in done {
+            if let Ok(OpResult::Read(bytes)) = result
+                && let Some(mut list) =
+                    SlotList::decode(self.part, position, home(position), &bytes)
+            {
+                list.is_on_second_copy = copy == 1;
+                self.lists.insert(position, list);
+            }
+        }
     }
 
     /// A copy is `None` if it is unreadable.
     fn decode(&mut self, page: u32, copies: [Option<&[u8]>; 2], was_written: bool) {
-        let header = self.header(page);
-        let is_intact = |it: &&[u8]| {
-            it.starts_with(&header) && it[CRC_AT..] == crc32fast::hash(&it[..CRC_AT]).to_le_bytes()
-        };
+        let header = page::header(MAGIC, self.part, page);
+        let is_intact = |it: &&[u8]| page::is_intact(it, &header);
         let bytes = match copies.map(|copy| copy.filter(is_intact)) {
             [Some(first), _] => first,
             [None, Some(second)] => {
@@ -126,48 +241,40 @@ impl ExtentTable {
                 return;
             }
             _ => {
-                self.lost_page.get_or_insert(page);
+                self.lost.get_or_insert(format!("page {page}"));
                 return;
             }
         };
-        for (position, entry) in positions(page).zip(bytes[HEADER_BYTES..].as_chunks().0) {
-            let extent = u32::from_le_bytes(*entry);
-            if extent != HOLE {
-                self.set(position, Some(extent));
+        for (position, entry) in positions(page).zip(page::entries(bytes)) {
+            if entry != HOLE {
+                self.set_entry(position, entry);
             }
         }
     }
 
-    /// The writes that store the table with `changes`, which are sorted by position. Each must complete
-    /// before the next one starts.
+    /// The writes that store `changes`, which have not been applied yet. Each must complete before the
+    /// next one starts, so that both copies of a new list are durable before a page names it.
     pub(super) fn updates(
         &mut self,
         file: FileId,
-        changes: &[(u64, Option<u32>)],
+        changes: &mut BTreeMap<u64, Backing>,
         pool: &BufPool,
     ) -> Vec<Op> {
-        let page_of = |position: u64| (position / u64::from(GROUP_EXTENTS)) as u32;
-        let mut writes = Vec::new();
-        for changes in changes.chunk_by(|a, b| page_of(a.0) == page_of(b.0)) {
-            let (page, mut buf) = (page_of(changes[0].0), pool.alloc_zeroed(PAGE_BYTES));
-            buf[..HEADER_BYTES].copy_from_slice(&self.header(page));
-            let entries = buf[HEADER_BYTES..].as_chunks_mut().0;
-            for (position, extent) in
-                positions(page).map(|it| (it, self.get(it))).chain(changes.iter().copied())
-            {
-                entries[position as usize % GROUP_EXTENTS as usize] =
-                    extent.unwrap_or(HOLE).to_le_bytes();
+        let (mut writes, mut pages) = (Vec::new(), BTreeSet::new());
+        for (&position, backing) in changes.iter_mut() {
+            if let Backing::Fragmented(list) = backing {
+                writes.extend(list.updates(file, self.part, position, pool));
             }
-            let crc = crc32fast::hash(&buf[..CRC_AT]);
-            buf[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-            let (buf, order) =
-                (buf.freeze(), if self.on_second_copy.remove(&page) { [0, 1] } else { [1, 0] });
-            writes.extend(order.map(|copy| Op::Write {
-                file,
-                offset: page_offset(self.part, page, copy),
-                bufs: vec![buf.clone()],
-                durable: true,
-            }));
+            if backing.entry() != self.entry(position) {
+                pages.insert((position / u64::from(GROUP_EXTENTS)) as u32);
+            }
+        }
+        for page in pages {
+            let entries =
+                positions(page).map(|it| changes.get(&it).map_or(self.entry(it), Backing::entry));
+            let buf = page::encode(&page::header(MAGIC, self.part, page), entries, pool);
+            let offsets = [0, 1].map(|copy| page_offset(self.part, page, copy));
+            writes.extend(page::writes(file, &buf, offsets, self.on_second_copy.remove(&page)));
         }
         writes
     }
