@@ -74,10 +74,6 @@ fn take_turns(cluster: &Cluster, path: &Path) {
         "{disk}"
     );
     qemu_io(&first, &["discard 8M 376M"]);
-    if is_shared {
-        cluster.run_at(0, "snapshot create first new");
-        cluster.run_at(0, "snapshot delete first@old");
-    }
     soon("the space of the other part", || writes(&second, "0 384M"));
     cluster.kill(0).unwrap();
     cluster.start(0).unwrap();
