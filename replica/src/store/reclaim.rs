@@ -63,7 +63,7 @@ impl ReclaimState {
 
 impl SlotStore {
     /// Finds the free slots that have no backing space. Call this after recovery has marked the
-    /// slots that the WAL refers to, and before any allocation.
+    /// slots of the surviving records, and before any allocation.
     pub(crate) fn find_holes(&mut self, disk: &mut dyn Disk) {
         let Some(holes) = disk.holes(self.files.data) else {
             tracing::info!(

@@ -51,6 +51,9 @@ impl DiskStore {
             let replica = replica_of(found, &mut storage, damaged)?;
             records += replicas.adopt(replica, &mut storage);
         }
+        // The slot of a dropped record may have been punched since. Holding it would later make it
+        // free without backing space.
+        storage.store.find_holes(disk);
         for (entry, slot) in replayed.held {
             // A slot that a map or a record has since claimed, or that is listed twice, must not be
             // freed here. A batch of an apply pass frees slots that the WAL still refers to.
@@ -59,7 +62,6 @@ impl DiskStore {
             }
         }
         storage.store.set_growth_min(options.spare.step_slots);
-        storage.store.find_holes(disk);
         let report = RecoveryReport {
             records,
             wal_bytes: end.log_bytes,

@@ -7,8 +7,12 @@ use super::{
     snapshot_model::{any_snapshot, seeds, step},
     snapshot_rig::{BLOCKS, Subject},
 };
-use crate::disk_store::Event;
-use holdfast_types::{Epoch, Lsn};
+use crate::{
+    disk_store::{Event, state::record::LogOp},
+    store::PhysSlot,
+};
+use holdfast_io::{Disk as _, Op};
+use holdfast_types::{Epoch, Lsn, SLOT_BYTES};
 
 /// Half of the drive. A part can fill it only if the other one shrinks to little more than its reserve.
 const FILLED_SLOTS: u64 = 1920;
@@ -159,4 +163,31 @@ fn a_drive_returns_single_slots_only_once_that_is_allowed_and_still_reports_when
     assert!(!further.all(|first| model.write_group(1, first)));
     model.drive.parts.iter_mut().for_each(TestStore::settle);
     model.check();
+}
+
+#[test]
+fn a_punched_slot_that_the_log_still_names_is_not_counted_as_space() {
+    let Model { mut drive, mut subjects, .. } = Model::new(1);
+    let (writer, rig) = (&mut subjects[0][0].writer, &mut drive.parts[0]);
+    rig.settle();
+    let last = writer.write(rig, 0, 16, 7);
+    rig.acked(writer.volume, last);
+    let fresh =
+        rig.disk_store.replicas.iter().flat_map(|it| it.log.records()).find_map(|(_, record)| {
+            match &record.op {
+                LogOp::Fresh { slots, .. } => Some(PhysSlot(slots[0])),
+                _ => None,
+            }
+        });
+    rig.fence(writer.volume, writer.epoch + 1).unwrap();
+    rig.truncate(writer.volume, writer.epoch + 1, last - 1).unwrap();
+    drive.crash();
+
+    let rig = &mut drive.parts[0];
+    assert!(rig.disk_store.storage.space.holds());
+    let backed = rig.disk_store.storage.store.slots();
+    let (file, offset) = rig.disk_store.storage.store.location(fresh.unwrap());
+    rig.part.as_mut().unwrap().run(Op::Discard { file, offset, len: SLOT_BYTES as u64 }).unwrap();
+    drive.crash();
+    assert_eq!(drive.parts[0].disk_store.storage.store.slots(), backed - 1);
 }
