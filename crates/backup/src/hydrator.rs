@@ -23,6 +23,7 @@ use std::{
     },
     time::Duration,
 };
+use tokio::sync::Semaphore;
 
 /// The number of striped locks. Each aligned 4 MiB piece maps to one lock.
 const LOCKS: usize = 64;
@@ -33,6 +34,8 @@ const CURSOR_INTERVAL_MS: u64 = 2_000;
 /// limit guarantees progress.
 const YIELDS_MAX: u32 = 20;
 const YIELD: Duration = Duration::from_millis(10);
+/// A fetch of up to this many slots needs little memory, and does not queue behind larger ones.
+const SMALL_FETCH_SLOTS: usize = 4;
 
 /// Stores the cursor of a restore.
 pub trait RestoreCursor: Send + Sync {
@@ -66,6 +69,8 @@ pub struct Hydrator {
     locks: [tokio::sync::Mutex<()>; LOCKS],
     /// Counts the downloads that clients are waiting for. Each of them holds a clone of this `Arc`.
     demands: Arc<()>,
+    /// Has a permit for each slot that larger on-demand fetches may hold in memory.
+    fetch_slots: Semaphore,
     /// See [`Self::without_stripes`].
     finished: Vec<StripePlace>,
 }
@@ -100,6 +105,7 @@ impl Hydrator {
         done_bytes: u64,
     ) -> Self {
         let locks = std::array::from_fn(|_| tokio::sync::Mutex::new(()));
+        let fetch_slots = Semaphore::new(image.host().transfer_memory().unit_slots());
         Self {
             image,
             blocks,
@@ -107,6 +113,7 @@ impl Hydrator {
             done_bytes: done_bytes.into(),
             locks,
             demands: Arc::default(),
+            fetch_slots,
             finished: Vec::new(),
         }
     }
@@ -126,8 +133,18 @@ impl Hydrator {
     pub async fn ensure(&self, slots: Range<u64>) -> Result<Vec<Range<u64>>> {
         let _demand = self.demands.clone();
         let data = self.image.data_slots(slots).await?;
-        let pieces = self.image.pieces(&self.absent(&data).await?).await?;
-        run_all(pieces.into_iter().map(|piece| self.install(piece))).await?;
+        let absent = self.absent(&data).await?;
+        let unit_slots = self.image.host().transfer_memory().unit_slots();
+        // A discard has no payload, so its client's memory limit does not bound what it covers.
+        for unit in absent.chunks(unit_slots) {
+            let _permit = if unit.len() > SMALL_FETCH_SLOTS {
+                self.fetch_slots.acquire_many(unit.len() as u32).await.ok()
+            } else {
+                None
+            };
+            let pieces = self.image.pieces(unit).await?;
+            run_all(pieces.into_iter().map(|piece| self.install(piece))).await?;
+        }
         Ok(runs(&data))
     }
 

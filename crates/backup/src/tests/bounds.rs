@@ -1,11 +1,23 @@
 //! Requests and memory stay within their bounds, whatever the volume's size and history.
 
 use super::rig::{Slots, Snapshot, TestStore, filled, restore};
-use crate::{Collection, Image, Progress, Purpose, SLOT, collect, tree::LEAF};
+use crate::{Blocks, Collection, Hydrator, Image, Progress, Purpose, SLOT, collect, tree::LEAF};
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{
+    StreamExt as _,
+    future::{self, BoxFuture},
+};
 use rand::{RngCore as _, SeedableRng as _};
-use std::{collections::BTreeSet, pin::pin, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -75,4 +87,48 @@ async fn a_leaf_refers_to_at_most_17_packs_after_many_incremental_backups() {
     assert!(packs.len() <= 17, "{} packs are left", packs.len());
     let latest = repository.timeline().await.unwrap().latest().await.unwrap();
     assert!(restore(&repository, latest).await.unwrap() == slots);
+}
+
+/// An empty volume that checks how far the downloads are ahead of its writes.
+struct Destination {
+    store: Arc<TestStore>,
+    written_bytes: AtomicU64,
+}
+
+impl Blocks for Destination {
+    fn write(&self, _: u64, data: Bytes) -> BoxFuture<'_, crate::Result<()>> {
+        let written = self.written_bytes.fetch_add(data.len() as u64, Relaxed);
+        let ahead = self.store.downloaded_bytes.load(Relaxed).saturating_sub(written);
+        assert!(ahead <= 40 * MIB, "{ahead} bytes are in memory");
+        Box::pin(future::ok(()))
+    }
+
+    fn allocated(&self, _: Range<u64>) -> BoxFuture<'_, crate::Result<Vec<Range<u64>>>> {
+        Box::pin(future::ok(Vec::new()))
+    }
+
+    fn read(&self, _: Range<u64>) -> BoxFuture<'_, crate::Result<Vec<u8>>> {
+        unreachable!("a restore only writes")
+    }
+
+    fn size_bytes(&self) -> BoxFuture<'_, crate::Result<u64>> {
+        unreachable!("a restore only writes")
+    }
+
+    fn discard(&self, _: Range<u64>) -> BoxFuture<'_, crate::Result<()>> {
+        unreachable!("a restore only writes")
+    }
+}
+
+#[tokio::test]
+async fn large_requests_during_a_restore_fetch_one_unit_at_a_time() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, repository) = TestStore::initialize(directory.path()).await;
+    let backup = incompressible(128 * MIB).back_up(&repository, Purpose::Manual, 1).await.unwrap();
+    let image = Image::open(&repository, (&backup).into()).await.unwrap();
+    store.downloaded_bytes.store(0, Relaxed);
+    let volume = Arc::new(Destination { store, written_bytes: AtomicU64::new(0) });
+    let hydrator = Hydrator::new(image, volume.clone(), Arc::default(), 0);
+    future::try_join(hydrator.ensure(0..1024), hydrator.ensure(1024..2048)).await.unwrap();
+    assert_eq!(volume.written_bytes.load(Relaxed), 128 * MIB);
 }
