@@ -100,15 +100,24 @@ pub trait Protected: Send + Sync {
 pub struct ShippingBudget {
     /// The node's buffer budget, with one permit per KiB.
     node: Arc<Semaphore>,
+    /// As much again for the open segments. Only clones of the budget hold this `Arc`.
+    open: Arc<Semaphore>,
+    node_bytes: u64,
     volume_bytes: u64,
 }
 
 impl ShippingBudget {
     /// A budget of `node_bytes`, of which one volume may use `volume_bytes`. A volume without a
-    /// backlog can always queue one segment.
+    /// backlog can always queue one segment of a few equal parts of that.
     #[must_use]
     pub fn new(node_bytes: u64, volume_bytes: u64) -> Self {
-        Self { node: Arc::new(Semaphore::new((node_bytes >> 10) as usize)), volume_bytes }
+        let permits = || Arc::new(Semaphore::new((node_bytes >> 10) as usize));
+        Self { node: permits(), open: permits(), node_bytes, volume_bytes }
+    }
+
+    /// The budget divided by the number of its holders.
+    fn equal_part_bytes(&self) -> u64 {
+        self.node_bytes / Arc::strong_count(&self.open) as u64
     }
 }
 

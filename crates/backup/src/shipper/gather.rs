@@ -4,7 +4,7 @@ use super::{Batch, Shipment};
 use crate::{BLOCK, clock::STEP_MS, log::CHANGES_MAX};
 use holdfast_types::mutant::{Mutant, active};
 use std::sync::atomic::Ordering::SeqCst;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, mpsc};
 
 /// A segment is closed this long after it began. With the feed's interval and the upload, a write is
 /// then in the target within about five seconds.
@@ -14,6 +14,9 @@ const SEGMENT_MS: u64 = 3_500;
 const SEGMENT_DIVISOR: usize = 8;
 /// The range of that size.
 const SEGMENT_BYTES: (usize, usize) = (2 << 20, 32 << 20);
+/// A volume without a backlog may exceed the budget by this many equal parts of it, so that the
+/// backlogs of others do not end its protection.
+const ASSURED_PARTS: u64 = 3;
 /// An idle volume ships an empty segment this often, which shows that nothing was written.
 const IDLE_MS: u64 = 60_000;
 
@@ -46,6 +49,7 @@ pub(super) async fn run(
     let mut open: Option<Batch> = None;
     let (mut closed_ms, mut changed_ms, mut time_ms) = (None, None, 0);
     let mut clock_offset_ms = None;
+    let mut open_permit: Option<SemaphorePermit<'_>> = None;
     while let Some(mut batch) = feed.recv().await {
         let now_ms = shipment.host.monotonic_ms();
         let previous_ms = clock_offset_ms.replace(batch.clock_offset_ms);
@@ -75,7 +79,10 @@ pub(super) async fn run(
         changed_ms = changed_ms.or(Some(now_ms)).filter(|_| has_records);
         let free_bytes = shipment.budget.node.available_permits() << 10;
         let bytes_max = (free_bytes / SEGMENT_DIVISOR).clamp(SEGMENT_BYTES.0, SEGMENT_BYTES.1);
+        drop(open_permit.take());
+        open_permit = shipment.budget.open.try_acquire_many((segment.data.len() >> 10) as u32).ok();
         let is_due = segment.data.len() >= bytes_max
+            || open_permit.is_none()
             || segment.changes.len() >= CHANGES_MAX / 16
             || changed_ms.is_some_and(|since_ms| now_ms >= since_ms + SEGMENT_MS)
             || segment.stopped;
@@ -90,6 +97,7 @@ pub(super) async fn run(
         {
             let Batch { last_lsn, until_ms, size_bytes, stopped, .. } = segment;
             gatherer.queue(segment);
+            drop(open_permit.take());
             if stopped {
                 return;
             }
@@ -118,10 +126,17 @@ impl Gatherer<'_> {
         batch.data.shrink_to_fit();
         let bytes = (batch.data.len() + size_of_val(&batch.changes[..]) + 1024) as u64;
         let since_ms = batch.changes.first().map(|change| change.time_ms);
-        let permit = budget.node.clone().try_acquire_many_owned((bytes >> 10) as u32).ok();
+        // One commit can be larger than the whole budget of a small node.
+        let charged_kib = (bytes.min(budget.node_bytes / 2) >> 10) as u32;
+        let permit = budget.node.clone().try_acquire_many_owned(charged_kib).ok();
+        let is_assured = batch.stopped || bytes <= ASSURED_PARTS * budget.equal_part_bytes();
         let mut state = self.shipment.state.lock();
         let fits = permit.is_some() && state.queued_bytes + bytes <= budget.volume_bytes;
-        self.dropping = state.queued_bytes > 0 && (self.dropping || !fits);
+        self.dropping = if state.queued_bytes > 0 {
+            self.dropping || !fits
+        } else {
+            permit.is_none() && !is_assured
+        };
         state.open_since_ms = None;
         if self.dropping {
             state.lost_since_ms = state.lost_since_ms.or(since_ms);
@@ -133,5 +148,32 @@ impl Gatherer<'_> {
         // too.
         let stepped_ms = self.stepped_ms;
         let _ = self.segments.send(Segment { batch, bytes, stepped_ms, _permit: permit });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Owner, ShippingBudget, SystemHost};
+    use holdfast_types::{ClusterId, HistoryId, VolumeId};
+    use std::sync::Arc;
+
+    #[test]
+    fn the_first_segments_of_many_volumes_stay_within_the_budget() {
+        let budget = ShippingBudget::new(4 << 20, 4 << 20);
+        let owner = Owner { cluster: ClusterId::from_u128(1), volume: VolumeId::from_u128(2) };
+        let shipments = [(); 64].map(|()| {
+            Shipment::new(owner, HistoryId::from_u128(3), 1, Arc::new(SystemHost), budget.clone())
+        });
+        let (segments, _queue) = mpsc::unbounded_channel();
+        let is_queued = |shipment: &Shipment, bytes: usize| {
+            let mut gatherer =
+                Gatherer { shipment, segments: segments.clone(), dropping: false, stepped_ms: 0 };
+            gatherer.queue(Batch { data: vec![0; bytes], ..Batch::default() });
+            !gatherer.dropping
+        };
+        assert!(is_queued(&shipments[0], 8 << 20), "one large commit is kept");
+        assert_eq!(shipments[1..].iter().filter(|it| is_queued(it, 1 << 20)).count(), 1);
+        assert!(is_queued(&shipments[63], 64 << 10), "a light writer stays protected");
     }
 }
