@@ -24,6 +24,9 @@ use std::time::Duration;
 
 /// How long a commit quorum may fetch the best log before recovery continues without its holders.
 const BEST_LOG_LATE_MS: u64 = 5000;
+/// A catch-up that fails after this long keeps its target. A busy source can need minutes to apply
+/// its log that far, and would never reach a target that moves with each attempt.
+const KEEP_TARGET_AFTER_MS: u64 = 20_000;
 
 /// The outcome of a catch-up attempt.
 #[must_use]
@@ -62,9 +65,9 @@ impl CatchUpDriver<'_> {
         if behind.is_empty() || self.state.name() == StateName::Fencing {
             return;
         }
-        let settle = self.log.commit();
+        let commit = self.log.commit();
         let mut complete: Vec<_> =
-            self.members.iter().filter(|member| member.is_complete(settle)).collect();
+            self.members.iter().filter(|member| member.is_complete(commit)).collect();
         complete.sort_by_key(|member| self.hedges.rank(member));
         let sources: Vec<MemberId> = complete.into_iter().map(|member| member.id).collect();
         if sources.is_empty() {
@@ -80,6 +83,7 @@ impl CatchUpDriver<'_> {
             }
             self.sender().send_empty_append(id);
             let Some(member) = self.members.get_mut(id) else { continue };
+            let settle = member.unreached.take().unwrap_or(commit);
             member.fetches = Some(settle);
             member.fetches_since_ms = self.time.awake_ms;
             let (session, epoch, sources) = (member.session, self.volume.epoch, sources.clone());
@@ -99,7 +103,7 @@ impl CatchUpDriver<'_> {
         if !member.is(LinkState::Behind) || member.session != session || member.fetches.is_none() {
             return CatchUpOutcome::Nothing;
         }
-        member.fetches = None;
+        let target = member.fetches.take();
         match result {
             Ok(last) if last > end || last.next() < member.next => {
                 // The reported LSN is inconsistent with the engine's log.
@@ -117,6 +121,9 @@ impl CatchUpDriver<'_> {
                 CatchUpOutcome::Prefix
             }
             Err(CatchUpError::NoSource(_)) => {
+                if self.time.awake_ms >= member.fetches_since_ms + KEEP_TARGET_AFTER_MS {
+                    member.unreached = target;
+                }
                 member.retry_later(now);
                 if member.keeps_failing() {
                     return self.abandon_best_log();

@@ -108,6 +108,8 @@ pub(super) struct MemberProgress {
     pub(super) fetches: Option<Lsn>,
     /// The awake time at which that catch-up was ordered.
     pub(super) fetches_since_ms: u64,
+    /// The target of a catch-up that has timed out, which the next attempt keeps.
+    pub(super) unreached: Option<Lsn>,
     /// Recovery has given up this member's log once, because fetching it took too long.
     pub(super) was_bypassed: bool,
     /// The earliest time for the next fence or catch-up attempt.
@@ -149,6 +151,7 @@ impl MemberProgress {
             drift: Drift::default(),
             absent_since: Some(now),
             fetches: None,
+            unreached: None,
             fetches_since_ms: 0,
             was_bypassed: false,
             retry_at: None,
@@ -223,7 +226,7 @@ impl MemberProgress {
             self.lag_tracker.interrupted();
         }
         self.link = to;
-        self.fetches = None;
+        (self.fetches, self.unreached) = (None, None);
         match to {
             LinkState::Down | LinkState::Lost => {
                 self.promise = None;

@@ -70,8 +70,8 @@ pub struct CatchUp {
     pub session: StreamSession,
     /// The engine's epoch.
     pub epoch: Epoch,
-    /// The commit LSN when the catch-up was ordered. The engine retains later records for as long
-    /// as its window allows.
+    /// The commit LSN when the catch-up was first ordered. The engine retains later records for as
+    /// long as its window allows.
     pub settle: Lsn,
     /// The members that hold every record up to `settle`, nearest first and late ones last.
     pub sources: Vec<MemberId>,

@@ -162,6 +162,21 @@ fn a_failed_catch_up_is_retried_after_a_delay() {
     assert!(rig.turn()[0].starts_with("stopped: epoch 6"));
 }
 
+#[test]
+fn a_catch_up_that_timed_out_keeps_its_target() {
+    let mut rig = behind();
+    commit_one(&mut rig, 14);
+    for (waited_ms, target) in [(30_000, 13), (30_000, 13), (0, 14)] {
+        rig.core.time.awake_ms += waited_ms;
+        let result = Err(CatchUpError::NoSource("it did not answer in time".into()));
+        let (member, session) = (MemberId(2), StreamSession(4));
+        rig.core.handle(EngineEvent::CaughtUp { member, session, result });
+        let commands = rig.run_for(2000);
+        let order = format!("catch up 2/4 settle {target} from 0 1");
+        assert!(commands.contains(&order), "{commands:?}");
+    }
+}
+
 /// Only one member has a complete log, so another must catch up before the epoch can start.
 #[test]
 fn a_volume_may_have_to_be_caught_up_before_it_is_served() {
