@@ -250,6 +250,10 @@ fn free_small_pieces_for_another_part(is_shared: bool) {
     }
     // Every extent keeps some data.
     each(|mib| format!("discard {}M 7M", mib + 1));
+    if is_shared {
+        cluster.run_at(0, "snapshot create first new");
+        cluster.run_at(0, "snapshot delete first@old");
+    }
     soon("the space of the other part", || writes(&second, "0 384M"));
     cluster.kill(0).unwrap();
     cluster.start(0).unwrap();
