@@ -83,7 +83,7 @@ fn a_large_write_is_split_and_answered_when_all_of_it_is_committed() {
 }
 
 #[test]
-fn reads_use_the_commit_lsn_and_the_nearest_complete_member() {
+fn reads_use_the_commit_lsn_and_the_nearest_member_that_was_sent_it() {
     let mut rig = TestEngine::serving(3);
     rig.send_write(1, 0, 4096, 7);
     rig.ack(1, 12);
@@ -92,7 +92,7 @@ fn reads_use_the_commit_lsn_and_the_nearest_complete_member() {
     rig.ack(2, 12);
     rig.request(1, 3, Op::Read { offset: 512, len: 8192 });
     let commands = rig.turn();
-    assert!(commands.contains(&"read 1 0+3 at 12".into()), "member 0 lacks 12: {commands:?}");
+    assert!(commands.contains(&"read 0 0+3 at 12".into()), "member 0 is logging 12: {commands:?}");
     rig.read_done(1, 3);
     rig.read_done(3, 7);
     assert_eq!(rig.turn(), ["reply 1 2 4096 bytes 3*4096", "reply 1 3 8192 bytes 7*8192"]);
