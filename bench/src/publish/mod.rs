@@ -22,7 +22,7 @@ pub(crate) struct PublishArgs {
     #[arg(long)]
     commit: Option<String>,
     /// Skip a table that is not expected to finish within this time, not counting failed tables
-    #[arg(long, default_value_t = 45)]
+    #[arg(long, default_value_t = 60)]
     minutes: u32,
     /// A directory on the disk to measure, which also receives each table's full report
     #[arg(long, default_value = "target/bench")]

@@ -27,6 +27,9 @@ fn is_rate(row: &str) -> bool {
 const CAPPED: Option<&str> = Some("simulated cloud disks");
 const FAST: Option<&str> = Some("fast drives");
 const MACHINE: &str = "machine --rows reads,writes,snapshot --seconds 5";
+/// A round lasts about as long as an apply pass and the pause after it.
+const SLOW_DATABASE: &str =
+    "machine --machine small --rows pgbench --pgbench-scale 52 --seconds 15";
 const STEADY: &str = "sustain --peers holdfast-x3 --rows uniform --area 3GiB --seconds 20 --keep 1 \
     --exact -- --capacity 32GiB";
 const BURSTS: &str = "compare --peers floor,holdfast-x3 --area 1GiB --seconds 2 --logged 0 \
@@ -39,6 +42,7 @@ pub(super) const TABLES: &[Published] = &[
     // A pass applies 45% of a 2 GiB log, which takes up to 80 s at the cap. The writes need five.
     Published { drives: CAPPED, ..table("machine", 9, MACHINE) },
     Published { drives: CAPPED, ..table("database", 5, "machine --rows pgbench") },
+    Published { drives: CAPPED, ..table("slow-database", 9, SLOW_DATABASE) },
     Published {
         drives: FAST,
         alias: Some("cpu"),
@@ -77,6 +81,10 @@ pub(super) const HEADLINES: &[(&str, [&str; 3])] = &[
     (
         "Cloud: pgbench, 16 clients, ratio to one disk",
         ["database", "pgbench, 16 clients, TPS", "Ratio"],
+    ),
+    (
+        "The same with disks of 500 requests a second",
+        ["slow-database", "pgbench, 16 clients, TPS", "Ratio"],
     ),
     ("Burst of 4k random writes, depth 1, IOPS", ["bursts", "4k-randwrite-qd1, IOPS", OURS]),
     ("Burst of 4k random writes, depth 32, IOPS", ["bursts", "4k-randwrite-qd32, IOPS", OURS]),
