@@ -20,6 +20,7 @@ mod rollback;
 pub(crate) mod settings;
 pub(crate) mod start;
 pub(crate) mod targets;
+mod turns;
 mod upload;
 mod witness;
 
@@ -43,6 +44,7 @@ use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
 };
+use turns::Turns;
 
 /// The most memory for changes that wait for an unreachable store, on the node and for one volume.
 const SHIPPING_BYTES: (u64, u64) = (1 << 30, 256 << 20);
@@ -58,8 +60,8 @@ pub(crate) struct Backups {
     pub(crate) cluster: Cluster,
     pub(crate) targets: Targets,
     pub(crate) registry: Registry,
-    uploads: Arc<Semaphore>,
-    downloads: Arc<Semaphore>,
+    uploads: Arc<Turns>,
+    downloads: Arc<Turns>,
     drills: Arc<Semaphore>,
     budget: ShippingBudget,
     /// Shippers outlive their engines, until their last changes are uploaded.
@@ -93,8 +95,8 @@ impl Backups {
             targets: Targets::new(cluster.clone(), security),
             cluster,
             registry: Registry::default(),
-            uploads: Arc::new(Semaphore::new(memory.transfers().uploads)),
-            downloads: Arc::new(Semaphore::new(memory.transfers().downloads)),
+            uploads: Arc::new(Turns::new(memory.transfers().uploads)),
+            downloads: Arc::new(Turns::new(memory.transfers().downloads)),
             drills: Arc::new(Semaphore::new(memory.transfers().drills)),
             budget: ShippingBudget::new(shipping_bytes, SHIPPING_BYTES.1),
             shippers: Arc::default(),

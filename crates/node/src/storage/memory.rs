@@ -47,9 +47,9 @@ const SHARES: Shares = Shares {
 const UNWRITTEN_BYTES_MIN: u64 = 4 << 20;
 /// A further transfer runs only if each then has this much.
 const TRANSFER_BYTES: u64 = 2 * TransferMemory::BYTES_MIN;
-/// The most backups that a node uploads at the same time.
+/// The most backups that a node uploads to one target at the same time.
 const UPLOADS_MAX: usize = 2;
-/// The most restores and standbys that a node copies in bulk at the same time. On-demand fetches for
+/// The most restores and standbys that a node copies in bulk from one target. On-demand fetches for
 /// clients are not limited.
 const DOWNLOADS_MAX: usize = 4;
 /// The memory size that is assumed if the system does not report one.

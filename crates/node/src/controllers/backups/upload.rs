@@ -118,7 +118,7 @@ impl Upload<'_> {
 
     async fn attempt(&self, transfer: &Transfer) -> Result<Backup> {
         let (backups, job) = (&self.engine.backups, self.job);
-        let _permit = backups.uploads.acquire().await;
+        let _turn = backups.uploads.wait(job.target.as_str()).await;
         let (volume, snapshot) = {
             let catalogue = backups.cluster.catalogue();
             (

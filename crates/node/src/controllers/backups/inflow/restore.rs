@@ -79,7 +79,7 @@ impl Task<'_> {
                 hydrator.get_or_init(|| opened.without_stripes(self.finished.lock().clone()));
             failure.send_replace(Some(BlockError::TimedOut));
             let copy = || async {
-                let _permit = self.engine.backups.downloads.acquire().await;
+                let _turn = self.engine.backups.downloads.wait(self.inflow.target.as_str()).await;
                 hydrator.run(self, &self.transfer.progress).await
             };
             self.retry(copy).await;

@@ -84,8 +84,11 @@ impl Task<'_> {
             let step = async {
                 if !is_promoted {
                     let is_bulk = follower.state().is_none() && !is_flushing;
-                    let _permit =
-                        if is_bulk { engine.backups.downloads.acquire().await.ok() } else { None };
+                    let _turn = if is_bulk {
+                        Some(engine.backups.downloads.wait(self.inflow.target.as_str()).await)
+                    } else {
+                        None
+                    };
                     if follower.poll(me).await? {
                         if is_flushing && self.is_marked {
                             self.advance(stage(follower.stored())).await?;
