@@ -51,6 +51,29 @@ impl Hedges {
         self.avoided.and(member.alone).is_empty() && !member.lag_tracker.is_slow()
     }
 
+    /// Chooses the member for a fetch among the `able` ones, if any is prompt. A fetch that would be
+    /// late there anyway may use an avoided member that answers again.
+    #[inline(never)]
+    pub(super) fn choose<'a>(
+        &self,
+        mut able: impl Iterator<Item = &'a MemberProgress> + Clone,
+        fetch: &Fetch,
+        time: &Time,
+    ) -> Option<&'a MemberProgress> {
+        let best =
+            self.overflow.choose(able.clone().filter(|it| self.is_prompt(it)), fetch, time)?;
+        let answering = self.avoided.without(self.silent);
+        if answering.is_empty() || !fetch.on.is_empty() {
+            return Some(best);
+        }
+        able.find(|it| {
+            answering.contains(it.id)
+                && !it.lag_tracker.is_slow()
+                && self.overflow.may_relieve(it.id, best.id)
+        })
+        .or(Some(best))
+    }
+
     /// Orders members as sources of data. The lowest rank is the best.
     pub(super) fn rank(&self, member: &MemberProgress) -> (bool, bool) {
         (self.silent.contains(member.id), !self.is_prompt(member))

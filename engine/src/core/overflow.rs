@@ -124,7 +124,6 @@ impl Overflow {
     }
 
     /// Chooses the member for a fetch among the `prompt` ones, which come nearest first.
-    #[inline(never)]
     pub(super) fn choose<'a>(
         &self,
         prompt: impl Iterator<Item = &'a MemberProgress> + Clone,
@@ -144,6 +143,16 @@ impl Overflow {
         allowed.min_by_key(|it| {
             self.backlog(it.id).delay_us(work) + if it.id == nearest.id { 0 } else { detour_us }
         })
+    }
+
+    /// Returns whether the queue of `busy` takes longer than a hedge, and `spare` has room. That
+    /// member may be sick, so it gets only a light load.
+    pub(super) fn may_relieve(&self, spare: MemberId, busy: MemberId) -> bool {
+        let may_cross = self.may_cross == Some(true) || self.far.contains(busy);
+        (may_cross || !self.far.contains(spare))
+            && self.backlog(spare).fetches < LIGHT_READ_DEPTH
+            && self.backlog(busy).fetches > LIGHT_READ_DEPTH
+            && self.backlog(busy).delay_us(0) >= LATE_MS * 1000
     }
 
     #[inline]

@@ -64,9 +64,9 @@ impl ReadHandler<'_> {
             (member.is_complete(at) || will_hold() || lags) && used.and(member.alone).is_empty()
         });
         let prompt = match able.clone().find(|member| hedges.is_prompt(member)) {
-            Some(first) if hedges.overflow.has_choice(first, self.time) && !is_status => hedges
-                .overflow
-                .choose(able.clone().filter(|member| hedges.is_prompt(member)), fetch, self.time),
+            Some(first) if hedges.overflow.has_choice(first, self.time) && !is_status => {
+                hedges.choose(able.clone(), fetch, self.time)
+            }
             first => first,
         };
         let best = prompt.or_else(|| able.min_by_key(|member| hedges.rank(member)))?;

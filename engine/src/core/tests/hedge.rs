@@ -1,7 +1,7 @@
 //! A late fetch goes to another member too.
 
 use super::rig::TestEngine;
-use crate::core::{EngineEvent, MemberId};
+use crate::core::{EngineEvent, MemberId, MemberSet};
 use holdfast_block::Op;
 use holdfast_replica::ReadError;
 use holdfast_types::BlockNo;
@@ -68,6 +68,29 @@ fn reads_avoid_a_hung_member_until_it_has_recovered() {
     assert_eq!(rig.run_for(5100), ["reply 1 1 4096 bytes 7*4096"]);
     read(&mut rig);
     assert_eq!(rig.run_for(0), ["read 0 0+1 at 11"]);
+}
+
+#[test]
+fn an_avoided_member_that_answers_again_relieves_a_long_queue() {
+    for has_answered in [true, false] {
+        let mut rig = hedged(2, read);
+        rig.core.set_read_zones(MemberSet::EMPTY, false);
+        rig.calls.swap(0, 1);
+        rig.read_done(1, 7);
+        if has_answered {
+            rig.read_done(1, 7);
+        }
+        rig.calls.clear();
+        for tags in [10..14, 14..18] {
+            rig.run_for(100);
+            for tag in tags {
+                rig.request(1, tag, Op::Read { offset: 0, len: 4096 });
+            }
+        }
+        rig.turn();
+        let spare = u8::from(!has_answered);
+        assert_eq!(asked(&rig), [1, 1, 1, 1, spare, spare, 1, 1]);
+    }
 }
 
 #[test]
