@@ -5,7 +5,7 @@
 //! for a voter that trails at about the quorum's speed. A slower one is left to `lag`, unless it is
 //! about to take the place of a voter whose node is stopping.
 
-use super::{Members, ReplicaSet};
+use super::{EngineCore, MemberId, MemberSet, Members, ReplicaSet};
 use holdfast_types::Lsn;
 use std::time::{Duration, Instant};
 
@@ -87,6 +87,18 @@ impl Drift {
             }
             _ => limit_to(CLIENT_PART),
         };
+    }
+}
+
+impl EngineCore {
+    /// Returns whether writes would pause for another voter's backlog if `member` left now.
+    pub(crate) fn relies_on(&self, member: MemberId) -> bool {
+        let voters = self.members.streaming().and(self.set.quorums().current());
+        let (staying, commit) = (voters.without(MemberSet::from_iter([member])), self.log.commit());
+        let trailing = self.members.which(|it| it.drift.has_trailed && it.matched < commit);
+        staying != voters
+            && self.set.acknowledges(staying)
+            && !self.set.acknowledges(staying.without(trailing))
     }
 }
 

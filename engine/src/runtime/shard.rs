@@ -35,6 +35,8 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
 
+/// How often a shutdown checks whether the logs still grow.
+const WRITES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between ticks, a fraction of the shortest timeout.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -220,10 +222,14 @@ impl Shard {
         true
     }
 
-    /// Tells this shard's engines that another node is shutting down.
-    pub fn node_is_stopping(&self, node: NodeId) {
+    /// Tells this shard's engines that another node is shutting down. Returns whether their writes
+    /// would pause if it left now.
+    #[must_use]
+    pub fn node_is_stopping(&self, node: NodeId) -> bool {
         self.inner.expect_stop(node);
-        self.inner.core.borrow().node_is_stopping(node);
+        let core = self.inner.core.borrow();
+        core.node_is_stopping(node);
+        core.needs_stopping_node(node)
     }
 
     /// Tells this shard's engines that the path to another node loses large packets.
@@ -282,12 +288,29 @@ impl Shard {
         let is_drained = tokio::select! {
             is_drained = self.drained(None) => is_drained,
             () = self.disks_hang() => false,
+            () = self.writes_continue() => {
+                tracing::info!(shard = self.index(), "stopping under writes; the next start replays the log");
+                return;
+            }
         };
         if !is_drained {
             tracing::warn!(
                 shard = self.index(),
                 "stopping before the log is fully applied; it will be replayed at the next start"
             );
+        }
+    }
+
+    /// Resolves if other nodes' engines still write to this shard's replicas, whose logs then never
+    /// drain. The first interval is left to the last records of the local engines.
+    async fn writes_continue(&self) {
+        let ends = || -> Vec<_> {
+            self.status().disks.iter().flat_map(|it| &it.replicas).map(|it| it.last_lsn).collect()
+        };
+        sleep(WRITES_CHECK_INTERVAL).await;
+        let before = ends();
+        while ends() == before {
+            sleep(WRITES_CHECK_INTERVAL).await;
         }
     }
 

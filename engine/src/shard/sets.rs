@@ -29,6 +29,14 @@ impl ShardCore {
         self.tell_engines(node, |member| EngineEvent::MemberStopping { member });
     }
 
+    /// Returns whether an engine with a member on the stopping `node` has a voter that still trails.
+    #[must_use]
+    pub fn needs_stopping_node(&self, node: NodeId) -> bool {
+        self.attached_volumes.iter().any(|volume| {
+            volume.remotes().any(|(id, spec)| spec.node == node && volume.engine.relies_on(id))
+        })
+    }
+
     /// Tells the engines with a member on `node` that the path to it loses large packets.
     pub fn path_fails(&self, node: NodeId) {
         self.tell_engines(node, |member| EngineEvent::PathFails { member });

@@ -16,6 +16,9 @@ pub(crate) const REPORT_MAX: Duration = Duration::from_millis(1500);
 const SILENT_REPORT_MAX: Duration = Duration::from_millis(200);
 /// The silence after which a node is presumed down. A starting node connects to its peers sooner.
 pub(crate) const SILENT_MS: u64 = 3000;
+/// How long a stopping node covers for voters that trail, and how often it asks about them.
+const COVER_MAX: Duration = Duration::from_secs(20);
+const COVER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Cluster {
     /// Asks any node, this one included.
@@ -92,9 +95,20 @@ impl Cluster {
     }
 
     /// Tells the other nodes that this one is shutting down. A node that misses the announcement, or
-    /// runs an earlier release, treats the shutdown as a failure.
+    /// runs an earlier release, treats the shutdown as a failure. Returns when the remaining voters
+    /// of each volume are close to their quorum, or after [`COVER_MAX`].
     pub(crate) async fn announce_stop(&self) {
-        self.query_active(PeerQuery::Stopping { node: self.me.id }, REPORT_MAX).await;
+        let (began, mut nodes) = (tokio::time::Instant::now(), self.node_ids());
+        loop {
+            let question = PeerQuery::Stopping { node: self.me.id };
+            let mut answers = self.query_each(nodes, question, REPORT_MAX).await;
+            answers.retain(|_, answer| matches!(answer, Ok(PeerResponse::StillNeeded)));
+            if answers.is_empty() || began.elapsed() >= COVER_MAX {
+                return;
+            }
+            nodes = answers.into_keys().collect();
+            tokio::time::sleep(COVER_POLL_INTERVAL).await;
+        }
     }
 
     /// A lower bound on how long another node has been silent, or `None` while it is alive.

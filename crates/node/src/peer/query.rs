@@ -203,4 +203,6 @@ pub(crate) enum PeerResponse {
     Ranges(Vec<std::ops::Range<u64>>),
     /// To [`PeerQuery::ReadView`].
     Data(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// To [`PeerQuery::Stopping`]: a voter that must take the place of the node still trails.
+    StillNeeded,
 }

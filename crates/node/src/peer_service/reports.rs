@@ -83,7 +83,11 @@ async fn answer(context: &NodeContext, question: PeerQuery) -> Result<PeerRespon
         PeerQuery::Stopping { node } => {
             if node != context.cluster.me.id {
                 let shards = &context.cluster.shard;
-                shards.each(move |shard| async move { shard.node_is_stopping(node) }).await?;
+                let needs =
+                    shards.each(move |shard| async move { shard.node_is_stopping(node) }).await?;
+                if needs.contains(&true) {
+                    return Ok(PeerResponse::StillNeeded);
+                }
             }
             Ok(PeerResponse::Done)
         }

@@ -72,3 +72,17 @@ fn a_limit_ends_when_its_voter_falls_sick() {
         assert_eq!(voter.run(2, speed), 100);
     }
 }
+
+#[test]
+fn a_stopping_voter_is_needed_until_the_others_are_close() {
+    let mut voter = Trailing::new();
+    voter.run(4, 50);
+    assert!(!voter.rig.core.relies_on(MemberId(2)));
+    voter.rig.core.handle(EngineEvent::MemberStopping { member: MemberId(1) });
+    assert!(voter.rig.core.relies_on(MemberId(1)));
+    let is_released = (0..20).any(|_| {
+        voter.run(1, 50);
+        !voter.rig.core.relies_on(MemberId(1))
+    });
+    assert!(is_released && voter.backlog() <= 1000, "{}", voter.backlog());
+}
