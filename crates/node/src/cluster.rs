@@ -1,5 +1,6 @@
 //! The node as a cluster member: its handles to the metadata group, the shards and the other nodes.
 
+mod apply_waits;
 mod broken_paths;
 mod claims;
 mod clocks;
@@ -21,6 +22,7 @@ mod start;
 mod unsettled;
 pub(crate) mod work;
 
+pub(crate) use apply_waits::APPLY_MAX;
 pub(crate) use broken_paths::BrokenPaths;
 pub(crate) use claims::Claims;
 pub(crate) use clocks::Reading;

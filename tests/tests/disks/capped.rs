@@ -43,3 +43,28 @@ fn weights_hold_between_the_parts_of_a_drive() {
     assert!(db >= 2.0 * batch, "{db} and {batch} reads a second");
     cluster.stop(0).unwrap();
 }
+
+#[test]
+fn a_clone_and_a_revert_wait_for_a_long_apply_pass() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = ThrottledDisk::new(&dir.path().join("device"), 4 << 30).unwrap();
+    let cluster = start_on(disk.path(), None, "");
+    let [busy, small] = ["db", "small"].map(|name| serve(&cluster, name));
+    qemu_io(&small, &["write -P 7 0 4k"]);
+    cluster.run_at(0, "volume detach small");
+    cluster.run_at(0, "snapshot create small old");
+    disk.admit(cluster.pids().unwrap()[0]).unwrap();
+    disk.slow_down(200, 200).unwrap();
+    // These scattered writes need about half a minute to be applied.
+    fio("--rw=randwrite --size=1G --io_size=24M --iodepth=256", &[busy]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| drop(cluster.run_at(0, "volume clone db copy")));
+        cluster.run_at(0, "snapshot revert small@old --accept-data-loss");
+        cluster.run_at(0, "volume attach small");
+        let began = std::time::Instant::now();
+        qemu_io(&small, &["read -P 7 0 4k"]);
+        assert!(began.elapsed().as_secs() < 10, "the read waited for the revert");
+    });
+    disk.repair().unwrap();
+    cluster.stop(0).unwrap();
+}

@@ -7,6 +7,8 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's timeout for a change. The node gives up earlier and reports the cause.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The same for a change that may wait ten minutes for busy disks to apply their logs.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(12 * 60);
 /// The client's timeout for an operation whose duration grows with the stored data.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
@@ -152,6 +154,11 @@ impl Route {
     /// Serves a report also on a node that cannot finish its start.
     pub(crate) const fn diagnostic(self) -> Self {
         Self { needs: Needs::OwnState, ..self }
+    }
+
+    /// Lets the client wait while busy disks apply their logs.
+    pub(crate) const fn awaits_apply(self) -> Self {
+        Self { timeout: APPLY_TIMEOUT, ..self }
     }
 
     /// Lets the client wait for hours.

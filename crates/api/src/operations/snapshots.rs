@@ -51,7 +51,8 @@ operations! {
     /// Reverts a volume to one of its snapshots, and keeps all snapshots and the volume's size.
     /// Refused while the volume is attached.
     fn revert_snapshot(path snapshot, context expect: Expect) -> Json<Changed>
-        = Route::post("/v1/snapshots/{snapshot}/revert").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/snapshots/{snapshot}/revert").roles(&[Operator]).awaits_apply()
+            .conditional_since(7);
 
     /// Lists one page of the byte ranges that differ between two snapshots of a volume, or that one
     /// snapshot has allocated. No data is read.
@@ -63,7 +64,7 @@ operations! {
     /// the same as this operation. The export is read-only whatever the request says.
     fn attach_snapshot(path snapshot, context expect: Expect, body attach: AttachVolume)
         -> Json<Changed>
-        = Route::post("/v1/snapshots/{snapshot}/attach").roles(&[Operator]);
+        = Route::post("/v1/snapshots/{snapshot}/attach").roles(&[Operator]).awaits_apply();
 
     /// Ends the export of a snapshot, if it has one.
     fn detach_snapshot(path snapshot, context expect: Expect) -> Null

@@ -26,7 +26,7 @@ operations! {
 
     /// Creates an empty volume or a clone. Returns when a quorum of its replicas is ready.
     fn create_volume(body create: CreateVolume) -> Json<Changed>
-        = Route::post("/v1/volumes").roles(&[Operator]);
+        = Route::post("/v1/volumes").roles(&[Operator]).awaits_apply();
 
     /// Returns one volume.
     fn volume(path name) -> Json<VolumeStatus>

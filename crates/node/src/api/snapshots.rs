@@ -76,8 +76,8 @@ impl SnapshotApi for ApiService {
 
     fn revert_snapshot(&self, snapshot: String, expect: Expect) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let name = lifecycle::revert(&self.context, &snapshot, &expect).await?;
-            self.changed(name.as_str(), None).await
+            let (name, notice) = lifecycle::revert(&self.context, &snapshot, &expect).await?;
+            self.changed(name.as_str(), notice).await
         })
     }
 

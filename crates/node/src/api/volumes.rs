@@ -4,7 +4,7 @@ use super::{
     creation, default_replicas, errors, placement_rules, preconditions, provisioning, stripes,
 };
 use crate::{
-    cluster::{BrokenPaths, Cluster, PROPOSE_MAX, Scope, name_of},
+    cluster::{APPLY_MAX, BrokenPaths, Cluster, PROPOSE_MAX, Scope, name_of},
     context::NodeContext,
     security::volume_keys,
     storage::space::utilizations,
@@ -382,8 +382,10 @@ pub(super) async fn wait_ready(
     cluster: &Cluster,
     id: VolumeId,
 ) -> Result<Option<String>, ErrorBody> {
-    let began = Instant::now();
+    let (began, mut limit) = (Instant::now(), CREATE_MAX);
     let mut catalogues = cluster.meta.catalogue();
+    // A pass that has just ended needs a moment to report its replicas.
+    let mut was_applying = false;
     loop {
         let catalogue = catalogues.borrow_and_update().clone();
         let Some(volume) = catalogue.volume(id) else {
@@ -413,7 +415,19 @@ pub(super) async fn wait_ready(
                 missing.join(", ")
             )));
         }
-        if waited >= CREATE_MAX {
+        // The replica of a clone is stored by the apply pass that follows its snapshot.
+        if (limit..APPLY_MAX).contains(&waited) && volume.origin.is_some() {
+            let mut late = stripe.set.members.clone();
+            let nodes = late.iter().map(|it| it.node).collect();
+            let healthy = healthy_disks(cluster, nodes).await;
+            late.retain(|it| !it.ready && healthy.contains(&it.disk));
+            let is_applying = ready + cluster.count_applying(late).await > all / 2;
+            if std::mem::replace(&mut was_applying, is_applying) || is_applying {
+                limit += CREATE_MAX;
+                continue;
+            }
+        }
+        if waited >= limit {
             return Err(ErrorBody::new(
                 ErrorCode::Timeout,
                 format!(
@@ -425,7 +439,7 @@ pub(super) async fn wait_ready(
                  repair their disks (see `holdfast explain`), or delete the volume",
             ));
         }
-        let left = if quorum { ALL_READY_MAX } else { CREATE_MAX }.saturating_sub(waited);
+        let left = if quorum { ALL_READY_MAX } else { limit }.saturating_sub(waited);
         // The loop checks again after either a change or a timeout.
         let _ = tokio::time::timeout(left, catalogues.changed()).await;
     }

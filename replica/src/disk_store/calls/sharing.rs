@@ -15,6 +15,10 @@ impl DiskStore {
 
     /// Records the load of a volume, and returns its share of the disk.
     pub fn report_load(&mut self, volume: StripeId, load: ClientLoad, now_ms: u64) -> DiskShare {
+        // Reads that wait for a revert gain nothing if other volumes yield to them.
+        if self.snapshots.queries.iter().any(|query| query.volume == volume) {
+            return DiskShare { depth: None, background_bytes_per_s: self.background_rate() };
+        }
         self.sharing.report(volume, load, now_ms)
     }
 

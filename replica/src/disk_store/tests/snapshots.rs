@@ -335,6 +335,29 @@ fn a_digest_waits_for_the_pass_that_applies_a_revert_above_its_hold() {
 }
 
 #[test]
+fn a_read_that_waits_for_a_revert_throttles_no_other_volume() {
+    let mut rig = rig(14);
+    let mut subject = filled(&mut rig, 1);
+    let other = Subject::create(&mut rig, 2);
+    let snapshot = subject.snapshot(&mut rig);
+    rig.disk_store.hold(subject.id, u64::MAX).unwrap();
+    subject.revert(&mut rig, snapshot);
+    let (tag, at) = (rig.tag(), Lsn::new(subject.writer.commit));
+    let epoch = holdfast_types::Epoch::new(subject.writer.epoch);
+    rig.disk_store.read(tag, subject.id, epoch, at, range(0, 1));
+    for (volume, requests) in [(subject.id, 1), (other.id, 256)] {
+        let depth = requests * holdfast_wire::REQUEST_DEPTH;
+        let load = holdfast_wire::ClientLoad {
+            weight: 100,
+            depth,
+            slowdown_percent: 100,
+            has_background: false,
+        };
+        assert_eq!(rig.disk_store.report_load(volume, load, 0).depth, None);
+    }
+}
+
+#[test]
 fn a_full_disk_catches_up_with_overwrites() {
     let (mut source, mut sink) = (rig(15), rig(16));
     let mut subject = filled(&mut source, 20);

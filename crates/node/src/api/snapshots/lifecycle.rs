@@ -52,12 +52,12 @@ pub(super) async fn delete(
     Ok(())
 }
 
-/// Returns the volume's name when the revert is committed.
+/// Returns the volume's name when the revert is committed and applied, or a notice if it is not applied.
 pub(super) async fn revert(
     context: &NodeContext,
     text: &str,
     expect: &Expect,
-) -> Result<VolumeName, ErrorBody> {
+) -> Result<(VolumeName, Option<String>), ErrorBody> {
     let (snapshot, volume) = current(&context.cluster, text).await?;
     preconditions::check_id(&volume, expect)?;
     let checked = check_space(context.cluster.clone(), volume.clone()).await;
@@ -81,7 +81,11 @@ pub(super) async fn revert(
         return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
     };
     match catalogue.volume(volume.id).filter(|it| !it.is_retained()) {
-        Some(now) if now.reverted_to == Some(snapshot.id) => Ok(volume.name),
+        Some(now) if now.reverted_to == Some(snapshot.id) => {
+            let is_applied = context.cluster.await_applied_revert(now).await;
+            let notice = "the volume is reverted, but reads wait until its busy disks have applied their logs";
+            Ok((volume.name, (!is_applied).then(|| notice.to_owned())))
+        }
         Some(_) if catalogue.snapshot(snapshot.id).is_none() => {
             let message =
                 format!("the replicas of volume {} no longer have the snapshot", volume.name);

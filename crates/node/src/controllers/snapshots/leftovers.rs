@@ -1,7 +1,7 @@
 //! Removes what crashed requests, failed steps and cluster recoveries have left in the catalogue.
 
 use super::create::is_void;
-use crate::cluster::Cluster;
+use crate::cluster::{APPLY_MAX, Cluster};
 use holdfast_meta::{
     Catalogue, Command, ProposeError, Snapshot, SnapshotChange, SnapshotStage, Volume,
 };
@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A provisional state is a leftover after this time. No request takes longer.
+/// A provisional state is a leftover after this time. Only the wait for an apply pass takes longer.
 pub(super) const LEFTOVER_AFTER: Duration = Duration::from_secs(90);
 /// After a cluster recovery, a view may be confirmed this much later than its source volume. Both
 /// are on the same disks, which report all their replicas in one pass.
@@ -24,6 +24,8 @@ pub(super) struct Leftovers {
     snapshots: BTreeMap<SnapshotId, Instant>,
     /// Idle snapshot views, and deleted volumes whose revert has failed.
     volumes: BTreeMap<VolumeId, Instant>,
+    /// Idle snapshot views whose replicas may be waiting for an apply pass.
+    new_views: BTreeMap<VolumeId, Instant>,
     /// The views that [`unconfirmed_views`] lists.
     views: BTreeMap<VolumeId, Instant>,
 }
@@ -53,7 +55,12 @@ impl Leftovers {
                 abandoned.insert(parts.unwrap_or_else(|| vec![id]));
             }
         }
-        let volumes = catalogue.idle_snapshot_views().chain(catalogue.unreverted_volumes());
+        let new_views = catalogue.idle_snapshot_views().filter(|it| !is_ready(it)).map(|it| it.id);
+        let new_views = overdue(&mut self.new_views, new_views, now, APPLY_MAX + LEFTOVER_AFTER);
+        let volumes = catalogue
+            .idle_snapshot_views()
+            .filter(|it| is_ready(it))
+            .chain(catalogue.unreverted_volumes());
         let volumes = overdue(&mut self.volumes, volumes.map(|it| it.id), now, LEFTOVER_AFTER);
         let views =
             overdue(&mut self.views, unconfirmed_views(catalogue), now, CONFIRMATION_LAG_MAX);
@@ -61,9 +68,16 @@ impl Leftovers {
         let delete = |volume| Command::DeleteVolume { volume };
         let views =
             views.into_iter().flat_map(|volume| [Command::Detach { volume }, delete(volume)]);
-        let volumes = volumes.into_iter().map(delete);
+        let volumes = volumes.into_iter().chain(new_views).map(delete);
         abandoned.into_iter().map(abandon).chain(volumes).chain(views).collect()
     }
+}
+
+/// Whether a majority of each stripe's replicas exists.
+fn is_ready(volume: &Volume) -> bool {
+    volume.stripes().all(|stripe| {
+        stripe.set.members.iter().filter(|it| it.ready).count() > stripe.set.members.len() / 2
+    })
 }
 
 /// Whether a snapshot was taken to clone a volume that has been deleted since. No user can see or
@@ -178,9 +192,13 @@ mod tests {
         let mut volume = catalogue.volume(VOLUME).unwrap().summary();
         (volume.id, volume.name) =
             (VIEW.first_stripe(), VolumeName::parse_with_snapshot("demo@a").unwrap());
-        volume.set.members = vec![ReplicaMember { replica: ReplicaId::from_u128(9), ..copy(1) }];
+        volume.set.members =
+            vec![ReplicaMember { replica: ReplicaId::from_u128(9), ready: false, ..copy(1) }];
         let new = NewClone { snapshot: id(1), volume, rules: PlacementRules::default() };
         apply(&mut catalogue, SnapshotChange::Clone(Box::new(new)));
+        assert!(after_the_wait(&catalogue).is_empty(), "its replica waits for an apply pass");
+        let (stripe, replica) = (VIEW.first_stripe(), ReplicaId::from_u128(9));
+        catalogue.apply(&Command::ReplicaReady { stripe, replica }).unwrap();
         assert_eq!(after_the_wait(&catalogue), [Command::DeleteVolume { volume: VIEW }]);
 
         let mut attached = catalogue.clone();
