@@ -57,7 +57,9 @@ fn a_clone_and_a_revert_wait_for_a_long_apply_pass() {
     disk.slow_down(200, 200).unwrap();
     // These scattered writes need about half a minute to be applied.
     fio("--rw=randwrite --size=1G --io_size=24M --iodepth=256", &[busy]);
+    cluster.run_at(0, "snapshot create db new");
     std::thread::scope(|scope| {
+        scope.spawn(|| drop(cluster.run_at(0, "snapshot diff db@new")));
         scope.spawn(|| drop(cluster.run_at(0, "volume clone db copy")));
         cluster.run_at(0, "snapshot revert small@old --accept-data-loss");
         cluster.run_at(0, "volume attach small");

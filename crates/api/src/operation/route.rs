@@ -7,7 +7,7 @@ use std::time::Duration;
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The client's timeout for a change. The node gives up earlier and reports the cause.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The same for a change that may wait ten minutes for busy disks to apply their logs.
+/// The same for a request that may wait ten minutes for busy disks to apply their logs.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(12 * 60);
 /// The client's timeout for an operation whose duration grows with the stored data.
 const LONG_TIMEOUT: Duration = Duration::from_secs(12 * 3600);

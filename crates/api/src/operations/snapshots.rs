@@ -57,7 +57,8 @@ operations! {
     /// Lists one page of the byte ranges that differ between two snapshots of a volume, or that one
     /// snapshot has allocated. No data is read.
     fn diff_snapshot(path snapshot, query diff: DiffQuery) -> Json<SnapshotDiff>
-        = Route::get("/v1/snapshots/{snapshot}/diff").roles(&[Viewer, Operator]);
+        = Route::get("/v1/snapshots/{snapshot}/diff").roles(&[Viewer, Operator])
+            .awaits_apply();
 
     /// Exports a snapshot read-only under the name `VOLUME@NAME`. The operations that show, attach,
     /// share, release, relay, move and detach a volume accept that name too, and attaching by it is

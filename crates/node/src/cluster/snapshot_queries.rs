@@ -106,8 +106,13 @@ impl Cluster {
         &ReplicaMember { node, replica, .. }: &ReplicaMember,
         request: SnapshotRequest,
     ) -> Result<SnapshotReply, SnapshotCallError> {
+        let is_diff = matches!(
+            request,
+            SnapshotRequest::Changes { .. } | SnapshotRequest::ChangedBlocks { .. }
+        );
+        let within = if is_diff { super::APPLY_MAX } else { REQUEST_MAX };
         let query = SnapshotQuery::Request { replica, request };
-        match self.snapshot_query(node, stripe, query, REQUEST_MAX).await? {
+        match self.snapshot_query(node, stripe, query, within).await? {
             SnapshotResponse::Reply(reply) => Ok(reply),
             _ => Err(QueryError::Unexpected.into()),
         }
