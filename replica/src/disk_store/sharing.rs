@@ -37,6 +37,7 @@ struct PartActivity {
     has_requests: bool,
     has_background: bool,
     is_applying: bool,
+    apply_depth: u64,
 }
 
 /// The loads on all parts of a drive (ADR 0099). A part locks them for a report or a tick, and never
@@ -56,6 +57,8 @@ pub(crate) struct DiskSharing {
     pub(crate) background: BackgroundPacer,
     /// Whether this part runs an apply pass, which the next tick tells the others.
     pub(super) is_applying: bool,
+    /// The pass's requests in flight, unless it alternates with the WAL.
+    pub(super) apply_depth: u64,
     others_applying: usize,
 }
 
@@ -85,12 +88,15 @@ impl DiskSharing {
         let mut drive = self.drive.lock();
         let DriveLoads { volumes, stripes, parts } = &mut *drive;
         let (has_background, is_applying) = (self.background.is_used, self.is_applying);
-        let own = self.part;
-        parts
-            .insert(own, PartActivity { at_ms: now_ms, has_requests, has_background, is_applying });
+        let (own, apply_depth) = (self.part, self.apply_depth);
+        parts.insert(
+            own,
+            PartActivity { at_ms: now_ms, has_requests, has_background, is_applying, apply_depth },
+        );
         parts.retain(|_, it| now_ms.saturating_sub(it.at_ms) < PART_MS);
         // The feedback loop takes one step for each tick, however many parts there are.
         if parts.keys().next() == Some(&own) {
+            volumes.apply_depth = parts.values().map(|it| it.apply_depth).sum();
             volumes.tick(now_ms);
             stripes.tick(now_ms);
         }

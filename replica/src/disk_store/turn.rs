@@ -141,6 +141,8 @@ impl DiskStore {
     pub fn tick(&mut self, now_ms: u64) {
         self.clock.tick(now_ms);
         self.sharing.is_applying = self.apply_pass.in_flight() > 0;
+        self.sharing.apply_depth =
+            if self.pace().holds_frames() { 0 } else { self.apply_pass.in_flight() as u64 };
         self.sharing.tick(now_ms, self.clock.clients.is_recent());
         if let Some(throttle) = &mut self.apply_pass.throttle {
             throttle.tick(self.journal.wal_queue.is_paced());

@@ -16,6 +16,9 @@ const FLOOR: RangeInclusive<u64> = 2 * REQUEST_DEPTH as u64..=32 * REQUEST_DEPTH
 /// The floor rises by one request per tick while the lightest volume's latency is within this
 /// percentage of its normal latency, and is halved otherwise.
 const SLOWDOWN_MAX_PERCENT: u64 = 115;
+/// The floor is at least the depth of the apply passes divided by this. Every request queues behind
+/// those, so a lower floor would starve one volume and hardly help the other.
+const APPLY_DEPTH_DIVISOR: u64 = 4;
 /// A volume is limited only if it exceeds its share by more than this. Similar volumes would
 /// otherwise limit each other because of noise.
 const TOLERANCE_PERCENT: u64 = 125;
@@ -69,6 +72,8 @@ pub(super) struct FairShares {
     /// When the floor last returned to its minimum for a probe, or for lack of a second volume.
     floor_reset_ms: u64,
     reference: ReferenceLatency,
+    /// The requests that apply passes keep in flight without regard to the WAL.
+    pub(super) apply_depth: u64,
 }
 
 impl FairShares {
@@ -126,7 +131,9 @@ impl FairShares {
         load: ClientLoad,
     ) -> Option<(StripeId, Allowance)> {
         let is_lighter = |it: &Allowance| best.is_none_or(|(_, best)| it.is_below(best));
-        let allowance = Allowance::of(load, FLOOR.start() + self.floor_raised);
+        let beside_passes = self.apply_depth * u64::from(REQUEST_DEPTH) / APPLY_DEPTH_DIVISOR;
+        let floor = (FLOOR.start() + self.floor_raised).max(beside_passes).min(*FLOOR.end());
+        let allowance = Allowance::of(load, floor);
         allowance.filter(is_lighter).map(|it| (volume, it)).or(best)
     }
 

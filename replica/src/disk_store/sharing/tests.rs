@@ -195,3 +195,14 @@ fn the_parts_of_a_drive_share_weights_the_background_rate_and_the_apply_depth() 
     second.tick(2000, false);
     assert_eq!((second.background.rate(), second.apply_depth_max()), (None, depth_alone));
 }
+
+#[test]
+fn a_light_neighbour_does_not_starve_a_volume_behind_an_apply_pass() {
+    let shares = [0, 4, 64].map(|apply_depth| {
+        let disk = &mut DiskSharing { apply_depth, ..DiskSharing::default() };
+        disk.tick(0, true);
+        report(disk, 1, load(100, 100), 0);
+        report(disk, 2, load(100, 25_600), 0)
+    });
+    assert_eq!(shares, [200, 200, 1600].map(Some));
+}
