@@ -102,9 +102,12 @@ fn top_shows_load_obeys_keys_survives_dead_nodes_and_restores_the_terminal() {
     top.wait_until("demo first", |it| it.contains("2 volumes, 1 active") && is_first(it, "demo"));
     let activity = api(cluster.dir(1), "GET", "/v1/activity?volume=demo", "");
     let io = &activity["volumes"][0]["io"];
-    let write_bytes =
-        io["write_bytes_per_s"].as_f64().unwrap() / io["write_iops"].as_f64().unwrap();
-    assert!((4000.0..4200.0).contains(&write_bytes) && io["read_iops"] == 0.0, "{activity:#}");
+    let [bytes, iops] = ["write_bytes_per_s", "write_iops"].map(|it| io[it].as_f64().unwrap());
+    // The API rounds the rate of requests to a tenth.
+    assert!(
+        iops > 0.0 && (bytes / 4096.0 - iops).abs() < 0.1 && io["read_iops"] == 0.0,
+        "{activity:#}"
+    );
     top.tmux(&["send-keys", "r"]);
     top.wait_until("archive first", |screen| is_first(screen, "archive"));
     fio.kill().unwrap();
