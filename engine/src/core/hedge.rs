@@ -51,8 +51,8 @@ impl Hedges {
         self.avoided.and(member.alone).is_empty() && !member.lag_tracker.is_slow()
     }
 
-    /// Chooses the member for a fetch among the `able` ones, if any is prompt. A fetch that would be
-    /// late there anyway may use an avoided member that answers again.
+    /// Chooses the member for a fetch among the `able` ones, if any is prompt. A fetch that would
+    /// queue there may use an avoided member that answers again.
     #[inline(never)]
     pub(super) fn choose<'a>(
         &self,
@@ -72,6 +72,18 @@ impl Hedges {
                 && self.overflow.may_relieve(it.id, best.id)
         })
         .or(Some(best))
+    }
+
+    /// Chooses the member for a fetch if none of the `able` ones is prompt.
+    #[cold]
+    pub(super) fn last_resort<'a>(
+        &self,
+        able: impl Iterator<Item = &'a MemberProgress> + Clone,
+        fetch: &Fetch,
+        time: &Time,
+    ) -> Option<&'a MemberProgress> {
+        let best = able.clone().map(|it| self.rank(it)).min()?;
+        self.overflow.choose(able.filter(|it| self.rank(it) == best), fetch, time)
     }
 
     /// Orders members as sources of data. The lowest rank is the best.

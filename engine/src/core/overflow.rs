@@ -35,6 +35,8 @@ const QUEUED_MS: u64 = LATE_MS / 4;
 const UNIT_MS_MAX: u64 = 5;
 /// The same for a fetch of any size.
 const FETCH_MS_MAX: u64 = LATE_MS / 2;
+/// A queue of this length is relieved even by a member that has been late.
+const RELIEF_MS: u64 = 4;
 /// No queue excuses a longer wait.
 const QUEUED_MS_MAX: u64 = 2000;
 
@@ -145,14 +147,14 @@ impl Overflow {
         })
     }
 
-    /// Returns whether the queue of `busy` takes longer than a hedge, and `spare` has room. That
+    /// Returns whether the queue of `busy` is long, and `spare` has room. That
     /// member may be sick, so it gets only a light load.
     pub(super) fn may_relieve(&self, spare: MemberId, busy: MemberId) -> bool {
         let may_cross = self.may_cross == Some(true) || self.far.contains(busy);
         (may_cross || !self.far.contains(spare))
             && self.backlog(spare).fetches < LIGHT_READ_DEPTH
             && self.backlog(busy).fetches > LIGHT_READ_DEPTH
-            && self.backlog(busy).delay_us(0) >= LATE_MS * 1000
+            && self.backlog(busy).delay_us(0) >= RELIEF_MS * 1000
     }
 
     #[inline]

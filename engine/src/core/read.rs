@@ -69,7 +69,7 @@ impl ReadHandler<'_> {
             }
             first => first,
         };
-        let best = prompt.or_else(|| able.min_by_key(|member| hedges.rank(member)))?;
+        let best = prompt.or_else(|| hedges.last_resort(able, fetch, self.time))?;
         fetch.on = fetch.on.union(best.alone);
         fetch.unanswered = fetch.unanswered.union(best.alone);
         fetch.asked_ms = self.time.awake_ms;

@@ -1,7 +1,7 @@
 //! Reads overflow from a busy member.
 
 use super::rig::TestEngine;
-use crate::core::MemberId;
+use crate::core::{MemberId, MemberSet};
 use holdfast_block::Op;
 use holdfast_types::Lsn;
 use holdfast_wire::Refusal;
@@ -114,4 +114,30 @@ fn a_member_that_lacked_a_sent_record_is_asked_again_once_it_has_it() {
     assert!(rig.calls.is_empty());
     rig.ack(0, 12);
     assert!(rig.turn().contains(&"read 0 0+1 at 12".to_owned()));
+}
+
+#[test]
+fn a_hiccup_leaves_no_member_idle() {
+    for paused in [&[1_u8][..], &[1, 2], &[0, 1, 2]] {
+        let mut rig = TestEngine::serving(3);
+        rig.core.set_read_zones(MemberSet::EMPTY, false);
+        let (mut served, mut tag) = (0, 0);
+        for ms in 0..2000_u64 {
+            for _ in rig.calls.len()..32 {
+                tag += 1;
+                rig.request(1, tag, Op::Read { offset: 0, len: 4096 });
+            }
+            rig.turn();
+            rig.replies.clear();
+            rig.tick(Duration::from_millis(1));
+            for member in (0..3).filter(|it| !(paused.contains(it) && (300..700).contains(&ms))) {
+                if let Some(at) = rig.calls.iter().position(|(it, _)| it.0 == member) {
+                    rig.calls[..=at].rotate_right(1);
+                    rig.read_done(1, 7);
+                    served += ms / 1000;
+                }
+            }
+        }
+        assert!(served >= 2700, "{served} reads after a pause of {paused:?}");
+    }
 }
