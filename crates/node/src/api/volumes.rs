@@ -1,34 +1,30 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
+mod disks;
+mod ready;
+
+pub(super) use ready::wait_ready;
+
 use super::{
     creation, default_replicas, errors, placement_rules, preconditions, provisioning, stripes,
 };
 use crate::{
-    cluster::{APPLY_MAX, BrokenPaths, Cluster, PROPOSE_MAX, Scope, name_of},
+    cluster::{Cluster, PROPOSE_MAX},
     context::NodeContext,
     security::volume_keys,
-    storage::space::utilizations,
 };
+use disks::{choose_healthy, healthy_disks};
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
     Catalogue, Command, Creation, Drive, FeatureLevel, InitialSetting, NewVolume, PartRef,
-    PlacementRules, ProposeError, Rejected, SchedulingState, StripeRef, Volume, VolumeName,
-    VolumeSource, placement,
-    planner::PART_REPLICAS_MAX,
-    repair_controller::{ObservedState, shortfall_bytes},
+    PlacementRules, ProposeError, Rejected, SchedulingState, Volume, VolumeName, VolumeSource,
+    placement, planner::PART_REPLICAS_MAX,
 };
-use holdfast_types::{DiskId, DriveId, Epoch, HistoryId, NodeId, VolumeId};
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use holdfast_types::{Epoch, HistoryId, VolumeId};
+use std::time::{Duration, Instant};
 
-/// The timeout for a quorum of a new volume's replicas. Creating a replica takes milliseconds.
-const CREATE_MAX: Duration = Duration::from_secs(20);
-/// How long a creation that has a quorum waits for all replicas before it reports the missing ones.
-const ALL_READY_MAX: Duration = Duration::from_secs(3);
 /// How long a creation chooses disks again, if concurrent requests take the space that it chose.
 const REPLAN_MAX: Duration = Duration::from_secs(10);
 /// The timeout for the engine to apply a resize.
@@ -303,145 +299,6 @@ pub(super) fn check_size(size_bytes: u64) -> Result<(), ErrorBody> {
         }
         // The catalogue enforces the maximum size.
         _ => Ok(()),
-    }
-}
-
-/// Places a volume on `open` disks, and prefers those that work. Only the nodes of the first choice
-/// are asked, unless one of their disks or paths fails, or a disk is short of space.
-async fn choose_healthy(
-    context: &NodeContext,
-    catalogue: &Catalogue,
-    request: placement::PlacementRequest<'_>,
-    stripes: u8,
-    wishes: placement::Wishes<'_>,
-    open: impl Fn(PartRef<'_>) -> bool,
-) -> Result<Vec<Vec<holdfast_meta::ReplicaMember>>, Rejected> {
-    let (cluster, limits) = (&context.cluster, context.rules.fill_limits);
-    let mut observed = ObservedState::default();
-    // Only the disks refuse a reservation, because they have the numbers and can purge their trash.
-    let thin = placement::Wishes { reserve: false, ..wishes };
-    let first =
-        placement::place_volume(catalogue, (&observed, limits), request, stripes, thin, &open)?;
-    let members = first.concat();
-    let is_chosen = |node: &NodeId| members.iter().any(|copy| copy.node == *node);
-    let (chosen, others): (Vec<_>, Vec<_>) = cluster.node_ids().into_iter().partition(is_chosen);
-    // No measurement can find room for a replica that is larger than every disk.
-    let may_fit = catalogue.drives().any(|disk| request.size_bytes <= disk.capacity_bytes);
-    let (mut healthy, mut paths) = (BTreeSet::new(), BrokenPaths::default());
-    for nodes in [chosen, others] {
-        let scope = Scope::disks(nodes.clone());
-        let (working, spaces, broken) = tokio::join!(
-            healthy_disks(cluster, nodes.clone()),
-            cluster.disk_space(&scope),
-            cluster.broken_paths(nodes)
-        );
-        healthy.extend(working);
-        paths.0.extend(broken.0);
-        observed.spaces.extend(utilizations(&spaces));
-        let has_room = |disk: DiskId| {
-            let here = members.iter().filter(|it| it.disk.drive() == disk.drive()).count();
-            let bytes = request.size_bytes.saturating_mul(here as u64);
-            let limits = catalogue.fill_limits(disk.drive()).unwrap_or(limits);
-            observed.spaces.get(&disk).is_none_or(|it| shortfall_bytes(*it, limits, bytes) == 0)
-        };
-        if paths.0.is_empty()
-            && members
-                .iter()
-                .all(|it| healthy.contains(&it.disk) && (!may_fit || has_room(it.disk)))
-        {
-            return Ok(first);
-        }
-    }
-    let suspects = paths.suspects();
-    let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
-    let connected = |disk: PartRef<'_>| usable(disk) && !suspects.contains(&disk.drive.node);
-    let place = |open: &dyn Fn(PartRef<'_>) -> bool| {
-        placement::place_volume(catalogue, (&observed, limits), request, stripes, wishes, open)
-    };
-    let second = place(&connected).or_else(|_| place(&usable));
-    // If too few disks are healthy, fall back to the first choice, whose disks may return.
-    Ok(second.unwrap_or(first))
-}
-
-/// The disks that neither have failed nor hang, of those `nodes` that answer and can apply changes.
-async fn healthy_disks(cluster: &Cluster, nodes: Vec<NodeId>) -> BTreeSet<DiskId> {
-    let scope = Scope::disks(nodes.clone());
-    let (mut reports, vitals) = tokio::join!(cluster.reports(&scope), cluster.vitals(nodes));
-    reports.retain(|node, _| !vitals.get(node).is_some_and(|it| it.is_store_hung()));
-    let paces = vitals.values().flat_map(|it| &it.disk_paces);
-    let hung: BTreeSet<DriveId> = paces.filter(|it| it.1.is_hung).map(|it| it.0).collect();
-    let disks = reports.values().flat_map(|report| &report.disks);
-    disks
-        .filter(|disk| disk.failure.is_none() && !hung.contains(&disk.disk.drive()))
-        .map(|disk| disk.disk)
-        .collect()
-}
-
-/// Waits for a quorum of a new volume's replicas, and briefly for the rest.
-pub(super) async fn wait_ready(
-    cluster: &Cluster,
-    id: VolumeId,
-) -> Result<Option<String>, ErrorBody> {
-    let (began, mut limit) = (Instant::now(), CREATE_MAX);
-    let mut catalogues = cluster.meta.catalogue();
-    // A pass that has just ended needs a moment to report its replicas.
-    let mut was_applying = false;
-    loop {
-        let catalogue = catalogues.borrow_and_update().clone();
-        let Some(volume) = catalogue.volume(id) else {
-            return Err(errors::no_volume("that was just created; it was deleted meanwhile"));
-        };
-        // The stripe that has the fewest replicas decides.
-        let lacks = |it: &StripeRef<'_>| it.set.members.iter().filter(|copy| !copy.ready).count();
-        let stripe = volume.stripes().max_by_key(lacks).unwrap_or(volume.lowest_stripe());
-        let all = stripe.set.members.len();
-        let missing: Vec<String> = stripe
-            .set
-            .members
-            .iter()
-            .filter(|copy| !copy.ready)
-            .map(|copy| name_of(cluster, copy.node))
-            .collect();
-        let ready = all - missing.len();
-        let quorum = ready > all / 2;
-        let waited = began.elapsed();
-        if ready == all {
-            return Ok(None);
-        }
-        if quorum && waited >= ALL_READY_MAX {
-            return Ok(Some(format!(
-                "{ready} of {all} replicas are ready; missing: {}. They will be created when \
-                 their nodes are available",
-                missing.join(", ")
-            )));
-        }
-        // The replica of a clone is stored by the apply pass that follows its snapshot.
-        if (limit..APPLY_MAX).contains(&waited) && volume.origin.is_some() {
-            let mut late = stripe.set.members.clone();
-            let nodes = late.iter().map(|it| it.node).collect();
-            let healthy = healthy_disks(cluster, nodes).await;
-            late.retain(|it| !it.ready && healthy.contains(&it.disk));
-            let is_applying = ready + cluster.count_applying(late).await > all / 2;
-            if std::mem::replace(&mut was_applying, is_applying) || is_applying {
-                limit += CREATE_MAX;
-                continue;
-            }
-        }
-        if waited >= limit {
-            return Err(ErrorBody::new(
-                ErrorCode::Timeout,
-                format!(
-                    "volume {} is created, but only {ready} of {all} replicas are ready; missing: {}",
-                    volume.name,
-                    missing.join(", ")
-                ),
-                "it can be served once a majority of its replicas is ready; start those nodes or \
-                 repair their disks (see `holdfast explain`), or delete the volume",
-            ));
-        }
-        let left = if quorum { ALL_READY_MAX } else { limit }.saturating_sub(waited);
-        // The loop checks again after either a change or a timeout.
-        let _ = tokio::time::timeout(left, catalogues.changed()).await;
     }
 }
 
