@@ -6,6 +6,7 @@
 
 use super::{
     counts::CountScan,
+    interior::SharedPages,
     page::TreeKind,
     sorted::SortedSet,
     tree::PageTree,
@@ -159,6 +160,7 @@ pub(super) struct Volumes {
     /// The on-disk tree of the maps' catalogue pages.
     pub(super) catalogue: PageTree,
     pub(super) scan: CountScan,
+    shared_pages: SharedPages,
 }
 
 impl Volumes {
@@ -173,6 +175,7 @@ impl Volumes {
             dirty: SortedSet::default(),
             catalogue: PageTree::new(TreeKind::Catalogue, [0; 16]),
             scan: CountScan::default(),
+            shared_pages: SharedPages::default(),
         }
     }
 
@@ -300,7 +303,7 @@ impl Volumes {
 
     /// Inserts a map without linking it to its parent. Returns `false` if it is a duplicate replica
     /// or its index is out of range.
-    pub(super) fn insert(&mut self, index: u32, map: StoredReplica) -> bool {
+    pub(super) fn insert(&mut self, index: u32, mut map: StoredReplica) -> bool {
         if index as usize >= MAPS_MAX
             || (map.is_replica() && self.by_id.contains_key(&map.state.volume))
         {
@@ -313,6 +316,9 @@ impl Volumes {
         self.unused.remove(&index);
         if map.counts.known().is_none() {
             self.scan.waiting.insert(index);
+        }
+        if map.lineage.parent.is_some() {
+            map.map.share_pages(&mut self.shared_pages);
         }
         self.entries[index as usize] = Some(map);
         self.register(index);

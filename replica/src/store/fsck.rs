@@ -224,9 +224,10 @@ impl StoreChecker<'_> {
         let mut tree = volume.map.unloaded();
         let leaves: Vec<PageToRead> =
             match volume.frozen.as_ref().map(|frozen| frozen.cursor.unwrap_or(0)) {
-                None => volume.map.pages().filter(|(level, ..)| *level == 0).collect(),
+                None => volume.map.stored_leaves(),
                 Some(cursor) => {
-                    let mut leaves = self.image.load_nodes(disk, &self.pool, &mut tree)?;
+                    self.image.load_nodes(disk, &self.pool, &mut tree)?;
+                    let mut leaves = tree.stored_leaves();
                     leaves.retain(|(_, leaf, _)| *leaf >= cursor);
                     let pages = tree.interior_pages().chain(leaves.iter().copied());
                     self.frozen_pages.extend(pages.flat_map(|(.., page)| page.pages()));

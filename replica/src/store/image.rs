@@ -196,7 +196,8 @@ impl CheckpointImage {
     fn load_slot_states(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
         let TreeRoot { child, height } = self.superblock.states;
         let mut tree = PageTree::with_root(TreeKind::SlotStates, [0; 16], child, height as usize);
-        let leaves = self.load_nodes(disk, pool, &mut tree)?;
+        self.load_nodes(disk, pool, &mut tree)?;
+        let leaves = tree.stored_leaves();
         self.read_pages(disk, pool, &tree, &leaves, |image, index, page| {
             let Ok(page) = (&**page).try_into() else { unreachable!("reads are whole pages") };
             if let Err(why) = image.slots.decode(index, page) {
@@ -214,7 +215,8 @@ impl CheckpointImage {
         let Some(snapshots) = self.superblock.snapshots else { return Ok(()) };
         let TreeRoot { child, height } = snapshots.frozen_pages;
         let mut tree = PageTree::with_root(TreeKind::FrozenPages, [0; 16], child, height as usize);
-        let leaves = self.load_nodes(disk, pool, &mut tree)?;
+        self.load_nodes(disk, pool, &mut tree)?;
+        let leaves = tree.stored_leaves();
         self.read_pages(disk, pool, &tree, &leaves, |image, index, page| {
             if !image.frozen_pages.decode(index, page, image.slots.count()) {
                 image.faults.push(Inconsistency::Page(format!(
@@ -229,7 +231,8 @@ impl CheckpointImage {
     fn load_block_pool(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
         let Some(TreeRoot { child, height }) = self.superblock.block_pool else { return Ok(()) };
         let mut tree = PageTree::with_root(TreeKind::BlockPool, [0; 16], child, height as usize);
-        let leaves = self.load_nodes(disk, pool, &mut tree)?;
+        self.load_nodes(disk, pool, &mut tree)?;
+        let leaves = tree.stored_leaves();
         self.read_pages(disk, pool, &tree, &leaves, |image, index, page| {
             if !image.blocks.decode(index, page, |it| image.slots.get(it) == Some(SlotState::Data))
             {
@@ -277,7 +280,8 @@ impl CheckpointImage {
     fn load_volumes(&mut self, disk: &mut dyn Disk, pool: &BufPool) -> Result<(), StoreError> {
         let TreeRoot { child, height } = self.superblock.catalogue;
         let mut tree = PageTree::with_root(TreeKind::Catalogue, [0; 16], child, height as usize);
-        let leaves = self.load_nodes(disk, pool, &mut tree)?;
+        self.load_nodes(disk, pool, &mut tree)?;
+        let leaves = tree.stored_leaves();
         let mut found = Vec::new();
         self.read_pages(
             disk,
@@ -303,29 +307,33 @@ impl CheckpointImage {
         Ok(())
     }
 
-    /// Reads the interior pages of `tree`; returns its leaves.
+    /// Reads the interior pages of `tree`.
     pub(super) fn load_nodes(
         &mut self,
         disk: &mut dyn Disk,
         pool: &BufPool,
         tree: &mut PageTree,
-    ) -> Result<Vec<PageToRead>, StoreError> {
+    ) -> Result<(), StoreError> {
         let mut wanted: Vec<PageToRead> = Vec::new();
         if !tree.root().is_none() {
             wanted.push((tree.height(), 0, tree.root()));
         }
         for level in (1..=tree.height()).rev() {
-            let mut read = Vec::with_capacity(wanted.len());
-            self.read_pages(disk, pool, tree, &wanted, |_, index, page| {
-                read.push((index, page.clone()));
-            })?;
-            wanted.clear();
-            for (index, page) in read {
-                let children = tree.insert_node(level, index, &page);
-                wanted.extend(children.into_iter().map(|(i, child)| (level - 1, i, child)));
+            // Neither a whole level nor a list of the leaves is kept, because either would make
+            // opening a map take more memory than using it.
+            for batch in std::mem::take(&mut wanted).chunks(READS) {
+                let mut read = Vec::with_capacity(batch.len());
+                self.read_pages(disk, pool, tree, batch, |_, index, page| {
+                    read.push((index, page.clone()));
+                })?;
+                for (index, page) in read {
+                    let children = tree.insert_node(level, index, &page);
+                    let interior = children.into_iter().filter(|_| level > 1);
+                    wanted.extend(interior.map(|(i, child)| (level - 1, i, child)));
+                }
             }
         }
-        Ok(wanted)
+        Ok(())
     }
 
     /// Reads and validates pages of `tree` in batches. Valid pages go to `each` with their index,

@@ -31,6 +31,7 @@ mod frozen_pages;
 mod fsck;
 mod growth;
 mod image;
+mod interior;
 mod leaf;
 mod log_location;
 mod map;

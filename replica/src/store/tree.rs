@@ -6,10 +6,11 @@
 //! touched. A large sparse volume therefore costs almost nothing, and resizing needs no extra step.
 
 use super::{
+    interior::{InteriorPage, SharedPages},
     page::{CHILD_BYTES, HEADER_BYTES, PageIdentity, PageRef, TreeKind},
     sorted::SortedSet,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Number of references in an interior page. 202 would fit, but a round number is easier to follow
 /// in a dump and leaves spare bytes for future use.
@@ -18,18 +19,13 @@ pub(super) const FANOUT: u64 = 200;
 /// damaged root can claim.
 pub(super) const HEIGHT_MAX: usize = 7;
 
-#[derive(Clone)]
-struct InteriorPage {
-    children: Box<[PageRef; FANOUT as usize]>,
-}
-
 pub(super) struct PageTree {
     kind: TreeKind,
     owner: [u8; 16],
     root: PageRef,
     /// The interior pages by level, starting with level 1. The top level holds only the root, if
-    /// any.
-    levels: Vec<BTreeMap<u64, InteriorPage>>,
+    /// any. Trees share a page until they change it.
+    levels: Vec<BTreeMap<u64, Arc<InteriorPage>>>,
     /// Pages to be written, by level, leaves first. A dirty page's ancestors are dirty.
     dirty: Vec<SortedSet<u64>>,
     /// The number of stored leaves and annexes.
@@ -57,6 +53,16 @@ impl PageTree {
     pub(super) fn fork(&self) -> Self {
         assert_eq!(self.dirty_pages(), 0, "only stored pages are shared");
         Self { levels: self.levels.clone(), leaves: self.leaves, ..self.unloaded() }
+    }
+
+    /// Replaces each interior page with an equal one that another tree already has in memory.
+    pub(super) fn share_pages(&mut self, shared: &mut SharedPages) {
+        let stored: Vec<_> = self.interior_pages().collect();
+        for (level, index, reference) in stored {
+            if let Some(node) = self.levels[level - 1].get_mut(&index) {
+                shared.share(reference.page, node);
+            }
+        }
     }
 
     /// Returns a tree with the same root, whose interior pages are not in memory.
@@ -163,6 +169,11 @@ impl PageTree {
         std::iter::once(root).chain(below).filter(|(_, _, child)| !child.is_none())
     }
 
+    /// Lists the references to leaves: level, index, reference.
+    pub(super) fn stored_leaves(&self) -> Vec<(usize, u64, PageRef)> {
+        self.pages().filter(|(level, ..)| *level == 0).collect()
+    }
+
     /// Marks a leaf and its ancestors dirty.
     pub(super) fn touch(&mut self, leaf: u64) {
         self.reach(leaf);
@@ -196,10 +207,9 @@ impl PageTree {
             let mut top = BTreeMap::new();
             let mut dirty = SortedSet::default();
             if !self.root.is_none() {
-                let mut node =
-                    InteriorPage { children: Box::new([PageRef::NONE; FANOUT as usize]) };
+                let mut node = InteriorPage::default();
                 node.children[0] = std::mem::take(&mut self.root);
-                top.insert(0, node);
+                top.insert(0, Arc::new(node));
                 dirty.insert(0);
             }
             if self.dirty.last().is_some_and(|below| !below.is_empty()) {
@@ -235,9 +245,7 @@ impl PageTree {
         if child.is_none() && !nodes.contains_key(&(index / FANOUT)) {
             return PageRef::NONE;
         }
-        let node = nodes.entry(index / FANOUT).or_insert_with(|| InteriorPage {
-            children: Box::new([PageRef::NONE; FANOUT as usize]),
-        });
+        let node = Arc::make_mut(nodes.entry(index / FANOUT).or_default());
         let old = std::mem::replace(&mut node.children[(index % FANOUT) as usize], child);
         if level == 0 {
             self.leaves = self.leaves + child.pages().count() as u64 - old.pages().count() as u64;
@@ -269,7 +277,7 @@ impl PageTree {
         index: u64,
         page: &[u8],
     ) -> Vec<(u64, PageRef)> {
-        let mut children = Box::new([PageRef::NONE; FANOUT as usize]);
+        let InteriorPage { mut children } = InteriorPage::default();
         let body = &page[HEADER_BYTES..];
         for (child, at) in children.iter_mut().zip(body.chunks_exact(CHILD_BYTES)) {
             *child = PageRef::decode(at);
@@ -280,7 +288,7 @@ impl PageTree {
         if level == 1 {
             self.leaves += present.iter().flat_map(|(_, child)| child.pages()).count() as u64;
         }
-        self.levels[level - 1].insert(index, InteriorPage { children });
+        self.levels[level - 1].insert(index, Arc::new(InteriorPage { children }));
         present
     }
 }
