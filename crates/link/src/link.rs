@@ -226,8 +226,27 @@ impl Link {
     }
 
     /// Drives the connection, passes each incoming frame to `take`, and returns why it ended.
-    pub async fn run<E: Display>(&self, mut take: impl FnMut(Frame) -> Result<(), E>) -> String {
-        let why = poll_fn(|cx| self.poll(cx, &mut take)).await;
+    pub async fn run<E: Display>(&self, take: impl FnMut(Frame) -> Result<(), E>) -> String {
+        self.run_reporting(take, |_| {}).await
+    }
+
+    /// Like [`Self::run`], and passes the queued bytes to `unsent` whenever the socket fills up or
+    /// accepts some of them. The last report of a series is zero.
+    pub async fn run_reporting<E: Display>(
+        &self,
+        mut take: impl FnMut(Frame) -> Result<(), E>,
+        mut unsent: impl FnMut(usize),
+    ) -> String {
+        let mut reported = 0;
+        let why = poll_fn(|cx| {
+            let end = self.poll(cx, &mut take);
+            let bytes = if self.blocked.get() { self.queued_bytes() } else { 0 };
+            if std::mem::replace(&mut reported, bytes) != bytes {
+                unsent(bytes);
+            }
+            end
+        })
+        .await;
         // Prevent further sends through remaining references.
         self.end.borrow_mut().get_or_insert_with(|| why.clone());
         why

@@ -127,20 +127,20 @@ impl ShardState {
             .insert(conn, InboundConnection { link: link.clone(), stream, from });
         let inner = self.clone();
         spawn_local(async move {
-            let why = link
-                .run(|frame| {
-                    let arrival = match frame {
-                        Frame::ToReplica(message) => ServerInput::Message(conn, message),
-                        Frame::Question(question) => ServerInput::Question(conn, question),
-                        _ => unreachable!("the link filters frame kinds"),
-                    };
-                    inner.core.borrow_mut().arrived(arrival);
-                    Ok::<_, std::convert::Infallible>(())
-                })
-                .await;
+            let arrived = |arrival| inner.core.borrow_mut().arrived(arrival);
+            let take = |frame| {
+                arrived(match frame {
+                    Frame::ToReplica(message) => ServerInput::Message(conn, message),
+                    Frame::Question(question) => ServerInput::Question(conn, question),
+                    _ => unreachable!("the link filters frame kinds"),
+                });
+                Ok::<_, std::convert::Infallible>(())
+            };
+            let unsent = |bytes| arrived(ServerInput::Unsent(conn, bytes as u64));
+            let why = link.run_reporting(take, unsent).await;
             tracing::debug!(%volume, %replica, peer = %from, why, "a connection from another node ended");
             inner.inbound.conns.borrow_mut().remove(&conn);
-            inner.core.borrow_mut().arrived(ServerInput::Closed(conn));
+            arrived(ServerInput::Closed(conn));
         });
         Ok(())
     }

@@ -18,6 +18,8 @@ pub enum ServerInput {
     Message(ConnId, ToReplica),
     /// A request from a replica that is catching up from this node.
     Question(ConnId, CatchUpRequest),
+    /// This many bytes of replies wait for an inbound connection whose socket is full.
+    Unsent(ConnId, u64),
     /// An inbound connection has closed.
     Closed(ConnId),
     /// A connection to a catch-up source has opened.
@@ -107,7 +109,8 @@ impl ShardCore {
                 ServerInput::Message(
                     _,
                     ToReplica::Append(_) | ToReplica::Commit(_) | ToReplica::Read { .. },
-                ) => PendingWork::Writes,
+                )
+                | ServerInput::Unsent(..) => PendingWork::Writes,
                 _ => PendingWork::More,
             };
             self.take_arrival(arrival, now.boot_ms, io);
@@ -118,9 +121,9 @@ impl ShardCore {
     fn take_arrival(&mut self, arrival: ServerInput, now_ms: u64, io: &mut impl ShardIo) {
         let Self { inbound: ServerConnections { conns, pulls, .. }, disks, server, .. } = self;
         let disk = match &arrival {
-            ServerInput::Message(conn, _) | ServerInput::Question(conn, _) => {
-                conns.get(conn).copied()
-            }
+            ServerInput::Message(conn, _)
+            | ServerInput::Question(conn, _)
+            | ServerInput::Unsent(conn, _) => conns.get(conn).copied(),
             ServerInput::Closed(conn) => conns.remove(conn),
             ServerInput::SourceUp(pull) | ServerInput::Answer(pull, _) => pulls.get(pull).copied(),
             ServerInput::SourceDown(pull, _) => pulls.remove(pull),
@@ -137,6 +140,7 @@ impl ShardCore {
             ServerInput::Question(conn, question) => {
                 server.question(conn, question, disk_store, now_ms)
             }
+            ServerInput::Unsent(conn, bytes) => server.unsent(conn, bytes, disk_store),
             ServerInput::Closed(conn) => server.close(conn, disk_store, now_ms),
             ServerInput::SourceUp(pull) => server.source_up(pull, disk_store, now_ms),
             ServerInput::Answer(pull, answer) => server.answer(pull, answer, disk_store, now_ms),

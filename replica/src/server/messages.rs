@@ -19,7 +19,7 @@ pub(super) const STATUS_BLOCKS_MAX: u64 = (128 << 20) / BLOCK_BYTES as u64 + 2;
 /// Maximum number of outstanding requests per stream. An engine has up to 4096 client requests in
 /// flight, each with two reads or a reservation.
 pub(super) const OUTSTANDING_MAX: usize = 16384;
-/// Maximum bytes that one stream may have the disk store read concurrently. Further reads wait. Far
+/// Maximum bytes that one stream may have in reads and unsent replies. Further reads wait. Far
 /// less saturates a device.
 pub(super) const READ_BYTES_MAX: u64 = 64 << 20;
 /// A placeholder tag for a call that the disk store has already answered.
@@ -224,6 +224,15 @@ impl ReplicaServer {
         tag
     }
 
+    /// Counts the replies that wait for a full connection against the stream's reads. After a nonzero
+    /// report, the driver must report zero once the connection accepts replies again.
+    pub fn unsent(&mut self, conn: ConnId, bytes: u64, disk_store: &mut DiskStore) {
+        let Some(stream) = self.stream(conn) else { return };
+        stream.unsent_bytes = bytes;
+        stream.claim_held_bytes();
+        self.start_reads(conn, disk_store);
+    }
+
     fn start_reads(&mut self, conn: ConnId, disk_store: &mut DiskStore) {
         loop {
             let Some(stream) = self.stream(conn) else { return };
@@ -232,14 +241,14 @@ impl ReplicaServer {
                 return;
             };
             let bytes = range.bytes();
-            let is_full =
-                stream.read_bytes + bytes > READ_BYTES_MAX || stream.read_memory.is_excessive();
-            if stream.read_bytes > 0 && is_full {
+            let held = stream.held_bytes();
+            let is_full = held + bytes > READ_BYTES_MAX || stream.read_memory.is_excessive();
+            if held > 0 && is_full {
                 return;
             }
             stream.reads.pop_front();
             stream.read_bytes += bytes;
-            stream.read_memory.set(stream.read_bytes as usize);
+            stream.claim_held_bytes();
             let (volume, epoch) = (stream.volume, stream.epoch);
             let call =
                 self.call(conn, RequestKey::Read(tag), PendingCall::Read { conn, tag, bytes });
@@ -273,7 +282,11 @@ impl ReplicaServer {
         let is_awaited = self.take_pending(conn, RequestKey::Read(tag), call);
         let Some(stream) = self.stream(conn) else { return };
         stream.read_bytes -= bytes;
-        stream.read_memory.set(stream.read_bytes as usize);
+        if stream.unsent_bytes > 0 {
+            // The reply joins the backlog, and the driver reports again only when that moves.
+            stream.unsent_bytes += bytes;
+        }
+        stream.claim_held_bytes();
         if is_awaited {
             let result = result.map_err(failure);
             self.send(conn, FromReplica::ReadDone { tag, result });

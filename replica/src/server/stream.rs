@@ -73,6 +73,8 @@ pub(super) struct InboundStream {
     pub(super) reads: VecDeque<WaitingRead>,
     /// Bytes of reads in progress in the disk store.
     pub(super) read_bytes: u64,
+    /// Bytes of replies that the driver has reported as waiting for the connection.
+    pub(super) unsent_bytes: u64,
     pub(super) read_memory: MemoryClaim,
     pub(super) balance: StreamCredits,
 }
@@ -99,9 +101,19 @@ impl InboundStream {
             asked: HashMap::new(),
             reads: VecDeque::new(),
             read_bytes: 0,
+            unsent_bytes: 0,
             read_memory,
             balance: StreamCredits::default(),
         }
+    }
+
+    /// Returns the memory that the stream's reads hold, from their start until their replies are sent.
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.read_bytes + self.unsent_bytes
+    }
+
+    pub(super) fn claim_held_bytes(&mut self) {
+        self.read_memory.set(self.held_bytes() as usize);
     }
 
     pub(super) fn is(&self, phase: FencePhase) -> bool {

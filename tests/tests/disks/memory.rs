@@ -8,7 +8,16 @@ use holdfast_tests::{
     loop_device::LoopDevice,
     machine::Machine,
 };
-use std::fs;
+use rustix::process::Signal;
+use std::{fs, time::Duration};
+
+/// Returns the anonymous resident memory of the first node.
+fn anonymous_mib(cluster: &Cluster) -> u64 {
+    let status =
+        fs::read_to_string(format!("/proc/{}/status", cluster.pids().unwrap()[0])).unwrap();
+    let kib = status.split_whitespace().skip_while(|it| *it != "RssAnon:").nth(1).unwrap();
+    kib.parse::<u64>().unwrap() / 1024
+}
 
 #[test]
 fn an_idle_node_with_eight_shards_stays_small() {
@@ -16,11 +25,8 @@ fn an_idle_node_with_eight_shards_stays_small() {
     let device = LoopDevice::new(&dir.path().join("device"), 1 << 40).unwrap();
     let cluster = start_on(device.path(), Some(8), "--shards 8");
     qemu_io(&serve(&cluster, "db"), &["write 0 1M"]);
-    let status =
-        fs::read_to_string(format!("/proc/{}/status", cluster.pids().unwrap()[0])).unwrap();
-    let kib = status.split_whitespace().skip_while(|it| *it != "RssAnon:").nth(1).unwrap();
     let mib_max = if std::thread::available_parallelism().unwrap().get() > 16 { 512 } else { 256 };
-    assert!(kib.parse::<u64>().unwrap() / 1024 <= mib_max, "{status}");
+    assert!(anonymous_mib(&cluster) <= mib_max, "{} MiB", anonymous_mib(&cluster));
     cluster.stop(0).unwrap();
 }
 
@@ -84,4 +90,55 @@ fn a_small_node_survives_protected_writes_while_the_target_is_away() {
     fs::rename(root.join("store"), root.join("away")).unwrap();
     fio("--rw=write --bs=1M --size=32M --io_size=300M", &uris);
     assert!(!cluster.has_ended(0).unwrap());
+}
+
+#[test]
+fn clones_of_a_large_volume_share_the_memory_of_their_maps() {
+    let cluster = Cluster::formed(Setup { nodes: 1, ..Setup::with_defaults() });
+    cluster.run_at(0, "volume create gold --size 1TiB");
+    cluster.run_at(0, "volume attach gold");
+    // One block in every 512 MiB gives the map all of its interior pages, which take 12 MB.
+    fio(
+        "--rw=write:524284k --bs=4k --iodepth=32 --size=1T --io_size=8M",
+        &[cluster.unix(0, "gold")],
+    );
+    cluster.run_at(0, "snapshot create gold base");
+    let clone = |nth: u32| drop(cluster.run_at(0, &format!("volume clone gold@base copy{nth}")));
+    clone(0);
+    let mib_max = anonymous_mib(&cluster) + 100;
+    (1..=20).for_each(clone);
+    assert!(anonymous_mib(&cluster) < mib_max, "{} MiB", anonymous_mib(&cluster));
+    cluster.stop(0).unwrap();
+    cluster.start(0).unwrap();
+    cluster.wait_formed().unwrap();
+    assert!(anonymous_mib(&cluster) < mib_max, "{} MiB after a restart", anonymous_mib(&cluster));
+}
+
+#[test]
+fn a_node_reads_for_others_only_as_fast_as_they_receive() {
+    let group = Cgroup::new().unwrap();
+    group.limit_memory(256 << 20).unwrap();
+    let cluster = Cluster::temporary(Setup { nodes: 2, ..Setup::with_defaults() });
+    cluster.start_as(0, |node| group.confine(node)).unwrap();
+    cluster.start_as(1, |node| node.args(["--role", "compute"])).unwrap();
+    let uris = Vec::from_iter((0..12).map(|nth| {
+        cluster.run_at(1, &format!("volume create v{nth} --size 32MiB --replicas 1"));
+        cluster.run_at(1, &format!("volume attach v{nth} --node {}", cluster.name(1)));
+        qemu_io(&cluster.unix(1, &format!("v{nth}")), &["write 0 32M"]);
+        cluster.unix(1, &format!("v{nth}"))
+    }));
+    // The compute node's pauses let the replies of all volumes back up.
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| fio("--rw=read --bs=1M --iodepth=32 --loops=6", &uris));
+        while !load.is_finished() && !cluster.has_ended(0).unwrap() {
+            for signal in [Signal::STOP, Signal::CONT] {
+                cluster.signal(1, signal).unwrap();
+                std::thread::sleep(Duration::from_millis(200));
+            }
+        }
+        let was_killed = cluster.has_ended(0).unwrap();
+        // Ending the compute node releases fio from its requests.
+        cluster.kill(1).unwrap();
+        assert!(!was_killed, "the storage node exceeded its memory limit");
+    });
 }

@@ -188,3 +188,16 @@ fn reads_beyond_the_share_of_memory_run_one_at_a_time() {
     assert_eq!(rig.server.stream(ConnId(1)).unwrap().reads.len(), 2);
     assert_eq!(rig.replies().len(), 3);
 }
+
+#[test]
+fn unsent_replies_hold_back_further_reads() {
+    let (mut rig, _) = TestNode::attached();
+    rig.server.stream(ConnId(1)).unwrap().read_memory = crate::MemoryShare::new(0).claim();
+    for tag in 0..3 {
+        rig.send(1, read(tag, 0, range(0, BLOCKS)));
+    }
+    rig.server.unsent(ConnId(1), 1, &mut rig.disk_store);
+    assert_eq!(rig.replies().len(), 1);
+    rig.server.unsent(ConnId(1), 0, &mut rig.disk_store);
+    assert_eq!(rig.replies().len(), 2);
+}

@@ -157,6 +157,7 @@ impl Shards {
         let shard = match &mut arrival {
             ServerInput::Message(conn, _)
             | ServerInput::Question(conn, _)
+            | ServerInput::Unsent(conn, _)
             | ServerInput::Closed(conn) => self.conns[conn],
             ServerInput::SourceUp(pull)
             | ServerInput::Answer(pull, _)
