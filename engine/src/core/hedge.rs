@@ -11,6 +11,8 @@ use super::{MEMBERS_MAX, MemberId, MemberSet, ReadHandler, Time, member::MemberP
 /// The age at which a fetch is late. A client then waits for at most one more tick and the second
 /// read, which stays below half a second.
 pub(super) const LATE_MS: u64 = 200;
+/// A large fetch has this much longer for each MiB, which a cloud disk needs at its cap.
+const LATE_MS_PER_MIB: u64 = 8;
 /// The shortest interval between searches for late fetches, each of which visits all requests.
 const SEARCH_EVERY_MS: u64 = 50;
 /// How long fetches still avoid a late member after it has answered. A disk that stays slow thus
@@ -121,7 +123,7 @@ impl Hedges {
 }
 
 fn is_late(fetch: &Fetch, time: &Time) -> bool {
-    time.awake_ms >= fetch.asked_ms + LATE_MS
+    time.awake_ms >= fetch.asked_ms + LATE_MS + (fetch.len >> 20) * LATE_MS_PER_MIB
 }
 
 fn cost_ms(fetch: &Fetch) -> u64 {

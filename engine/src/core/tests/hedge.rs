@@ -41,6 +41,16 @@ fn every_kind_of_fetch_is_hedged_within_half_a_second() {
 }
 
 #[test]
+fn a_large_fetch_is_not_late_while_a_cloud_disk_transfers_it() {
+    let mut rig = TestEngine::serving(3);
+    rig.request(1, 1, Op::Read { offset: 0, len: 32 << 20 });
+    rig.run_for(400);
+    assert_eq!(asked(&rig), [0]);
+    rig.run_for(200);
+    assert_eq!(asked(&rig), [0, 1]);
+}
+
+#[test]
 fn only_the_first_answer_counts() {
     for first in [0, 1] {
         let mut rig = hedged(3, |rig| rig.write(1, 512, 512, 7));
