@@ -101,6 +101,7 @@ impl DiskStore {
 
     pub(super) fn cutter(&mut self) -> WalCutter<'_> {
         WalCutter {
+            shrinks_backlog: self.log_migration.is_shrinking(),
             apply_pass: &mut self.apply_pass,
             journal: &mut self.journal,
             replicas: &mut self.replicas,

@@ -350,7 +350,11 @@ impl DiskStore {
                     Err(CarryStall::Waits) => {}
                 },
                 ApplyPhase::Barrier(entry) => self.pass_barrier(entry),
-                ApplyPhase::Checkpoint => {}
+                ApplyPhase::Checkpoint => {
+                    if let Some(throttle) = &mut self.apply_pass.throttle {
+                        throttle.advance_checkpoint(self.storage.store.checkpoint_progress());
+                    }
+                }
             }
             if self.apply_pass.may_reap() {
                 self.controls.reap(&mut self.replicas, &mut self.storage, &mut self.out);

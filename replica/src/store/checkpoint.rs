@@ -54,6 +54,7 @@ pub(super) struct Checkpoint {
     gone: Vec<u32>,
     /// An upper bound on the pages still to be written. At least that many pages are free.
     pub(super) pages_to_write: u64,
+    pages_at_start: u64,
     pages_in_flight: u64,
     /// Pages to release when the checkpoint completes.
     pub(super) freed_pages: Vec<u64>,
@@ -177,12 +178,21 @@ impl SlotStore {
             volumes,
             gone: take(&mut self.lists.gone),
             pages_to_write: self.pages_to_write(),
+            pages_at_start: self.pages_to_write(),
             pages_in_flight: 0,
             freed_pages: replace(&mut self.freed_pages, take(&mut self.lists.freed_pages)),
             deferred: replace(&mut self.deferred, take(&mut self.lists.deferred)),
             deferred_blocks: take(&mut self.deferred_blocks),
             annex: None,
         });
+    }
+
+    /// Returns the fraction of the running checkpoint's pages that are written, or 1 if none runs.
+    pub(crate) fn checkpoint_progress(&self) -> f64 {
+        let writing = self.checkpoint.as_ref().filter(|it| it.stage == CheckpointStage::Pages);
+        writing.map_or(1.0, |it| {
+            1.0 - (it.pages_to_write + it.pages_in_flight) as f64 / it.pages_at_start.max(1) as f64
+        })
     }
 
     fn no_space_for_pages(&self) -> DiskError {

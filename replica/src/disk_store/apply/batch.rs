@@ -184,6 +184,11 @@ impl ApplyBatch {
         (self.dispatched as f64 - postponed) / self.slots.max(1) as f64
     }
 
+    /// Estimates which fraction of the batch's writes are map pages.
+    pub(super) fn pages_part(&self) -> f64 {
+        self.pages as f64 / (self.pages + self.slots as u64).max(1) as f64
+    }
+
     /// Whether this is the last batch of the pass.
     pub(crate) fn is_last(&self) -> bool {
         self.is_last

@@ -5,12 +5,14 @@
 //! system journal update.
 //!
 //! ```text
-//! Waiting ─► Allocating ─► Zeroing ─► Syncing ─► Ready ◄─► Leaving ─► old ring discarded
+//! Waiting ─► Allocating ─► Zeroing ─► Syncing ─► Ready ─► Shrinking ─► Leaving ─► old ring discarded
+//!                                                 ▲──────────┴───────────┘
 //! ```
 //!
-//! *Ready* becomes *Leaving* when little is unapplied, or after a timeout. Nothing more is logged
-//! then. An apply pass applies everything, and its checkpoint starts the WAL in the new, empty
-//! ring. If a record cannot be applied yet, the state returns to *Ready*.
+//! Nothing is logged while *Leaving*, so the backlog must be small by then. While *Shrinking*, each pass
+//! admits less than half of what it applies, until little is left or a pass gains nothing. A last
+//! pass applies everything, and its checkpoint starts the WAL in the new, empty ring. If a record
+//! cannot be applied yet, the state returns to *Ready*.
 //!
 //! Until both superblocks refer to the new ring, the old WAL is intact and the new ring's contents
 //! are ignored. After that, the old ring is no longer needed.
@@ -43,9 +45,10 @@ const ZEROES_BYTES: u64 = 256 << 10;
 /// The delay before preparation starts, which leaves a newly opened disk to more urgent work.
 const BEGIN_AFTER_MS: u64 = 3000;
 /// The WAL moves once at most this much is unapplied, because new writes stall while it is applied.
-const LEAVE_UNAPPLIED_MAX: u64 = 8 << 20;
-/// After this long, the WAL moves regardless of how much is unapplied.
-const LEAVE_ANYWAY_MS: u64 = 30_000;
+const LEAVE_UNAPPLIED_MAX: u64 = 4 << 20;
+/// The WAL also moves once a pass leaves this percentage of its backlog. The backlog then consists of
+/// the writers' queues, or the WAL is too small to be paced.
+const NO_GAIN_PERCENT: u64 = 75;
 /// The delay before a failed move is retried.
 const RETRY_MS: u64 = 5000;
 /// The longest that a move waits for a record that cannot be applied.
@@ -86,12 +89,27 @@ enum MigrationStage {
     },
     Syncing,
     Ready {
-        since_ms: u64,
         not_before_ms: u64,
+    },
+    Shrinking {
+        /// The backlog before the running or the next pass.
+        backlog: u64,
+        /// Whether that pass has started.
+        has_pass: bool,
     },
     Leaving {
         since_ms: u64,
     },
+}
+
+impl MigrationStage {
+    /// Returns the stage that follows when the new ring is ready and no pass runs.
+    fn between_passes(backlog: u64, gained_nothing: bool, now_ms: u64) -> Self {
+        match backlog <= LEAVE_UNAPPLIED_MAX || gained_nothing {
+            true => Self::Leaving { since_ms: now_ms },
+            false => Self::Shrinking { backlog, has_pass: false },
+        }
+    }
 }
 
 /// The purpose of a disk operation, which is stored in its token.
@@ -149,6 +167,7 @@ impl LogMigration {
             MigrationStage::Zeroing { begun, .. } => begun,
             MigrationStage::Syncing
             | MigrationStage::Ready { .. }
+            | MigrationStage::Shrinking { .. }
             | MigrationStage::Leaving { .. } => new.ring.bytes(),
         };
         Some((done, new.ring.bytes()))
@@ -159,10 +178,16 @@ impl LogMigration {
         matches!(self.target, Some(TargetRing { stage: MigrationStage::Leaving { .. }, .. }))
     }
 
+    /// Whether writers are slowed down to reduce the backlog.
+    pub(crate) fn is_shrinking(&self) -> bool {
+        matches!(self.target, Some(TargetRing { stage: MigrationStage::Shrinking { .. }, .. }))
+    }
+
     /// Whether an apply pass should run to reduce the backlog so that the WAL can move.
     pub(crate) fn is_move_due(&self, replicas: &ReplicaTable) -> bool {
-        matches!(self.target, Some(TargetRing { stage: MigrationStage::Ready { .. }, .. }))
-            && replicas.totals().settled > LEAVE_UNAPPLIED_MAX / 2
+        let is_ready =
+            matches!(self.target, Some(TargetRing { stage: MigrationStage::Ready { .. }, .. }));
+        (is_ready || self.is_shrinking()) && replicas.totals().settled > LEAVE_UNAPPLIED_MAX / 2
     }
 
     /// Whether the final apply pass can start, which requires every logged record to be durable and
@@ -192,9 +217,9 @@ impl LogMigration {
     /// Postpones the move and resumes logging in the current ring.
     pub(crate) fn postpone(&mut self, now_ms: u64) {
         if let Some(TargetRing { stage, .. }) = &mut self.target
-            && let MigrationStage::Leaving { since_ms } = *stage
+            && matches!(stage, MigrationStage::Leaving { .. })
         {
-            *stage = MigrationStage::Ready { since_ms, not_before_ms: now_ms + RETRY_MS };
+            *stage = MigrationStage::Ready { not_before_ms: now_ms + RETRY_MS };
         }
     }
 
@@ -227,7 +252,7 @@ impl LogMigration {
                 *stage = MigrationStage::Zeroing { begun: 0, may_write: true };
             }
             (Ok(_), Some(TargetRing { stage, .. })) if is(MigrationOp::Sync) => {
-                *stage = MigrationStage::Ready { since_ms: now_ms, not_before_ms: now_ms };
+                *stage = MigrationStage::Ready { not_before_ms: now_ms };
             }
             (Ok(_), Some(_)) => {}
         }
@@ -318,10 +343,10 @@ impl LogMover<'_> {
         let (now_ms, quiet) =
             (self.clock.now_ms(), self.clock.is_quiet() && self.readers.reads.is_empty());
         let may_leave = !self.health.is_damaged()
-            && self.apply_pass.is_idle()
             && self.controls.resets.is_empty()
             && !self.peers.is_fetching();
-        let unapplied = self.replicas.totals().unapplied;
+        let totals = self.replicas.totals();
+        let logged = totals.unapplied.saturating_sub(totals.outgoing);
         let position = self.journal.wal.cut().position.get();
         let was_full = position >= self.journal.wal.ring().config.ring_bytes();
         let LogMigration { target: Some(target), in_flight } = &mut *self.log_migration else {
@@ -359,12 +384,20 @@ impl LogMover<'_> {
                 }
             }
             MigrationStage::Syncing => {}
-            MigrationStage::Ready { since_ms, not_before_ms } => {
-                let waited = now_ms.saturating_sub(*since_ms) >= LEAVE_ANYWAY_MS;
-                let is_due = unapplied <= LEAVE_UNAPPLIED_MAX || waited;
-                if may_leave && is_due && now_ms >= *not_before_ms {
-                    *stage = MigrationStage::Leaving { since_ms: now_ms };
+            MigrationStage::Ready { not_before_ms } => {
+                if may_leave && self.apply_pass.is_idle() && now_ms >= *not_before_ms {
+                    *stage = MigrationStage::between_passes(logged, false, now_ms);
                 }
+            }
+            MigrationStage::Shrinking { .. } if !may_leave => {
+                *stage = MigrationStage::Ready { not_before_ms: now_ms };
+            }
+            MigrationStage::Shrinking { has_pass, .. } if !self.apply_pass.is_idle() => {
+                *has_pass = true;
+            }
+            MigrationStage::Shrinking { backlog, has_pass } => {
+                let gained_nothing = *has_pass && logged * 100 >= *backlog * NO_GAIN_PERCENT;
+                *stage = MigrationStage::between_passes(logged, gained_nothing, now_ms);
             }
             MigrationStage::Leaving { since_ms } => {
                 if now_ms.saturating_sub(*since_ms) > LEAVING_MS_MAX && self.apply_pass.is_idle() {

@@ -173,7 +173,10 @@ impl ApplyPacer<'_> {
     /// Returns the charge of the records that may leave the outbox now.
     #[inline]
     pub(crate) fn room_for_records(&self) -> u64 {
-        let Some(throttle) = &self.apply_pass.throttle else { return u64::MAX };
+        let Some(throttle) = &self.apply_pass.throttle else {
+            let waits = self.log_migration.is_shrinking() && self.is_between_shrinking_passes();
+            return if waits { 0 } else { u64::MAX };
+        };
         // A failover must not wait for the pass. A pass that lacks space may itself be waiting for a
         // record, such as the start of an epoch or the deletion of a snapshot.
         let is_exempt = self.journal.wal_queue.has_control
@@ -183,6 +186,17 @@ impl ApplyPacer<'_> {
             true => u64::MAX,
             false => throttle.room(self.apply_pass.usage(self.journal, self.replicas)),
         }
+    }
+
+    /// Whether the next pass starts in this turn. Records that entered the WAL before it would undo the
+    /// gain of the last one.
+    #[cold]
+    fn is_between_shrinking_passes(&self) -> bool {
+        self.apply_pass.is_idle()
+            && self.log_migration.is_move_due(self.replicas)
+            && self.replicas.has_appliable()
+            && !self.journal.wal_queue.has_control
+            && !self.health.is_dead()
     }
 
     /// Whether small WAL entries should wait for the pass's requests in flight.

@@ -194,7 +194,8 @@ impl ApplyPass {
             if let Some(throttle) = &mut self.throttle {
                 let charge = self.below.applied + self.batch.charge;
                 let end = charge as f64 / self.below.charge.max(1) as f64;
-                throttle.begin_batch(if self.batch.is_last() { 1.0 } else { end });
+                let end = if self.batch.is_last() { 1.0 } else { end };
+                throttle.begin_batch(end, self.batch.pages_part());
             }
         }
     }
@@ -209,7 +210,7 @@ impl ApplyPass {
     /// Tells the throttle how far the batch has come.
     fn note_progress(&mut self, has_ended: bool) {
         match &mut self.throttle {
-            Some(throttle) if has_ended => throttle.end_batch(),
+            Some(throttle) if has_ended => throttle.advance_checkpoint(0.0),
             Some(throttle) => throttle.advance(
                 self.batch.fraction_dispatched(0.0),
                 self.batch.fraction_dispatched(self.readback.slots_left()),
@@ -301,6 +302,8 @@ impl ApplyPass {
 
 /// Cuts the WAL at the start of a pass, and recycles the space below the cut at its end.
 pub(crate) struct WalCutter<'a> {
+    /// Whether the next pass must leave a smaller backlog than it finds.
+    pub(crate) shrinks_backlog: bool,
     pub(crate) apply_pass: &'a mut ApplyPass,
     pub(crate) journal: &'a mut Journal,
     pub(crate) replicas: &'a mut ReplicaTable,
@@ -316,10 +319,12 @@ impl WalCutter<'_> {
             fresh_slots: self.apply_pass.below.fresh_slots + self.journal.fresh.cut(),
         };
         let limits = self.journal.limits();
-        self.apply_pass.throttle = WriteThrottle::new(
-            self.apply_pass.usage(self.journal, self.replicas),
-            LogUsage { ring_bytes: limits.ring_capacity, charge: limits.unapplied_max },
-        );
+        let used = self.apply_pass.usage(self.journal, self.replicas);
+        let capacity = LogUsage { ring_bytes: limits.ring_capacity, charge: limits.unapplied_max };
+        self.apply_pass.throttle = WriteThrottle::new(used, capacity);
+        if let Some(throttle) = self.apply_pass.throttle.as_mut().filter(|_| self.shrinks_backlog) {
+            throttle.shrink_backlog(used);
+        }
         self.apply_pass.upto = self.journal.wal_queue.framed_upto();
         self.apply_pass.entries_at_cut = self.journal.wal_queue.entries_below_cut();
         self.apply_pass.phase = ApplyPhase::Marking;

@@ -8,7 +8,8 @@
 //! ├── usable at the cut ────┼── released by progress ──┼── reserve ────┤
 //! ```
 //!
-//! The reserve is released by time, while the pass reads or writes maps instead of data. The throttle
+//! The work includes the map pages of a checkpoint, which for a large volume take as many requests as
+//! the data. The reserve is released by time, while the pass loads maps or waits for a sync. The throttle
 //! only delays records in the outbox, as a full ring does. It has no effect on what is durable.
 
 /// Writers are not paced below this usage. A pass admits as much as it applies, so twice this value
@@ -28,6 +29,10 @@ const TICK_BYTES: u64 = 2 * STEP_BYTES;
 const DRAW_DIVISOR: u64 = 4;
 /// The part of a batch's reserve that is available before its checkpoint.
 const RESERVE_FOR_PLANNING: f64 = 0.75;
+/// The largest part of a batch's span that its checkpoint releases.
+const CHECKPOINT_PART_MAX: f64 = 0.5;
+/// A pass that shrinks the backlog has a span and a reserve of the backlog divided by these.
+const SHRINKING_DIVISORS: (u64, u64) = (3, 8);
 /// A WAL or a limit up to this size is not paced, because a whole pass is only a few steps.
 const UNPACED_BYTES_MAX: u64 = 32 * STEP_BYTES;
 
@@ -59,6 +64,12 @@ impl Ration {
         Some(Self { start, span, reserve, drawn: 0 })
     }
 
+    fn shrink(&mut self, used: u64) {
+        self.start = used + STEP_BYTES;
+        self.span = self.span.min(used / SHRINKING_DIVISORS.0);
+        self.reserve = self.reserve.min(used / SHRINKING_DIVISORS.1);
+    }
+
     fn room(&self, used: u64, progress: f64) -> u64 {
         (self.start + part(self.span, progress) + self.drawn).saturating_sub(used)
     }
@@ -81,6 +92,8 @@ pub(crate) struct WriteThrottle {
     charge: Ration,
     /// The progress at the start and at the end of the current batch.
     batch: (f64, f64),
+    /// The part of the batch's work that its checkpoint does.
+    checkpoint_part: f64,
     progress: f64,
     progress_at_tick: f64,
     /// The fraction of the reserve that may be drawn.
@@ -94,27 +107,42 @@ impl WriteThrottle {
             ring: Ration::new(used.ring_bytes, capacity.ring_bytes)?,
             charge: Ration::new(used.charge, capacity.charge)?,
             batch: (0.0, 0.0),
+            checkpoint_part: 0.0,
             progress: 0.0,
             progress_at_tick: 0.0,
             reserve_available: 0.0,
         })
     }
 
-    /// Starts a batch, at whose end the fraction `end` of the pass is done.
-    pub(super) fn begin_batch(&mut self, end: f64) {
+    /// Admits less than half of what the pass applies, so that it leaves a smaller backlog than `used`.
+    pub(super) fn shrink_backlog(&mut self, used: LogUsage) {
+        self.charge.shrink(used.charge);
+    }
+
+    /// Starts a batch, at whose end the fraction `end` of the pass is done. Map pages make up the
+    /// fraction `pages_part` of its writes.
+    pub(super) fn begin_batch(&mut self, end: f64, pages_part: f64) {
+        self.progress = self.batch.1;
         self.batch = (self.batch.1, end.clamp(self.batch.1, 1.0));
+        self.checkpoint_part = pages_part.min(CHECKPOINT_PART_MAX);
+    }
+
+    /// Converts a fraction of the batch to one of the pass.
+    fn of_pass(&self, fraction: f64) -> f64 {
+        self.batch.0 + (self.batch.1 - self.batch.0) * fraction
     }
 
     /// Takes the fractions of the batch's slots that are planned, and whose writes have started.
     pub(super) fn advance(&mut self, planned: f64, written: f64) {
-        let (start, end) = self.batch;
-        let of_pass = |fraction: f64| start + (end - start) * fraction;
-        self.progress = self.progress.max(of_pass(written));
-        self.reserve_available = of_pass(planned * RESERVE_FOR_PLANNING);
+        self.progress = self.progress.max(self.of_pass(written * (1.0 - self.checkpoint_part)));
+        self.reserve_available = self.of_pass(planned * RESERVE_FOR_PLANNING);
     }
 
-    pub(super) fn end_batch(&mut self) {
-        (self.progress, self.reserve_available) = (self.batch.1, self.batch.1);
+    /// Takes the fraction of the checkpoint's pages that are written, once the batch is applied.
+    pub(crate) fn advance_checkpoint(&mut self, written: f64) {
+        let left = (1.0 - written) * self.checkpoint_part;
+        self.progress = self.progress.max(self.of_pass(1.0 - left));
+        self.reserve_available = self.batch.1;
     }
 
     /// Draws on the reserve if records wait, and the pass has released little since the last tick.
@@ -142,32 +170,38 @@ mod tests {
         LogUsage { ring_bytes: bytes, charge: bytes }
     }
 
-    /// Each tick applies 300 small writes. Planning and the checkpoint take a tenth as long each.
+    /// Each tick makes 300 requests, and planning takes a tenth as long as the data. The checkpoint
+    /// takes a tenth as long too, or as long as the data if each write changes another map page.
     #[test]
     fn a_writer_never_fills_the_log_and_its_pauses_do_not_grow_with_the_log() {
         for capacity in [64_u64 << 20, 512 << 20, 8 << 30, 64 << 30] {
-            let (mut below, mut pause) = (capacity / 3, 0);
-            for _ in 0..6 {
-                let mut throttle = WriteThrottle::new(both(below), both(capacity)).unwrap();
-                let (mut used, ticks) = (below, below / (300 * 8192));
-                let fractions = |count: u64| (1..=count).map(move |it| it as f64 / count as f64);
-                let planning = fractions(ticks / 10).map(|it| Some((it, 0.0)));
-                let writing = fractions(ticks).map(|it| Some((1.0, it)));
-                throttle.begin_batch(1.0);
-                for step in planning.chain(writing).chain((0..ticks / 10).map(|_| None)) {
-                    match step {
-                        Some((planned, written)) => throttle.advance(planned, written),
-                        None => throttle.end_batch(),
-                    }
-                    throttle.tick(true);
-                    let room = throttle.room(both(used));
-                    used += room;
-                    pause = if room == 0 { pause + 1 } else { 0 };
-                    assert!(pause <= 1 && used < capacity, "{used} of {capacity}: {throttle:?}");
-                }
-                below = used - below;
+            let mut below = capacity / 3;
+            for writes_per_page in [10, 10, 10, 1, 1, 1] {
+                below = run_pass(below, capacity, writes_per_page);
                 assert!(below < capacity / 5 * 3, "the next pass has {below} of {capacity}");
             }
         }
+    }
+
+    /// Returns what a writer logs during a pass over `below` bytes.
+    fn run_pass(below: u64, capacity: u64, writes_per_page: u64) -> u64 {
+        let mut throttle = WriteThrottle::new(both(below), both(capacity)).unwrap();
+        let (mut used, ticks, mut pause) = (below, below / (300 * 8192), 0);
+        throttle.begin_batch(1.0, 1.0 / (1 + writes_per_page) as f64);
+        for (phase, count) in [ticks / 10, ticks, ticks / writes_per_page].into_iter().enumerate() {
+            for done in (1..=count).map(|it| it as f64 / count as f64) {
+                match phase {
+                    0 => throttle.advance(done, 0.0),
+                    1 => throttle.advance(1.0, done),
+                    _ => throttle.advance_checkpoint(done),
+                }
+                throttle.tick(true);
+                let room = throttle.room(both(used));
+                used += room;
+                pause = if room == 0 { pause + 1 } else { 0 };
+                assert!(pause <= 1 && used < capacity, "{used} of {capacity}: {throttle:?}");
+            }
+        }
+        used - below
     }
 }

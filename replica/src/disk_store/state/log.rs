@@ -243,6 +243,11 @@ impl ReplicaLog {
         self.held
     }
 
+    /// Whether a hold keeps any settled record from being applied.
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.held().is_some_and(|held| held < self.settled())
+    }
+
     /// Returns the highest LSN at which reads can be served.
     pub(crate) fn readable(&self) -> Lsn {
         let matched = self.stream.map_or(Lsn::ZERO, |stream| stream.matched);

@@ -221,7 +221,8 @@ impl ReplicaTable {
     ) -> Option<u64> {
         let replica = self.get(replica_no)?;
         let totals = &replica.totals;
-        let settled = if replica.log.held().is_some() { 0 } else { totals.settled };
+        // Only a hold that `blocking_holds` can end may take the credits, or writers would wait for it.
+        let settled = if replica.log.is_held_back() { 0 } else { totals.settled };
         let stuck = totals.unapplied - settled;
         let left = limits.unapplied_max.saturating_sub(self.totals.unapplied);
         let left = left.min(limits.ring_capacity.saturating_sub(stuck));

@@ -1,7 +1,7 @@
 //! A writer that is faster than the apply passes.
 
 use super::rig::{MIB, TestStore, Writer, write_op};
-use crate::disk_store::{DiskStoreOptions, state::apply_phase::ApplyPhase};
+use crate::disk_store::{DiskStoreOptions, WantedLog, state::apply_phase::ApplyPhase};
 use holdfast_io::BufPool;
 use holdfast_types::{Lsn, StripeId};
 
@@ -50,21 +50,44 @@ fn write_until_paced(rig: &mut TestStore, writer: &mut Writer) {
     panic!("the writer was never paced");
 }
 
+/// Writes until `is_done`, and fails if no write is acknowledged for half a second.
+fn write_without_a_stall(
+    rig: &mut TestStore,
+    writer: &mut Writer,
+    is_done: impl Fn(&TestStore, &Writer) -> bool,
+) {
+    let mut pause = 0;
+    for now_ms in (20..200_000).step_by(20) {
+        if is_done(rig, writer) {
+            return;
+        }
+        step(rig, writer);
+        if now_ms % 100 == 0 {
+            rig.disk_store.tick(now_ms);
+        }
+        pause = if rig.acked_lsn(VOLUME) == writer.commit { pause + 1 } else { 0 };
+        assert!(pause < 25, "writes have stopped at {}", writer.last);
+    }
+    panic!("the load never ends");
+}
+
 #[test]
 fn the_longest_pause_of_a_writer_does_not_grow_with_the_log() {
     for segments in [48, 160] {
         let (mut rig, mut writer) = start(1, segments);
-        let (end, mut pause, mut now_ms) = (writer.last + u64::from(segments) * 300, 0, 0);
-        while writer.last < end {
-            step(&mut rig, &mut writer);
-            now_ms += 20;
-            if now_ms % 100 == 0 {
-                rig.disk_store.tick(now_ms);
-            }
-            pause = if rig.acked_lsn(VOLUME) == writer.commit { pause + 1 } else { 0 };
-            assert!(pause < 25, "writes have stopped at {} with {segments} MiB", writer.last);
-        }
+        let end = writer.last + u64::from(segments) * 300;
+        write_without_a_stall(&mut rig, &mut writer, |_, writer| writer.last >= end);
     }
+}
+
+#[test]
+fn a_full_log_moves_without_a_stall() {
+    let (mut rig, mut writer) = start(1, 96);
+    write_until_paced(&mut rig, &mut writer);
+    let wanted =
+        WantedLog { segment_bytes: MIB as u32, segments: 8, apart: false, once_used: false };
+    rig.disk_store.shape_log(&mut rig.disk, &wanted).unwrap();
+    write_without_a_stall(&mut rig, &mut writer, |rig, _| rig.disk_store.log_shape().1 == 8);
 }
 
 #[test]
@@ -90,4 +113,15 @@ fn a_fence_does_not_wait_for_the_pass() {
     rig.disk.hold_writes = true;
     assert_eq!(rig.fence(VOLUME, 2).unwrap().last_lsn.get(), writer.last);
     assert_eq!(rig.disk_store.apply_pass.phase(), ApplyPhase::Applying);
+}
+
+#[test]
+fn a_hold_that_begins_between_two_writes_does_not_stall_them() {
+    let (mut rig, mut writer) = start(1, 48);
+    write_until_paced(&mut rig, &mut writer);
+    writer.commit_all(&mut rig);
+    rig.disk_store.hold(VOLUME, u64::MAX).unwrap();
+    assert!(rig.disk_store.credits_of(VOLUME).wal_bytes > 0);
+    let end = writer.last + 8 * DEPTH;
+    write_without_a_stall(&mut rig, &mut writer, |_, writer| writer.last >= end);
 }

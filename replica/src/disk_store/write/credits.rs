@@ -104,8 +104,7 @@ impl CreditCalculator<'_> {
             .iter()
             .filter_map(|replica_no| Some((*replica_no, self.replicas.get(*replica_no)?)));
         let in_the_way = held.filter(|(replica_no, replica)| {
-            replica.log.held().is_some_and(|held| held < replica.log.settled())
-                && self.log_credits_of(*replica_no).wal_bytes < least
+            replica.log.is_held_back() && self.log_credits_of(*replica_no).wal_bytes < least
         });
         in_the_way.map(|(_, replica)| replica.volume).collect()
     }
