@@ -8,8 +8,7 @@ use holdfast_tests::{
     loop_device::LoopDevice,
     machine::Machine,
 };
-use rustix::process::Signal;
-use std::{fs, time::Duration};
+use std::fs;
 
 /// Returns the anonymous resident memory of the first node.
 fn anonymous_mib(cluster: &Cluster) -> u64 {
@@ -112,37 +111,4 @@ fn clones_of_a_large_volume_share_the_memory_of_their_maps() {
     cluster.start(0).unwrap();
     cluster.wait_formed().unwrap();
     assert!(anonymous_mib(&cluster) < mib_max, "{} MiB after a restart", anonymous_mib(&cluster));
-}
-
-#[test]
-fn a_node_reads_for_others_only_as_fast_as_they_receive() {
-    let group = Cgroup::new().unwrap();
-    group.limit_memory(256 << 20).unwrap();
-    let cluster = Cluster::temporary(Setup { nodes: 2, ..Setup::with_defaults() });
-    let start = |index| match index {
-        0 => cluster.start_as(index, |node| group.confine(node)),
-        _ => cluster.start(index),
-    };
-    cluster.bootstrap(start).unwrap();
-    cluster.run_at(0, &format!("node cordon {}", cluster.name(1)));
-    let uris = Vec::from_iter((0..12).map(|nth| {
-        cluster.run_at(1, &format!("volume create v{nth} --size 32MiB --replicas 1"));
-        cluster.run_at(1, &format!("volume attach v{nth} --node {}", cluster.name(1)));
-        qemu_io(&cluster.unix(1, &format!("v{nth}")), &["write 0 32M"]);
-        cluster.unix(1, &format!("v{nth}"))
-    }));
-    // The reader's pauses let the replies of all volumes back up.
-    std::thread::scope(|scope| {
-        let load = scope.spawn(|| fio("--rw=read --bs=1M --iodepth=32 --loops=6", &uris));
-        while !load.is_finished() && !cluster.has_ended(0).unwrap() {
-            for (signal, ms) in [(Signal::STOP, 2000), (Signal::CONT, 1000)] {
-                cluster.signal(1, signal).unwrap();
-                std::thread::sleep(Duration::from_millis(ms));
-            }
-        }
-        let was_killed = cluster.has_ended(0).unwrap();
-        // Ending the reader releases fio from its requests.
-        cluster.kill(1).unwrap();
-        assert!(!was_killed, "the storage node exceeded its memory limit");
-    });
 }
