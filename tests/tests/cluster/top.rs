@@ -100,14 +100,16 @@ fn top_shows_load_obeys_keys_survives_dead_nodes_and_restores_the_terminal() {
     let is_first =
         |screen: &str, name| screen.lines().nth(4).is_some_and(|it| it.starts_with(name));
     top.wait_until("demo first", |it| it.contains("2 volumes, 1 active") && is_first(it, "demo"));
-    let activity = api(cluster.dir(1), "GET", "/v1/activity?volume=demo", "");
+    // A volume is already active while its first write is in flight, and has no rates until that ends.
+    let mut activity = Value::Null;
+    Wait::new(Duration::from_secs(30), 100).until("a completed write", || {
+        activity = api(cluster.dir(1), "GET", "/v1/activity?volume=demo", "");
+        activity["volumes"][0]["io"]["write_iops"].as_f64() > Some(0.0)
+    });
     let io = &activity["volumes"][0]["io"];
     let [bytes, iops] = ["write_bytes_per_s", "write_iops"].map(|it| io[it].as_f64().unwrap());
     // The API rounds the rate of requests to a tenth.
-    assert!(
-        iops > 0.0 && (bytes / 4096.0 - iops).abs() < 0.1 && io["read_iops"] == 0.0,
-        "{activity:#}"
-    );
+    assert!((bytes / 4096.0 - iops).abs() < 0.1 && io["read_iops"] == 0.0, "{activity:#}");
     top.tmux(&["send-keys", "r"]);
     top.wait_until("archive first", |screen| is_first(screen, "archive"));
     fio.kill().unwrap();
