@@ -29,8 +29,10 @@ impl FeatureLevel {
     pub const V7: Self = Self(7);
     /// Release 0.8: the trash, and lower bounds of the replicas' progress.
     pub const V8: Self = Self(8);
+    /// Release 0.9: volumes in the trash give up single replicas.
+    pub const V9: Self = Self(9);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self::V8;
+    pub const NEWEST: Self = Self::V9;
 
     /// The level with this number, which this release need not support.
     #[must_use]

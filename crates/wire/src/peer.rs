@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The highest version of the protocol between nodes that this release speaks. The greeting
 /// negotiates it. From 3 on it equals the release's feature level; releases 0.1 and 0.2 speak 1.
-pub const PROTOCOL_VERSION: u16 = 8;
+pub const PROTOCOL_VERSION: u16 = 9;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -66,7 +66,7 @@ nodeAffinity:
 
 {{/* The feature level is the newest of this release, for the policy in takeover.yaml. */}}
 {{- define "holdfast.nodeAnnotations" -}}
-{kubectl.kubernetes.io/default-container: node, csi.holdfast.internal/feature-level: "8"}
+{kubectl.kubernetes.io/default-container: node, csi.holdfast.internal/feature-level: "9"}
 {{- end }}
 
 {{/* Not empty if compute nodes are restricted. `auto` keeps the role of an existing installation, and must assume

@@ -23,7 +23,7 @@ enum Release {
 }
 
 /// The newest feature level of this release.
-const NEWEST: u64 = 8;
+const NEWEST: u64 = 9;
 const MANUAL: Release = Release::Current("manual");
 const V0_2: Release = Release::Earlier("HOLDFAST_PREVIOUS_BIN");
 const V0_5: Release = Release::Earlier("HOLDFAST_0_5_BIN");
