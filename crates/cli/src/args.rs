@@ -46,7 +46,7 @@ pub(crate) use cluster::{ClusterCommand, KeysCommand};
 pub(crate) use csi::{CsiArgs, CsiPart};
 pub(crate) use device::{DeviceAttachArgs, DeviceCommand, FsArg, IoTimeout, KindArg};
 pub(crate) use doctor::DoctorArgs;
-pub(crate) use expect::ExpectArgs;
+pub(crate) use expect::{ExpectArgs, IfIdArg};
 pub(crate) use image::EncodingArgs;
 pub(crate) use kubernetes::{
     CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, RebindArgs,

@@ -2,6 +2,9 @@
 //!
 //! Each parameter has a kind, which admits only the types that commands accept. For example, the id
 //! of a stripe or of a drive's part does not compile. The command line's tests parse [`examples`].
+//!
+//! Advice may be run much later. A command that changes anything therefore names its object by an
+//! [`Id`], and one that affects clients also names the [`Attachment`] that its author has seen.
 
 use crate::{DriveId, NodeId, VolumeId, shell};
 
@@ -48,6 +51,10 @@ kinds! {
     Export(str, String, VolumeId) = ["db", ID, "db@monday"];
     /// A node's name or id.
     Node(str, String, NodeId) = ["node1.example", ID];
+    /// The id of a volume or a node, as the API reports it. A later one of that name has another.
+    Id(str, String, VolumeId, NodeId) = [ID];
+    /// The number of a volume's attachment, or `None` if it is detached.
+    Attachment() = [Some(7_u64), None];
     /// A drive's id.
     Disk(str, String, DriveId) = [ID];
     /// A backup target's name.
@@ -58,8 +65,48 @@ kinds! {
     Count(u8, usize) = [2_u8];
     /// The numbers of some stripes.
     Numbers() = [vec![0_u32, 3]];
-    /// Backups, each as `VOLUME@BACKUP`.
-    Backups() = [vec!["db@monday".to_owned(), "wal@monday".to_owned()]];
+    /// Backups, each as `ID@BACKUP`.
+    Backups() = [vec![format!("{ID}@monday"), format!("{ID}@tuesday")]];
+    /// A duration in seconds.
+    Seconds() = [604_800_u64, 90];
+    /// A schedule's name.
+    Schedule(str, String) = ["daily"];
+    /// The options that say when a schedule runs.
+    Times() = [vec![("--every", "1d".to_owned())], vec![("--cron", "30 2 * * MON".to_owned())]];
+    /// The options that say what a schedule keeps.
+    Retention() = [vec![("--keep", 14_u32), ("--keep-weekly", 4)]];
+}
+
+impl Argument<Attachment> for Option<u64> {
+    fn quoted(&self) -> String {
+        self.map_or_else(|| "--if-free".to_owned(), |number| format!("--if-attachment {number}"))
+    }
+}
+
+impl Argument<Seconds> for u64 {
+    fn quoted(&self) -> String {
+        let mut units = [(86_400, 'd'), (3600, 'h'), (60, 'm')].into_iter();
+        let (unit_s, unit) = units.find(|it| self.is_multiple_of(it.0)).unwrap_or((1, 's'));
+        format!("{}{unit}", self / unit_s)
+    }
+}
+
+fn options(all: &[(&str, impl ToString)]) -> String {
+    let each =
+        all.iter().map(|(flag, value)| format!("{flag} {}", shell::word(&value.to_string())));
+    Vec::from_iter(each).join(" ")
+}
+
+impl Argument<Times> for Vec<(&str, String)> {
+    fn quoted(&self) -> String {
+        options(self)
+    }
+}
+
+impl Argument<Retention> for Vec<(&str, u32)> {
+    fn quoted(&self) -> String {
+        options(self)
+    }
 }
 
 impl Argument<Numbers> for Vec<u32> {
@@ -97,42 +144,58 @@ commands! {
     explain(volume: Export) = "explain {volume}";
     show_volume(volume: Export) = "volume show {volume}";
     recover(volume: Export) = "volume recover {volume}";
-    recover_from(volume: Export, replica: Node) =
-        "volume recover {volume} --accept-data-loss --from {replica}";
-    recover_mixed(volume: Export, replica: Node, stripes: Numbers) =
-        "volume recover {volume} --accept-data-loss --from {replica} --accept-mixed-stripes {stripes}";
-    attach(volume: Export, node: Node) = "volume attach {volume} --node {node}";
-    detach(volume: Export) = "volume detach {volume}";
-    detach_from(volume: Export, node: Node) = "volume detach {volume} --node {node}";
-    relay(volume: Export, node: Node) = "volume relay {volume} --node {node}";
-    move_engine(volume: Export) = "volume move {volume} --node NODE";
-    set_minimum(volume: Volume, replicas: Count, minimum: Count) =
-        "volume replicas {volume} {replicas} --min-replicas {minimum}";
-    qos(volume: Volume) = "volume qos {volume}";
-    set_weight(volume: Volume) = "volume qos {volume} --weight N";
-    read_across_zones(volume: Volume) = "volume qos {volume} --cross-zone-reads true";
-    forget_share(volume: Volume) = "volume label {volume} share-state-";
-    resolve_as_ended(volume: Volume) = "volume resolve {volume} --ended";
-    delete(volume: Volume) = "volume delete {volume}";
-    set_trash_time(volume: Volume) = "volume delete {volume} --trash TIME";
-    purge(volume: Volume) = "volume purge {volume}";
-    undelete(volume: Volume) = "volume undelete {volume}";
-    undelete_as(volume: Volume) = "volume undelete {volume} --as NAME";
-    attach_device(volume: Export) = "device attach {volume}";
-    detach_device(volume: Export) = "device detach {volume}";
-    back_up(volume: Volume, target: Target) = "backup create {volume} --to {target}";
+    recover_from(volume: Export, replica: Node, id: Id, seen: Attachment) =
+        "volume recover {volume} --accept-data-loss --from {replica} --if-id {id} {seen}";
+    recover_mixed(volume: Export, replica: Node, stripes: Numbers, id: Id, seen: Attachment) =
+        "volume recover {volume} --accept-data-loss --from {replica} --accept-mixed-stripes {stripes} --if-id {id} {seen}";
+    attach(volume: Export, node: Node, id: Id, seen: Attachment) =
+        "volume attach {volume} --node {node} --if-id {id} {seen}";
+    detach(volume: Export, id: Id, seen: Attachment) = "volume detach {volume} --if-id {id} {seen}";
+    detach_from(volume: Export, node: Node, id: Id, seen: Attachment) =
+        "volume detach {volume} --node {node} --if-id {id} {seen}";
+    relay(volume: Export, node: Node, id: Id, seen: Attachment) =
+        "volume relay {volume} --node {node} --if-id {id} {seen}";
+    move_engine(volume: Export, id: Id, seen: Attachment) =
+        "volume move {volume} --node NODE --if-id {id} {seen}";
+    set_minimum(volume: Volume, minimum: Count, id: Id) =
+        "volume replicas {volume} --min-replicas {minimum} --if-id {id}";
+    qos(volume: Volume, id: Id) = "volume qos {volume} --if-id {id}";
+    set_weight(volume: Volume, id: Id) = "volume qos {volume} --weight N --if-id {id}";
+    read_across_zones(volume: Volume, id: Id) =
+        "volume qos {volume} --cross-zone-reads true --if-id {id}";
+    forget_share(volume: Volume, id: Id) = "volume label {volume} share-state- --if-id {id}";
+    resolve_as_ended(volume: Volume, id: Id) = "volume resolve {volume} --ended --if-id {id}";
+    delete(volume: Volume, id: Id) = "volume delete {volume} --if-id {id}";
+    set_trash_time(volume: Id) = "volume delete {volume} --trash TIME";
+    purge(volume: Id) = "volume purge {volume}";
+    undelete(volume: Id) = "volume undelete {volume}";
+    undelete_as(volume: Id) = "volume undelete {volume} --as NAME";
+    protect(volume: Volume, target: Target, keep: Seconds, id: Id) =
+        "volume protect {volume} --to {target} --keep {keep} --if-id {id}";
+    schedule_snapshots(volume: Volume, name: Schedule, times: Times, keep: Retention, id: Id) =
+        "snapshot schedule set {volume} {name} {times} {keep} --if-id {id}";
+    schedule_backups(volume: Volume, name: Schedule, times: Times, keep: Retention, target: Target, id: Id) =
+        "backup schedule set {volume} {name} {times} {keep} --to {target} --if-id {id}";
+    schedule_drills(volume: Volume, name: Schedule, times: Times, target: Target, id: Id) =
+        "backup drill schedule set {volume} {name} {times} --from {target} --if-id {id}";
+    attach_device(volume: Export, id: Id) = "device attach {volume} --if-id {id}";
+    detach_device(volume: Export, id: Id) = "device detach {volume} --if-id {id}";
+    back_up(volume: Volume, target: Target, id: Id) =
+        "backup create {volume} --to {target} --if-id {id}";
     list_backups(volume: Volume) = "backup list {volume}";
     verify_backups(volume: Volume, target: Target) = "backup verify {volume} --from {target}";
-    give_up_backups(volume: Volume) = "backup verify {volume} --accept-data-loss";
-    delete_backups(backups: Backups, target: Target) = "backup delete {backups} --from {target}";
-    drill(volume: Volume, target: Target) = "backup drill run {volume} --from {target}";
+    give_up_backups(volume: Id) = "backup verify {volume} --accept-data-loss";
+    cancel_backups(backups: Backups, target: Target) =
+        "backup delete {backups} --from {target} --if-running";
+    drill(volume: Volume, target: Target, id: Id) =
+        "backup drill run {volume} --from {target} --if-id {id}";
     verify_target(target: Target) = "backup verify VOLUME --from {target}";
     remove_target(target: Target) = "backup target remove {target}";
-    promote(volume: Volume) = "standby promote {volume}";
-    uncordon(node: Node) = "node uncordon {node}";
-    remove_node(node: Node) = "node remove {node}";
-    remove_lost_node(node: Node) = "node remove {node} --force";
-    mark_reinstalled(node: Node) = "node tag {node} machine-reinstalled";
+    promote(volume: Volume, id: Id) = "standby promote {volume} --if-id {id}";
+    uncordon(node: Id) = "node uncordon {node}";
+    remove_node(node: Id) = "node remove {node}";
+    remove_lost_node(node: Id) = "node remove {node} --force --if-down";
+    mark_reinstalled(node: Id) = "node tag {node} machine-reinstalled";
     take_over_disk(path: Path) = "disk add {path} --take-over";
     drain_disk(disk: Disk) = "disk drain {disk}";
     undrain_disk(disk: Disk) = "disk undrain {disk}";

@@ -84,14 +84,16 @@ fn the_advice_for_a_snapshot_on_a_lost_node_can_be_followed() {
     cluster.run_at(0, "volume attach db");
     cluster.run_at(0, "snapshot create db s");
     cluster.run_at(0, "snapshot attach db@s --node node3");
-    cluster.ask(0, "node remove node3").exits(1, "`holdfast volume detach db@s`");
+    cluster.ask(0, "node remove node3").exits(1, "`holdfast volume detach db@s --if-id ");
     cluster.run_at(0, "volume attach db@s --node node1");
     cluster.kill(2).unwrap();
     soon("the removal", || {
         cluster.ask(0, "volume attach db@s --node node1").code == 0
             && cluster.ask(0, "node remove node3 --force").code == 0
     });
-    cluster.ask(0, "volume detach db@s --node node1").exits(1, "`holdfast volume detach db@s`");
+    cluster
+        .ask(0, "volume detach db@s --node node1")
+        .exits(1, "`holdfast volume detach db@s --if-id ");
     cluster.run_at(0, "volume detach db@s");
 }
 

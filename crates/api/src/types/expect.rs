@@ -29,3 +29,11 @@ impl Expect {
         *self == Self::default()
     }
 }
+
+impl super::VolumeStatus {
+    /// The number that [`Expect::if_attachment`] names, or `None` if the volume is detached.
+    #[must_use]
+    pub fn current_attachment(&self) -> Option<u64> {
+        self.attached.as_ref().map(|_| self.attachment)
+    }
+}

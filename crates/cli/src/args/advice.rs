@@ -1,7 +1,7 @@
 //! Parses the commands that messages advise with the real parser (ADR 0117).
 
-use super::tests::parse;
-use clap::error::ErrorKind;
+use super::{Cli, tests::parse};
+use clap::{CommandFactory, error::ErrorKind};
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 /// What a user would put in place of the words in capitals.
@@ -16,9 +16,95 @@ const PLACEHOLDERS: [(&str, &str); 8] = [
     ("TIME", "1d"),
 ];
 
+/// The last words of commands that only read.
+const READS: [&str; 8] =
+    ["list", "show", "status", "explain", "events", "doctor", "dump", "configuration-page"];
+
+/// The other commands that need no precondition, each with the reason.
+const UNCONDITIONAL: [(&str, &str); 14] = [
+    ("volume recover", "without --accept-data-loss, it only reads"),
+    ("backup verify", "without --accept-data-loss, it only records what it finds"),
+    ("volume adopt", "without an argument, it only lists"),
+    ("node", "it starts a process"),
+    ("token create", "it only adds"),
+    ("client create", "it only adds"),
+    ("cluster secure", "no command undoes it, so it cannot undo a later decision"),
+    ("cluster raise-level", "the same, and it is refused until all nodes are upgraded"),
+    ("cluster defaults", "it changes no existing volume"),
+    ("cluster recover", "without --majority-is-lost, it only reads"),
+    ("backup collect", "it deletes only what no backup refers to"),
+    ("backup target remove", "it is refused while the target is in use, and leaves the contents"),
+    ("disk add", "it keeps the data, and is refused while another node has the disk"),
+    ("snapshot delete", "with --dry-run, it only reads"),
+];
+
+/// The commands that disconnect clients or redirect their I/O.
+const AFFECT_CLIENTS: [&str; 6] = [
+    "volume attach",
+    "volume detach",
+    "volume move",
+    "volume relay",
+    "volume unrelay",
+    "volume recover",
+];
+
+/// Says which precondition a complete command lacks. A command that is not listed above needs an id.
+fn missing_precondition(words: &[&str]) -> Option<&'static str> {
+    let root = Cli::command();
+    let path = words.iter().scan(&root, |command, word| {
+        *command = command.find_subcommand(word)?;
+        Some(*word)
+    });
+    let path = Vec::from_iter(path);
+    let (verb, has) = (path.join(" "), |flag: &str| words.contains(&flag));
+    let is_exempt = match verb.as_str() {
+        "volume recover" | "backup verify" if has("--accept-data-loss") => false,
+        "cluster recover" if has("--majority-is-lost") => false,
+        "volume adopt" if words.len() > path.len() => false,
+        "snapshot delete" if !has("--dry-run") => false,
+        _ => UNCONDITIONAL.iter().any(|it| it.0 == verb),
+    };
+    if is_exempt || path.last().is_some_and(|it| READS.contains(it)) {
+        return None;
+    }
+    let object = words.get(path.len()).and_then(|it| it.split('@').next());
+    let is_by_id = object.is_some_and(|it| it.parse::<holdfast_types::VolumeId>().is_ok());
+    match verb.as_str() {
+        _ if !is_by_id && !has("--if-id") => Some("an id"),
+        verb if AFFECT_CLIENTS.contains(&verb) && !has("--if-attachment") && !has("--if-free") => {
+            Some("the attachment")
+        }
+        "node remove" if has("--force") && !has("--if-down") => Some("--if-down"),
+        "backup delete" if !has("--if-running") => Some("--if-running"),
+        _ => None,
+    }
+}
+
+/// Parses a command, and checks that it is safe to run much later.
 fn parse_words<'a>(words: impl Iterator<Item = &'a str>) -> Result<(), clap::Error> {
     let fill = |word: &'a str| PLACEHOLDERS.iter().find(|it| it.0 == word).map_or(word, |it| it.1);
-    parse(&Vec::from_iter(words.map(fill))).map(drop)
+    let words = Vec::from_iter(words.map(fill));
+    parse(&words)?;
+    missing_precondition(&words).map_or(Ok(()), |missing| {
+        Err(clap::Error::raw(ErrorKind::InvalidValue, format!("its preconditions lack {missing}")))
+    })
+}
+
+#[test]
+fn a_change_without_its_preconditions_is_reported() {
+    for line in [
+        "volume detach db",
+        "volume detach db --if-id ID",
+        "volume attach db --if-free",
+        "volume recover db --accept-data-loss --from NODE",
+        "volume undelete db",
+        "volume unprotect db",
+        "node remove NODE",
+        "node remove ID --force",
+    ] {
+        let error = parse_words(line.split(' ')).unwrap_err().to_string();
+        assert!(error.contains("its preconditions lack"), "{line}: {error}");
+    }
 }
 
 #[test]

@@ -94,6 +94,9 @@ pub(crate) enum BackupCommand {
         /// The backups.
         #[arg(value_name = "VOLUME@BACKUP", required = true, value_parser = one_backup)]
         backups: Vec<BackupRef>,
+        /// Only cancel: refuse a backup that is complete.
+        #[arg(long)]
+        if_running: bool,
         #[command(flatten)]
         from: FromArg,
         #[command(flatten)]
@@ -245,6 +248,8 @@ pub(crate) struct BackupCreateArgs {
     /// If a promoted standby has taken over the volume's backups, start a separate series of them.
     #[arg(long)]
     pub(crate) fork: bool,
+    #[command(flatten)]
+    pub(crate) only: super::IfIdArg,
     /// Return as soon as the backup has started.
     #[arg(long)]
     pub(crate) no_wait: bool,

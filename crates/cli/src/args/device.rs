@@ -28,6 +28,8 @@ pub(crate) enum DeviceCommand {
         #[arg(long)]
         keep_attached: bool,
         #[command(flatten)]
+        only: super::IfIdArg,
+        #[command(flatten)]
         token: super::TokenArg,
     },
     /// List the devices on this machine and their state.
@@ -95,6 +97,8 @@ pub(crate) struct DeviceAttachArgs {
     /// ready, recover it if its process is killed, exit if it fails, and detach it on SIGTERM.
     #[arg(long)]
     pub(crate) supervise: bool,
+    #[command(flatten)]
+    pub(crate) only: super::IfIdArg,
     #[command(flatten)]
     pub(crate) api: ApiArgs,
 }

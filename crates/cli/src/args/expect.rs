@@ -1,7 +1,34 @@
 //! The flags that state the preconditions of a change.
 
+use crate::failure::Failure;
 use clap::Args;
 use holdfast_api::types::Expect;
+
+/// The precondition of a change that does not depend on the volume's attachment.
+#[derive(Debug, Default, Args)]
+pub(crate) struct IfIdArg {
+    /// Require this volume id, which rules out a newer volume of the same name
+    #[arg(long, value_name = "ID")]
+    if_id: Option<String>,
+}
+
+impl IfIdArg {
+    /// Converts the flag to the API's preconditions.
+    pub(crate) fn expect(&self) -> Expect {
+        Expect { if_id: self.if_id.clone(), ..Expect::default() }
+    }
+
+    /// Checks the id of the volume `name`, for a change that the API does not make.
+    pub(crate) fn check(&self, name: &str, id: &str) -> Result<(), Failure> {
+        match &self.if_id {
+            Some(wanted) if wanted != id => Err(format!(
+                "there is no volume {name} with the id {wanted}; the name now belongs to a different volume"
+            )
+            .into()),
+            _ => Ok(()),
+        }
+    }
+}
 
 /// Preconditions for scripts that may be retried. A change that is already in effect succeeds.
 #[derive(Debug, Args)]

@@ -117,6 +117,8 @@ pub(crate) struct ProtectArgs {
     #[arg(long, value_name = "TIME", value_parser = finite)]
     pub(crate) keep: Duration,
     #[command(flatten)]
+    pub(crate) only: super::IfIdArg,
+    #[command(flatten)]
     pub(crate) call: CallArgs,
 }
 
@@ -164,6 +166,8 @@ pub(crate) enum StandbyCommand {
         /// is lost or read-only, promote it with the data that it has.
         #[arg(long)]
         accept_data_loss: bool,
+        #[command(flatten)]
+        only: super::IfIdArg,
         #[command(flatten)]
         call: CallArgs,
     },

@@ -23,6 +23,8 @@ pub(crate) enum ScheduleCommand<T: Args> {
         #[command(flatten)]
         options: T,
         #[command(flatten)]
+        only: super::IfIdArg,
+        #[command(flatten)]
         call: CallArgs,
     },
     /// List schedules.
@@ -106,6 +108,8 @@ pub(crate) enum DrillCommand {
         /// Return as soon as the drill is requested.
         #[arg(long)]
         no_wait: bool,
+        #[command(flatten)]
+        only: super::IfIdArg,
         #[command(flatten)]
         call: CallArgs,
     },

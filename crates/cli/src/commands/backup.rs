@@ -71,9 +71,16 @@ pub(crate) async fn run(command: &BackupCommand) -> Result<ExitCode, Failure> {
             let (client, target) = connect(&call.api, from.from.as_deref()).await?;
             return scope.verify(&client, &target, call.output).await;
         }
-        BackupCommand::Delete { backups, from, api } => {
+        BackupCommand::Delete { backups, if_running, from, api } => {
             let (client, target) = connect(api, from.from.as_deref()).await?;
             for backup in backups {
+                if *if_running {
+                    let found = client.backup(&target, &backup.to_string()).await;
+                    let Some(found) = unless_gone(found, &[Reason::NoBackup])? else { continue };
+                    if found.complete {
+                        return Err(format!("backup {backup} is complete, so it was kept").into());
+                    }
+                }
                 let deleted = client.delete_backup(&target, &backup.to_string()).await;
                 unless_gone(deleted, &[Reason::NoBackup])?;
             }
@@ -192,7 +199,7 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         fork: args.fork,
     };
     let asked_ms = summary::now_ms();
-    let mut backups = client.create_backup(&target, &create).await?;
+    let mut backups = client.expecting(args.only.expect()).create_backup(&target, &create).await?;
     let is_old = |it: &&BackupStatus| it.completed_ms.is_some_and(|ms| ms < asked_ms);
     for old in backups.iter().filter(is_old) {
         let (name, taken) = (tables::full_name(old), time::show(old.taken_ms));
@@ -201,7 +208,8 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
     // Wait again until every backup is complete, because a stale node may not list its transfer
     // yet.
     while !args.no_wait && backups.iter().any(|it| !it.complete) {
-        let names: Vec<_> = backups.iter().map(tables::full_name).collect();
+        let running = backups.iter().filter(|it| !it.complete);
+        let names: Vec<_> = running.map(|it| format!("{}@{}", it.volume_id, it.name)).collect();
         let is_ours = |it: &Transfer| {
             let is = |backup: &BackupStatus| {
                 it.volume == backup.volume && it.backup.as_ref() == Some(&backup.name)
@@ -211,7 +219,7 @@ async fn create(args: &BackupCreateArgs) -> Result<(), Failure> {
         let advice = format!(
             "the backup continues in the background, and is retried after errors; see `holdfast \
              backup status`, or cancel it with `{}`",
-            advice::delete_backups(&names, &target)
+            advice::cancel_backups(&names, &target)
         );
         wait::until_done(&args.call.api, &mut client, "backup", is_ours, &advice).await?;
         for backup in &mut backups {

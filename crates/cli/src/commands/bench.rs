@@ -107,19 +107,28 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
         }
     };
     created.notice.iter().for_each(|notice| remark(notice));
-    let own = client.expecting(Expect { if_id: Some(created.volume.id), ..Expect::default() });
+    let (id, mut attachment) = (created.volume.id, None);
+    let own = client.expecting(Expect { if_id: Some(id.clone()), ..Expect::default() });
     let measured: Result<Report, Failure> = async {
         let volume = own.attach_volume(name, &AttachVolume::default()).await?.volume;
+        attachment = volume.current_attachment();
         space::check_writes(&status, &volume)?;
         interrupts.run(measure(&client, &status, &volume, args.runtime)).await
     }
     .await;
-    let deleted = delete(&own, name).await.inspect_err(|failure| remark(&failure.to_string()));
+    let deleted = delete(&own, name, &id, attachment)
+        .await
+        .inspect_err(|failure| remark(&failure.to_string()));
     show(&measured?, args.call.output, text)?;
     Ok(deleted.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS))
 }
 
-async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
+async fn delete(
+    client: &Client,
+    name: &str,
+    id: &str,
+    attachment: Option<u64>,
+) -> Result<(), Failure> {
     // The deletion reports the cause if the volume stays attached.
     let _ = client.detach_volume(name).await;
     match client.delete_volume_for_good(name).await {
@@ -128,8 +137,8 @@ async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
         Err(error) => Err(format!(
             "the temporary volume may remain ({error}); run `{detach}` and \
              `{delete}`",
-            detach = advice::detach(&name),
-            delete = advice::delete(&name)
+            detach = advice::detach(&name, id, &attachment),
+            delete = advice::delete(&name, id)
         )
         .into()),
     }

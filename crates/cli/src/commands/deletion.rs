@@ -160,12 +160,13 @@ async fn delete(
     if let Some(id) = gone {
         nothing_to_do(&format!("there is no volume {name} with the id {id}"));
     } else if is_deleted && let Some(keep_s @ 1..) = keep_s {
-        let unique = name_in_trash(&client, name).await;
+        let trash = client.trash().await.unwrap_or_default();
+        let own = trash.iter().rfind(|it| it.name == name || it.id == name);
         remark(&format!(
             "volume {name} stays in the trash for {}, unless its space is needed; \
              `{undelete}` brings it back",
             duration(keep_s),
-            undelete = advice::undelete(&unique)
+            undelete = advice::undelete(own.map_or("ID", |it| it.id.as_str()))
         ));
         if let Some(protection) = protection.filter(|it| it.state != ProtectionState::Idle) {
             remark(&format!(
@@ -175,16 +176,6 @@ async fn delete(
         }
     }
     Ok(())
-}
-
-/// Selects the last deleted volume `name` in the trash: by its id, if the name is ambiguous.
-async fn name_in_trash(client: &Client, name: &str) -> String {
-    let mut namesakes = client.trash().await.unwrap_or_default();
-    namesakes.retain(|it| it.name == name);
-    match namesakes.as_slice() {
-        [_, .., last] => last.id.clone(),
-        _ => name.to_owned(),
-    }
 }
 
 /// Explains the answer of a node that does not know the trash's operations.

@@ -25,7 +25,10 @@ pub(crate) async fn run(command: &DeviceCommand) -> Result<ExitCode, Failure> {
     match command {
         DeviceCommand::Attach(args) if args.supervise => return supervise::run(args).await,
         DeviceCommand::Attach(args) => attach_and_show(args, Output::Table).await?,
-        DeviceCommand::Detach { name, force, keep_attached, token } => {
+        DeviceCommand::Detach { name, force, keep_attached, only, token } => {
+            if let Some(device) = find(name.as_str()) {
+                only.check(name.as_str(), &device.record.order.volume_id)?;
+            }
             let Some(gone) = detach(name.as_str(), *force)? else {
                 remark(&format!("volume {name} has no device on this machine"));
                 return Ok(ExitCode::SUCCESS);
@@ -121,6 +124,9 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     let client = args.api.client().await.map_err(AttachFailure::Retry)?;
     let status = client.status().await?;
     DeviceSpec::check_listener(client.target(), &status).await?;
+    if let Some(volume) = status.volumes.iter().find(|volume| volume.name == name) {
+        args.only.check(name, &volume.id).map_err(AttachFailure::Fatal)?;
+    }
     let is_snapshot = matches!(args.name, DataSource::Snapshot(_));
     let read_only = args.read_only || is_snapshot;
     let volume = if status.is_restricted() {
@@ -128,7 +134,12 @@ async fn try_attach(args: &DeviceAttachArgs) -> Result<ListedDevice, AttachFailu
     } else if is_snapshot {
         // A snapshot is read-only, so any number of machines may use its export.
         let attach = AttachVolume { node: None, read_only };
-        client.attach_snapshot(name, &attach).await.map(|it| it.volume).map_err(Into::into)
+        client
+            .expecting(args.only.expect())
+            .attach_snapshot(name, &attach)
+            .await
+            .map(|it| it.volume)
+            .map_err(Into::into)
     } else {
         claim_volume(&client, &status, args).await
     };
@@ -219,7 +230,7 @@ async fn claim_volume(
                 let why = format!(
                     "volume {name} has a device on this machine in the other mode; run \
                      `{detach_device}` first",
-                    detach_device = advice::detach_device(&name)
+                    detach_device = advice::detach_device(&name, &volume.id)
                 );
                 return Err(AttachFailure::Fatal(why.into()));
             }
@@ -296,12 +307,13 @@ async fn release_attachment(device: &ListedDevice, token: &TokenArg) -> Result<(
         Ok::<_, Failure>(())
     };
     freeing.await.map_err(|error| {
-        let why = "the device is gone, but its volume is still attached";
+        let why = "the device is gone, but its attachment may remain";
+        let (id, own) = (&order.volume_id, &Some(order.source.attachment));
         let detach = match &order.reader {
-            Some(node) => advice::detach_from(&name, node),
-            None => advice::detach(&name),
+            Some(node) => advice::detach_from(&name, node, id, own),
+            None => advice::detach(&name, id, own),
         };
-        format!("{why}: {error}; `{detach}` detaches it").into()
+        format!("{why}: {error}; `{detach}` ends it, and leaves any later one").into()
     })
 }
 
@@ -328,7 +340,7 @@ fn state(device: &ListedDevice) -> String {
             let name = &device.record.order.source.volume;
             format!(
                 "dead: its process was killed; `{attach_device}` recovers it",
-                attach_device = advice::attach_device(&name)
+                attach_device = advice::attach_device(&name, &device.record.order.volume_id)
             )
         }
         LinkState::Connected => "connected".to_owned(),

@@ -24,18 +24,18 @@ const NAMED_MAX: usize = 5;
 /// The last step of a disk's drain.
 const DELETING: &str = "deleting the old replicas";
 
-/// What is drained: a node by its name, or a disk by its id.
+/// What is drained: a node by its name and id, or a disk by its id.
 #[derive(Clone, Copy)]
 pub(super) enum DrainTarget<'a> {
-    Node(&'a str),
+    Node(&'a str, &'a str),
     Disk(&'a str),
 }
 
 /// Reports what is left whenever that changes, and returns when nothing is.
 pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(), Failure> {
     let (name, remove, cancel) = match target {
-        DrainTarget::Node(node) => {
-            (node.to_owned(), advice::remove_node(node), advice::uncordon(node))
+        DrainTarget::Node(node, id) => {
+            (node.to_owned(), advice::remove_node(id), advice::uncordon(id))
         }
         DrainTarget::Disk(id) => {
             (format!("disk {id}"), advice::remove_disk(id), advice::undrain_disk(id))
@@ -53,7 +53,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
         let volumes = [status.volumes, status.internal_volumes].concat();
         let mut left = data_left(client, &volumes, target).await?;
         let has_data = !left.is_empty();
-        if let (DrainTarget::Node(node), false) = (target, has_data) {
+        if let (DrainTarget::Node(node, _), false) = (target, has_data) {
             left.extend(clients_left(client, &volumes, node).await?);
         }
         if left.is_empty() {
@@ -107,7 +107,7 @@ async fn is_draining(client: &Client, target: DrainTarget<'_>) -> Result<bool, F
 /// Why the drain is blocked, once everything that can move has moved.
 async fn obstacle(client: &Client, target: DrainTarget<'_>) -> Result<Option<String>, Failure> {
     let plan = match target {
-        DrainTarget::Node(node) => client.preview_drain(node).await?,
+        DrainTarget::Node(node, _) => client.preview_drain(node).await?,
         DrainTarget::Disk(disk) => client.preview_disk_drain(disk).await?,
     };
     let stuck = plan.stuck.first().filter(|_| plan.moves.is_empty());
@@ -121,7 +121,7 @@ async fn data_left(
     target: DrainTarget<'_>,
 ) -> Result<Vec<String>, Failure> {
     let is_here = |replica: &ReplicaStatus| match target {
-        DrainTarget::Node(node) => replica.node == node,
+        DrainTarget::Node(node, _) => replica.node == node,
         DrainTarget::Disk(disk) => replica.disk == disk,
     };
     let held = volumes.iter().filter(|volume| volume.replicas.iter().any(is_here));
@@ -141,7 +141,7 @@ async fn data_left(
         }));
     }
     match target {
-        DrainTarget::Node(node) => {
+        DrainTarget::Node(node, _) => {
             let serves =
                 |volume: &&VolumeStatus| volume.attached.as_ref().is_some_and(|at| at.node == node);
             left.extend(listed(

@@ -19,6 +19,8 @@ pub(crate) enum LabelCommand {
         #[arg(value_name = "LABEL", required = true, value_parser = label::change)]
         changes: Vec<label::Change>,
         #[command(flatten)]
+        only: crate::args::IfIdArg,
+        #[command(flatten)]
         api: ApiArgs,
     },
     /// Confirm that volumes have the right schedules and protection after `cluster recover`.
@@ -46,7 +48,7 @@ pub(super) fn remark_doubtful(key: &str, value: &str) {
 
 pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
     match command {
-        LabelCommand::Label { name, changes, api } => {
+        LabelCommand::Label { name, changes, only, api } => {
             for label::Change { clean: (key, value), .. } in changes {
                 remark_doubtful(key, value.as_deref().unwrap_or_default());
             }
@@ -57,7 +59,7 @@ pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
                 false => Vec::new(),
             };
             let change = ChangeLabels { labels: label::resolve(changes, &held, &selectors) };
-            client.label_volume(name.as_str(), &change).await?;
+            client.expecting(only.expect()).label_volume(name.as_str(), &change).await?;
         }
         LabelCommand::ConfirmSettings { names, all, api } => {
             let client = api.client().await?;

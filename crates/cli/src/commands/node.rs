@@ -104,6 +104,9 @@ pub(crate) enum NodeCommand {
         /// detach its volumes.
         #[arg(long)]
         force: bool,
+        /// Refuse to remove a node that is running.
+        #[arg(long)]
+        if_down: bool,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -146,7 +149,7 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
             let drains =
                 client.set_scheduling_state(node, &SetDuty { duty: NodeDuty::Draining }).await?;
             if !no_wait {
-                drain::wait(&client, DrainTarget::Node(&drains.name)).await?;
+                drain::wait(&client, DrainTarget::Node(&drains.name, &drains.id)).await?;
             }
         }
         NodeCommand::Tag { node, tags, api } => {
@@ -162,8 +165,12 @@ pub(crate) async fn run(command: &NodeCommand) -> Result<ExitCode, Failure> {
                 report_missing_tags(&format!("node {node}"), &before.tags, &change);
             }
         }
-        NodeCommand::Remove { node, force, api } => {
-            let removed = api.client().await?.remove_node(node, *force).await;
+        NodeCommand::Remove { node, force, if_down, api } => {
+            let client = api.client().await?;
+            if *if_down && let Some(it) = find(&client, node).await?.filter(|it| it.online) {
+                return Err(format!("node {} is running, so it was not removed", it.name).into());
+            }
+            let removed = client.remove_node(node, *force).await;
             if unless_gone(removed, &[Reason::NoNode])?.is_some() {
                 remark(&format!("removed node {node} from the cluster"));
             }

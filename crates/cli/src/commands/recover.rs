@@ -2,7 +2,7 @@
 
 use super::show;
 use crate::{commands::volume::RecoverArgs, failure::Failure, table::Table};
-use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica};
+use holdfast_api::types::{Changed, RecoverVolume, Recovery, RemainingReplica, VolumeStatus};
 use holdfast_types::advice;
 use std::fmt::Write;
 
@@ -19,13 +19,15 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<Option<Changed>, Failure> 
             Ok(Some(client.expecting(args.expect.expect()).recover_volume(name, &recover).await?))
         }
         _ => {
-            show(&client.recovery(name).await?, args.call.output, table)?;
+            // The volume is read first, so a change between the two requests invalidates the advice.
+            let volume = client.volume(name).await?;
+            show(&client.recovery(name).await?, args.call.output, |it| table(it, &volume))?;
             Ok(None)
         }
     }
 }
 
-fn table(recovery: &Recovery) -> String {
+fn table(recovery: &Recovery, volume: &VolumeStatus) -> String {
     let headings =
         ["REPLICA ON", "ROLE", "REACHABLE", "EPOCH", "LAST LSN", "COMMITTED", "LOG", "DISK", "ID"];
     let mut table = Table::new(&headings, &[3, 4, 5]);
@@ -67,7 +69,7 @@ fn table(recovery: &Recovery) -> String {
             "\nNothing was changed. If the missing replicas return, no data is lost.\nIf they are permanently lost, recover from the \
              most up-to-date replica.\nAll other replicas are then discarded, even if they return:\n\n  \
              {}",
-            command(recovery, best)
+            command(recovery, volume, best)
         );
     }
     if recovery.replicas.iter().any(|replica| replica.diverged) {
@@ -80,7 +82,7 @@ fn table(recovery: &Recovery) -> String {
             if let Some(best) =
                 side.max_by_key(|it| (diverged || !it.unlisted, it.last_epoch, it.last_lsn))
             {
-                let command = command(recovery, best);
+                let command = command(recovery, volume, best);
                 let limit = match best.mixed_stripes.is_empty() {
                     true => "",
                     false => " on only some stripes, which can corrupt a file system",
@@ -94,12 +96,13 @@ fn table(recovery: &Recovery) -> String {
 }
 
 /// The command that recovers the volume from `replica`.
-fn command(recovery: &Recovery, replica: &RemainingReplica) -> String {
+fn command(recovery: &Recovery, volume: &VolumeStatus, replica: &RemainingReplica) -> String {
     let on_node = recovery.replicas.iter().filter(|other| other.node == replica.node);
     let from = if on_node.count() == 1 { &replica.node } else { &replica.id };
+    let (id, seen) = (&volume.id, &volume.current_attachment());
     match replica.mixed_stripes.is_empty() {
-        true => advice::recover_from(&recovery.volume, from),
-        false => advice::recover_mixed(&recovery.volume, from, &replica.mixed_stripes),
+        true => advice::recover_from(&recovery.volume, from, id, seen),
+        false => advice::recover_mixed(&recovery.volume, from, &replica.mixed_stripes, id, seen),
     }
 }
 
@@ -142,6 +145,7 @@ mod tests {
 
     #[test]
     fn the_command_is_named_only_when_it_is_needed() {
+        let volume = VolumeStatus { id: "1".to_owned(), ..VolumeStatus::default() };
         let mut recovery = Recovery {
             volume: "db".to_owned(),
             needed: true,
@@ -149,16 +153,18 @@ mod tests {
             best: Some("id-b".to_owned()),
             replicas: vec![replica("a", Some("away"), None), replica("b", None, Some("unknown"))],
         };
-        let text = table(&recovery);
+        let text = table(&recovery, &volume);
         assert!(
-            text.ends_with("holdfast volume recover db --accept-data-loss --from b\n"),
+            text.ends_with(
+                "holdfast volume recover db --accept-data-loss --from b --if-id 1 --if-free\n"
+            ),
             "{text}"
         );
         assert!(text.contains("a: state unknown: away"), "{text}");
         assert!(text.contains("b: data lost by recovering from this replica: unknown"), "{text}");
         recovery.needed = false;
         recovery.replicas[1].loss = None;
-        let text = table(&recovery);
+        let text = table(&recovery, &volume);
         assert!(!text.contains("accept-data-loss") && text.contains("b: available"), "{text}");
     }
 }

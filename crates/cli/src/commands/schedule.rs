@@ -27,7 +27,7 @@ pub(super) async fn run<T: clap::Args>(
     split: fn(&T) -> (Option<&str>, KeepArgs),
 ) -> Result<(), Failure> {
     match command {
-        ScheduleCommand::Set { scope, name, when, options, call } => {
+        ScheduleCommand::Set { scope, name, when, options, only, call } => {
             let (interval_s, cron) = times(name, when)?;
             let (target, KeepArgs { keep, keep_daily, keep_weekly, keep_monthly }) = split(options);
             let (client, target) = match action {
@@ -51,7 +51,7 @@ pub(super) async fn run<T: clap::Args>(
                 keep_weekly,
                 keep_monthly,
             };
-            let saved = set(&client, action, put).await?;
+            let saved = set(&client.expecting(only.expect()), action, put).await?;
             if let Some(notice) = &saved.notice {
                 remark(notice);
             }

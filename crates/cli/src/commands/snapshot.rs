@@ -176,6 +176,7 @@ async fn attach(args: &SnapshotAttachArgs) -> Result<(), Failure> {
     let is_first = holdfast_device::find(name).is_none()
         && client.snapshot(name, SnapshotDetail::default()).await?.attached.is_none();
     let device = DeviceAttachArgs {
+        only: crate::args::IfIdArg::default(),
         name: DataSource::Snapshot(args.snapshot.clone()),
         mount: args.mount.clone(),
         certificates: args.certificates.clone(),

@@ -69,9 +69,13 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
         VolumeCommand::Protection { name, call } => {
             backup::protection(name.as_str(), &call.api, call.output).await?;
         }
-        VolumeCommand::Resolve { name, ended, api, .. } => {
+        VolumeCommand::Resolve { name, ended, only, api, .. } => {
             let resolve = holdfast_api::types::ResolveVolume { ended: *ended };
-            api.client().await?.resolve_volume(name.as_str(), &resolve).await?;
+            api.client()
+                .await?
+                .expecting(only.expect())
+                .resolve_volume(name.as_str(), &resolve)
+                .await?;
         }
         VolumeCommand::Labels(command) => super::labels::run(command).await?,
         VolumeCommand::Unprotect { name, api } => backup::unprotect(name.as_str(), api).await?,
@@ -109,8 +113,12 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             changed(super::delays::explained(&args.call.api, resized).await?, args.call.output)?;
         }
         VolumeCommand::Replicas { name, replicas, min_replicas, expect, call } => {
-            let set = SetReplicas { replicas: *replicas, min_replicas: *min_replicas };
             let client = call.client().await?.expecting(expect.expect());
+            let replicas = match replicas {
+                Some(count) => *count,
+                None => client.volume(name.as_str()).await?.replicas_wanted,
+            };
+            let set = SetReplicas { replicas, min_replicas: *min_replicas };
             changed(client.set_replicas(name.as_str(), &set).await?, call.output)?;
         }
         VolumeCommand::Place(args) => {

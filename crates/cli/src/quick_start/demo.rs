@@ -184,7 +184,7 @@ fn announce(args: &QuickStartArgs, ports: Ports, volume: &VolumeStatus, created:
         tracing::warn!(
             "{} is attached on {node}, which is not a quick start node; run `{}` to serve it here",
             volume.name,
-            advice::attach(&volume.name, "node1")
+            advice::attach(&volume.name, "node1", &volume.id, &volume.current_attachment())
         );
         return;
     };

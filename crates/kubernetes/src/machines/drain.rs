@@ -92,7 +92,11 @@ mod tests {
     #[test]
     fn a_volume_in_the_trash_is_named_with_its_remedy() {
         let state = VolumeState::InTrash("db".to_owned());
-        let storage = storage("abc", "", [VolumeStatus { state, ..volume("id", "b", 1, 1) }]);
+        let storage = storage(
+            "abc",
+            "",
+            [VolumeStatus { state, id: "id".to_owned(), ..volume("id", "b", 1, 1) }],
+        );
         let found = obstacle(&storage, &BTreeSet::new(), "b").unwrap().to_string();
         assert!(found.contains("db (in the trash; `kubectl holdfast volume purge id`"), "{found}");
     }

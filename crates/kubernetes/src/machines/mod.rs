@@ -115,7 +115,7 @@ fn is_too_new(error: &ClientError) -> bool {
 fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<String> {
     let name = |volume: &VolumeStatus| match (&volume.state, claims::of(volume)) {
         (VolumeState::InTrash(name), _) => {
-            format!("{name} (in the trash; `kubectl {}` deletes it)", advice::purge(&volume.name))
+            format!("{name} (in the trash; `kubectl {}` deletes it)", advice::purge(&volume.id))
         }
         (_, Some((namespace, claim))) => format!("{} ({namespace}/{claim})", volume.name),
         (_, None) => volume.name.clone(),

@@ -30,6 +30,21 @@ impl Precondition {
     }
 }
 
+impl Volume {
+    /// The id that the API reports and that `if_id` names. A snapshot view uses its snapshot's id,
+    /// which is stable across views.
+    #[must_use]
+    pub fn shown_id(&self) -> String {
+        self.view_origin().map_or_else(|| self.id.to_string(), |it| it.snapshot.to_string())
+    }
+
+    /// The number that `if_attachment` names, or `None` if the volume is detached.
+    #[must_use]
+    pub fn current_attachment(&self) -> Option<u64> {
+        self.attached.map(|_| self.attachment_generation.map_or(0, |it| it.number.get()))
+    }
+}
+
 impl Catalogue {
     /// The node that a volume was attached to. Its engine may have moved since.
     #[must_use]

@@ -36,9 +36,14 @@ fn rejection(cluster: &Cluster, rejected: Rejected) -> ErrorBody {
         Rejected::Attached(node) => return attached(&name_of(cluster, *node)),
         Rejected::HoldsAttachment(volume) => {
             // Attaching a snapshot elsewhere would only add a reader.
-            let remedy = match volume.is_snapshot_view() {
-                true => format!("run `{}` first", advice::detach(volume)),
-                false => "attach it elsewhere, or detach it, first".to_owned(),
+            let catalogue = cluster.catalogue();
+            let view = catalogue.find_volume(volume.as_str()).filter(|_| volume.is_snapshot_view());
+            let remedy = match view {
+                Some(it) => format!(
+                    "run `{}` first",
+                    advice::detach(volume, &it.shown_id(), &it.current_attachment())
+                ),
+                None => "attach it elsewhere, or detach it, first".to_owned(),
             };
             return ErrorBody::new(
                 ErrorCode::Conflict,

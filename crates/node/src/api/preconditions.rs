@@ -40,19 +40,13 @@ pub(super) fn check(cluster: &Cluster, volume: &Volume, expect: &Expect) -> Resu
 
 pub(super) fn check_id(volume: &Volume, expect: &Expect) -> Result<(), ErrorBody> {
     match &expect.if_id {
-        Some(id) if shown_id(volume) != *id => {
+        Some(id) if volume.shown_id() != *id => {
             let message = format!("there is no volume {} with the id {id}", volume.name);
             let remedy = "the name now belongs to a different volume; see `holdfast volume show`";
             Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoVolume))
         }
         _ => Ok(()),
     }
-}
-
-/// The id that the API reports. A snapshot view uses its snapshot's id, which is stable across
-/// views.
-pub(super) fn shown_id(volume: &Volume) -> String {
-    volume.view_origin().map_or_else(|| volume.id.to_string(), |origin| origin.snapshot.to_string())
 }
 
 fn expected(cluster: &Cluster, expect: &Expect) -> Result<Precondition, ErrorBody> {

@@ -73,7 +73,8 @@ pub(super) async fn attach(
     Ok(ReadOnlyOutcome::Served(Some(format!(
         "volume {name} stays attached to {holder}, and {node} serves it read-only{at}; \
          `{detach_from}` ends that without disconnecting the other clients",
-        detach_from = advice::detach_from(&name, &node)
+        detach_from =
+            advice::detach_from(&name, &node, &volume.shown_id(), &volume.current_attachment())
     ))))
 }
 
@@ -137,7 +138,8 @@ pub(super) async fn end(cluster: &Cluster, volume: &Volume, node: NodeId) -> Res
                 "the engine of {name} cannot return to the node that the volume was attached to, \
                  because that node was removed"
             );
-            let remedy = format!("run `{}`, which disconnects all clients", advice::detach(name));
+            let detach = advice::detach(name, &volume.shown_id(), &volume.current_attachment());
+            let remedy = format!("run `{detach}`, which disconnects all clients");
             return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InUse));
         }
         let home = MoveVolume { node: holder.to_string() };

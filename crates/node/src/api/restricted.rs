@@ -2,7 +2,6 @@
 
 use super::{
     errors, labels,
-    preconditions::shown_id,
     view::{ClusterView, stale_reason},
 };
 use crate::{
@@ -112,7 +111,7 @@ pub(crate) async fn answer(
             if attachment != catalogue.attachment_no(volume.id).get() {
                 return Err(ErrorBody::new(ErrorCode::Conflict, "the attachment has changed", ""));
             }
-            let (id, name) = (shown_id(volume), volume.name.as_str());
+            let (id, name) = (volume.shown_id(), volume.name.as_str());
             let change = ChangeLabels::journal_replayed(&id, attachment);
             let expect =
                 Expect { if_id: Some(id), if_attachment: Some(attachment), ..Expect::default() };

@@ -176,7 +176,7 @@ async fn undelete(
     if catalogue.by_name(&name).is_some() {
         let remedy = format!(
             "choose another name ({undelete_as})",
-            undelete_as = advice::undelete_as(&text)
+            undelete_as = advice::undelete_as(&volume.id)
         );
         return Err(ErrorBody::new(
             ErrorCode::Conflict,

@@ -12,7 +12,7 @@ mod stripes;
 mod suspects;
 mod trash;
 
-use super::{preconditions::shown_id, snapshots};
+use super::snapshots;
 use crate::{
     cluster::{QUORUM_SILENT_MS_MAX, SILENT_MS},
     diagnostics::diagnosis::{Conditions, Evidence},
@@ -299,7 +299,7 @@ impl ClusterView {
             },
             conditions: self.conditions.of_volume(volume.id).cloned().collect(),
             name: volume.shown_name(),
-            id: shown_id(volume),
+            id: volume.shown_id(),
             size_bytes: volume.size_bytes,
             logical_block_bytes: volume.logical_block_bytes,
             stripes: volume.id.is_striped().then(|| volume.id.stripe_count()),

@@ -399,7 +399,7 @@ impl Exports for Admission {
             let me = &self.control.cluster.me.name;
             return format!(
                 "volume {name} is attached to no node; run `{attach}` to serve it here",
-                attach = advice::attach(&name, &me)
+                attach = advice::attach(&name, &me, &volume.shown_id(), &None)
             );
         };
         if self.needs_number(volume) {
@@ -407,7 +407,7 @@ impl Exports for Admission {
             return format!(
                 "this node is only an NVMe path of volume {name}; request the export \
                  {name}@{number}, or run `{relay}`",
-                relay = advice::relay(&name, &me)
+                relay = advice::relay(&name, &me, &volume.shown_id(), &volume.current_attachment())
             );
         }
         let node = name_of(&self.control.cluster, attached.node);

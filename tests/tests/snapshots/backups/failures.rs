@@ -134,7 +134,7 @@ fn a_refusing_store_is_reported_and_the_backup_continues_afterwards() {
     store.set(|faults| faults.full = true);
     let error = rig.fails("backup create demo --name one");
     has(&error, &["s3://bucket/holdfast/volumes/", "the store is full", "add space"]);
-    has(&error, &["in the background", "holdfast backup delete demo@one"]);
+    has(&error, &["in the background", "@one --from vault --if-running`"]);
     rig.until("volume show demo", |volume| volume["backups"]["errors"]["vault"].is_string());
     assert_eq!(rig.metric("holdfast_backup_failing"), 1.0);
     has(&rig.run("status"), &["NOT HEALTHY: volumes whose backups fail: demo", "FAILING"]);

@@ -22,9 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(command: &DrillCommand) -> Result<(), Failure> {
     match command {
-        DrillCommand::Run { volume, from, no_wait, call } => {
+        DrillCommand::Run { volume, from, no_wait, only, call } => {
             let (client, target) = connect(&call.api, from.from.as_deref()).await?;
-            let started = client.start_drill(volume.as_str(), &target).await?;
+            let started =
+                client.expecting(only.expect()).start_drill(volume.as_str(), &target).await?;
             let status = if *no_wait { started } else { succeeded(&client, &started).await? };
             show(&status, call.output, |it| table(slice::from_ref(it)))
         }

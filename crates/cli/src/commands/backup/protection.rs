@@ -14,7 +14,8 @@ use std::process::ExitCode;
 pub(crate) async fn protect(args: &ProtectArgs) -> Result<(), Failure> {
     let (client, target) = connect(&args.call.api, args.to.to.as_deref()).await?;
     let protect = ProtectVolume { target, keep_s: args.keep.as_secs() };
-    let status = client.protect_volume(args.name.as_str(), &protect).await?;
+    let status =
+        client.expecting(args.only.expect()).protect_volume(args.name.as_str(), &protect).await?;
     show(&status, args.call.output, tables::protection)
 }
 
@@ -46,9 +47,14 @@ pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failur
             found.retain(|it| it.kind == TransferKind::Standby);
             show(&found, call.output, |found| tables::transfers(found))?;
         }
-        StandbyCommand::Promote { volume, dry_run, accept_data_loss, call } => {
+        StandbyCommand::Promote { volume, dry_run, accept_data_loss, only, call } => {
             let promote = PromoteStandby { dry_run: *dry_run, accept_data_loss: *accept_data_loss };
-            let done = call.client().await?.promote_standby(volume.as_str(), &promote).await?;
+            let done = call
+                .client()
+                .await?
+                .expecting(only.expect())
+                .promote_standby(volume.as_str(), &promote)
+                .await?;
             show(&done, call.output, |it| match it.promoted {
                 true => format!("volume {volume} is promoted: {}\n", it.summary),
                 false => format!("volume {volume} is still a standby: {}\n", it.summary),

@@ -69,6 +69,8 @@ pub(crate) enum VolumeCommand {
         #[arg(long, conflicts_with = "ended")]
         resume: bool,
         #[command(flatten)]
+        only: crate::args::IfIdArg,
+        #[command(flatten)]
         api: ApiArgs,
     },
     #[command(flatten)]
@@ -109,9 +111,9 @@ pub(crate) enum VolumeCommand {
     Replicas {
         /// Name of the volume that gains or loses replicas.
         name: VolumeName,
-        /// Number of replicas, each on a different node.
-        #[arg(value_name = "N", value_parser = typed::count::<u8>(1..=7))]
-        replicas: u8,
+        /// Number of replicas, each on a different node [default with --min-replicas: unchanged]
+        #[arg(value_name = "N", required_unless_present = "min_replicas", value_parser = typed::count::<u8>(1..=7))]
+        replicas: Option<u8>,
         /// Number of replicas that must store a write before it is acknowledged [default:
         /// unchanged, or the default for the new count if it was never set]
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]

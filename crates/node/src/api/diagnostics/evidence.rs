@@ -152,7 +152,10 @@ fn add_load(evidence: &mut Evidence, catalogue: &Catalogue, node: NodeId, sample
         })
     }));
     evidence.neighbours.extend(sample.volumes.iter().filter_map(|volume| {
+        let record = catalogue.volume(volume.volume.volume())?;
         Some(Neighbour {
+            shown_id: record.shown_id(),
+            attachment: record.current_attachment(),
             volume: volume.volume.volume(),
             name: name(volume.volume.volume())?,
             engine: node,

@@ -19,8 +19,7 @@ impl ClusterView {
             };
             if self.catalogue.has_ambiguous_minimum(volume) {
                 let copies = self.catalogue.minimum_in_force(volume.lowest_stripe());
-                let (minimum, replicas) = (volume.min_replicas(), volume.replicas);
-                add(UpgradeChange::Minimum { copies, minimum, replicas });
+                add(UpgradeChange::Minimum { copies, minimum: volume.min_replicas() });
             }
             if has_nvme && volume.attachment_generation.is_some() && volume.nvme_ids_from.is_none()
             {

@@ -162,6 +162,8 @@ impl ClusterView {
         StripeEvidence {
             id: stripe.id,
             name: stripe.volume.shown_name(),
+            shown_id: stripe.volume.shown_id(),
+            attachment: stripe.volume.current_attachment(),
             engine: stripe.volume.attached.map(|attached| attached.node),
             relays: stripe.volume.relays.iter().copied().collect(),
             is_shown: !stripe.volume.is_internal() && !stripe.volume.is_in_trash(),

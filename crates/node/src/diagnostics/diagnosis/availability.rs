@@ -58,7 +58,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
                      its network works. Its replicas catch up when it returns, and are otherwise \
                      rebuilt elsewhere after `--replace-after`. If it is permanently lost, then \
                      run `{remove_lost_node}`.",
-                    remove_lost_node = advice::remove_lost_node(&name)
+                    remove_lost_node = advice::remove_lost_node(&id)
                 ));
             report.add(draft);
         }

@@ -22,7 +22,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
             "Run `{back_up}` for a complete backup. Then put \
              the objects back and run `{verify_backups}`, or add \
              --accept-data-loss to give up what is damaged.",
-            back_up = advice::back_up(&name, &target),
+            back_up = advice::back_up(&name, &target, id),
             verify_backups = advice::verify_backups(&name, &target)
         )));
     }
@@ -34,7 +34,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
             true => FOLLOW_ERROR.to_owned(),
             false => format!(
                 "Do what the error says, then run `{back_up}`.",
-                back_up = advice::back_up(&name, &target)
+                back_up = advice::back_up(&name, &target, id)
             ),
         };
         add(draft.fact("error", error).remedy(remedy));
@@ -47,7 +47,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
         let draft = warning(Cause::Drill, "volumes whose restore drill failed", summary);
         add(draft.fact("error", error).remedy(format!(
             "Follow the error's advice, then run `{drill}`.",
-            drill = advice::drill(&name, &target)
+            drill = advice::drill(&name, &target, id)
         )));
     }
     transfers
@@ -68,7 +68,7 @@ fn inflow(evidence: &Evidence, volume: &BackupEvidence) -> Option<Draft> {
         (
             "standbys",
             format!("Volume {name} is a standby, so it cannot be attached."),
-            format!("To use it, run `{promote}`.", promote = advice::promote(&name)),
+            format!("To use it, run `{promote}`.", promote = advice::promote(&name, id)),
         )
     } else if backups.restoring {
         let origin = if *copies_snapshot { "source snapshot" } else { "backup target" };

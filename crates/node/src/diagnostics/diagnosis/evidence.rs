@@ -106,6 +106,9 @@ pub(crate) struct DiskEvidence {
 pub(crate) struct StripeEvidence {
     pub(crate) id: StripeId,
     pub(crate) name: String,
+    /// The volume's id and attachment number, as preconditions name them.
+    pub(crate) shown_id: String,
+    pub(crate) attachment: Option<u64>,
     /// The node that the volume is attached to.
     pub(crate) engine: Option<NodeId>,
     pub(crate) relays: Vec<NodeId>,
@@ -173,6 +176,9 @@ pub(crate) struct DrainEvidence {
 pub(crate) struct Neighbour {
     pub(crate) volume: VolumeId,
     pub(crate) name: String,
+    /// The volume's id and attachment number, as preconditions name them.
+    pub(crate) shown_id: String,
+    pub(crate) attachment: Option<u64>,
     pub(crate) engine: NodeId,
     /// The shard that runs the volume's engine.
     pub(crate) shard: u16,

@@ -206,8 +206,9 @@ pub(super) fn competition(report: &mut Report<'_>, volume: &StripeEvidence) {
                 .remedy(format!(
                     "Move one of the engines with `{move_engine}`, separate \
                  the replicas with placement tags, or limit it with `{qos}`.",
-                    move_engine = advice::move_engine(&other),
-                    qos = advice::qos(&other)
+                    move_engine =
+                        advice::move_engine(&other, &busiest.shown_id, &busiest.attachment),
+                    qos = advice::qos(&other, &busiest.shown_id)
                 ));
         report.add(draft);
     }

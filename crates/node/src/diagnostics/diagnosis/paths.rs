@@ -65,7 +65,7 @@ pub(super) fn links(report: &mut Report<'_>) {
         let remedy = match subject.filter(|it| it.engine == Some(node) && !waits.is_empty()) {
             Some(volume) => format!(
                 "{remedy} Until then, run `{}` to serve the volume from another node.",
-                advice::move_engine(&volume.name)
+                advice::move_engine(&volume.name, &volume.shown_id, &volume.attachment)
             ),
             None => remedy,
         };

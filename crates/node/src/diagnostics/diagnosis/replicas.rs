@@ -131,6 +131,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
         volume.engine.zip(volume.not_serving.as_ref()).filter(|_| !lacks_key)
     {
         let node = evidence.name(engine);
+        let attach = advice::attach(&name, "NODE", &volume.shown_id, &volume.attachment);
         let (summary, remedy) = match evidence.is_up(engine) {
             false if report.blames(Component::Node(engine), &[Cause::NetworkPartition]) => (
                 format!(
@@ -138,9 +139,8 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
                      so it is unknown whether the volume is being served."
                 ),
                 format!(
-                    "Repair the network of {node}. Run `{}` only if the clients on {node} hang, \
-                     because it disconnects them.",
-                    advice::attach(&name, "NODE")
+                    "Repair the network of {node}. Run `{attach}` only if the clients on {node} \
+                     hang, because it disconnects them."
                 ),
             ),
             false => (
@@ -148,7 +148,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
                     "Volume {name} is attached to {node}, which does not respond.{}",
                     blind_spots::caveat(evidence)
                 ),
-                format!("Bring {node} back, or run `{}`.", advice::attach(&name, "NODE")),
+                format!("Bring {node} back, or run `{attach}`."),
             ),
             true => (
                 format!("Volume {name} is attached to {node}, but is not being served."),
@@ -186,7 +186,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
 
 /// Reports a volume that has fewer replicas in sync than its minimum, or only one.
 fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
-    let StripeEvidence { name, replicas_wanted: wanted, min_replicas: minimum, .. } = volume;
+    let StripeEvidence { name, min_replicas: minimum, .. } = volume;
     let restore = "Bring back the other replicas, free space on their disks, or add a node for a \
                    new one.";
     let (cause, summary, remedy) = if volume.is_below_minimum() {
@@ -199,7 +199,7 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
             format!(
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
                  `{set_minimum}`.",
-                set_minimum = advice::set_minimum(&name, &wanted, &have)
+                set_minimum = advice::set_minimum(&name, &have, &volume.shown_id)
             ),
         )
     } else if volume.runs_on_one_copy() {
@@ -329,7 +329,7 @@ fn out_of_sync(report: &mut Report<'_>, volume: &StripeEvidence, replica: &Repli
             "Repair the disk or the network of {node}, or limit the writes (`{qos}`). Meanwhile \
              the replica is a learner where possible, and is replaced after \
              `--replace-after` if another node has space.",
-            qos = advice::qos(&name)
+            qos = advice::qos(&name, &volume.shown_id)
         ))
     } else {
         let (state, remedy) = obstacle(evidence, replica, &node);

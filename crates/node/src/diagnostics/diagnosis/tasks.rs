@@ -298,7 +298,7 @@ pub(super) fn drains(report: &mut Report<'_>) {
         let (component, name, cancel) = match *subject {
             Subject::Node(id) => {
                 let name = evidence.name(id);
-                (Component::Node(id), format!("node {name}"), advice::uncordon(&name))
+                (Component::Node(id), format!("node {name}"), advice::uncordon(&id))
             }
             Subject::Disk(id) => {
                 let name = evidence.disk_name(id);
@@ -346,7 +346,7 @@ pub(super) fn share(report: &mut Report<'_>, volume: &StripeEvidence) {
         .remedy(format!(
             "Read the server's log, and start a server on a working machine. If the volume is no \
              longer shared, run `{forget_share}`.",
-            forget_share = advice::forget_share(&name)
+            forget_share = advice::forget_share(&name, &volume.shown_id)
         ));
     report.add_for(volume, draft);
 }

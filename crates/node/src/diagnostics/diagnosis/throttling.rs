@@ -22,7 +22,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
     let (summary, remedy) = if limit >= disk_share {
         (
             format!("Volume {name} is throttled by its limits."),
-            format!("To allow more, raise the limits with `{qos}`.", qos = advice::qos(&name)),
+            format!(
+                "To allow more, raise the limits with `{qos}`.",
+                qos = advice::qos(&name, &volume.shown_id)
+            ),
         )
     } else if volume.replicas.iter().any(|replica| replica.is_rebuilding()) {
         (
@@ -36,7 +39,7 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &StripeEvidence) {
             format!(
                 "To give it a larger share, raise its weight with `{set_weight}`, or separate \
                  the volumes with placement tags.",
-                set_weight = advice::set_weight(&name)
+                set_weight = advice::set_weight(&name, &volume.shown_id)
             ),
         )
     };
@@ -85,7 +88,7 @@ pub(super) fn zones(report: &mut Report<'_>, volume: &StripeEvidence) {
             .remedy(format!(
                 "To read from all replicas, run `{}`. Clouds charge for the traffic between \
                  zones.",
-                advice::read_across_zones(name)
+                advice::read_across_zones(name, &volume.shown_id)
             ));
         report.add_for(volume, draft);
     }

@@ -17,7 +17,7 @@ pub(crate) struct ChangeEvidence {
 #[derive(Clone, Debug)]
 pub(crate) enum UpgradeChange {
     /// A write needs `copies` now, and `minimum` from feature level 7 on.
-    Minimum { copies: u8, minimum: u8, replicas: u8 },
+    Minimum { copies: u8, minimum: u8 },
     /// The namespace has the identifiers that release 0.6 derived from the volume alone.
     NvmeIdentifiers { awaits_level: bool },
     /// The `stored` expression would get another meaning if it were set again.
@@ -28,7 +28,7 @@ pub(super) fn changes(report: &mut Report<'_>) {
     let evidence = report.evidence;
     for ChangeEvidence { id, name, change } in &evidence.changes {
         let (category, summary, remedy) = match change {
-            UpgradeChange::Minimum { copies, minimum, replicas } if copies == minimum => {
+            UpgradeChange::Minimum { copies, minimum } if copies == minimum => {
                 let earlier = minimum / 2 + 1;
                 (
                     "minimums that are stricter than in release 0.6".to_owned(),
@@ -38,11 +38,11 @@ pub(super) fn changes(report: &mut Report<'_>) {
                     ),
                     format!(
                         "To write with {earlier}, run `{set_minimum}`.",
-                        set_minimum = advice::set_minimum(&name, &replicas, &earlier)
+                        set_minimum = advice::set_minimum(&name, &earlier, id)
                     ),
                 )
             }
-            UpgradeChange::Minimum { copies, minimum, replicas } => (
+            UpgradeChange::Minimum { copies, minimum } => (
                 "minimums that become stricter".to_owned(),
                 format!(
                     "From feature level 7 on, the minimum of volume {name} makes each write wait \
@@ -50,7 +50,7 @@ pub(super) fn changes(report: &mut Report<'_>) {
                 ),
                 format!(
                     "To keep writing with {copies}, run `{set_minimum}`.",
-                    set_minimum = advice::set_minimum(&name, &replicas, &copies)
+                    set_minimum = advice::set_minimum(&name, &copies, id)
                 ),
             ),
             UpgradeChange::NvmeIdentifiers { awaits_level } => (

@@ -77,7 +77,7 @@ impl Task<'_> {
                 return Err(Error::Volume(format!(
                     "after a recovery, the catalogue does not know whether this copy had ended; \
                      run `{}` if it had, and otherwise give --resume",
-                    advice::resolve_as_ended(&volume.name)
+                    advice::resolve_as_ended(&volume.name, &volume.id)
                 )));
             }
         }
