@@ -44,7 +44,7 @@ pub struct RestoredClaim {
     pub subject: String,
     /// Whether the volume was restored, or why it was not.
     pub outcome: Outcome,
-    /// Why the restored data may be older than its date, or that its reservation is lost.
+    /// Why the restored data may be older than its date, or which of its settings are lost.
     pub warning: Option<String>,
     /// The Namespace, the PersistentVolume and the claim, if the volume exists now.
     pub objects: Vec<serde_json::Value>,
@@ -95,8 +95,8 @@ impl Restore {
                 Ok(chosen) => (chosen, self.restore(client, chosen, &existing).await),
                 Err(doubt) => (&candidates[0], Err(doubt.into())),
             };
-            let (outcome, volume) =
-                restored.unwrap_or_else(|why| (Outcome::Failed(why.to_string()), None));
+            let (outcome, volume, missing) =
+                restored.unwrap_or_else(|why| (Outcome::Failed(why.to_string()), None, None));
             let objects = volume.iter().flat_map(|it| {
                 let pending = Some(stored.settings.min_replicas).filter(|least| {
                     *least > it.min_replicas && self.overrides.min_replicas.is_none()
@@ -117,7 +117,11 @@ impl Restore {
                 && volume.as_ref().is_some_and(|it| !it.placement.reserve);
             let thinned =
                 is_thinned.then(|| format!("the space of {subject} could not be reserved again"));
-            let warning = warning.into_iter().chain(thinned).reduce(|a, b| format!("{a}; {b}"));
+            let warning = warning
+                .into_iter()
+                .chain(thinned)
+                .chain(missing)
+                .reduce(|a, b| format!("{a}; {b}"));
             all.push(RestoredClaim { subject, outcome, warning, objects: objects.collect() });
         }
         Ok(all)
@@ -159,12 +163,13 @@ impl Restore {
         (claims.into_values().collect(), others)
     }
 
+    /// Returns the outcome, the volume, and a warning about the settings that it lacks.
     async fn restore(
         &self,
         client: &Client,
         Candidate { stored, record, state, .. }: &Candidate,
         existing: &[VolumeStatus],
-    ) -> Result<(Outcome, Option<VolumeStatus>), ClaimError> {
+    ) -> Result<(Outcome, Option<VolumeStatus>, Option<String>), ClaimError> {
         let name = &stored.settings.name;
         let claim = Some((&*record.namespace, &*record.claim));
         if let Some(other) = existing.iter().find(|it| it.name != *name && claims::of(it) == claim)
@@ -192,16 +197,16 @@ impl Restore {
             if own.as_ref().map(|it| (&*it.namespace, &*it.claim)) != claim {
                 return Err(ClaimError::NameTaken(name.clone()));
             }
-            return Ok((Outcome::Exists, Some(volume).filter(|_| !self.dry_run)));
+            return Ok((Outcome::Exists, Some(volume).filter(|_| !self.dry_run), None));
         }
         let (Some(state), Some(request)) = (state, request) else {
             return Err(ClaimError::NoState(name.clone()));
         };
         if self.dry_run {
-            return Ok((Outcome::Restored(state.time_ms), None));
+            return Ok((Outcome::Restored(state.time_ms), None, None));
         }
-        let restored = client.restore_volume(&self.target, &request).await;
-        Ok((Outcome::Restored(state.time_ms), Some(restored?.volume)))
+        let restored = client.restore_volume(&self.target, &request).await?;
+        Ok((Outcome::Restored(state.time_ms), Some(restored.volume), restored.missing_settings))
     }
 }
 

@@ -102,7 +102,7 @@ impl ApiService {
 
     async fn changed(&self, name: &str, notice: Option<String>) -> Result<Changed, ErrorBody> {
         let volume = ClusterView::volume(&self.context, name).await?;
-        Ok(Changed { volume, notice })
+        Ok(Changed { volume, notice, missing_settings: None })
     }
 }
 

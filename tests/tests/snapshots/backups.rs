@@ -1,6 +1,7 @@
 //! Backups, restores, continuous protection and standbys. Every `s3://` target has a loopback
 //! endpoint and its own access key.
 
+mod advice;
 mod aged_buckets;
 mod clocks;
 mod contents;

@@ -306,13 +306,13 @@ fn a_repeated_deletion_says_what_became_of_the_volume_in_the_trash() {
 }
 
 #[test]
-fn the_undelete_hint_has_an_id_if_the_name_is_ambiguous() {
+fn the_undelete_hint_has_an_id() {
     let rig = formed(nodes(1));
-    rig.run("volume create db --size 1MiB");
-    rig.try_run("volume delete db --trash 1h").exits(0, "volume undelete db`");
-    let second = rig.show("volume create db --size 1MiB");
-    let hint = format!("volume undelete {}`", second["id"].as_str().unwrap());
-    rig.try_run("volume delete db --trash 1h").exits(0, &hint);
+    for _ in 0..2 {
+        let volume = rig.show("volume create db --size 1MiB");
+        let hint = format!("volume undelete {}`", volume["id"].as_str().unwrap());
+        rig.try_run("volume delete db --trash 1h").exits(0, &hint);
+    }
 }
 
 #[test]

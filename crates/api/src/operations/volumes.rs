@@ -287,6 +287,10 @@ pub struct Changed {
     pub volume: VolumeStatus,
     /// A warning or hint for the caller of a successful request.
     pub notice: Option<String>,
+    /// The part of a restore's notice that names the schedules and the protection that the volume
+    /// has come back without.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_settings: Option<String>,
 }
 
 /// A change of a volume's labels. A volume has at most 16, with 4096 bytes of keys and values.

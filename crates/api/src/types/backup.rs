@@ -356,6 +356,10 @@ pub struct VolumeSettings {
     pub qos: Option<VolumeQos>,
     /// The retention of its continuous protection in this target, in seconds.
     pub protection_keep_s: Option<u64>,
+    /// The other targets of its backup schedules and its protection. Releases before 0.9 did not
+    /// store them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_targets: Vec<String>,
     /// The volume's labels, which include what Kubernetes needs to adopt the restored volume.
     pub labels: BTreeMap<String, String>,
     /// When the volume was last known to have this name and these labels. Releases before 0.8 did

@@ -50,7 +50,11 @@ impl Daemon {
             | Call::recover_volume(name, ..) => name,
             _ => return fake::default_answer(&call),
         };
-        Ok(json!(Changed { volume: volume(&name), notice: Some("so".to_owned()) }))
+        Ok(json!(Changed {
+            volume: volume(&name),
+            notice: Some("so".to_owned()),
+            missing_settings: None
+        }))
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) async fn run(args: RebindArgs, source: Source) -> Result<ExitCode, Fa
     let client = api.client().await?;
     let outcomes = match source {
         Source::Survivors => rebind.run(&client, &existing).await?,
-        Source::Trash => rebind.undelete(&client, &existing).await?,
+        Source::Trash => rebind.undelete(&client, &existing, remark).await?,
     };
     let is_empty = outcomes.iter().all(|(_, it)| matches!(it, Ok(Rebound::NoClaim)));
     let (mut lines, mut missing, mut code) = (Vec::new(), Vec::new(), ExitCode::SUCCESS);

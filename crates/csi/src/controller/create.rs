@@ -224,7 +224,7 @@ impl ControllerService {
             Some(handle) => self.restore(handle, create).await,
             None => self.create_on_any_release(&create).await,
         };
-        let Changed { volume, notice } = created.map_err(|error| of_api(&error))?;
+        let Changed { volume, notice, .. } = created.map_err(|error| of_api(&error))?;
         if let Some(notice) = notice {
             tracing::warn!(volume = volume.name, "{notice}");
         }

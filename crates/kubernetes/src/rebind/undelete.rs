@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 impl Rebind {
     /// Like [`Self::run`], for the volumes in the trash. A volume leaves the trash only if it can get
-    /// its claim back.
+    /// its claim back. `warn` gets the cluster's notices, such as those of lost schedules.
     ///
     /// # Errors
     /// The cluster's volumes cannot be listed.
@@ -17,6 +17,7 @@ impl Rebind {
         &self,
         client: &Client,
         existing: &ExistingObjects,
+        warn: fn(&str),
     ) -> Result<Vec<(String, Result<Rebound, RebindError>)>, ClientError> {
         let (volumes, trash) = (client.volumes().await?, client.trash().await?);
         let live =
@@ -31,6 +32,7 @@ impl Rebind {
             } else if leaves_trash && !self.dry_run {
                 let taken_out =
                     client.undelete_volume(&volume.id, &UndeleteVolume::default()).await;
+                taken_out.iter().filter_map(|it| it.notice.as_deref()).for_each(warn);
                 outcome = taken_out.map_err(RebindError::from).and(outcome);
             }
             let claim =

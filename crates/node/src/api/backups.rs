@@ -109,9 +109,14 @@ impl BackupApi for ApiService {
 
     fn restore_volume(&self, target: String, restore: RestoreVolume) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
-            let (name, notice) =
+            let (name, notice, former) =
                 restore::restore(&open(&self.context, &target).await?, restore).await?;
-            self.changed(&name, notice).await
+            // A standby gets its protection with its promotion, which reports what is missing then.
+            let catalogue = self.context.cluster.catalogue();
+            let volume = catalogue.find_volume(&name).filter(|it| !it.is_standby());
+            let missing_settings = volume.and_then(|it| former.missing(&catalogue, it));
+            let notice = super::volumes::both(notice, missing_settings.clone());
+            Ok(Changed { missing_settings, ..self.changed(&name, notice).await? })
         })
     }
 

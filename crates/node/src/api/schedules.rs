@@ -1,6 +1,7 @@
 //! Sets, lists and removes the schedules of snapshots, backups and drills. The leader runs them.
 
 mod drills;
+pub(super) mod missing;
 pub(super) mod released;
 pub(super) mod restored;
 

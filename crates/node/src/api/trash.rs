@@ -2,7 +2,9 @@
 
 pub(super) mod room;
 
-use super::{ApiService, errors, preconditions, snapshots::latest};
+use super::{
+    ApiService, errors, preconditions, schedules::missing::FormerSettings, snapshots::latest,
+};
 use crate::{
     clock::format_time,
     cluster::{Cluster, Scope},
@@ -189,33 +191,15 @@ async fn undelete(
     let thinned = super::provisioning::reclaim(cluster, &volume, &command).await?;
     cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
     let renamed = if name == volume.name { String::new() } else { format!(" as {name}") };
-    let notice = super::volumes::both(lost_targets(&catalogue, &volume), thinned);
+    let (former, now) =
+        (FormerSettings::default().with_trashed(Some(&volume)), cluster.catalogue());
+    let missing = now.volume(volume.id).and_then(|it| former.missing(&now, it));
+    let notice = super::volumes::both(missing, thinned);
     let lost = notice.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
     cluster
         .events
         .record(format!("volume {}: undeleted from the trash{renamed}{lost}", volume.name));
     Ok((name, notice))
-}
-
-/// Names the targets to which an undeleted volume can no longer make its backups.
-fn lost_targets(catalogue: &Catalogue, volume: &Volume) -> Option<String> {
-    let entry = volume.trash_entry()?;
-    let targets = entry
-        .schedules
-        .backups
-        .values()
-        .map(|it| &it.target)
-        .chain(entry.protection.iter().map(|it| &it.target));
-    let lost: BTreeSet<_> = targets
-        .filter(|it| catalogue.writable_target(it).is_err())
-        .map(ToString::to_string)
-        .collect();
-    let names = Vec::from_iter(lost).join(", ");
-    (!names.is_empty()).then(|| {
-        format!(
-            "its backups to {names} do not resume, because the target was removed or is read-only"
-        )
-    })
 }
 
 /// The one volume in the trash that has this id or name.

@@ -203,7 +203,15 @@ impl VolumeApi for ApiService {
     fn adopt_volume(&self, volume: String) -> ServiceFuture<'_, Changed> {
         Box::pin(async move {
             let name = orphans::adopt(&self.context, &volume).await?;
-            self.changed(&name, None).await
+            let is_bare = |it: &holdfast_meta::Volume| it.automatic_targets().is_empty();
+            let notice = self.context.cluster.catalogue().find_volume(&name).is_some_and(is_bare).then(|| {
+                format!(
+                    "replicas do not store schedules or protection, so volume {name} has come back \
+                     without any; if it had some, {}",
+                    super::schedules::missing::SET_AGAIN
+                )
+            });
+            self.changed(&name, notice).await
         })
     }
 
@@ -223,7 +231,7 @@ impl VolumeApi for ApiService {
                     ErrorBody::new(ErrorCode::Unavailable, cause.to_string(), "try again")
                 })?;
             }
-            Ok(Changed { volume: self.volume(name).await?, notice: None })
+            Ok(Changed { volume: self.volume(name).await?, notice: None, missing_settings: None })
         })
     }
 

@@ -37,7 +37,7 @@ fn schedules_protection_and_a_standby_pause_in_the_trash() {
     other.trash("demo", "1h");
     other.until("backup status", is_empty);
     other.run("backup target remove vault");
-    assert!(other.try_run("volume undelete demo").err.contains("vault do not resume"));
+    assert!(other.try_run("volume undelete demo").err.contains("add vault as a writable target"));
     assert!(is_empty(&other.show("backup schedule list")));
 }
 

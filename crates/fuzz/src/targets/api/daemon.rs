@@ -66,7 +66,9 @@ impl Daemon {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner).push(label);
         let outcome = self.command(&call)?.map(|command| self.apply(&command)).transpose()?;
         let volumes = || Vec::from_iter(self.catalogue().volumes().map(shown));
-        let changed = |volume| json!(Changed { volume: shown(&volume), notice: None });
+        let changed = |volume| {
+            json!(Changed { volume: shown(&volume), notice: None, missing_settings: None })
+        };
         Ok(match (&call, outcome) {
             (Call::status(_), _) => json!(fake::status(volumes())),
             (Call::volumes(), _) => json!(volumes()),

@@ -122,6 +122,14 @@ impl Volume {
             .filter_map(|key| self.schedule(&key).map(|spec| (key, spec)))
     }
 
+    /// The names of the targets of the volume's backup schedules and of its protection.
+    #[must_use]
+    pub fn automatic_targets(&self) -> std::collections::BTreeSet<String> {
+        let scheduled = self.schedules.backups.values().map(|it| &it.target);
+        let protected = self.backups.protection.iter().map(|it| &it.target);
+        scheduled.chain(protected).map(ToString::to_string).collect()
+    }
+
     /// Looks up one entry of [`Self::all_schedules`] by its key.
     #[must_use]
     pub fn schedule(&self, key: &ScheduleKey) -> Option<ScheduleSpec> {

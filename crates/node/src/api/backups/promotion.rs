@@ -3,7 +3,10 @@
 
 use super::{failed, open, propose, rejected, transfers};
 use crate::{
-    api::{errors, preconditions},
+    api::{
+        errors, preconditions,
+        schedules::missing::{FormerSettings, SET_AGAIN},
+    },
     clock::{format_time, now_ms},
     context::NodeContext,
     controllers::backups::stored_settings,
@@ -66,10 +69,10 @@ pub(super) async fn promote(
             let remedy = "remove the cause and repeat the command, or give --accept-data-loss";
             return Err(ErrorBody::new(ErrorCode::Timeout, message, remedy));
         }
-        Ok(_) => {
+        Ok(Assessment { former, .. }) => {
             propose(node, BackupChange::Promote(volume.id)).await?;
             match standby.wait().await {
-                Ok(()) => return standby.result().await,
+                Ok(()) => return standby.result(&former).await,
                 Err(error) if accept_data_loss => error,
                 Err(error) => return Err(error),
             }
@@ -87,7 +90,7 @@ pub(super) async fn promote(
     let (from, to) = (errors::volume(&node.cluster, name)?.inflow_guard(), InflowGuard::Released);
     propose(node, BackupChange::SetGuard { volume: volume.id, from, to }).await?;
     standby.wait().await?;
-    standby.result().await
+    standby.result(&FormerSettings::default()).await
 }
 
 struct Assessment {
@@ -96,6 +99,8 @@ struct Assessment {
     remedy: &'static str,
     /// Why the standby does not have the predicted state yet, or `None` if it has.
     delay: Option<String>,
+    /// The source's settings, which the promoted volume replaces in the target.
+    former: FormerSettings,
 }
 
 struct Standby<'a> {
@@ -167,7 +172,8 @@ impl Standby<'_> {
         let has_reached = self.recorded().is_some_and(|it| it.has_reached(&latest, &timeline))
             || may_be_earlier && held_ms > 0 && held_ms == latest.time_ms;
         let delay = (!has_reached).then(|| "it is still copying".to_owned());
-        Ok(Assessment { prediction, remedy, delay })
+        let former = FormerSettings::stored(&self.inflow.target, &stored_settings(&timeline.root));
+        Ok(Assessment { prediction, remedy, delay, former })
     }
 
     /// Repeats the assessment until the standby has the state that a lossless promotion needs. Until
@@ -229,19 +235,23 @@ impl Standby<'_> {
 
     /// Reports which writes the promotion kept. The old cluster may have shipped more between the
     /// assessment and the fence.
-    async fn result(&self) -> Result<Promotion, ErrorBody> {
+    async fn result(&self, former: &FormerSettings) -> Result<Promotion, ErrorBody> {
         let volume = errors::volume(&self.node.cluster, self.volume.name.as_str())?;
         let held_ms = volume.backups.copied.as_ref().map(|it| it.time_ms);
         let mut result = describe(true, held_ms.unwrap_or(0), false);
         if volume.repository(&self.inflow.target) != self.inflow.repository {
-            result.summary += ". It has not taken its backups over, so the old cluster can still \
-                               write to them, and this volume needs backups and protection of its own";
+            result.summary += &format!(
+                ". It has not taken its backups over, so the old cluster can still write to them, \
+                 and this volume needs backups and protection of its own; {SET_AGAIN}"
+            );
         } else if let Ok(timeline) = self.timeline().await
             && let Some((until_ms, complete)) = timeline.root.taken_over
             && held_ms.is_none_or(|held_ms| held_ms == until_ms)
         {
             result = describe(true, until_ms, complete && target_has_every_write(&timeline));
         }
+        let missing = former.missing(&self.node.cluster.catalogue(), &volume);
+        result.summary.extend(missing.map(|it| format!("; {it}")));
         Ok(result)
     }
 }

@@ -6,7 +6,7 @@ use super::{
     transfers,
 };
 use crate::{
-    api::{errors, provisioning, snapshots, volumes},
+    api::{errors, provisioning, schedules::missing::FormerSettings, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
         backups::{detached, settings::note_restored, stored_settings},
@@ -36,11 +36,11 @@ const SUCCESSION_MAX: Duration = Duration::from_secs(3);
 /// The most recent spans that an error lists.
 const SPANS_SHOWN: usize = 5;
 
-/// Returns the volume's name and a notice for the caller.
+/// Returns the volume's name, a notice for the caller, and the settings that the source had.
 pub(super) async fn restore(
     opened: &Opened<'_>,
     request: RestoreVolume,
-) -> Result<(String, Option<String>), ErrorBody> {
+) -> Result<(String, Option<String>, FormerSettings), ErrorBody> {
     let context = opened.context;
     let RestoreVolume { backup, at_ms, standby, overwrite, .. } = &request;
     if usize::from(backup.is_some()) + usize::from(at_ms.is_some()) + usize::from(*standby) > 1 {
@@ -70,6 +70,9 @@ pub(super) async fn restore(
     }
     let (settings, repository) = (stored_settings(&stored.timeline.root), stored.repository.id());
     let name = request.name.clone().unwrap_or_else(|| settings.name.clone());
+    let former = FormerSettings::stored(&opened.name, &settings).with_trashed(
+        context.cluster.catalogue().trash().find(|it| it.repository(&opened.name) == repository),
+    );
     let point = point(opened, &stored, &request).await?;
     let suffix = backup.clone().or(at_ms.map(|at_ms| at_ms.to_string())).map(|it| format!("@{it}"));
     let source = format!("{}/{repository}{}", opened.name, suffix.unwrap_or_default());
@@ -95,7 +98,7 @@ pub(super) async fn restore(
             let thin = (settings.reserve && name == settings.name && !held.reserve).then(|| {
                 "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
             });
-            return Ok((name, volumes::both(Some(notice), thin)));
+            return Ok((name, volumes::both(Some(notice), thin), former));
         }
         Some(held) if *overwrite => {
             let (cluster, inherited) =
@@ -170,7 +173,7 @@ pub(super) async fn restore(
     let unread = stored
         .unread
         .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
-    Ok((name, volumes::both(volumes::both(notice, damage), unread)))
+    Ok((name, volumes::both(volumes::both(notice, damage), unread), former))
 }
 
 /// Makes `stored` the last holder of its name, if it is restored under that name. It returns a

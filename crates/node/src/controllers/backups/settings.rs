@@ -245,6 +245,11 @@ fn settings(volume: &Volume, target: &TargetName) -> serde_json::Value {
         drill_schedules: stored_schedules(volume, ScheduleAction::Drill, target),
         qos: Some(qos_to_api(volume)),
         protection_keep_s: protection.map(|it| it.keep_s),
+        other_targets: volume
+            .automatic_targets()
+            .into_iter()
+            .filter(|it| it != target.as_str())
+            .collect(),
         labels,
         as_of: None,
         former_names_ms: BTreeMap::new(),
