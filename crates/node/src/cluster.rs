@@ -14,6 +14,7 @@ mod progress;
 mod queries;
 mod repeats;
 mod reports;
+pub(crate) mod restricted_processes;
 mod rollback;
 mod room;
 mod snapshot_changes;
@@ -72,6 +73,7 @@ pub(crate) struct Cluster {
     outdated: Arc<outdated::CatalogueCheck>,
     pub(crate) room_requests: Arc<parking_lot::Mutex<RoomRequests>>,
     pub(crate) unsettled_snapshots: Arc<unsettled::UnsettledSnapshots>,
+    pub(crate) restricted_processes: Arc<restricted_processes::RestrictedProcesses>,
     links: PeerPool,
     /// Answers the queries that this node sends to itself. The handler holds a clone of this
     /// struct, so a strong reference would keep the metadata store open after a shutdown.
@@ -101,6 +103,7 @@ impl Cluster {
             outdated: Arc::default(),
             room_requests: Arc::default(),
             unsettled_snapshots: Arc::default(),
+            restricted_processes: Arc::default(),
             links,
             local: Arc::default(),
         }

@@ -96,6 +96,9 @@ impl Diagnostics {
             DiagnosticsQuery::ShortOfMemory => {
                 DiagnosticsResponse::ShortOfMemory(Box::pin(probe::short_of_memory(cluster)).await?)
             }
+            DiagnosticsQuery::DuplicateNodes => {
+                DiagnosticsResponse::DuplicateNodes(cluster.restricted_processes.duplicates())
+            }
             DiagnosticsQuery::MapCaches => {
                 DiagnosticsResponse::MapCaches(probe::map_caches(cluster).await?)
             }

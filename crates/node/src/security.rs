@@ -239,6 +239,7 @@ pub(crate) async fn follow(security: &Security) -> Result<(), SecurityError> {
         .certified
         .disconnect_revoked(catalogue.grants(), security.cluster.clock.read().reached_s());
     security.restricted.disconnect_ended(&security.cluster);
+    security.cluster.restricted_processes.retain(|node| catalogue.is_restricted(node));
     let follow = |key_store: &mut KeyStore| {
         if catalogue.trust_store().version() > key_store.trust_store().version() {
             key_store.follow(security.cluster.me.id, catalogue.trust_store());

@@ -547,3 +547,61 @@ fn a_compute_node_becomes_restricted_and_returns_under_one_attachment() {
     start(rig, 1, "compute");
     assert_serves(rig, 1, &export);
 }
+
+/// Starts a copy of the data directory of `node` in that of `node + 1`, under the original's name.
+fn boot_copy(rig: &SecureCluster, node: usize) -> Daemon {
+    fs::create_dir_all(rig.dir(node + 1)).unwrap();
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-aT").arg(rig.dir(node)).arg(rig.dir(node + 1)).status().unwrap().success());
+    let (dir, name, seed) = (rig.dir(node + 1).display(), rig.name(node), rig.at(0, PEER_PORT));
+    let line = format!("node --role restricted --name {name} --data-dir {dir} --seed {seed}");
+    Daemon::spawn_command(holdfast(&line)).unwrap()
+}
+
+fn can_open(rig: &SecureCluster, node: usize, export: &str) -> bool {
+    block_on(Connection::open(&rig.target(node).endpoints[0], export)).is_ok()
+}
+
+fn has_duplicate(status: &Value) -> bool {
+    status["conditions"].to_string().contains("duplicate-node")
+}
+
+#[test]
+fn a_copy_of_a_running_restricted_node_is_reported_and_never_served() {
+    let rig = &storage(3, 2);
+    start(rig, 3, "restricted");
+    let export = attach(rig, 3);
+    assert_holds_only_its_key(rig, 3);
+    let copy = boot_copy(rig, 3);
+    soon("the report", || {
+        assert!(!can_open(rig, 4, &export) && can_open(rig, 3, &export));
+        has_duplicate(&rig.run_json("status"))
+    });
+    assert_contains(&rig.run_ok("status"), "a second machine has copied: node4");
+    soon("the copy's error", || rig.ask(4, "status").err.contains("another machine runs as node"));
+
+    // The copy does not use the gap of a restart.
+    rig.kill(3).unwrap();
+    assert!(!can_open(rig, 4, &export));
+    restart(rig, 3, "restricted");
+    assert_serves(rig, 3, &export);
+    assert!(!can_open(rig, 4, &export) && has_duplicate(&rig.run_json("status")));
+    drop(copy);
+    rig.until_at(0, "status", |it| !has_duplicate(it));
+}
+
+#[test]
+fn a_copy_succeeds_a_silent_restricted_node_which_is_then_refused() {
+    let rig = &storage(1, 2);
+    start(rig, 1, "restricted");
+    let export = attach(rig, 1);
+    assert_holds_only_its_key(rig, 1);
+    rig.freeze(1).unwrap();
+    let _copy = boot_copy(rig, 1);
+    assert_serves(rig, 2, &export);
+    assert!(!has_duplicate(&rig.run_json("status")));
+    rig.signal(1, Signal::CONT).unwrap();
+    rig.until_at(0, "status", has_duplicate);
+    assert!(!can_open(rig, 1, &export));
+    assert_serves(rig, 2, &export);
+}

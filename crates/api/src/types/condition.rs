@@ -239,6 +239,8 @@ pub enum Cause {
     Locality,
     /// A disk lacks some of its reserved space.
     Reservation,
+    /// Two running machines have the identity of one restricted node.
+    DuplicateNode,
     /// A cause that a later release added.
     #[serde(other)]
     Other,

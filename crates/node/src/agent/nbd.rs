@@ -56,7 +56,10 @@ async fn serve(mut client: Stream, uplink: Arc<Uplink>) {
     let far = stream.cutter();
     // A machine that has lost power closes no connection.
     let moved = async {
-        uplink.moved(&volume, &engine).await;
+        tokio::select! {
+            () = uplink.moved(&volume, &engine) => {}
+            () = uplink.found_duplicate() => {}
+        }
         far.reset();
     };
     tokio::select! {

@@ -113,7 +113,8 @@ async fn probe(
             None => uplink.open_probe(address, route).await.ok()?,
         };
         for bytes in PROBE_BYTES {
-            let mut padding = vec![0_u8; bytes];
+            let mut padding = uplink.process().id.0.to_vec();
+            padding.resize(bytes, 0);
             stream.write_all(&padding).await.ok()?;
             stream.read_exact(&mut padding).await.ok()?;
         }

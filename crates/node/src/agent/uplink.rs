@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     Config,
-    peer::restricted::{Directory, Engine, Leader, Reply, Request},
+    peer::restricted::{Directory, Engine, Leader, Process, ProcessId, Reply, Request, Standing},
 };
-use holdfast_api::types::{ErrorBody, ErrorCode};
+use holdfast_api::types::{ErrorBody, ErrorCode, Reason};
 use holdfast_io::net::Stream;
 use holdfast_link::gate::{
     admission::{self, AdmissionRequest},
@@ -49,6 +49,7 @@ pub(super) struct Uplink {
     pub(super) paths: Paths,
     config: Config,
     name: String,
+    process: watch::Sender<Process>,
     identity: Mutex<Identity>,
     /// The keys of a join that no report has confirmed. A retry needs them if the reply was lost.
     joining: Mutex<Option<RestrictedKeys>>,
@@ -58,7 +59,8 @@ pub(super) struct Uplink {
     latest: watch::Sender<Option<(String, Directory)>>,
     /// The last failure at each address, until a storage node has accepted this node.
     obstacles: Mutex<BTreeMap<String, String>>,
-    /// Why the last join has failed, until a storage node accepts this node again.
+    /// Why the last join has failed, until a storage node accepts this node again. A duplicate keeps
+    /// its refusal.
     refusal: Mutex<Option<ErrorBody>>,
 }
 
@@ -98,6 +100,10 @@ impl Uplink {
             paths: Paths::default(),
             config,
             name,
+            process: watch::Sender::new(Process {
+                id: ProcessId(NodeId::random().to_bytes()),
+                standing: Standing::Unused,
+            }),
             identity,
             joining: Mutex::default(),
             stored: Arc::default(),
@@ -119,6 +125,16 @@ impl Uplink {
             ));
         }
         Ok((node, name))
+    }
+
+    pub(super) fn process(&self) -> Process {
+        *self.process.borrow()
+    }
+
+    /// Resolves when the leader has found that another machine is served as this node.
+    pub(super) async fn found_duplicate(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.process.subscribe().wait_for(|it| it.standing == Standing::Duplicate).await;
     }
 
     /// Fails until the node is accepted, and after it was removed or replaced.
@@ -153,6 +169,11 @@ impl Uplink {
 
     /// The address of the engine of `volume` if it is known, or else of the node that answered last.
     pub(super) fn address(&self, volume: Option<&str>) -> Result<String, ErrorBody> {
+        if self.process().standing == Standing::Duplicate
+            && let Some(refusal) = self.refusal.lock().clone()
+        {
+            return Err(refusal);
+        }
         let latest = self.latest.borrow();
         let Some((source, directory)) = latest.as_ref() else {
             let mut activity = "no storage node has accepted it yet".to_owned();
@@ -227,7 +248,8 @@ impl Uplink {
     ) -> Result<(Stream, Engine), ErrorBody> {
         /// Nodes can refer to each other while a move is being applied.
         const TRIES: usize = 3;
-        let request = Request::Open { volume: volume.to_owned(), attachment };
+        let request =
+            Request::Open { volume: volume.to_owned(), attachment, process: self.process() };
         let mut address = self.address(Some(volume))?;
         for _ in 0..TRIES {
             let outcome = self.call(&address, Route::Data, &request, QUICK_MAX).await;
@@ -236,7 +258,14 @@ impl Uplink {
             }
             let (stream, reply) = outcome?;
             match reply {
-                Reply::Opened(engine) => return Ok((stream, engine)),
+                Reply::Opened(engine) => {
+                    self.process.send_if_modified(|it| {
+                        let is_first = it.standing == Standing::Unused;
+                        it.standing = if is_first { Standing::Used } else { it.standing };
+                        is_first
+                    });
+                    return Ok((stream, engine));
+                }
                 Reply::Elsewhere(engine) => address = engine.address,
                 _ => return Err(unexpected()),
             }
@@ -277,7 +306,25 @@ impl Uplink {
                 let at = (turn - 1) % all.len();
                 all.swap_remove(at)
             });
+            if self.process().standing == Standing::Duplicate {
+                // The report only keeps the cluster's warning alive. A duplicate must not take over
+                // when the other machine restarts, whose file systems may still be mounted.
+                let _ = self.call(&address, Route::Control, &self.report(), QUICK_MAX).await;
+                sleep(REPORT_INTERVAL).await;
+                continue;
+            }
             let outcome = match self.report_to(&address).await {
+                Err(error) if error.reason == Reason::Exists => {
+                    tracing::error!(%error, "this node is a duplicate");
+                    *self.refusal.lock() = Some(error);
+                    self.process.send_modify(|it| it.standing = Standing::Duplicate);
+                    continue;
+                }
+                Err(error) if error.reason == Reason::InProgress => {
+                    // Only the leader's verdict ends the wait.
+                    next = Some(address.clone());
+                    Err(error)
+                }
                 Err(error) if error.code == ErrorCode::Unauthorized => {
                     self.join(&address, error).await.map(|()| Some(address.clone()))
                 }
@@ -350,11 +397,14 @@ impl Uplink {
         Ok(())
     }
 
+    fn report(&self) -> Request {
+        Request::Report { version: env!("CARGO_PKG_VERSION").to_owned(), process: self.process() }
+    }
+
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.
     async fn report_to(&self, address: &str) -> Result<Option<String>, ErrorBody> {
-        let request = Request::Report { version: env!("CARGO_PKG_VERSION").to_owned() };
         let (mut stream, mut reply) =
-            self.call(address, Route::Control, &request, QUICK_MAX).await?;
+            self.call(address, Route::Control, &self.report(), QUICK_MAX).await?;
         loop {
             let Reply::Directory(directory) = reply else { return Err(unexpected()) };
             let leader = directory.leader.clone();
@@ -369,7 +419,7 @@ impl Uplink {
             if matches!(leader, Leader::Unknown) {
                 return Ok(None);
             }
-            reply = match exchange(&mut stream, address, &request, QUICK_MAX).await {
+            reply = match exchange(&mut stream, address, &self.report(), QUICK_MAX).await {
                 // The key of this connection was renewed.
                 Err(error) if error.code == ErrorCode::Unauthorized => {
                     return Ok(Some(address.to_owned()));

@@ -93,7 +93,7 @@ pub(crate) async fn answer(
             }
             Ok(Reply::Certificate(certificate))
         }
-        (Request::Report { version }, Permit::Member(node)) => {
+        (Request::Report { version, .. }, Permit::Member(node)) => {
             cluster.meta.note_presence(node.id, version);
             Ok(Reply::Directory(Box::new(directory(cluster, catalogue, node, key)?)))
         }
@@ -190,14 +190,19 @@ fn engine(catalogue: &Catalogue, volume: &Volume) -> Option<Engine> {
     Some(Engine { address, epoch: volume.epoch.get() })
 }
 
+/// The leader to which restricted nodes report.
+pub(crate) fn leader(cluster: &Cluster) -> Option<NodeId> {
+    let meta = cluster.meta.status();
+    meta.leader.filter(|_| stale_reason(&meta).is_none())
+}
+
 fn directory(
     cluster: &Cluster,
     catalogue: &Catalogue,
     node: &Node,
     key: Fingerprint,
 ) -> Result<Directory, ErrorBody> {
-    let (meta, trust_store) = (cluster.meta.status(), catalogue.trust_store());
-    let leader = meta.leader.filter(|_| stale_reason(&meta).is_none());
+    let (leader, trust_store) = (leader(cluster), catalogue.trust_store());
     Ok(Directory {
         node: node.id,
         name: node.name.clone(),

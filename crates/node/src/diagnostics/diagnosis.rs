@@ -10,6 +10,7 @@ mod backups;
 mod blind_spots;
 mod conditions;
 mod dependencies;
+mod duplicates;
 mod evidence;
 mod latency;
 mod load;
@@ -45,6 +46,7 @@ fn apply_rules(report: &mut Report<'_>) {
     availability::seeds(report);
     availability::access_files(report);
     dependencies::nodes(report);
+    duplicates::nodes(report);
     availability::disks(report);
     tasks::stalled(report);
     tasks::drains(report);

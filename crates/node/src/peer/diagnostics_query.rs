@@ -44,6 +44,8 @@ pub(crate) enum DiagnosticsQuery {
     TestPaths(Vec<NodeId>),
     /// Lists the disks that lack memory for unwritten payload, over the time that a probe takes.
     ShortOfMemory,
+    /// Lists the restricted nodes of which the node refuses a second process, with its address.
+    DuplicateNodes,
 }
 
 /// The response to the [`DiagnosticsQuery`] of the same name.
@@ -74,6 +76,7 @@ pub(crate) enum DiagnosticsResponse {
     CurrentSet(Option<super::CurrentSet>),
     TestPaths(Vec<NodeId>),
     ShortOfMemory(Vec<DriveId>),
+    DuplicateNodes(Vec<(NodeId, String)>),
 }
 
 /// A disk's [`holdfast_replica::MapCacheUsage`], with only the hits and misses of an interval.

@@ -130,6 +130,7 @@ impl PeerQuery {
                 | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
+            Self::Diagnostics(DiagnosticsQuery::DuplicateNodes) => FeatureLevel::V9,
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
                 DiagnosticsQuery::Vitals

@@ -11,6 +11,30 @@ use std::collections::BTreeMap;
 /// fits one (ADR 0107). The last confirms that their echoes have arrived.
 pub(crate) const PROBE_BYTES: [usize; 3] = [10 << 10, 4 << 10, 1];
 
+/// A random id for one run of a restricted node's program, which tells copies of a data directory
+/// apart. It is zero for release 0.8. A probe begins with it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ProcessId(pub(crate) [u8; 16]);
+
+/// What a restricted node says about its process (ADR 0124).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub(crate) id: ProcessId,
+    pub(crate) standing: Standing,
+}
+
+/// The history of a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Standing {
+    /// It has not opened a volume, or does not say so.
+    #[default]
+    Unused,
+    /// It has opened a volume, so its machine may have cached data.
+    Used,
+    /// The leader has found it running beside the served process. It asks for nothing any more.
+    Duplicate,
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// Lists the sender's key under `name`.
@@ -18,7 +42,11 @@ pub(crate) enum Request {
     /// Lists this key instead of the sender's, unless they are the same, and asks for its certificate.
     Renew(SigningRequest),
     /// Says that the sender is alive, and asks for its [`Directory`].
-    Report { version: String },
+    Report {
+        version: String,
+        #[serde(default)]
+        process: Process,
+    },
     /// Describes the sender and its volumes.
     Status,
     /// Describes one volume.
@@ -26,7 +54,12 @@ pub(crate) enum Request {
     /// Records that the sender has replayed the file system's journal under this attachment.
     RecordReplay { volume: String, attachment: u64 },
     /// Turns the connection into an NBD connection that can open only this volume.
-    Open { volume: String, attachment: Option<u64> },
+    Open {
+        volume: String,
+        attachment: Option<u64>,
+        #[serde(default)]
+        process: Process,
+    },
     /// Joins the connection to the peer port of another storage node, which checks the sender itself.
     Tunnel { address: String },
     /// Turns the connection into one that echoes probes.
@@ -56,7 +89,7 @@ impl Request {
             Self::Volume { volume } | Self::RecordReplay { volume, .. } => {
                 Needs::Attachment(volume, None)
             }
-            Self::Open { volume, attachment } => Needs::Attachment(volume, *attachment),
+            Self::Open { volume, attachment, .. } => Needs::Attachment(volume, *attachment),
         }
     }
 }

@@ -3,19 +3,21 @@
 use super::NodePeerHandler;
 use crate::{
     api,
+    cluster::{Cluster, restricted_processes::Verdict},
     frontends::admission::RestrictedClient,
     peer::{
-        restricted::{PROBE_BYTES, Reply, Request},
+        restricted::{PROBE_BYTES, Process, ProcessId, Reply, Request, Standing},
         splice,
     },
     security::restricted::{Basis, Permit, authorize},
 };
 use holdfast_api::{
     AuditEvent,
-    types::{ErrorBody, ErrorCode},
+    types::{ErrorBody, ErrorCode, Reason},
 };
-use holdfast_io::net::Stream;
+use holdfast_io::net::{ShutdownHandle, Stream};
 use holdfast_link::gate::admission::{self, AdmissionRequest};
+use holdfast_meta::Node;
 use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
 use std::{io, net::SocketAddr, time::Duration};
@@ -38,6 +40,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let (context, mut watched) = (&handler.context, None::<Basis>);
     let (cluster, security) = (&context.cluster, &context.security);
+    let mut unlisted = Some(stream.cutter());
     loop {
         let Ok(request) = serde_json::from_slice::<Request>(&message) else {
             let cause = "the storage node does not know this request";
@@ -87,7 +90,10 @@ pub(super) async fn serve(
             let node = node.id;
             // The connection lasts, and must not keep an old catalogue in memory.
             drop(catalogue);
-            return Box::pin(echo(handler, stream, node)).await;
+            return Box::pin(echo(handler, stream, node, from)).await;
+        }
+        if let Err(error) = admit(cluster, &request, permit, from, &mut unlisted) {
+            return send(&mut stream, &Reply::Refused(error)).await;
         }
         if let Request::Tunnel { address } = &request {
             let is_listed =
@@ -119,16 +125,75 @@ pub(super) async fn serve(
     }
 }
 
-async fn echo(handler: &NodePeerHandler, mut stream: Stream, node: NodeId) -> io::Result<()> {
+/// Refuses all but one of the processes that have a node's key (ADR 0124). The engine's node guards its
+/// volumes. Only the leader calls a process a duplicate, so two nodes cannot each stop the other's choice.
+fn admit(
+    cluster: &Cluster,
+    request: &Request,
+    permit: Permit<'_>,
+    from: SocketAddr,
+    connection: &mut Option<ShutdownHandle>,
+) -> Result<(), ErrorBody> {
+    let leads = || api::restricted::leader(cluster) == Some(cluster.me.id);
+    let (node, process, is_final) = match (request, permit) {
+        (Request::Report { process, .. }, Permit::Member(node))
+            if process.standing == Standing::Duplicate || leads() =>
+        {
+            (node, *process, true)
+        }
+        (Request::Open { process, .. }, Permit::Holder(node, volume))
+            if volume.attached.is_some_and(|at| at.node == cluster.me.id) =>
+        {
+            (node, *process, false)
+        }
+        _ => return Ok(()),
+    };
+    let Node { id, name, .. } = node;
+    let (message, remedy, reason) = match cluster.restricted_processes.admit(
+        *id,
+        (process, from),
+        connection,
+    ) {
+        Verdict::Served => return Ok(()),
+        Verdict::Duplicate if is_final => (
+            format!(
+                "another machine runs as node {name} with a copy of the same data directory, so this one is not served"
+            ),
+            "give this machine its own name, token and data directory; or stop the other one, and restart this node",
+            Reason::Exists,
+        ),
+        Verdict::Duplicate | Verdict::Waits => (
+            format!("another process of node {name} may still be running"),
+            "this one is served when the other one has ended",
+            Reason::InProgress,
+        ),
+    };
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(reason))
+}
+
+/// Echoes probes. They also tell the node of an engine which process is running.
+async fn echo(
+    handler: &NodePeerHandler,
+    mut stream: Stream,
+    node: NodeId,
+    from: SocketAddr,
+) -> io::Result<()> {
     send(&mut stream, &Reply::Done).await?;
-    let context = &handler.context;
+    let (context, mut unlisted) = (&handler.context, Some(stream.cutter()));
     loop {
+        let mut id = None;
         for bytes in PROBE_BYTES {
             let mut padding = vec![0_u8; bytes];
             timeout(IDLE_MAX, stream.read_exact(&mut padding)).await??;
             timeout(IDLE_MAX, stream.write_all(&padding)).await??;
+            id = id.or(padding.first_chunk().copied().map(ProcessId));
         }
-        context.diagnostics.restricted_users.record_probe(&context.cluster, node);
+        let sender = (Process { id: id.unwrap_or_default(), standing: Standing::Unused }, from);
+        if context.cluster.restricted_processes.admit(node, sender, &mut unlisted)
+            == Verdict::Served
+        {
+            context.diagnostics.restricted_users.record_probe(&context.cluster, node);
+        }
     }
 }
 

@@ -155,6 +155,7 @@ impl ClusterView {
             drains,
             mut vitals,
             mut path_faults,
+            duplicate_nodes,
             (long_waits, cut_off_users, unknown_waits),
         ) = tokio::join!(
             Box::pin(Self::ask_with_details(context, catalogue, &scope)),
@@ -162,6 +163,7 @@ impl ClusterView {
             Box::pin(drains::unfinished(context, catalogue)),
             cluster.vitals(scope.nodes().collect()),
             cluster.path_faults(scope.nodes().collect()),
+            Box::pin(cluster.duplicate_nodes(scope.nodes().collect())),
             long_waits::fetch(cluster, scope.nodes().collect())
         );
         let mut evidence = view.to_evidence(context, volumes, only, transfers);
@@ -174,7 +176,15 @@ impl ClusterView {
         }
         view.with_conditions(
             cluster,
-            Evidence { focus, drains, long_waits, cut_off_users, unknown_waits, ..evidence },
+            Evidence {
+                focus,
+                drains,
+                duplicate_nodes,
+                long_waits,
+                cut_off_users,
+                unknown_waits,
+                ..evidence
+            },
         )
     }
 

@@ -46,6 +46,8 @@ pub(crate) struct Evidence {
     pub(crate) volumes: Vec<StripeEvidence>,
     pub(crate) long_waits: LongWaits,
     pub(crate) cut_off_users: CutOffUsers,
+    /// The restricted nodes that run twice, each with its name and the refused address.
+    pub(crate) duplicate_nodes: BTreeMap<NodeId, (String, String)>,
     /// The nodes that were asked for their long waits in vain.
     pub(crate) unknown_waits: Vec<NodeId>,
     /// The volumes that use a backup target.
