@@ -1,7 +1,7 @@
 //! When a volume is attached elsewhere, its old device fails at once, and no late write arrives.
 
 use super::{on_nodes, volume};
-use crate::support::nbd;
+use crate::support::{nbd, soon};
 use holdfast_tests::device::{Device, elsewhere};
 use rustix::fs::OFlags;
 use std::fs::File;
@@ -74,5 +74,26 @@ fn a_takeover_fails_the_old_device_and_fences_its_writes() {
         assert_eq!(late_write(), None);
         drop(device);
         assert_eq!(late_write(), None);
+    });
+}
+
+#[test]
+fn the_advice_on_the_old_host_leaves_the_attachment_of_the_new_one() {
+    on_nodes(|cluster| {
+        let name = volume(cluster, "advised", "8MiB");
+        let _device = Device::attach(cluster, 0, &name, &["--kind", "fuse"]).unwrap();
+        cluster.kill(0).unwrap();
+        soon("the takeover", || cluster.ask(1, &format!("volume attach {name}")).code == 0);
+        let said = cluster.ask(0, &format!("device detach {name} --force")).exits(1, "may remain");
+        let advised = said.err.rsplit("`holdfast ").next().unwrap().split('`').next().unwrap();
+        cluster.ask(1, advised).exits(0, "a later attachment holds the volume");
+        assert_eq!(nbd(cluster, 1, &name).write(0, &[1; BLOCK]), 0);
+
+        cluster.run_at(1, &format!("volume detach {name}"));
+        cluster.run_at(1, &format!("volume delete {name}"));
+        cluster.run_at(1, &format!("volume create {name} --size 8MiB --replicas 2"));
+        cluster.run_at(1, &format!("volume attach {name}"));
+        cluster.ask(1, advised).exits(0, "nothing to do");
+        assert_eq!(nbd(cluster, 1, &name).write(0, &[1; BLOCK]), 0);
     });
 }

@@ -100,7 +100,7 @@ pub(crate) async fn run(args: &BenchArgs) -> Result<ExitCode, Failure> {
             return Err(ClientError::Refused(error).into());
         }
         Err(unknown) => {
-            if let Err(failure) = delete(&client, name).await {
+            if let Err(failure) = delete(&client, name, "ID", None).await {
                 remark(&failure.to_string());
             }
             return Err(unknown.into());

@@ -9,7 +9,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    client::{Client, ClientError},
+    client::ClientError,
     types::{
         DeletedVolume, Expect, ProtectionState, Reason, SetDeletionProtection, TrashVolume,
         UndeleteVolume,

@@ -94,7 +94,7 @@ pub(super) async fn wait(client: &Client, target: DrainTarget<'_>) -> Result<(),
 
 async fn is_draining(client: &Client, target: DrainTarget<'_>) -> Result<bool, Failure> {
     Ok(match target {
-        DrainTarget::Node(name) => {
+        DrainTarget::Node(name, _) => {
             let nodes = client.nodes().await?;
             nodes.iter().any(|node| node.name == name && node.duty == NodeDuty::Draining)
         }

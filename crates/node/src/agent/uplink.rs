@@ -320,11 +320,6 @@ impl Uplink {
                     self.process.send_modify(|it| it.standing = Standing::Duplicate);
                     continue;
                 }
-                Err(error) if error.reason == Reason::InProgress => {
-                    // Only the leader's verdict ends the wait.
-                    next = Some(address.clone());
-                    Err(error)
-                }
                 Err(error) if error.code == ErrorCode::Unauthorized => {
                     self.join(&address, error).await.map(|()| Some(address.clone()))
                 }
@@ -337,6 +332,10 @@ impl Uplink {
             }
             if outcome.is_err() {
                 Box::pin(self.follow_new_token(&address)).await;
+            }
+            if outcome.as_ref().is_err_and(|it| it.reason == Reason::InProgress) {
+                // Another process may be running, which a node finds out only over several attempts.
+                next = Some(address);
             }
             match outcome {
                 Ok(leader) => (next, logged) = (leader, None),

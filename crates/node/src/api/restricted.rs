@@ -12,12 +12,12 @@ use crate::{
 };
 use holdfast_api::{
     AuditEvent,
-    types::{ChangeLabels, ErrorBody, ErrorCode, Expect},
+    types::{ChangeLabels, ErrorBody, ErrorCode, Expect, Reason},
 };
 use holdfast_meta::{Catalogue, Command, ComputeChange, Node, SchedulingState, Volume};
 use holdfast_trust::{Fingerprint, now_s};
 use holdfast_types::NodeId;
-use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 /// The silence after which a restricted node counts as down. It allows for the node's search for a new
 /// leader, in which each dead storage node costs it three seconds.
@@ -69,7 +69,7 @@ pub(crate) async fn answer(
     let event = |who: String, what: String| AuditEvent { who, from: from.to_string(), what };
     match (request, permit) {
         (Request::Join { name, token }, Permit::Token(grant)) => {
-            Box::pin(check_vacant(cluster, &name, key)).await?;
+            Box::pin(check_vacant(cluster, &name, (key, from))).await?;
             let event = event(format!("token {grant}"), format!("join as restricted node {name}"));
             let (id, token) = (NodeId::random(), token.fingerprint());
             let join = ComputeChange::Restrict { id, name, key, token };
@@ -130,7 +130,11 @@ pub(crate) async fn answer(
 
 /// Refuses to replace a running node, because two machines with one token would take turns at writing
 /// to its volumes.
-async fn check_vacant(cluster: &Cluster, name: &str, key: Fingerprint) -> Result<(), ErrorBody> {
+async fn check_vacant(
+    cluster: &Cluster,
+    name: &str,
+    (key, from): (Fingerprint, SocketAddr),
+) -> Result<(), ErrorBody> {
     // A catalogue that is behind may list the token, but not the node that has joined with it.
     let barrier = cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(cluster, error))?;
@@ -152,13 +156,17 @@ async fn check_vacant(cluster: &Cluster, name: &str, key: Fingerprint) -> Result
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
     let presence = cluster.meta.presence(REPORT_MAX).await;
-    if presence.get(&holder.id).is_some_and(|it| it.silent_ms >= DOWN_AFTER_MS) {
-        return Ok(());
+    if let Some(silent_ms) = presence.get(&holder.id).map(|it| it.silent_ms) {
+        if silent_ms >= DOWN_AFTER_MS {
+            return Ok(());
+        }
+        let silence = Duration::from_millis(silent_ms);
+        cluster.restricted_processes.refuse_join(holder.id, (key, from), silence);
     }
     let message = format!("another restricted node named {name} may still be running");
     let remedy =
         format!("stop it and wait {} s, or give this machine its own name", DOWN_AFTER_MS / 1000);
-    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::InProgress))
 }
 
 async fn propose(cluster: &Cluster, change: ComputeChange) -> Result<(), ErrorBody> {

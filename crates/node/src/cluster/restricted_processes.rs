@@ -6,6 +6,7 @@ use crate::peer::{
     restricted::{Process, ProcessId, Standing},
 };
 use holdfast_io::net::{Hangup, ShutdownHandle};
+use holdfast_trust::Fingerprint;
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::{
@@ -57,7 +58,6 @@ impl Processes {
         now: Instant,
         is_connected: impl FnOnce() -> bool,
     ) -> Verdict {
-        self.refused.retain(|_, it| now - it.last_heard < ENDED_AFTER);
         let is_served = match self.served {
             _ if process.standing == Standing::Duplicate => false,
             Some((served, _)) if served.id == process.id => {
@@ -80,6 +80,17 @@ impl Processes {
             self.served = Some((process, now));
             return Verdict::Served;
         }
+        self.refuse((process, from), now, self.served.map(|it| it.1))
+    }
+
+    /// Records a process that is not served. The served one was last `heard` at that time.
+    fn refuse(
+        &mut self,
+        (process, from): (Process, SocketAddr),
+        now: Instant,
+        heard: Option<Instant>,
+    ) -> Verdict {
+        self.refused.retain(|_, it| now - it.last_heard < ENDED_AFTER);
         if self.refused.len() >= REFUSED_MAX && !self.refused.contains_key(&process.id) {
             self.refused.pop_first();
         }
@@ -87,7 +98,7 @@ impl Processes {
         let it = self.refused.entry(process.id).or_insert(new);
         (it.last_heard, it.from) = (now, from);
         it.is_duplicate |= process.standing == Standing::Duplicate
-            || self.served.is_some_and(|(_, heard)| heard >= it.first_heard + OVERLAP_MIN);
+            || heard.is_some_and(|heard| heard >= it.first_heard + OVERLAP_MIN);
         if it.is_duplicate { Verdict::Duplicate } else { Verdict::Waits }
     }
 
@@ -123,6 +134,20 @@ impl RestrictedProcesses {
             connections.extend(connection.take());
         }
         verdict
+    }
+
+    /// Records a refused join with a new `key` as `node`, which has been silent for `silence`. A copy
+    /// whose key has been renewed since appears in this way.
+    pub(crate) fn refuse_join(
+        &self,
+        node: NodeId,
+        (key, from): (Fingerprint, SocketAddr),
+        silence: Duration,
+    ) {
+        let id = key.0.first_chunk().copied().map(ProcessId).unwrap_or_default();
+        let (mut all, sender) = (self.0.lock(), (Process { id, standing: Standing::Unused }, from));
+        let now = Instant::now();
+        all.entry(node).or_default().0.refuse(sender, now, now.checked_sub(silence));
     }
 
     /// Forgets the nodes that the catalogue no longer lists.

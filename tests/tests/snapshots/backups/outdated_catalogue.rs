@@ -95,7 +95,7 @@ fn an_adopted_restore_continues_and_a_deleted_volume_can_be_forgotten() {
     rig.stop(0).unwrap();
     store.set(|faults| faults.hold_from_bytes = None);
     recover_from_export(&rig);
-    rig.run("volume adopt new");
+    rig.try_run("volume adopt new").exits(0, "`holdfast volume protect`");
     rig.check_attached("new", &model);
 
     rig.run("volume delete demo");

@@ -10,7 +10,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
         evidence.duplicate_nodes.iter().filter(|_| evidence.subject_volume().is_none())
     {
         let summary = format!(
-            "Two machines have the identity of node {name}, because its data directory was copied. \
+            "Two machines have the identity of node {name}, because its data directory or its token was copied. \
              The second one is not served."
         );
         // The served machine works, so the condition blames no component.
