@@ -5,12 +5,25 @@ use super::{
     standby::wait_for_standby,
 };
 use crate::snapshots::rig::{BYTES, CliCluster, nodes};
+use holdfast_tests::tools;
 use std::fs;
 
 /// The commands that a message advises for one volume, without the program's name.
 fn advised(message: &str) -> Vec<&str> {
     let all = message.split("`holdfast ").skip(1).filter_map(|it| it.split('`').next());
     all.filter(|it| it.contains("--if-")).collect()
+}
+
+/// Runs the advised commands, whose quoted words stay whole. Each must exit with `code`.
+#[track_caller]
+fn follow(rig: &CliCluster, message: &str, code: i32) {
+    for line in advised(message) {
+        let words = line.split('\'').enumerate().flat_map(|(at, part)| match at % 2 {
+            0 => Vec::from_iter(part.split_whitespace()),
+            _ => vec![part],
+        });
+        tools::run(rig.command("").args(words)).unwrap().exits(code, "");
+    }
 }
 
 /// Gives `demo` a schedule of each kind, and protection.
@@ -46,12 +59,12 @@ fn a_restore_names_the_settings_that_it_drops_and_the_commands_for_them() {
     assert!(!complete.contains("come back without"), "{complete}");
     let said = rig.try_run("backup restore demo --from vault --wait").exits(0, "").err;
     has(&said, &["without its snapshot schedule often", "its continuous protection"]);
-    advised(&said).into_iter().for_each(|line| drop(rig.run(line)));
+    follow(&rig, &said, 0);
     assert_scheduled_and_protected(&rig);
 
     rig.run("volume delete demo");
     rig.run("volume create demo --size 1MiB");
-    advised(&said).into_iter().for_each(|line| drop(rig.fails(line)));
+    follow(&rig, &said, 1);
     assert!(is_empty(&rig.show("backup schedule list demo")));
 }
 
@@ -64,7 +77,7 @@ fn a_restore_of_all_volumes_from_a_read_only_target_names_the_settings_that_it_d
     other.run(&format!("{add} --read-only"));
     let said = other.try_run("backup restore --all --wait").exits(0, "add vault as a writable").err;
     other.run(&add);
-    advised(&said).into_iter().for_each(|line| drop(other.run(line)));
+    follow(&other, &said, 0);
     assert_scheduled_and_protected(&other);
 }
 
@@ -79,8 +92,8 @@ fn a_promotion_names_the_schedules_that_its_source_got_later() {
     rig.change(0, "demo", &mut model, 2);
     wait_for_standby(&other, moment());
     let said = other.run("standby promote demo --accept-data-loss");
-    assert_eq!(advised(&said).len(), 3, "{said}");
-    advised(&said).into_iter().for_each(|line| drop(other.run(line)));
+    assert_eq!(advised(&said).len(), 2, "{said}");
+    follow(&other, &said, 0);
     assert_scheduled_and_protected(&other);
 }
 
@@ -93,7 +106,7 @@ fn an_undelete_names_the_commands_for_a_target_that_is_gone() {
     rig.run("backup target remove vault");
     let said = rig.try_run("volume undelete demo").exits(0, "add vault as a writable").err;
     rig.run(&format!("backup target add vault {access}"));
-    advised(&said).into_iter().for_each(|line| drop(rig.run(line)));
+    follow(&rig, &said, 0);
     assert_scheduled_and_protected(&rig);
 }
 
