@@ -1,8 +1,9 @@
 //! When a volume is attached elsewhere, its old device fails at once, and no late write arrives.
 
 use super::{on_nodes, volume};
-use crate::support::{nbd, soon};
+use crate::support::{holdfast, nbd, soon};
 use holdfast_tests::device::{Device, elsewhere};
+use holdfast_tests::tools;
 use rustix::fs::OFlags;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -84,7 +85,8 @@ fn the_advice_on_the_old_host_leaves_the_attachment_of_the_new_one() {
         let _device = Device::attach(cluster, 0, &name, &["--kind", "fuse"]).unwrap();
         cluster.kill(0).unwrap();
         soon("the takeover", || cluster.ask(1, &format!("volume attach {name}")).code == 0);
-        let said = cluster.ask(0, &format!("device detach {name} --force")).exits(1, "may remain");
+        let said = tools::run(&mut holdfast(&format!("device detach {name} --force"))).unwrap();
+        let said = said.exits(1, "may remain");
         let advised = said.err.rsplit("`holdfast ").next().unwrap().split('`').next().unwrap();
         cluster.ask(1, advised).exits(0, "a later attachment holds the volume");
         assert_eq!(nbd(cluster, 1, &name).write(0, &[1; BLOCK]), 0);
