@@ -17,8 +17,8 @@ const PLACEHOLDERS: [(&str, &str); 8] = [
 ];
 
 /// The last words of commands that only read.
-const READS: [&str; 8] =
-    ["list", "show", "status", "explain", "events", "doctor", "dump", "configuration-page"];
+const READS: [&str; 9] =
+    ["list", "show", "status", "explain", "events", "top", "doctor", "dump", "configuration-page"];
 
 /// The other commands that need no precondition, each with the reason.
 const UNCONDITIONAL: [(&str, &str); 14] = [
