@@ -72,11 +72,12 @@ pub enum Command {
         /// The replica that was created.
         replica: ReplicaId,
     },
-    /// Confirms that a dropped replica, or one of a deleted volume, is absent from its disk.
+    /// Stops listing a dropped replica, or one of a deleted volume. Its node may have deleted it, not
+    /// found it, or kept it, so this is no evidence for a deletion (ADR 0122).
     ReplicaGone {
         /// The replica's stripe.
         stripe: StripeId,
-        /// The replica that was deleted.
+        /// The replica that is no longer listed.
         replica: ReplicaId,
     },
     /// Attaches a volume to a node.

@@ -93,9 +93,9 @@ impl CatalogueExport {
         // old group's catalogue.
         let same = (self.cluster, self.incarnation) == (later.cluster, later.incarnation)
             && (1..=later.log_index).contains(&self.log_index);
-        self.catalogue()
-            .encrypted()
-            .filter(move |id| same && later.catalogue().wrapped_key(*id).is_none())
+        let (then, now) = (self.catalogue(), later.catalogue());
+        then.encrypted()
+            .filter(move |id| same && then.volume(*id).is_some_and(|it| now.has_deleted(then, it)))
     }
 
     /// Marks an encrypted volume as deleted, and returns whether the export had its key.

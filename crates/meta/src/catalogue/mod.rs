@@ -8,6 +8,7 @@ mod attachment_generations;
 mod backups;
 mod compute;
 mod creation;
+mod deleted;
 mod destruction;
 mod disk_relocation;
 mod drains;
@@ -52,6 +53,7 @@ pub use backups::{BACKUP_LABEL, BackupChange, BackupCheck, BackupRejection, COPY
 pub use compute::ComputeChange;
 pub(crate) use compute::STAYS_STORAGE;
 pub use creation::{Creation, InitialSetting, VolumeSource};
+pub(crate) use deleted::DeletedStripe;
 pub use destruction::{Destruction, FoundReplica};
 pub(crate) use limits::COPIES_MAX;
 pub use limits::MEMBERS_MAX;
@@ -120,7 +122,9 @@ pub struct Catalogue {
     pub(crate) volume_progress: Table<StripeId, VolumeProgress>,
     pub(crate) node_progress: Table<NodeId, NodeProgress>,
     /// See [`Self::has_returned`]. The latest is last.
-    pub(crate) deleted_replicas: Arc<std::collections::VecDeque<ReplicaId>>,
+    pub(crate) unlisted_replicas: Arc<std::collections::VecDeque<ReplicaId>>,
+    /// The latest is last.
+    pub(crate) deleted_stripes: Arc<std::collections::VecDeque<DeletedStripe>>,
 }
 
 impl Catalogue {

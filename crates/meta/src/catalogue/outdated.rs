@@ -1,8 +1,8 @@
 //! A catalogue that is older than the disks, because the metadata of a majority of the voters was
 //! restored from images (ADR 0102). It gets the precautions of `cluster recover` while it runs.
 
-use super::{Catalogue, Doubt, LifecyclePhase, Volume};
-use crate::{Incarnation, LabelReport, ReplicaLabel, Stripe, StripeRef};
+use super::{Catalogue, Doubt, LifecyclePhase, RoleChange, Volume, deleted::has_missed_undelete};
+use crate::{FeatureLevel, Incarnation, LabelReport, ReplicaLabel, Stripe, StripeRef};
 use holdfast_types::{Epoch, Generation, ReplicaId, StripeId};
 use serde::{Deserialize, Serialize};
 
@@ -48,14 +48,6 @@ impl Catalogue {
         incarnation.max(self.cluster.outdated_at)
     }
 
-    /// Whether this catalogue knows neither a replica's volume nor that the replica is to be deleted.
-    #[must_use]
-    pub fn is_orphan(&self, stripe: StripeId, replica: ReplicaId) -> bool {
-        self.stripe(stripe).is_none()
-            && self.dropped.get(replica).is_none()
-            && !self.has_returned(replica)
-    }
-
     /// Compares a replica with its volume's record. The result proves that changes were lost only if
     /// the caller has passed a read barrier after it has read the replica.
     #[must_use]
@@ -99,7 +91,7 @@ impl Catalogue {
         let gap = Incarnation(now_us.max(self.last_gap(incarnation).0.saturating_add(1)));
         self.cluster_mut().outdated_at = gap;
         // The lost changes may include an adoption.
-        self.deleted_replicas = std::sync::Arc::default();
+        self.unlisted_replicas = std::sync::Arc::default();
         self.recover_schedules(gap);
         for mut volume in self.select(Volume::is_in_trash) {
             volume.hold_in_trash();
@@ -112,6 +104,7 @@ impl Catalogue {
             }
         }
         for newer in replicas {
+            self.revoke_purge(newer);
             let Ok((mut volume, mut stripe)) = self.active_stripe(newer.stripe) else { continue };
             // The replicas may have carried out the revert long ago.
             if volume.revert.is_some() {
@@ -130,6 +123,22 @@ impl Catalogue {
                 (None, false) => self.supersede_label(&mut volume, &mut stripe, newer),
             }
             self.store_stripe(volume, stripe);
+        }
+    }
+
+    /// Returns a volume that is kept only for its snapshots to the trash, if it had been undeleted
+    /// before its purge. Its head would otherwise be reverted on the replica that has the later writes.
+    fn revoke_purge(&mut self, newer: &NewerReplica) {
+        let Ok((mut volume, _)) = self.active_stripe(newer.stripe) else { return };
+        if self.feature_level() >= FeatureLevel::V9
+            && has_missed_undelete(volume.trash_version, newer.trash_version)
+            && volume.change_role(RoleChange::RevokePurge).is_ok()
+        {
+            let (id, mut next) = (volume.id, self.clone());
+            next.volumes.put(Volume { revert: None, reverted_to: None, ..volume });
+            if next.put_in_trash(id, None).is_ok() {
+                *self = next;
+            }
         }
     }
 

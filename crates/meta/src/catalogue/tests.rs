@@ -3,6 +3,7 @@
 mod attachment_generations;
 mod disk_relocation;
 mod drives;
+mod evidence;
 mod indexes;
 mod limits;
 mod minimum;

@@ -148,7 +148,11 @@ impl Catalogue {
         Ok(CommandOutcome::Done)
     }
 
-    fn put_in_trash(&mut self, id: VolumeId, term: Option<TrashTerm>) -> Result<(), Rejected> {
+    pub(super) fn put_in_trash(
+        &mut self,
+        id: VolumeId,
+        term: Option<TrashTerm>,
+    ) -> Result<(), Rejected> {
         let mut volume = self.active(id)?;
         let entry = match volume.trash_entry() {
             Some(entry) => TrashEntry { term, ..entry.clone() },

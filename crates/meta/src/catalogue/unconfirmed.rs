@@ -53,7 +53,7 @@ impl Catalogue {
         catalogue.recover_schedules(incarnation);
         // Every node joins the new group with an empty log.
         catalogue.node_progress = super::Table::default();
-        catalogue.deleted_replicas = std::sync::Arc::default();
+        catalogue.unlisted_replicas = std::sync::Arc::default();
         // This records the known epochs, so it must precede raising them.
         catalogue.mark_all_unconfirmed(before);
         catalogue.raise_epochs(Epoch::new(incarnation.0));

@@ -93,14 +93,14 @@ impl Catalogue {
     ) -> Result<CommandOutcome, Rejected> {
         if self.dropped.get(replica).is_some_and(|dropped| dropped.stripe == stripe) {
             self.dropped.remove(replica);
-            self.record_deletion(replica);
+            self.remember_unlisted(replica);
         } else if let Some(mut held) = self.stripe(stripe).map(|it| it.volume.clone()) {
             if held.phase == LifecyclePhase::Active {
                 return Err(Rejected::InUse(held.id));
             }
             // Every backup deletes a view, and those would displace the replicas that hold data.
             if !held.name.is_snapshot_view() && held.copies().any(|it| it.replica == replica) {
-                self.record_deletion(replica);
+                self.remember_unlisted(replica);
             }
             for Stripe { set, .. } in held.stripes.iter_mut().filter(|it| it.id == stripe) {
                 set.members.retain(|member| member.replica != replica);
@@ -114,6 +114,7 @@ impl Catalogue {
     /// Stores a volume that has lost replicas. A deleted volume disappears with its last replica.
     pub(super) fn store_or_remove(&mut self, mut volume: Volume) {
         if volume.phase == LifecyclePhase::Deleting {
+            self.remember_deleted(&volume);
             for gone in volume.stripes.extract_if(.., |it| it.set.all().next().is_none()) {
                 self.volume_progress.remove(gone.id);
                 volume.reservations.take_if(|_| gone.id.is_first());

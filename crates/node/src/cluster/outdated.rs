@@ -1,7 +1,7 @@
 //! Finds out whether the catalogue is older than this node's disks, and tells the cluster (ADR 0102).
 
 use super::{Cluster, PROPOSE_MAX};
-use crate::clock::now_ms;
+use crate::{clock::now_ms, peer::SurvivingState};
 use futures_util::future::join_all;
 use holdfast_engine::runtime::ShardStatus;
 use holdfast_meta::{
@@ -9,6 +9,7 @@ use holdfast_meta::{
     ProgressChange, ProposeError, ReplicaMember, SnapshotChange, SnapshotLabel, StripeRef,
 };
 use holdfast_reconcile::label_report;
+use holdfast_replica::VolumeReport;
 use holdfast_types::{Epoch, Lsn, ReplicaId, SnapshotId, StripeId, VolumeId};
 use holdfast_wire::snapshot::SnapshotReport;
 use parking_lot::Mutex;
@@ -241,11 +242,22 @@ impl Cluster {
         reports(status).filter_map(compare).collect()
     }
 
+    /// See [`Catalogue::is_orphan`].
+    pub(crate) fn is_orphan(&self, catalogue: &Catalogue, held: &VolumeReport) -> bool {
+        catalogue.stripe(held.volume).is_none()
+            && catalogue.is_orphan(
+                self.meta.status().incarnation,
+                held.volume,
+                &SurvivingState::of(held).of_replica(held.replica),
+                label_report(held).replica_label.as_ref(),
+            )
+    }
+
     /// Updates which of `volumes`, whose local replicas `status` lists, are orphans.
     pub(crate) fn note_orphans(&self, volumes: &[StripeId], status: &ShardStatus) {
         let (catalogue, mut orphans) = (self.catalogue(), self.outdated.orphans.lock());
         orphans.retain(|id, _| !volumes.contains(id));
-        for held in reports(status).filter(|it| catalogue.is_orphan(it.volume, it.replica)) {
+        for held in replicas(status).filter(|it| self.is_orphan(&catalogue, it)).map(label_report) {
             let name = held.replica_label.map(|it| it.name);
             if !name.as_ref().is_some_and(|it| it.is_snapshot_view()) {
                 let shown = name.map_or(held.volume.volume().to_string(), |it| it.to_string());
@@ -264,6 +276,10 @@ impl Cluster {
 }
 
 fn reports(status: &ShardStatus) -> impl Iterator<Item = LabelReport> {
+    replicas(status).map(label_report)
+}
+
+fn replicas(status: &ShardStatus) -> impl Iterator<Item = &VolumeReport> {
     let working = status.disks.iter().filter(|disk| disk.failure.is_none());
-    working.flat_map(|disk| &disk.replicas).map(label_report)
+    working.flat_map(|disk| &disk.replicas)
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 use futures_util::FutureExt as _;
 use holdfast_engine::runtime::ShardStatus;
-use holdfast_meta::{Catalogue, Command, ProposeError, StripeRef};
+use holdfast_meta::{Catalogue, Command, ProposeError, RetainReason, StripeRef};
 use holdfast_reconcile::ReplicaFault;
 use holdfast_types::{DiskId, ReplicaId, StripeId};
 use labels::ReportedLabels;
@@ -184,8 +184,14 @@ impl Reconciler {
     /// Deletes a replica in a task, if the gate allows it.
     fn discard(&mut self, disk: DiskId, stripe: StripeId, replica: ReplicaId) {
         let cluster = self.cluster.clone();
+        let is_listed = cluster.catalogue().stripe(stripe).is_some();
         self.heal(replica, async move {
-            match gate::delete(&cluster, gate::Candidate { disk, stripe, replica }, |_| true).await {
+            let candidate = gate::Candidate { disk, stripe, replica };
+            match gate::delete(&cluster, candidate, |_| true).await {
+                // The next pass retries after an error.
+                Err(gate::Refusal::Retained(RetainReason::NewerLabel)) if is_listed => {
+                    let _ = replicas::keep_as_orphan(&cluster, candidate).await;
+                }
                 Ok(()) => tracing::info!(volume = %stripe, %replica, %disk, "replica deleted: it is no longer needed"),
                 Err(gate::Refusal::Retained(reason)) => tracing::debug!(volume = %stripe, %replica, %reason, "replica kept"),
                 Err(error) => tracing::warn!(volume = %stripe, %replica, %disk, %error, "cannot delete a replica yet"),

@@ -195,6 +195,18 @@ impl SurvivingState {
         self.history == history && self.commit >= lsn && !self.damaged && !self.mixed
     }
 
+    /// This state as the evidence that the catalogue weighs before a deletion.
+    pub(crate) fn of_replica(&self, replica: ReplicaId) -> holdfast_meta::ReplicaState {
+        holdfast_meta::ReplicaState {
+            replica,
+            history: self.history,
+            last: self.last.lsn,
+            last_epoch: self.last.epoch,
+            commit: self.commit,
+            intact: !self.damaged && !self.mixed,
+        }
+    }
+
     pub(crate) fn of(held: &VolumeReport) -> Self {
         let end = |lsn: Lsn| {
             let span = held.epochs.iter().rev().find(|span| span.first <= lsn);

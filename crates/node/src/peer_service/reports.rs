@@ -170,7 +170,7 @@ async fn orphans(cluster: &Cluster) -> Result<Vec<OrphanReplica>, AnswerError> {
     let catalogue = cluster.catalogue();
     let mut orphaned = Vec::new();
     for disk in status.disks.iter().filter(|disk| disk.failure.is_none()) {
-        let unknown = |held: &&VolumeReport| catalogue.is_orphan(held.volume, held.replica);
+        let unknown = |held: &&VolumeReport| cluster.is_orphan(&catalogue, held);
         let labels = disk.replicas.iter().filter(unknown).map(label_report);
         orphaned.extend(labels.map(|label| OrphanReplica { disk: disk.disk, label }));
     }

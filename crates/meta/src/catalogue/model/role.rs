@@ -40,6 +40,8 @@ pub(crate) enum RoleChange {
     Trash(Box<TrashEntry>),
     /// A user takes the volume out of the trash.
     Undelete,
+    /// A replica shows that a retained volume had left the trash before an outdated catalogue purged it.
+    RevokePurge,
 }
 
 impl VolumeRole {
@@ -70,7 +72,9 @@ impl Volume {
     /// Applies a role transition, or rejects an illegal one. Nothing else changes the role of an
     /// active volume.
     pub(crate) fn change_role(&mut self, change: RoleChange) -> Result<(), Rejected> {
-        use RoleChange::{BeginInflow, EndInflow, FindInflow, Retain, Trash, Undelete};
+        use RoleChange::{
+            BeginInflow, EndInflow, FindInflow, Retain, RevokePurge, Trash, Undelete,
+        };
         use VolumeRole::{Primary, Restoring, Retained, SnapshotView, Standby, Trashed};
         let name = self.name.clone();
         self.role = match (&self.role, change) {
@@ -80,6 +84,8 @@ impl Volume {
             }
             (Restoring(..) | Standby(..), EndInflow) => Primary,
             (_, Retain) => Retained,
+            (Retained, RevokePurge) => Primary,
+            (_, RevokePurge) => return Err(Rejected::InUse(self.id)),
             (role @ (Primary | Restoring(..) | Standby(..) | Trashed(..)), Trash(entry)) => {
                 Trashed(entry, Box::new(role.undeleted().clone()))
             }

@@ -112,7 +112,7 @@ fn only_the_owner_destroys_a_replica_and_only_one_that_its_catalogue_accounts_fo
     assert_eq!(verdict(first, Delete, unknown.clone()), Some(RetainReason::Unknown));
     let unknown =
         FoundReplica { state: ReplicaState { intact: false, ..unknown.state }, ..unknown };
-    assert_eq!(verdict(first, Delete, unknown.clone()), None);
+    assert_eq!(verdict(first, Delete, unknown.clone()), Some(RetainReason::Unknown));
     assert_eq!(verdict(later, Delete, unknown), Some(RetainReason::Unknown));
 }
 
@@ -147,12 +147,13 @@ fn a_retired_replica_is_kept_if_the_members_have_continued_without_its_writes() 
 }
 
 #[test]
-fn a_replica_of_a_deleted_volume_is_kept_if_its_label_is_newer_than_the_record() {
+fn a_replica_of_a_deleted_volume_is_kept_if_it_is_newer_than_the_record() {
     let (mut catalogue, first) = (superseded(), Incarnation::FIRST);
     catalogue.apply(&Command::InitCluster { cluster: ClusterId::from_u128(1) }).unwrap();
     catalogue.apply(&Command::Detach { volume: VOLUME }).unwrap();
     catalogue.apply(&Command::DeleteVolume { volume: VOLUME }).unwrap();
-    for (ahead, expected) in [(0, None), (1, Some(RetainReason::NewerLabel))] {
+    let kept = Some(RetainReason::NewerLabel);
+    for (ahead, epoch, expected) in [(0, 1, None), (1, 1, kept), (0, 2, kept)] {
         let volume = catalogue.volume(VOLUME).unwrap();
         let mut label = crate::ReplicaLabel::of(&catalogue, volume.lowest_stripe(), first).unwrap();
         label.lineage.trash_version += ahead;
@@ -160,7 +161,7 @@ fn a_replica_of_a_deleted_volume_is_kept_if_its_label_is_newer_than_the_record()
             node: node_id(1),
             disk: disk_id(1),
             stripe: VOLUME.first_stripe(),
-            state: state(1, 5),
+            state: ReplicaState { last_epoch: Epoch::new(epoch), ..state(1, 5) },
             label: Some(label),
             has_local_origin: false,
         };

@@ -1,7 +1,7 @@
 //! The body of snapshot version 12: a sequence of [records](crate::record).
 
 use super::{DecodeError, Position};
-use crate::catalogue::{Cluster, NodeProgress, VolumeProgress};
+use crate::catalogue::{Cluster, DeletedStripe, NodeProgress, VolumeProgress};
 use crate::raft::ReplicatedState;
 use crate::raft::repr::{LogIdRepr, StoredMembershipRepr};
 use crate::record::{self, Fields, Records, Stored};
@@ -20,7 +20,8 @@ const DROPPED_REPLICA: u16 = 9;
 const SNAPSHOT: u16 = 10;
 const VOLUME_PROGRESS: u16 = 11;
 const NODE_PROGRESS: u16 = 12;
-const DELETED_REPLICAS: u16 = 13;
+const UNLISTED_REPLICAS: u16 = 13;
+const DELETED_STRIPE: u16 = 14;
 
 pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     let Catalogue {
@@ -33,7 +34,8 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
         snapshots,
         volume_progress,
         node_progress,
-        deleted_replicas,
+        unlisted_replicas,
+        deleted_stripes,
     } = state.catalogue.as_ref();
     record::write_optional(out, LAST_LOG_ID, &state.last.map(LogIdRepr::from));
     record::write_value(out, MEMBERSHIP, &StoredMembershipRepr::from(&state.membership));
@@ -47,7 +49,8 @@ pub(super) fn encode(state: &ReplicatedState, out: &mut Vec<u8>) {
     write_all(out, SNAPSHOT, snapshots.by_id().values());
     write_all(out, VOLUME_PROGRESS, volume_progress.values());
     write_all(out, NODE_PROGRESS, node_progress.values());
-    record::write_optional(out, DELETED_REPLICAS, deleted_replicas.as_ref());
+    record::write_optional(out, UNLISTED_REPLICAS, unlisted_replicas.as_ref());
+    write_all(out, DELETED_STRIPE, deleted_stripes.iter());
 }
 
 fn write_all<'a, T: Stored + 'a>(out: &mut Vec<u8>, tag: u16, all: impl Iterator<Item = &'a T>) {
@@ -64,7 +67,7 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     let mut catalogue = Catalogue {
         cluster: Arc::new(Cluster::read(records.one(CLUSTER)?)?),
         last_attachment_no: records.optional(LAST_ATTACHMENT_NO)?,
-        deleted_replicas: Arc::new(records.optional(DELETED_REPLICAS)?),
+        unlisted_replicas: Arc::new(records.optional(UNLISTED_REPLICAS)?),
         ..Catalogue::default()
     };
     for payload in records.all(NODE) {
@@ -91,6 +94,9 @@ pub(super) fn decode(body: &[u8]) -> Result<ReplicatedState, DecodeError> {
     for payload in records.all(NODE_PROGRESS) {
         let progress = NodeProgress::read(payload)?;
         catalogue.node_progress.put(progress.node, progress);
+    }
+    for payload in records.all(DELETED_STRIPE) {
+        Arc::make_mut(&mut catalogue.deleted_stripes).push_back(DeletedStripe::read(payload)?);
     }
     let (last, membership) = position(&mut records)?;
     let state = ReplicatedState {

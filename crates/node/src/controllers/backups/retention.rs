@@ -69,6 +69,8 @@ pub(super) async fn may_be_protected(
     let cluster = &backups.cluster;
     let recovered_ms = match cluster.volume(volume) {
         Some(volume) => volume.recovered_ms().filter(|_| !volume.backups.is_protection_confirmed),
+        // Metadata that was restored from an image can lack a newer volume without a known gap.
+        None if cluster.catalogue().has_never_known(volume) => Some(u64::MAX),
         None => cluster.last_gap().recovered_ms(),
     };
     let Some(recovered_ms) = recovered_ms else { return Ok(false) };

@@ -81,7 +81,7 @@ pub(super) async fn permit(
         Some(origin) => holds(cluster, origin.volume).await?,
         None => false,
     };
-    let state = state(replica, &SurvivingState::of(held));
+    let state = SurvivingState::of(held).of_replica(replica);
     let found = FoundReplica { node: cluster.me.id, disk, stripe, state, label, has_local_origin };
     cluster.catalogue().may_destroy(cluster.meta.status().incarnation, what, &found, &voters)?;
     Ok(Permit { cluster, candidate, what, is_suspect: held.suspect, asked })
@@ -123,7 +123,7 @@ async fn ask(cluster: &Cluster, stripe: StripeId, voters: Vec<ReplicaMember>) ->
         let cluster = cluster.clone();
         async move {
             let remains = cluster.surviving_state(voter.node, stripe, voter.replica).await;
-            Some(state(voter.replica, &remains.ok()?))
+            Some(remains.ok()?.of_replica(voter.replica))
         }
     };
     let asked: JoinSet<_> = voters.into_iter().map(ask).collect();
@@ -134,16 +134,4 @@ async fn holds(cluster: &Cluster, stripe: StripeId) -> Result<bool, ShardGone> {
     let status = cluster.shard.status_of(vec![stripe]).await?;
     let working = status.disks.iter().filter(|disk| disk.failure.is_none());
     Ok(working.flat_map(|it| &it.replicas).any(|it| it.volume == stripe && !it.map_lost))
-}
-
-fn state(replica: ReplicaId, remains: &SurvivingState) -> ReplicaState {
-    let SurvivingState { history, last, commit, damaged, mixed, .. } = *remains;
-    ReplicaState {
-        replica,
-        history,
-        last: last.lsn,
-        last_epoch: last.epoch,
-        commit,
-        intact: !damaged && !mixed,
-    }
 }

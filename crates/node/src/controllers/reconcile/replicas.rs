@@ -7,7 +7,8 @@ use super::{
 use crate::cluster::{Cluster, PROPOSE_MAX};
 use holdfast_engine::runtime::{ReplicaError, ShardStatus};
 use holdfast_meta::{
-    Catalogue, Command, CommandOutcome, Destruction, ReplicaMember, RetainReason, StripeRef,
+    Catalogue, Command, CommandOutcome, Destruction, ProposeError, ReplicaMember, RetainReason,
+    StripeRef,
 };
 use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
@@ -89,10 +90,8 @@ impl Reconciler {
                 let Some(result) = self.run_on_disk(candidate, delete).await else { return true };
                 match result {
                     Ok(()) => return self.propose(Command::ReplicaGone { stripe: id, replica }).await,
-                    // The deletion rests on an outdated record, so the replica becomes an orphan.
                     Err(Refusal::Retained(RetainReason::NewerLabel)) => {
-                        return self.cluster.check_catalogue(&ShardStatus::default(), true).await.is_ok()
-                            && self.propose(Command::ReplicaGone { stripe: id, replica }).await;
+                        return keep_as_orphan(&self.cluster, candidate).await.is_ok();
                     }
                     Err(Refusal::Propose(_)) => return false,
                     Err(Refusal::Replica(ReplicaError::Attached(_))) => {
@@ -210,6 +209,16 @@ async fn delete(cluster: Cluster, candidate: Candidate, name: String) -> Result<
     let Candidate { disk, stripe, replica } = candidate;
     tracing::info!(volume = %stripe, %name, %replica, %disk, "replica deleted");
     Ok(())
+}
+
+/// Unlists a replica that is newer than the deletion of its volume, so that `volume adopt` offers it.
+pub(super) async fn keep_as_orphan(
+    cluster: &Cluster,
+    Candidate { stripe, replica, .. }: Candidate,
+) -> Result<(), ProposeError> {
+    // The gap comes first. Below feature level 9, only the gap tells this replica from a deleted one.
+    cluster.check_catalogue(&ShardStatus::default(), true).await?;
+    cluster.propose(Command::ReplicaGone { stripe, replica }).await.map(drop)
 }
 
 /// Seals and resets a damaged replica. Returns `false` if its engine or its role has changed since `held`.

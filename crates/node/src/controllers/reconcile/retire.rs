@@ -60,6 +60,10 @@ fn candidates(catalogue: &Catalogue, status: &DiskStatus, cluster: &Cluster) -> 
     let dropped = catalogue.dropped().filter(|it| (it.copy.disk, it.copy.node) == (disk, me));
     let dropped = dropped.map(|it| (it.stripe, it.copy.replica));
     let all = dropped.chain(unlisted.map(|held| (held.volume, held.replica)));
+    // The gate would refuse an orphan in every pass.
+    let orphans = status.replicas.iter().filter(|held| cluster.is_orphan(catalogue, held));
+    let orphans: BTreeSet<_> = orphans.map(|held| held.replica).collect();
+    let all = all.filter(|(_, replica)| !orphans.contains(replica));
     all.map(|(stripe, replica)| Candidate { disk, stripe, replica }).collect()
 }
 
