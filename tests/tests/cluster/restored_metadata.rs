@@ -149,9 +149,8 @@ fn recover_from_the_third(cluster: &Cluster, name: &str) {
 fn undeleted_volumes_that_restored_voters_have_purged_can_be_adopted() {
     let all = ["a", "b", "c"];
     let (cluster, _) = &purged_by_restored_voters(&all, false);
-    cluster.until_at(0, "volume adopt", |it| names(it).len() == all.len());
     for name in all {
-        cluster.run_at(0, &format!("volume adopt {name}"));
+        soon("the adoption", || cluster.ask(0, &format!("volume adopt {name}")).code == 0);
         recover_from_the_third(cluster, name);
     }
 }

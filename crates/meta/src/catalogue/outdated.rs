@@ -60,9 +60,13 @@ impl Catalogue {
             it.volume.phase == LifecyclePhase::Active
                 && !it.volume.name.is_snapshot_view()
                 && it.unconfirmed.is_none()
-                && it.doubts.get(&held.replica) != Some(&Doubt::Diverged)
         })?;
         let label = held.replica_label.as_ref().filter(|it| Some(it.cluster) == self.cluster())?;
+        if stripe.doubts.get(&held.replica) == Some(&Doubt::Diverged)
+            && !self.is_purge_outdated(stripe.volume, label.lineage.trash_version)
+        {
+            return None;
+        }
         let has_later_epoch = held.promised > stripe.volume.epoch && held.history == stripe.history;
         let is_newer = has_later_epoch
             || stripe.predates(incarnation, label)
@@ -103,8 +107,8 @@ impl Catalogue {
                 self.volumes.put(Volume { snapshots_unchecked: true, ..volume });
             }
         }
+        self.revoke_purges(replicas);
         for newer in replicas {
-            self.revoke_purge(newer);
             let Ok((mut volume, mut stripe)) = self.active_stripe(newer.stripe) else { continue };
             // The replicas may have carried out the revert long ago.
             if volume.revert.is_some() {
@@ -126,18 +130,30 @@ impl Catalogue {
         }
     }
 
-    /// Returns a volume that is kept only for its snapshots to the trash, if it had been undeleted
-    /// before its purge. Its head would otherwise be reverted on the replica that has the later writes.
-    fn revoke_purge(&mut self, newer: &NewerReplica) {
-        let Ok((mut volume, _)) = self.active_stripe(newer.stripe) else { return };
-        if self.feature_level() >= FeatureLevel::V9
-            && has_missed_undelete(volume.trash_version, newer.trash_version)
-            && volume.change_role(RoleChange::RevokePurge).is_ok()
-        {
-            let (id, mut next) = (volume.id, self.clone());
-            next.volumes.put(Volume { revert: None, reverted_to: None, ..volume });
-            if next.put_in_trash(id, None).is_ok() {
-                *self = next;
+    /// Whether a volume was purged, except for its snapshots, although it had left the trash by the
+    /// trash version `seen`.
+    fn is_purge_outdated(&self, volume: &Volume, seen: u32) -> bool {
+        self.feature_level() >= FeatureLevel::V9
+            && volume.keeps_only_snapshots()
+            && has_missed_undelete(volume.trash_version, seen)
+    }
+
+    /// Returns such volumes to the trash. The other replicas may have reverted the head already, so no
+    /// engine starts until an operator has chosen between them and the newer ones.
+    fn revoke_purges(&mut self, replicas: &[NewerReplica]) {
+        let before = self.clone();
+        for newer in replicas {
+            let Ok((mut volume, mut stripe)) = self.active_stripe(newer.stripe) else { continue };
+            let id = volume.id;
+            if before.volume(id).is_some_and(|it| before.is_purge_outdated(it, newer.trash_version))
+            {
+                stripe.doubts.insert(newer.replica, Doubt::Diverged);
+                let is_first = volume.change_role(RoleChange::RevokePurge).is_ok();
+                self.store_stripe(Volume { revert: None, reverted_to: None, ..volume }, stripe);
+                if is_first {
+                    // This fails only for a volume without its first stripe, which is never retained.
+                    let _ = self.put_in_trash(id, None);
+                }
             }
         }
     }

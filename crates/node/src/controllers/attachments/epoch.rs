@@ -72,8 +72,11 @@ impl AttachmentTask {
         }
         let mut last = self.promised.max(volume.epoch);
         // A pending snapshot names the next epoch.
-        if !unheard.is_empty() && volume.attached.is_some() && !catalogue.has_snapshot_work(volume)
-        {
+        let has_clients = volume.attached.is_some() && !catalogue.has_snapshot_work(volume);
+        let gives_up_head = volume.keeps_only_snapshots()
+            && volume.revert.is_some()
+            && !catalogue.awaits_next_engine(volume);
+        if !unheard.is_empty() && (has_clients || gives_up_head) {
             last = Epoch::new(last.get() + RandomState::new().hash_one(volume.id) % SKIPPED_MAX);
         }
         if last > volume.epoch && catalogue.feature_level() >= FeatureLevel::V8 {
