@@ -52,7 +52,7 @@ pub(crate) use kubernetes::{
     CheckArg, ClaimRestoreArgs, ControlArgs, KubernetesCommand, LostNodes, PrepareArgs, RebindArgs,
     StandbyArgs,
 };
-pub(crate) use node::{DiskArgs, NodeArgs, NodeRoleArg, NodeSettings};
+pub(crate) use node::{DiskArgs, LevelArg, NodeArgs, NodeRoleArg, NodeSettings};
 pub(crate) use placement::{
     DiskLimitsArgs, PlaceVolumeArgs, PlacementArgs, ProvisioningArgs, RebalanceArgs, RequiredTags,
     TagList, ZonesArg,

@@ -44,7 +44,7 @@ const QUICK_START: &str = "
 
 `holdfast` without a subcommand runs several nodes on one machine, each as a process of its own with a directory in the data
 directory. It takes flags and the environment, no file. It also accepts the node settings under *Clients*, *Disks* (except `--disk` and
-`--overwrite`) and *Timing*, and passes them to each node. Other node settings in the environment do not reach the nodes.
+`--overwrite`) and *Timing*, as well as `--feature-level`, and passes them to each node. Other node settings in the environment do not reach the nodes.
 
 The nodes keep their data in `DIR/node1`, `DIR/node2` and so on; with `--nodes 1`, the node uses the data directory itself. They listen
 on consecutive ports, starting at 10809 for NBD, 10819 for other nodes, 10829 for the management API and, if they are free, 3260 for iSCSI and 4420 for NVMe.

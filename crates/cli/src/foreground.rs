@@ -16,6 +16,7 @@ use holdfast_io::{
     net::Address,
     signature::{DeviceInstance, Fingerprint},
 };
+use holdfast_meta::{LevelPolicy, MANUAL_LEVEL_TAG, Tag};
 use holdfast_node::{
     Config, DiskConfig, IscsiConfig, NvmeConfig, PlacementConfig, Ready, ScrubConfig,
     SecurityConfig, StoreConfig, TimingConfig, VolumeConfig, WalLayout, uri,
@@ -129,7 +130,7 @@ fn single_config(args: QuickStartArgs) -> Config {
         seeds: Vec::new(),
         optional_seeds: Vec::new(),
         bootstrap: holdfast_meta::BootstrapMode::Together,
-        level_policy: holdfast_meta::LevelPolicy::Auto,
+        level_policy: args.level.feature_level.into(),
         nbd: args.single.nbd.map_or(Some(nbd_default), |nbd| nbd.0),
         nbd_advertise: None,
         nbd_socket: args.single.nbd_socket,
@@ -193,6 +194,11 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
             "a compute node cannot form a cluster; name a storage node with --seed".to_owned(),
         );
     }
+    let level_policy = LevelPolicy::from(settings.level.feature_level);
+    let mut placement = settings.placement.config();
+    if is_compute && level_policy == LevelPolicy::Manual {
+        placement.tags.extend(MANUAL_LEVEL_TAG.parse::<Tag>());
+    }
     Ok(Config {
         security: secrets::of_node(&settings.security, &settings.clients)?,
         name: settings.name,
@@ -203,7 +209,7 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         seeds: network.seed,
         optional_seeds: network.optional_seed,
         bootstrap: network.form.into(),
-        level_policy: settings.feature_level.into(),
+        level_policy,
         nbd: network.nbd.0,
         nbd_advertise: network.nbd_advertise,
         nbd_socket: network.nbd_socket,
@@ -227,7 +233,7 @@ pub(crate) fn node_config(settings: NodeSettings) -> Result<Config, Failure> {
         disks: disks(&settings.data_dir, &settings.disks.disk, &settings.store),
         data_dir: settings.data_dir,
         store: store(settings.store, overwritten(settings.disks), settings.fault),
-        placement: settings.placement.config(),
+        placement,
         timing: timing(&settings.timing),
         voters: settings.voters,
         volume: None,

@@ -5,8 +5,8 @@ mod demo;
 
 use crate::{
     args::{
-        CLIENT_MEMORY_MIB_MIN, ClientArgs, FaultArg, NodeSettings, QuickStartArgs, SingleArgs,
-        StoreArgs, TimingArgs,
+        CLIENT_MEMORY_MIB_MIN, ClientArgs, FaultArg, LevelArg, NodeSettings, QuickStartArgs,
+        SingleArgs, StoreArgs, TimingArgs,
     },
     banner,
     failure::Failure,
@@ -191,7 +191,7 @@ fn command(args: &QuickStartArgs, matches: &ArgMatches, ports: Ports, index: u8)
 
 /// Returns the settings that the user gave and that are passed to every node.
 fn forwarded_settings(matches: &ArgMatches) -> Vec<(String, OsString)> {
-    let command = Command::new("each");
+    let command = LevelArg::augment_args(Command::new("each"));
     let command = ClientArgs::augment_args(StoreArgs::augment_args(command));
     let command = TimingArgs::augment_args(FaultArg::augment_args(command));
     let mut given = Vec::new();
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn nodes_inherit_the_quick_start_settings() {
         let words = ["--wal-segments", "8", "--capacity", "2GiB", "--lease-ms", "700"];
-        let (args, matches) = quick_start(&words);
+        let (args, matches) = quick_start(&[&words[..], &["--feature-level", "manual"]].concat());
         let ports = Ports { address: args.address, nodes: args.nodes };
         let command = command(&args, &matches, ports, 1);
         assert_eq!(command.name, "node2");
@@ -242,6 +242,7 @@ mod tests {
         assert_eq!(settings.store.wal_segments, Some(8));
         assert_eq!(settings.store.capacity, Some(2 << 30));
         assert_eq!(settings.timing.lease_ms, 700);
+        assert_eq!(holdfast_meta::LevelPolicy::Manual, settings.level.feature_level.into());
         let budget = client_bytes_default() >> 20;
         assert!(u64::from(settings.clients.client_memory_mib.unwrap()) <= budget.max(64));
         assert_eq!(settings.network.listen, "127.0.0.1:10820".parse().unwrap());

@@ -107,6 +107,7 @@ pub fn request(bytes: &[u8]) -> Result<(&'static str, Vec<u8>), BadMessage> {
         message::GroupRequest::Succeed => "succeed",
         message::GroupRequest::Recall => "recall",
         message::GroupRequest::Support => "support",
+        message::GroupRequest::Holders => "holders",
         message::GroupRequest::RaiseLevel { .. } => "raise level",
         message::GroupRequest::Observe { .. } => "observe",
         message::GroupRequest::Presence => "presence",

@@ -57,8 +57,8 @@ pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};
 pub use group::{
     BlockReason, Blocker, BootstrapMode, BoxFuture, Incarnation, LevelBlocked, LevelPolicy,
-    MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus, OutdatedPeer, Presence,
-    ProposeError, RefetchError, Transport, refetch_store,
+    MANUAL_LEVEL_TAG, MESSAGE_BYTES_MAX, MetaConfig, MetaError, MetaGroup, MetaStatus,
+    OutdatedPeer, Presence, ProposeError, RefetchError, Transport, refetch_store,
 };
 pub use level::FeatureLevel;
 pub use name::{BadName, BadSnapshotName, SnapshotName, VolumeName};

@@ -51,10 +51,8 @@ pub(crate) struct NodeSettings {
     #[arg(long, value_name = "N", value_parser = voters(), env = "HOLDFAST_VOTERS")]
     pub(crate) voters: Option<u8>,
 
-    /// When the cluster's feature level rises after an upgrade, which rules out a downgrade. If any
-    /// node has `manual`, that applies to the whole cluster.
-    #[arg(long, value_name = "WHEN", value_enum, default_value_t = LevelPolicyArg::Auto, env = "HOLDFAST_FEATURE_LEVEL")]
-    pub(crate) feature_level: LevelPolicyArg,
+    #[command(flatten)]
+    pub(crate) level: LevelArg,
 
     #[command(flatten)]
     pub(crate) network: NetworkArgs,
@@ -83,6 +81,15 @@ pub(crate) struct NodeSettings {
     /// The quick start's process. The node exits when that process does.
     #[arg(long, value_name = "PID", hide = true, value_parser = value_parser!(i32).range(1..))]
     pub(crate) parent: Option<i32>,
+}
+
+/// The setting that keeps a downgrade possible.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct LevelArg {
+    /// When the cluster's feature level rises after an upgrade, which rules out a downgrade. If any
+    /// node has `manual`, that applies to the whole cluster.
+    #[arg(long, value_name = "WHEN", value_enum, default_value_t = LevelPolicyArg::Auto, env = "HOLDFAST_FEATURE_LEVEL")]
+    pub(crate) feature_level: LevelPolicyArg,
 }
 
 /// Addresses of a node.

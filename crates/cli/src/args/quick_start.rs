@@ -1,6 +1,6 @@
 //! `holdfast` without a subcommand.
 
-use super::{ClientArgs, DirArg, FaultArg, Listen, StoreArgs, TimingArgs, typed, values};
+use super::{ClientArgs, DirArg, FaultArg, LevelArg, Listen, StoreArgs, TimingArgs, typed, values};
 use clap::Args;
 use holdfast_io::signature::Fingerprint;
 use holdfast_meta::VolumeName;
@@ -35,6 +35,9 @@ pub(crate) struct QuickStartArgs {
     /// Logical block size of a new volume: 512 or 4096 [default: 512]
     #[arg(long, value_name = "BYTES", value_parser = values::block_size, env = "HOLDFAST_BLOCK_SIZE")]
     pub(crate) block_size: Option<u32>,
+
+    #[command(flatten)]
+    pub(crate) level: LevelArg,
 
     #[command(flatten)]
     pub(crate) single: SingleArgs,

@@ -72,6 +72,7 @@ impl GroupInner {
             | GroupRequest::Recall
             | GroupRequest::Observe { .. }
             | GroupRequest::Presence
+            | GroupRequest::Holders
             | GroupRequest::LogIdAt { .. }
             | GroupRequest::RaiseLevel { .. } => true,
         };
@@ -225,6 +226,7 @@ impl GroupInner {
                 vote: None,
             }),
             GroupRequest::Support => GroupResponse::Support(self.own_support()),
+            GroupRequest::Holders => self.report_holders(),
             GroupRequest::RaiseLevel { without } => {
                 self.raise_level_here(Trigger::Operator { without }).await
             }

@@ -2,21 +2,21 @@
 //!
 //! Nodes report what they support in messages and never in the log, because an older node could not
 //! decode such an entry. The survey covers the nodes in the catalogue and in the Raft group. A
-//! compute node blocks a new level only while it is reachable and serves a volume, because refusing
-//! the node would interrupt that volume.
+//! compute node's release blocks a new level only while it is reachable and serves a volume, because
+//! refusing the node would interrupt that volume. The manual policy counts in every role.
 
 mod raise;
 mod survey;
 
 pub(super) use raise::Trigger;
 pub(crate) use survey::Support;
-pub use survey::{BlockReason, Blocker, LevelBlocked, LevelPolicy};
+pub use survey::{BlockReason, Blocker, LevelBlocked, LevelPolicy, MANUAL_LEVEL_TAG};
 
 use super::inner::GroupInner;
 use super::message::{GroupRequest, GroupResponse, RefusalReason};
 use super::network::NetworkContext;
 use super::{Incarnation, MetaError, ProposeError};
-use crate::{Catalogue, FeatureLevel};
+use crate::{Catalogue, FeatureLevel, Node};
 use holdfast_types::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,8 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The size limit for the sets of node ids that peers can add to. It equals the cluster's node
 /// limit.
 const REMEMBERED_MAX: usize = 1024;
+/// The entry in a survey of a node whose policy counts, and whose release does not.
+const HOLDING: Support = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Manual };
 
 /// A peer whose release does not support the cluster's feature level.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +56,8 @@ pub(crate) struct LevelState {
     reported: Mutex<BTreeMap<NodeId, FeatureLevel>>,
     /// Nodes that connected with the newest level while the cluster was being formed.
     founders: Mutex<BTreeSet<NodeId>>,
+    /// The restricted nodes that have last reported the manual policy. They cannot have tags.
+    manual: Mutex<BTreeSet<NodeId>>,
     /// When each refused node was last logged.
     refused: Mutex<BTreeMap<NodeId, Instant>>,
     /// A join holds this lock shared, and raising the level holds it exclusively, so that no node
@@ -127,7 +131,45 @@ impl GroupInner {
 
     /// Asks the nodes, and returns those that keep the cluster from `level`.
     pub(super) async fn blockers(&self, level: FeatureLevel) -> Vec<Blocker> {
-        self.survey().await.blockers(level, |_, _| false)
+        let blockers = self.survey().await.blockers(level, |_, _| false);
+        // Only the leader hears from restricted nodes.
+        let has_restricted = self.catalogue.borrow().all_nodes().any(Node::is_restricted);
+        let leader =
+            self.leader().filter(|_| blockers.is_empty() && has_restricted && !self.leads());
+        let Some((leader, address)) = leader else { return blockers };
+        match self.shared.ask(Some(leader), &address, GroupRequest::Holders, PROBE_TIMEOUT).await {
+            Ok(GroupResponse::LevelBlocked(blocked)) => blocked.blockers,
+            _ => blockers,
+        }
+    }
+
+    /// Records the policy that a restricted node has reported.
+    pub(super) fn note_policy(&self, node: NodeId, policy: LevelPolicy) {
+        let catalogue = self.catalogue.borrow().clone();
+        let mut manual = self.levels.manual.lock();
+        if policy == LevelPolicy::Auto {
+            manual.remove(&node);
+        } else if manual.insert(node) {
+            manual.retain(|it| catalogue.is_restricted(*it));
+        }
+    }
+
+    /// The compute and restricted nodes that are known to have the manual policy without a survey.
+    fn holders(&self) -> Survey {
+        let (catalogue, manual) = (self.catalogue.borrow().clone(), self.levels.manual.lock());
+        let holds = |node: &&Node| {
+            manual.contains(&node.id) && node.is_restricted()
+                || node.configured_tags.iter().any(|tag| tag.as_str() == MANUAL_LEVEL_TAG)
+        };
+        let holders = catalogue.all_nodes().filter(|it| it.is_compute).filter(holds);
+        Survey(holders.map(|it| (it.id, (it.name.clone(), Some(HOLDING)))).collect())
+    }
+
+    /// Answers [`GroupRequest::Holders`].
+    pub(super) fn report_holders(&self) -> GroupResponse {
+        let (needed, current) = (FeatureLevel::NEWEST, self.feature_level());
+        let blockers = self.holders().blockers(needed, |_, _| false);
+        GroupResponse::LevelBlocked(LevelBlocked { needed, current, blockers })
     }
 
     /// The address of every active node and every member of the Raft group.
@@ -142,11 +184,10 @@ impl GroupInner {
         Support { level: FeatureLevel::NEWEST, policy: self.shared.config.level_policy }
     }
 
-    /// Asks each of [`Self::counted_nodes`] which feature level it supports.
-    async fn survey(&self) -> Survey {
-        let nodes = self.counted_nodes();
+    /// Asks each of `nodes` what it supports, and returns the answers.
+    async fn probe_all(&self, nodes: BTreeMap<NodeId, String>) -> BTreeMap<NodeId, Support> {
         let mut probes = JoinSet::new();
-        for (node, address) in nodes.clone().into_iter().filter(|(node, _)| *node != self.me()) {
+        for (node, address) in nodes.into_iter().filter(|(node, _)| *node != self.me()) {
             let shared = self.shared.clone();
             probes.spawn(async move { Some((node, shared.probe_support(node, &address).await?)) });
         }
@@ -154,18 +195,49 @@ impl GroupInner {
         while let Some(answer) = probes.join_next().await {
             answers.extend(answer.ok().flatten());
         }
+        answers
+    }
+
+    /// Finds out which level the nodes support, and which of them have the manual policy.
+    async fn survey(&self) -> Survey {
+        let mut survey = self.survey_counted().await;
+        for (node, (name, holding)) in self.holders().0 {
+            let (_, support) = survey.0.entry(node).or_insert((name, holding));
+            *support = support.map(|it| Support { policy: LevelPolicy::Manual, ..it });
+        }
+        // Earlier releases declare no tag. There can be hundreds of idle nodes, so they are asked
+        // only if nothing else keeps the level from rising.
+        if survey.blockers(self.next_level(), |_, _| false).is_empty() {
+            let catalogue = self.catalogue.borrow().clone();
+            let idle = || catalogue.nodes().filter(|it| catalogue.is_idle(it));
+            let answers = self.probe_all(idle().map(|it| (it.id, it.peer.clone())).collect()).await;
+            let holds =
+                |it: &&Node| answers.get(&it.id).is_some_and(|it| it.policy == HOLDING.policy);
+            survey
+                .0
+                .extend(idle().filter(holds).map(|it| (it.id, (it.name.clone(), Some(HOLDING)))));
+        }
+        survey
+    }
+
+    /// The lowest level to which the cluster could be raised.
+    fn next_level(&self) -> FeatureLevel {
+        FeatureLevel::new(self.feature_level().get().saturating_add(1)).max(FeatureLevel::V3)
+    }
+
+    /// Asks each of [`Self::counted_nodes`] which feature level it supports.
+    async fn survey_counted(&self) -> Survey {
+        let nodes = self.counted_nodes();
+        let answers = self.probe_all(nodes.clone()).await;
         let catalogue = self.catalogue.borrow().clone();
         let mut reported = self.levels.reported.lock();
         reported.extend(answers.iter().map(|(node, support)| (*node, support.level)));
         reported.retain(|node, _| nodes.contains_key(node));
         let entry = |node: NodeId| {
             let name = catalogue.node(node).map_or_else(|| node.to_string(), |it| it.name.clone());
-            let mut support = answers.get(&node).copied();
-            if catalogue.is_compute(node) {
-                let level = support.map_or(FeatureLevel::NEWEST, |it| it.level);
-                support = Some(Support { level, policy: LevelPolicy::Auto });
-            }
-            (node, (name, support))
+            let absent = Support { level: FeatureLevel::NEWEST, policy: LevelPolicy::Auto };
+            let support = answers.get(&node).copied();
+            (node, (name, support.or(catalogue.is_compute(node).then_some(absent))))
         };
         Survey(nodes.keys().copied().map(entry).collect())
     }

@@ -81,6 +81,8 @@ pub(crate) enum GroupRequest {
     Presence,
     /// Asks a candidate for the id of its entry at `index`, which it returns like a recalled one.
     LogIdAt { index: u64 },
+    /// Asks the leader which compute and restricted nodes have the manual policy for the level.
+    Holders,
 }
 
 impl GroupRequest {
@@ -104,6 +106,7 @@ impl GroupRequest {
             Self::RaiseLevel { .. } => FeatureLevel::V3,
             Self::Observe { .. } | Self::Presence => FeatureLevel::V6,
             Self::LogIdAt { .. } => FeatureLevel::V8,
+            Self::Holders => FeatureLevel::V9,
         }
     }
 }

@@ -32,7 +32,7 @@ mod types;
 mod tests;
 
 pub use incarnation::Incarnation;
-pub use level::{BlockReason, Blocker, LevelBlocked, LevelPolicy, OutdatedPeer};
+pub use level::{BlockReason, Blocker, LevelBlocked, LevelPolicy, MANUAL_LEVEL_TAG, OutdatedPeer};
 pub use message::MESSAGE_BYTES_MAX;
 pub use presence::Presence;
 pub use refetch::{RefetchError, refetch_store};
@@ -275,6 +275,11 @@ impl MetaGroup {
     /// Records a restricted node's report, if this node leads.
     pub fn note_presence(&self, node: NodeId, version: String) {
         self.inner.note_observer(node, version);
+    }
+
+    /// Records a restricted node's policy for the feature level.
+    pub fn note_policy(&self, node: NodeId, policy: LevelPolicy) {
+        self.inner.note_policy(node, policy);
     }
 
     /// What the leader has heard from each node. It is empty if no leader answers `within` the time.

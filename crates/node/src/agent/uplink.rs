@@ -397,7 +397,11 @@ impl Uplink {
     }
 
     fn report(&self) -> Request {
-        Request::Report { version: env!("CARGO_PKG_VERSION").to_owned(), process: self.process() }
+        Request::Report {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            process: self.process(),
+            level_policy: self.config.level_policy,
+        }
     }
 
     /// Reports for as long as the node at `address` leads, and returns the leader that it names.

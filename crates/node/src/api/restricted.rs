@@ -93,7 +93,8 @@ pub(crate) async fn answer(
             }
             Ok(Reply::Certificate(certificate))
         }
-        (Request::Report { version, .. }, Permit::Member(node)) => {
+        (Request::Report { version, level_policy, .. }, Permit::Member(node)) => {
+            cluster.meta.note_policy(node.id, level_policy);
             cluster.meta.note_presence(node.id, version);
             Ok(Reply::Directory(Box::new(directory(cluster, catalogue, node, key)?)))
         }

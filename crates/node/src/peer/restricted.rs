@@ -2,6 +2,7 @@
 //! (ADR 0115). The messages are JSON, so a later release can add fields with defaults.
 
 use holdfast_api::types::{ErrorBody, Status, VolumeStatus};
+use holdfast_meta::LevelPolicy;
 use holdfast_trust::{Fingerprint, RestrictedCertificate, SigningRequest, Token};
 use holdfast_types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub(crate) enum Request {
         version: String,
         #[serde(default)]
         process: Process,
+        #[serde(default)]
+        level_policy: LevelPolicy,
     },
     /// Describes the sender and its volumes.
     Status,

@@ -12,6 +12,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The interval between surveys while the cluster is below the newest level.
 const SURVEY_INTERVAL_MS: u64 = 1000;
+/// The number of surveys in a row that must permit an automatic rise if the cluster has compute or
+/// restricted nodes. One of them may be restarting with the manual policy, or seeking the leader.
+const CLEAR_SURVEYS_MIN: u32 = 10;
 
 /// Why the leader tries to raise the level.
 pub(crate) enum Trigger {
@@ -27,6 +30,7 @@ impl GroupInner {
     /// Runs on every node until the group stops.
     pub(crate) async fn run_level_controller(self: Arc<Self>) {
         let mut seen = self.catalogue.borrow().feature_level();
+        let mut clear_surveys = 0_u32;
         while !self.pause(SURVEY_INTERVAL_MS).await {
             let catalogue = self.catalogue.borrow().clone();
             let level = catalogue.feature_level();
@@ -38,6 +42,13 @@ impl GroupInner {
             }
             if level >= FeatureLevel::NEWEST || catalogue.cluster().is_none() {
                 continue;
+            }
+            if catalogue.all_nodes().any(|it| it.is_compute) {
+                let is_clear = self.leads() && self.check_raise(&Trigger::Timer).await.is_ok();
+                clear_surveys = if is_clear { clear_surveys.saturating_add(1) } else { 0 };
+                if clear_surveys < CLEAR_SURVEYS_MIN {
+                    continue;
+                }
             }
             if self.leads() {
                 let answer = self.raise_level_here(Trigger::Timer).await;
@@ -107,7 +118,7 @@ impl GroupInner {
                 self.levels.founders.lock().contains(&node)
             }
         };
-        let needed = FeatureLevel::new(current.get().saturating_add(1)).max(FeatureLevel::V3);
+        let needed = self.next_level();
         let blockers = survey.blockers(needed, is_waived);
         match blockers.is_empty() || current >= FeatureLevel::NEWEST {
             true => Ok(survey),

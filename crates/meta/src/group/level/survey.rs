@@ -8,6 +8,10 @@ use std::{collections::BTreeMap, fmt};
 /// The maximum number of nodes that a message lists by name. The others are only counted.
 const NAMED_MAX: usize = 8;
 
+/// The tag that a compute node with the manual policy declares, so that the policy also holds while
+/// the node is down.
+pub const MANUAL_LEVEL_TAG: &str = "feature-level-manual";
+
 /// When the feature level rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LevelPolicy {
