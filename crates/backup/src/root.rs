@@ -242,6 +242,14 @@ impl Root {
         self.live().find(|it| it.purpose != Purpose::Base && it.name == name)
     }
 
+    /// Whether a backup has had this name at `since_ms` or later. The root forgets a deleted backup
+    /// after the grace period.
+    #[must_use]
+    pub fn has_had(&self, name: &str, since_ms: u64) -> bool {
+        let mut named = self.backups.iter().filter(|it| it.name == name);
+        named.any(|it| it.deleted_ms.is_none_or(|deleted_ms| deleted_ms >= since_ms))
+    }
+
     /// The earliest time at which the present owner is known to have had the repository.
     #[must_use]
     pub fn owned_since_ms(&self) -> Option<u64> {

@@ -230,15 +230,17 @@ impl StoredVolume {
     }
 
     /// Whether one cluster has stored this volume's settings after the last ones of `other`. A name
-    /// or claim that both have recorded has then passed to this volume (ADR 0103).
+    /// or claim that both have recorded has then passed to this volume (ADR 0103). Without positions
+    /// in one sequence, the dates of the two volumes must not overlap.
     #[must_use]
     pub fn outlasts(&self, other: &Self) -> bool {
         self.owner == other.owner
             && match (&self.settings.as_of, &other.settings.as_of) {
-                (Some(own), Some(its)) => own.sequence == its.sequence && own.index > its.index,
-                // An upgrade gives every live volume a position. The dates reveal a downgrade.
-                (Some(_), None) => self.begins_after(other),
-                (None, _) => false,
+                (Some(own), Some(its)) if own.sequence == its.sequence => own.index > its.index,
+                (Some(own), Some(its)) => own.rank().0 > its.rank().0 && self.begins_after(other),
+                // An upgrade gives every live volume a position, so `other` was deleted before it.
+                (_, None) => self.begins_after(other),
+                (None, Some(_)) => false,
             }
     }
 
@@ -255,7 +257,7 @@ impl StoredVolume {
     }
 
     /// Lists the candidates if another one of `all` may have had `name` at the backup or the time.
-    /// Without either, each volume that a rename has taken the name from is a candidate.
+    /// A volume that a rename has taken the name from is a candidate, unless this one began later.
     #[must_use]
     pub fn other_holders<'a>(
         &self,
@@ -268,7 +270,12 @@ impl StoredVolume {
             let taken = it.backups.iter().find(|it| Some(&*it.name) == backup);
             let until_ms = it.settings.former_names_ms.get(name).copied();
             let had_name = |time_ms: u64| it.settings.name == name || until_ms >= Some(time_ms);
+            let has_succeeded = self.settings.name == name
+                && it.settings.name != name
+                && !self.is_renamed()
+                && !self.began_by(until_ms);
             it.id != self.id
+                && !has_succeeded
                 && it.has(backup, at_ms)
                 && at_ms.or(taken.map(|it| it.taken_ms)).map_or(until_ms.is_some(), had_name)
         };
@@ -379,6 +386,14 @@ pub struct CataloguePosition {
     pub sequence: String,
     /// A number that grows with each change.
     pub index: u64,
+}
+
+impl CataloguePosition {
+    /// Orders the positions of one cluster: by the recovery that began the sequence, then by index.
+    #[must_use]
+    pub fn rank(&self) -> (Option<u64>, u64) {
+        (self.sequence.rsplit_once('/').and_then(|(_, recovery)| recovery.parse().ok()), self.index)
+    }
 }
 
 /// A schedule among a volume's stored settings.

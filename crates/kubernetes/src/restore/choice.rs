@@ -1,4 +1,4 @@
-//! Chooses the stored volume of a claim, and its state. Dates never choose between volumes, because
+//! Chooses the stored volume of a claim, and its state. The newest date does not choose, because
 //! a replaced volume keeps its backup schedule (ADR 0103).
 
 use super::Restore;
@@ -58,7 +58,13 @@ impl Candidate {
             self.record.volume == other.record.volume && own.settings.name != its.settings.name;
         // If the volumes have existed together, the last holder need not be that of an earlier time.
         let is_in_order = at_ms.is_none() || own.begins_after(its);
-        claims::is_bound(&own.settings.labels) && own.outlasts(its) && is_in_order && !is_copy
+        // Before 0.8, the only record of a replacement was that the old volume lost its claim.
+        let has_replaced = own.owner == its.owner
+            && [own, its].iter().all(|it| it.settings.as_of.is_none())
+            && !claims::is_bound(&its.settings.labels)
+            && own.newest_ms(u64::MAX) > its.newest_ms(u64::MAX);
+        let is_later = own.outlasts(its) || has_replaced;
+        claims::is_bound(&own.settings.labels) && is_later && is_in_order && !is_copy
     }
 
     fn is_before_migration(&self, time_ms: u64) -> bool {
@@ -271,6 +277,20 @@ mod tests {
         );
         new.settings.labels.remove("kubernetes-claim");
         assert_eq!(newest(new), "Succession");
+    }
+
+    #[test]
+    fn volumes_of_earlier_releases_need_a_choice_only_if_their_records_disagree() {
+        let of = |name, is_bound: bool, backups: &[u64]| {
+            let mut it = stored(name, "shop/data", backups, &[]);
+            it.settings.labels.extend(is_bound.then(|| ("kubernetes-claim".into(), "data".into())));
+            it
+        };
+        let newest = |old| chosen(&Restore::default(), &[old, of("new", true, &[20, 40])]);
+        assert_eq!(newest(of("old", true, &[10])), "new");
+        assert_eq!(newest(of("old", false, &[10, 30])), "new");
+        assert_eq!(newest(of("old", true, &[10, 30])), "Succession");
+        assert_eq!(newest(of("old", false, &[10, 50])), "Succession");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Runs the transfers between this node's engines and backup targets (ADR 0054).
 
 mod blocks;
+mod cancellations;
 pub(crate) mod checks;
 pub(crate) mod collector;
 mod copies;
@@ -33,6 +34,7 @@ use crate::{
     security::Security,
     storage::memory::MemoryBudget,
 };
+use cancellations::Cancellations;
 use holdfast_backup::{Batch, Error, Owner, ShippingBudget};
 use holdfast_meta::{BackupChange, Command, ProposeError, Volume};
 use holdfast_types::{Epoch, VolumeId};
@@ -60,6 +62,7 @@ pub(crate) struct Backups {
     pub(crate) cluster: Cluster,
     pub(crate) targets: Targets,
     pub(crate) registry: Registry,
+    pub(crate) cancellations: Cancellations,
     uploads: Arc<Turns>,
     downloads: Arc<Turns>,
     drills: Arc<Semaphore>,
@@ -95,6 +98,7 @@ impl Backups {
             targets: Targets::new(cluster.clone(), security),
             cluster,
             registry: Registry::default(),
+            cancellations: Cancellations::default(),
             uploads: Arc::new(Turns::new(memory.transfers().uploads)),
             downloads: Arc::new(Turns::new(memory.transfers().downloads)),
             drills: Arc::new(Semaphore::new(memory.transfers().drills)),

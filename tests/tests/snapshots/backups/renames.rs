@@ -114,6 +114,62 @@ fn a_repeated_deletion_spares_the_backup_of_a_namesake() {
 }
 
 #[test]
+fn retention_deletes_the_backups_from_before_a_restore_by_name() {
+    let (rig, _store) = cluster_with_store(nodes(1), BYTES);
+    let first = backed_up(&rig, "db", 1);
+    ["v2", "v3"].iter().for_each(|name| _ = rig.run(&format!("backup create db --name {name}")));
+    rig.run("volume delete db");
+    rig.run("backup restore db@v3 --wait");
+    rig.run("backup create db --name v3");
+    rig.run("backup delete db@v1 db@v1 db@v3");
+    // The restored volume has no backup left, but its repository remembers the deleted one.
+    rig.run("volume delete db");
+    rig.refuses("backup delete db@v3", &first);
+    rig.run("backup delete db@v2");
+    assert_eq!(rig.backups(), ["db@v3"]);
+}
+
+#[test]
+fn a_repeated_cancellation_spares_the_backup_of_a_namesake() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    let first = backed_up(&rig, "db", 1);
+    rig.run("volume delete db");
+    rig.run("volume create db --size 2MiB");
+    rig.run("backup create db --name v0");
+    store.set(|faults| faults.full = true);
+    rig.run("backup create db --name v1 --no-wait");
+    rig.run("backup delete db@v1");
+    store.set(|faults| faults.full = false);
+    rig.refuses("backup delete db@v1", &first);
+}
+
+#[test]
+fn a_volume_that_began_after_a_rename_is_restored_by_the_name() {
+    let (rig, _store) = cluster_with_store(nodes(1), BYTES);
+    let first = backed_up(&rig, "db", 1);
+    rig.run("volume delete db --trash 1h");
+    rig.run("volume undelete db --as old");
+    await_name(&rig, &first, "old");
+    backed_up(&rig, "db", 2);
+    rig.run("volume delete db");
+    assert_eq!(rig.show("backup restore db --wait")["size_bytes"], 2 * MIB);
+}
+
+#[test]
+fn a_name_that_is_reused_after_a_recovery_means_the_later_volume() {
+    let (rig, store) = cluster_with_store(nodes(1), BYTES);
+    backed_up(&rig, "db", 1);
+    rig.run("volume delete db");
+    rig.run("cluster export export");
+    rig.stop(0).unwrap();
+    recover_from_export(&rig);
+    backed_up(&rig, "db", 2);
+    let other = second_cluster(&store);
+    other.run("backup restore --all");
+    assert_eq!(other.show("volume show db")["size_bytes"], 2 * MIB);
+}
+
+#[test]
 fn a_promotion_under_another_name_is_a_rename() {
     let (rig, store) = cluster_with_store(nodes(1), BYTES);
     backed_up(&rig, "db", 1);

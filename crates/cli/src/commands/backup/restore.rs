@@ -10,7 +10,10 @@ use crate::{
 };
 use holdfast_api::{
     client::Client,
-    types::{DeletedVolume, RestoreVolume, StoredVolume, Transfer, TransferKind, VolumeFilter},
+    types::{
+        CataloguePosition, DeletedVolume, RestoreVolume, StoredVolume, Transfer, TransferKind,
+        VolumeFilter,
+    },
 };
 use serde::Serialize;
 use std::{cmp::Reverse, process::ExitCode};
@@ -93,8 +96,8 @@ async fn restore_all(
     let (existing, trash) = (client.volumes().await?, client.trash().await?);
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
     stored.sort_by_cached_key(|it| {
-        let index = it.settings.as_of.as_ref().map(|as_of| as_of.index);
-        (it.settings.name.clone(), Reverse((it.has(backup, at_ms), index)))
+        let rank = it.settings.as_of.as_ref().map(CataloguePosition::rank);
+        (it.settings.name.clone(), Reverse((it.has(backup, at_ms), rank, it.newest_ms(u64::MAX))))
     });
     // An unreadable entry has no name, and is reported by itself.
     let are_namesakes = |a: &StoredVolume, b: &StoredVolume| {
@@ -166,8 +169,7 @@ async fn restore_all(
     Ok(report(&problems))
 }
 
-/// Lists the stored volumes of one name, unless the first is known to have had it last. Their dates
-/// are shown, but do not choose (ADR 0103).
+/// Lists the stored volumes of one name, unless the first is known to have had it last (ADR 0103).
 fn ambiguity(
     namesakes: &[StoredVolume],
     backup: Option<&str>,

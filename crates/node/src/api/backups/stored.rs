@@ -40,6 +40,16 @@ impl Opened<'_> {
         &self,
         volume: Option<&str>,
     ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
+        let mut all = self.read_with_empty(volume).await?;
+        all.retain(|(_, stored)| !stored.as_ref().is_ok_and(|it| it.timeline.root.is_empty()));
+        Ok(all)
+    }
+
+    /// Like [`Self::read_all`], with the repositories that have nothing left to restore.
+    async fn read_with_empty(
+        &self,
+        volume: Option<&str>,
+    ) -> Result<Vec<(VolumeId, Result<Stored, Error>)>, ErrorBody> {
         self.target.check().await.map_err(failed)?;
         let (ids, name) = match volume.map(str::parse) {
             Some(Ok(id)) => (vec![id], None),
@@ -50,8 +60,7 @@ impl Opened<'_> {
             (id, read.and_then(|it| Ok(Stored { timeline: it.timeline.unless_all_lost()?, ..it })))
         });
         let mut all: Vec<_> = read.buffered(READS_MAX).boxed().collect().await;
-        let matches =
-            |it: &Stored| !it.timeline.root.is_empty() && name.is_none_or(|name| it.name() == name);
+        let matches = |it: &Stored| name.is_none_or(|name| it.name() == name);
         all.retain(|(_, stored)| stored.as_ref().map_or(true, matches));
         Ok(all)
     }
@@ -316,10 +325,15 @@ pub(super) async fn delete(
     let (target, (volume, name)): (TargetName, _) = (errors::parse(target)?, split(text)?);
     errors::catch_up(&context.cluster).await?;
     let done = match running(&context.cluster.catalogue(), &target, volume, name) {
-        Some(running) if means_another(context, &target, volume, running.repository) => {
-            Err(needs_id(volume, name, running.repository))
+        Some(running) => {
+            let (found, since_ms) = (running.repository, running.status.taken_ms);
+            if means_another(context, &target, volume, found) {
+                let opened = open(context, target.as_str()).await?;
+                check_unrepeated(&opened, text, found, since_ms).await?;
+            }
+            context.backups.cancellations.note(&target, text);
+            cancel(context, &target, running).await.map(|()| "cancelled")
         }
-        Some(running) => cancel(context, &target, running).await.map(|()| "cancelled"),
         None => {
             delete_complete(&open(context, target.as_str()).await?, text).await.map(|()| "deleted")
         }
@@ -329,7 +343,7 @@ pub(super) async fn delete(
 }
 
 /// Whether `volume` names a volume of this cluster that uses another repository of `target` than
-/// `found`. A repeated deletion would otherwise go on to the backup of a namesake.
+/// `found`.
 fn means_another(
     context: &NodeContext,
     target: &TargetName,
@@ -344,13 +358,34 @@ fn means_another(
     volume.parse::<VolumeId>().is_err() && catalogue.find_volume(volume).is_some_and(is_elsewhere)
 }
 
-fn needs_id(volume: &str, name: &str, found: VolumeId) -> ErrorBody {
+/// Refuses to delete the backup `text` of the repository `found`, which dates from `since_ms`, if the
+/// same words have since meant a namesake's backup. The request may then be a retry of that deletion.
+async fn check_unrepeated(
+    opened: &Opened<'_>,
+    text: &str,
+    found: VolumeId,
+    since_ms: u64,
+) -> Result<(), ErrorBody> {
+    let (volume, name) = split(text)?;
+    let local = opened.local_repository(volume);
+    if local == Some(found) || volume.parse::<VolumeId>().is_ok() {
+        return Ok(());
+    }
+    let all = opened.read_with_empty(None).await?;
+    let others = all.iter().filter(|(id, _)| *id != found).flat_map(|(_, read)| read);
+    let mut namesakes =
+        others.filter(|it| it.name() == volume || local == Some(it.repository.id()));
+    if !namesakes.any(|it| it.timeline.root.has_had(name, since_ms))
+        && !opened.context.backups.cancellations.includes(&opened.name, text)
+    {
+        return Ok(());
+    }
     let message = format!(
-        "several volumes have had the name {volume}, and the backup {name} belongs to {found}, \
-         which is not this cluster's current one"
+        "several volumes named {volume} have had a backup {name}, and the one that was found \
+         belongs to {found}, which is not this cluster's current volume"
     );
     let remedy = format!("check `holdfast backup list`; to delete it, name it as {found}@{name}");
-    ErrorBody::new(ErrorCode::Conflict, message, remedy)
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
 }
 
 /// This must work without the store, because a target cannot be removed while a job waits for it.
@@ -375,14 +410,7 @@ async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBod
     opened.writable()?;
     let (stored, backup) = opened.find_only_backup(text).await?;
     let (backups, id) = (&opened.context.backups, stored.repository.id());
-    let (volume, name) = split(text)?;
-    if opened.local_repository(volume) != Some(id) {
-        let all = opened.read_all(Some(volume)).await?;
-        let has_namesake = all.iter().any(|(other, read)| *other != id && read.is_ok());
-        if has_namesake || means_another(opened.context, &opened.name, volume, id) {
-            return Err(needs_id(volume, name, id));
-        }
-    }
+    check_unrepeated(opened, text, id, backup.taken_ms).await?;
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;
     backups.record_listing(&opened.name, id).await;
