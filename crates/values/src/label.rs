@@ -1,14 +1,20 @@
 //! The labels of volumes and snapshots. A value is free text, so one argument is always one label.
 
-use crate::{list::is_separator, quoted, refusal, selector::Selector, trim};
+use crate::{
+    list::is_separator,
+    quoted, refusal,
+    selector::{self, Selector},
+    trim,
+};
 use std::collections::BTreeMap;
 
-/// Parses `KEY=VALUE`, and trims both.
+/// Parses `KEY=VALUE`, and trims both. A key of only spaces keeps them, as in release 0.7.
 pub fn parse(text: &str) -> Result<(String, String), String> {
     let refuse = |cause: &str| refusal(text, "a label", cause, "KEY=VALUE");
     let (key, value) = text.split_once('=').ok_or_else(|| refuse("it has no ="))?;
     match trim(key) {
-        "" => Err(refuse("its key is empty")),
+        "" if key.is_empty() => Err(refuse("its key is empty")),
+        "" => Ok((key.to_owned(), trim(value).to_owned())),
         key => Ok((key.to_owned(), trim(value).to_owned())),
     }
 }
@@ -20,6 +26,38 @@ pub struct Change {
     pub clean: (String, Option<String>),
     /// The label as it was typed, if trimming has changed it. Release 0.7 stored this spelling.
     pub padded: Option<(String, String)>,
+}
+
+impl Change {
+    /// Whether [`resolve`] needs the selectors of the schedules for this change.
+    #[must_use]
+    pub fn has_other_readings(&self) -> bool {
+        self.padded.is_some() || self.separated().is_some()
+    }
+
+    /// The labels that a selector makes of this text, if spaces or semicolons separate several.
+    fn separated(&self) -> Option<Selector> {
+        let text = format!("{}={}", self.clean.0, self.clean.1.as_ref()?);
+        selector::parse(&text).ok().filter(|labels| labels.len() > 1 && !text.contains(','))
+    }
+
+    /// This change, or its separate labels if only those are among the `selectors`.
+    #[must_use]
+    pub fn as_selected(&self, selectors: &[Selector]) -> Vec<Self> {
+        let (key, value) = &self.clean;
+        let is_whole = selectors.iter().any(|it| {
+            it.iter().any(|held| trim(held.0) == key && Some(trim(held.1)) == value.as_deref())
+        });
+        match self.separated() {
+            Some(labels)
+                if !is_whole && selectors.iter().any(|it| selector::selects(&labels, it)) =>
+            {
+                let change = |(key, value)| Self { clean: (key, Some(value)), padded: None };
+                labels.into_iter().map(change).collect()
+            }
+            _ => vec![self.clone()],
+        }
+    }
 }
 
 /// Parses `KEY=VALUE`, or `KEY-` for a removal.
@@ -38,6 +76,7 @@ pub fn change(text: &str) -> Result<Change, String> {
 ///
 /// The catalogue compares labels literally. A change therefore removes the other spellings of its
 /// key that contradict it, and also sets its padded spelling if one of the `selectors` needs that.
+/// If a selector has read the same text as several labels, the change sets those instead.
 #[must_use]
 pub fn resolve(
     changes: &[Change],
@@ -45,7 +84,8 @@ pub fn resolve(
     selectors: &[Selector],
 ) -> BTreeMap<String, Option<String>> {
     let mut literal = BTreeMap::<String, Option<String>>::new();
-    for Change { clean: (key, value), padded } in changes {
+    let changes = changes.iter().flat_map(|it| it.as_selected(selectors));
+    for Change { clean: (key, value), padded } in &Vec::from_iter(changes) {
         // The last change of a key counts.
         literal.retain(|earlier, _| trim(earlier) != key.as_str());
         for (held_key, held_value) in held {
@@ -63,9 +103,12 @@ pub fn resolve(
     literal
 }
 
-/// Returns a warning if a label was probably meant as a list or as a selector.
+/// Returns a warning if a label was probably meant as a list or as a selector, or lacks its key.
 #[must_use]
 pub fn notice(key: &str, value: &str) -> Option<String> {
+    if !key.is_empty() && trim(key).is_empty() {
+        return Some("the label's key has only spaces; check for an unset variable".to_owned());
+    }
     let is_doubtful = split_next(value).is_some()
         || value.ends_with(is_separator)
         || value.starts_with('=')
@@ -94,6 +137,35 @@ pub(crate) fn split_next(text: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
+    /// Release 0.7 selected every volume that was labelled with the parts between a selector's commas.
+    #[test]
+    fn a_selector_selects_its_own_text_whichever_is_set_first() {
+        let words = ["a=b", "c=d", "a=c", "e", " ", ";", ",", "="];
+        let mut texts = vec![String::new()];
+        for _ in 0..5 {
+            let longer = texts.iter().flat_map(|text| words.map(|word| format!("{text}{word}")));
+            texts = longer.chain([String::new()]).collect();
+        }
+        texts.retain(|text| selector::parse_literally(text).is_some());
+        assert!(texts.iter().any(|it| it == "a=b c=d"));
+        for text in &texts {
+            let parsed = selector::parse(text).unwrap();
+            let changes = Vec::from_iter(text.split(',').map(|it| change(it.trim()).unwrap()));
+            let label = |selectors: &[Selector]| -> Selector {
+                let set = resolve(&changes, &BTreeMap::new(), selectors).into_iter();
+                set.map(|(key, value)| (key, value.unwrap())).collect()
+            };
+            for first in selector::readings(text) {
+                let held = label(std::slice::from_ref(&first));
+                assert!(selector::selects(&first, &held), "{text:?} as {first:?} misses {held:?}");
+            }
+            for held in [label(&[]), selector::parse_literally(text).unwrap(), parsed] {
+                let later = selector::reading_in_use(text, std::slice::from_ref(&held), &[]);
+                assert!(later.is_some(), "{text:?} misses {held:?}");
+            }
+        }
+    }
+
     #[test]
     fn a_change_reaches_the_stored_spellings_of_its_label() {
         let one = |key: &str, value: &str| Selector::from([(key.to_owned(), value.to_owned())]);
@@ -106,6 +178,7 @@ mod tests {
             ("x -", r#"{"x": None, "x ": None}"#),
             ("v= w", r#"{"v": Some(" w")}"#),
             ("a = b", r#"{"a": Some("b")}"#),
+            (" =b", r#"{" ": Some("b")}"#),
         ] {
             let literal = resolve(&[change(typed).unwrap()], &held, &selectors);
             assert_eq!(format!("{literal:?}"), expected, "{typed}");

@@ -14,7 +14,9 @@ pub fn parse(text: &str) -> Result<Selector, String> {
     parse_separated(text).or_else(|refusal| parse_literally(text).ok_or(refusal))
 }
 
-fn parse_literally(text: &str) -> Option<Selector> {
+/// Parses a selector as release 0.7 did: only commas separate, and inner spaces count.
+#[must_use]
+pub fn parse_literally(text: &str) -> Option<Selector> {
     let mut selector = Selector::new();
     for part in text.split(',') {
         let (key, value) = part.trim().split_once('=')?;
@@ -24,6 +26,42 @@ fn parse_literally(text: &str) -> Option<Selector> {
         }
     }
     Some(selector)
+}
+
+/// Whether `labels` include all those of `selector`.
+#[must_use]
+pub fn selects(selector: &Selector, labels: &BTreeMap<String, String>) -> bool {
+    selector.iter().all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// What `text` can mean, beginning with the result of [`parse`]. `a=b c=d` is either two labels or one.
+#[must_use]
+pub fn readings(text: &str) -> Vec<Selector> {
+    let literal = parse_literally(text);
+    let trimmed = literal.as_ref().map(|it| {
+        it.iter().map(|(key, value)| (trim(key).to_owned(), trim(value).to_owned())).collect()
+    });
+    [parse(text).ok(), trimmed, literal].into_iter().flatten().collect()
+}
+
+/// The first of the [`readings`] that one of the `volumes` has as its labels, or else that one of the
+/// `selectors` of other schedules has.
+#[must_use]
+pub fn reading_in_use(
+    text: &str,
+    volumes: &[BTreeMap<String, String>],
+    selectors: &[Selector],
+) -> Option<Selector> {
+    let used_by = |all: &[Selector]| {
+        readings(text).into_iter().find(|it| all.iter().any(|labels| selects(it, labels)))
+    };
+    used_by(volumes).or_else(|| used_by(selectors))
+}
+
+/// Whether `text` can stand for a stored selector.
+#[must_use]
+pub fn can_mean(text: &str, stored: &Selector) -> bool {
+    is_literally(text, stored) || readings(text).contains(stored)
 }
 
 /// Returns a warning if one of the values was probably meant as further labels.

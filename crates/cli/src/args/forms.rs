@@ -123,7 +123,7 @@ const KINDS: &[Kind] = &[
     Kind {
         names: &["KEY=VALUE", "LABEL"],
         same: &["note=a b", "note = a b"],
-        refused: &[("tier:gold", "no ="), (" =gold", "key is empty")],
+        refused: &[("tier:gold", "no ="), ("=gold", "key is empty")],
     },
     Kind {
         names: &["TAGS"],

@@ -49,15 +49,21 @@ pub(super) fn remark_doubtful(key: &str, value: &str) {
 pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
     match command {
         LabelCommand::Label { name, changes, only, api } => {
-            for label::Change { clean: (key, value), .. } in changes {
-                remark_doubtful(key, value.as_deref().unwrap_or_default());
-            }
             let client = api.client().await?;
             let held = client.volume(name.as_str()).await?.labels;
-            let selectors = match changes.iter().any(|it| it.padded.is_some()) {
+            let selectors = match changes.iter().any(label::Change::has_other_readings) {
                 true => schedule::selectors(&client).await?,
                 false => Vec::new(),
             };
+            for typed in changes {
+                let (key, value) = (&typed.clean.0, typed.clean.1.as_deref().unwrap_or_default());
+                match typed.as_selected(&selectors).len() {
+                    1 => remark_doubtful(key, value),
+                    count => remark(&format!(
+                        "{key}={value} is set as {count} labels, because a schedule selects those"
+                    )),
+                }
+            }
             let change = ChangeLabels { labels: label::resolve(changes, &held, &selectors) };
             client.expecting(only.expect()).label_volume(name.as_str(), &change).await?;
         }

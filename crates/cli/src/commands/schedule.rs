@@ -164,8 +164,7 @@ async fn remove(
     let differs = |it: &&ScheduleDetail| {
         it.volume.is_empty()
             && it.name == name
-            && it.options.selector != scope.selector
-            && !selector::is_literally(&scope.typed, &it.options.selector)
+            && !selector::can_mean(&scope.typed, &it.options.selector)
     };
     if scope.volume.is_none()
         && let Some(other) = list(client, action).await?.iter().find(differs)
@@ -185,7 +184,7 @@ async fn remove(
     unless_gone(removed, &[Reason::NoSnapshot, Reason::NoBackup, Reason::NoVolume]).map(drop)
 }
 
-/// The parsed selector, unless the schedule already has the typed text as its literal labels. A
+/// The reading of the typed selector that the schedule already has, or else the one that is in use. A
 /// repeated command thus never changes which volumes a schedule selects.
 async fn selector_to_set(
     client: &Client,
@@ -193,14 +192,30 @@ async fn selector_to_set(
     scope: &Scope,
     name: &str,
 ) -> Result<Selector, Failure> {
-    if scope.volume.is_some() || selector::is_literally(&scope.typed, &scope.selector) {
-        return Ok(scope.selector.clone());
+    let (typed, parsed) = (&scope.typed, &scope.selector);
+    if scope.volume.is_some() || selector::is_literally(typed, parsed) {
+        return Ok(parsed.clone());
     }
-    let stored = stored_selector(client, action, &scope.typed, name).await?;
-    Ok(stored.unwrap_or_else(|| scope.selector.clone()))
+    if let Some(stored) = stored_selector(client, action, typed, name).await? {
+        return Ok(stored);
+    }
+    let volumes = Vec::from_iter(client.volumes().await?.into_iter().map(|it| it.labels));
+    let chosen = selector::reading_in_use(typed, &volumes, &selectors(client).await?);
+    let chosen = chosen.unwrap_or_else(|| parsed.clone());
+    let is_missed = |labels: &&Selector| {
+        !selector::selects(&chosen, labels)
+            && selector::readings(typed).iter().any(|it| selector::selects(it, labels))
+    };
+    if let Some(labels) = volumes.iter().find(is_missed) {
+        remark(&format!(
+            "schedule {name} selects {chosen:?}, and misses the volumes that spell this as in \
+             {labels:?}; label them again"
+        ));
+    }
+    Ok(chosen)
 }
 
-/// The selector of the schedule `name`, if `typed` spells it out literally.
+/// The selector of the schedule `name`, if `typed` can mean it.
 async fn stored_selector(
     client: &Client,
     action: ScheduleAction,
@@ -209,7 +224,7 @@ async fn stored_selector(
 ) -> Result<Option<Selector>, Failure> {
     let mut all = list(client, action).await?.into_iter();
     let stored = all.find(|it| it.volume.is_empty() && it.name == name);
-    Ok(stored.map(|it| it.options.selector).filter(|it| selector::is_literally(typed, it)))
+    Ok(stored.map(|it| it.options.selector).filter(|it| selector::can_mean(typed, it)))
 }
 
 fn table(action: ScheduleAction, schedules: &[ScheduleDetail]) -> String {

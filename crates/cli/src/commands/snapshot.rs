@@ -50,7 +50,7 @@ pub(crate) async fn run(command: &SnapshotCommand) -> Result<ExitCode, Failure> 
                 found.retain(|it| {
                     it.labels
                         .iter()
-                        .any(|held| trim(held.0) == key.as_str() && trim(held.1) == value.as_str())
+                        .any(|held| trim(held.0) == trim(key) && trim(held.1) == value.as_str())
                 });
             }
             found.sort_by_cached_key(|it| {
