@@ -120,8 +120,12 @@ fn a_drain_names_a_deleted_volume_by_an_id_that_leads_to_its_snapshots() {
     cluster.run_at(0, "volume delete web");
     let plan = cluster.run_at(0, "node drain node3 --dry-run");
     assert!(plan.contains(&format!("{id} cannot move")), "{plan}");
+    let stuck = || cluster.show_at(0, "node drain node3 --dry-run")["stuck"].take();
+    assert_eq!([&stuck()[0]["volume"], &stuck()[0]["deleted_id"]], ["web", id]);
     assert!(cluster.run_at(0, &format!("snapshot list {id}")).contains("web@last"));
     let explained = cluster.ask(0, &format!("explain {id}")).out;
     assert!(!explained.contains("prevents"), "{explained}");
     cluster.ask(0, "snapshot revert web@last").exits(1, "volume was deleted");
+    cluster.run_at(0, "volume create web --size 1MiB");
+    assert!(stuck().as_array().unwrap().iter().any(|it| it["volume"] == id));
 }

@@ -165,8 +165,11 @@ pub struct PlannedMove {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct StuckReplica {
-    /// The name of the volume.
+    /// The name of the volume, or its id if it is in the trash or another volume has had the name.
     pub volume: String,
     /// Why it cannot move, and the remedy.
     pub reason: String,
+    /// The id by which commands accept the volume, if it is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted_id: Option<String>,
 }

@@ -111,7 +111,7 @@ async fn obstacle(client: &Client, target: DrainTarget<'_>) -> Result<Option<Str
         DrainTarget::Disk(disk) => client.preview_disk_drain(disk).await?,
     };
     let stuck = plan.stuck.first().filter(|_| plan.moves.is_empty());
-    Ok(stuck.map(|stuck| format!("{} cannot move: {}", stuck.volume, stuck.reason)))
+    Ok(stuck.map(super::placement::obstacle))
 }
 
 /// The replicas and engines that are still on the target, and the progress of their replacements.

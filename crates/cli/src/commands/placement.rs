@@ -1,7 +1,7 @@
 //! Moves of replicas, as a table.
 
 use crate::{print::remark, table::Table};
-use holdfast_api::types::MovePlan;
+use holdfast_api::types::{MovePlan, StuckReplica};
 use holdfast_types::size;
 
 /// Formats the planned moves, and the replicas that cannot move.
@@ -31,7 +31,7 @@ pub(super) fn moves(plan: &MovePlan) -> String {
     }
     text.extend(plan.warning.iter().map(|warning| format!("warning: {warning}\n")));
     for stuck in &plan.stuck {
-        text += &format!("{} cannot move: {}\n", stuck.volume, stuck.reason);
+        text += &(obstacle(stuck) + "\n");
     }
     text
 }
@@ -41,4 +41,9 @@ pub(super) fn warn_of_cost(plan: Option<MovePlan>) {
     if let Some(warning) = plan.and_then(|plan| plan.warning) {
         remark(&format!("warning: {warning}"));
     }
+}
+
+/// Says why a replica cannot move, and names its volume as commands accept it.
+pub(super) fn obstacle(stuck: &StuckReplica) -> String {
+    format!("{} cannot move: {}", stuck.deleted_id.as_ref().unwrap_or(&stuck.volume), stuck.reason)
 }

@@ -184,12 +184,17 @@ async fn drain_plan(context: &NodeContext, target: TagOwner) -> MovePlan {
     let observed =
         RepairController::observe_cluster(&context.cluster, context.rules, &catalogue).await;
     let drain = preview::drain(&catalogue, &observed, context.rules, target);
-    let name = |volume| {
-        let known = catalogue.volume(volume);
-        known.map_or_else(|| volume.to_string(), Volume::shown_name)
-    };
-    let stuck = drain.stuck.into_iter();
-    let stuck = stuck.map(|(volume, reason)| StuckReplica { volume: name(volume), reason });
+    let stuck = drain.stuck.into_iter().map(|(id, reason)| {
+        let known = catalogue.volume(id);
+        let has_namesake =
+            |it: &Volume| catalogue.volumes().any(|other| other.id != id && other.name == it.name);
+        let named = known.filter(|it| !it.is_retained() || !(it.is_in_trash() || has_namesake(it)));
+        StuckReplica {
+            volume: named.map_or_else(|| id.to_string(), |it| it.name.to_string()),
+            reason,
+            deleted_id: known.filter(|it| it.is_retained()).map(Volume::shown_name),
+        }
+    });
     // The stripes of a volume mostly share their obstacle.
     let mut seen = std::collections::BTreeSet::new();
     let stuck = stuck.filter(|it| seen.insert((it.volume.clone(), it.reason.clone())));
