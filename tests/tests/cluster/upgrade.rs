@@ -1,6 +1,8 @@
 //! Rolling upgrades and downgrades between real earlier releases and this one, under the
 //! verifying client. `tests/upgrade` builds those releases and runs these tests.
 
+mod automation;
+mod manual;
 mod replay;
 mod stored;
 
@@ -24,11 +26,13 @@ enum Release {
 
 /// The newest feature level of this release.
 const NEWEST: u64 = 9;
+const AUTO: Release = Release::Current("auto");
 const MANUAL: Release = Release::Current("manual");
 const V0_2: Release = Release::Earlier("HOLDFAST_PREVIOUS_BIN");
 const V0_5: Release = Release::Earlier("HOLDFAST_0_5_BIN");
 const V0_6: Release = Release::Earlier("HOLDFAST_0_6_BIN");
 const V0_7: Release = Release::Earlier("HOLDFAST_0_7_BIN");
+const V0_8: Release = Release::Earlier("HOLDFAST_0_8_BIN");
 
 impl Release {
     fn program(self) -> Option<PathBuf> {
@@ -199,7 +203,6 @@ fn a_secure_cluster_is_upgraded_downgraded_and_raised_on_command() {
 #[test]
 #[ignore = "needs release 0.2: run tests/upgrade"]
 fn the_level_rises_with_the_last_node_and_rules_out_a_downgrade() {
-    const AUTO: Release = Release::Current("auto");
     let steps: &[Step] = &[
         ("upgrade node1 and node2", |cluster| {
             (0..2).for_each(|node| replace(cluster, node, AUTO));
@@ -233,7 +236,7 @@ fn downgrade_all(cluster: &Cluster, to: Release) {
     let minimum = cluster.show_at(0, "volume show demo")["min_replicas"].clone();
     (0..3).rev().for_each(|node| replace(cluster, node, to));
     assert_eq!(cluster.show_at(0, "volume show demo")["min_replicas"], minimum);
-    assert_eq!(minimum, if level(cluster, 0) == 7 { 2 } else { 1 });
+    assert_eq!(minimum, if level(cluster, 0).as_u64() >= Some(7) { 2 } else { 1 });
     assert!(cluster.run_at(0, "snapshot list").contains("new-"));
 }
 
@@ -276,6 +279,34 @@ fn release_0_7_is_upgraded_downgraded_and_raised() {
         ("raise the level", raise),
     ];
     run(Setup { first_address: 15, disk_shards: Some(2), ..Setup::three() }, V0_7, steps);
+}
+
+#[test]
+#[ignore = "needs release 0.8: run tests/upgrade"]
+fn release_0_8_is_upgraded_downgraded_and_raised() {
+    let steps: &[Step] = &[
+        ("upgrade, and use the trash of level 8", |cluster| {
+            upgrade_all(cluster);
+            cluster.run_at(0, "volume create old --size 8MiB");
+            cluster.run_at(0, "volume delete old --trash 1h");
+        }),
+        ("downgrade", |cluster| {
+            downgrade_all(cluster, V0_8);
+            cluster.run_at(0, "volume undelete old");
+        }),
+        ("upgrade again", upgrade_all),
+        ("raise the level", raise),
+        ("release 0.8 refuses the metadata of node3", |cluster| {
+            cluster.until_at(2, "status", |status| status["feature_level"]["current"] == NEWEST);
+            cluster.stop(2).unwrap();
+            start(cluster, 2, V0_8);
+            soon("the end of release 0.8", || cluster.has_ended(2).unwrap());
+            wait_logged(cluster, &[2], "upgrade");
+            start(cluster, 2, MANUAL);
+            cluster.wait_formed().unwrap();
+        }),
+    ];
+    run(Setup { first_address: 18, ..Setup::three() }, V0_8, steps);
 }
 
 #[test]
