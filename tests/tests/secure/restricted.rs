@@ -169,6 +169,8 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
             rig.run_ok("token create --role restricted --node node1").parse().unwrap();
         let join = json!({"Join": {"name": "node1", "token": other}});
         assert_contains(&ask(join).await.1, "a storage node has the name");
+        // Only one process of a node is served, so this test takes the node's place for a while.
+        rig.kill(1).unwrap();
         for request in [json!("Status"), json!({"Report": {"version": "1"}})] {
             let (_, reply) = ask(request).await;
             assert!(reply.contains("demo") && !reply.contains("payroll"), "{reply}");
@@ -189,6 +191,7 @@ fn the_credentials_of_a_restricted_node_reach_only_its_volume() {
             "{replies}"
         );
 
+        restart(rig, 1, "restricted");
         // The removal ends the open connection, the key and the token.
         let connection = open(rig, 1, "demo").await;
         rig.run_ok("node remove node2 --force");

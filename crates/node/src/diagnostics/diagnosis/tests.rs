@@ -214,6 +214,7 @@ fn a_loaded_machine_that_delays_all_nodes_is_not_a_fault() {
         shard: 0,
         iops: 1,
         bytes_per_s,
+        ..Neighbour::default()
     });
     let summary = assert_problems(&evidence, &[]).summary;
     assert!(summary.ends_with("CPU adds latency on node1, node2 and node3."), "{summary}");
@@ -452,6 +453,7 @@ fn a_neighbour_is_noisy_only_on_a_saturated_shard() {
         shard: 0,
         iops: 90_000,
         bytes_per_s: 1 << 29,
+        ..Neighbour::default()
     });
     assert_problems(&evidence, &[]);
     probe(&mut evidence, 1).cpu = Some(CpuTime { run_us: 980_000, wait_us: 0 });
