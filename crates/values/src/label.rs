@@ -37,7 +37,9 @@ impl Change {
 
     /// The labels that a selector makes of this text, if spaces or semicolons separate several.
     fn separated(&self) -> Option<Selector> {
-        let text = format!("{}={}", self.clean.0, self.clean.1.as_ref()?);
+        let (key, value) =
+            self.padded.clone().or(Some(self.clean.0.clone()).zip(self.clean.1.clone()))?;
+        let text = format!("{key}={value}");
         selector::parse(&text).ok().filter(|labels| labels.len() > 1 && !text.contains(','))
     }
 
