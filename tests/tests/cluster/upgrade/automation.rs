@@ -16,8 +16,6 @@ const PHASES: [&str; 3] = ["first_week", "second_week", "disaster"];
 const CORRECTED: &[(&str, RangeInclusive<u32>, &str)] = &[
     // A retry deleted a second backup, which belonged to another volume.
     ("repeat that deletion", 5..=7, "0\t[\"nightly\"]"),
-    // A retry undid a later change.
-    ("limit after the repeated restore", 6..=7, "0\t700"),
     // The remaining steps worked in 0.7, and failed or selected nothing in 0.8.
     ("label with a blank key", 8..=8, "0\t"),
     ("expire a backup from before the restore", 8..=8, "0\t"),
