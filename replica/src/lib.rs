@@ -21,7 +21,7 @@ pub use disk_store::{
     DiskStoreOptions, EntryBody, EntryMeta, EntryMetaError, Event, Extents, FillError, FillPass,
     FormatOptions, FreshSlots, HOLD_MS_MAX, LogSpace, META_VERSION, MapCacheUsage, MetaOp,
     NewVolume, REPLICA_LABEL_BYTES_MAX, REVERT_MARKER_VERSION, ReadError, ReadSegments,
-    RecoveryReport, ReplicaLayers, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
+    RecoveryReport, ReplicaLayers, Shortage, SlotDigest, SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use drive::{Drive, PART_PREFIX};
 pub use lease::{FENCED_PER_GRANT_MAX, HOLDERS_MAX, LeaseGranter, SharedGranter};

@@ -13,7 +13,7 @@ export function Trash({ text, size }) {
     const render = (/** @type {Api.DeletedVolume[]} */ rows) => table(rows, (it) => it.id, [
       ['Name', (it) => html`<span class="name">${it.name}</span><small class="muted">${recordedClaim(it) || it.id}</small>`],
       ['Deleted', (it) => (it.deleted_ms ? html`<${Ago} ms=${it.deleted_ms} />` : '–')],
-      ['Expires', (it) => (it.expires_ms ? dateTime(it.expires_ms) : 'Held since a cluster recovery'), 'wide'],
+      ['Expires', (it) => (it.expires_ms ? dateTime(it.expires_ms) : 'Held'), 'wide'],
       ['Used', (it) => bytes(it.used_bytes), 'number wide'],
       ['Size', (it) => bytes(it.size_bytes), 'number wide'],
       ['', (it) => rowActions([undeleteVolume(it), purgeVolume(it)]), 'actions'],

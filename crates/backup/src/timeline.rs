@@ -27,6 +27,12 @@ pub struct Point {
 }
 
 impl Point {
+    /// The data of the point's backup. Its logged changes can add to that.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.contents.data_bytes()
+    }
+
     /// Whether the point consists of this backup, and of the logged changes up to this LSN.
     #[must_use]
     pub fn has_data(&self, backup: u64, replayed_lsn: Option<u64>) -> bool {

@@ -1,6 +1,6 @@
 //! Feature levels: which commands and messages every node of a cluster understands (ADR 0046).
 
-use crate::{Command, SnapshotChange, command::Released};
+use crate::{Command, InitialSetting, SnapshotChange, TrashChange, command::Released};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -74,6 +74,14 @@ impl Command {
                 if matches!(grant.right, holdfast_trust::Right::Restricted(_)) =>
             {
                 FeatureLevel::V8
+            }
+            Self::Trash(
+                TrashChange::GiveWay(_) | TrashChange::SetTerm(..) | TrashChange::Spare(..),
+            ) => FeatureLevel::V9,
+            Self::CreateVolume(new)
+                if new.settings.iter().any(|it| matches!(it, InitialSetting::Spare(_))) =>
+            {
+                FeatureLevel::V9
             }
             Self::CreateVolume(_) => released().unwrap_or(FeatureLevel::V8),
             Self::Attach { .. } | Self::Release { .. } | Self::Security(_) => {

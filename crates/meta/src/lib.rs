@@ -44,6 +44,7 @@ pub use catalogue::{
     BackupListing, BackupState, ComputeChange, CopiedState, InflowGuard, TargetRecord, ViewJobs,
     VolumeRole,
 };
+pub use catalogue::{Concession, GivenUp, Surrender, TrashChange, TrashEntry, TrashTerm};
 pub use catalogue::{Destruction, DiskClaim, FoundReplica, REINSTALLED_TAG};
 pub use catalogue::{Doubt, NewerReplica, ProgressChange, ProvisioningChange};
 pub use catalogue::{
@@ -51,7 +52,6 @@ pub use catalogue::{
     ScheduleOptions, ScheduleSpec, Schedules,
 };
 pub use catalogue::{MAJORITY_MINIMUM_TAG, default_minimum};
-pub use catalogue::{TrashChange, TrashEntry, TrashTerm};
 pub use command::{Access, Command, NewVolume};
 pub use export::{CatalogueExport, CatalogueExportError};
 pub use frozen::{DiskSpec, NodeSpec, VolumeSummary};

@@ -207,7 +207,7 @@ pub fn obstacle(catalogue: &Catalogue, stripe: StripeRef<'_>) -> Option<String> 
     let rules = &stripe.volume.rules;
     let open = |disk: PartRef<'_>| is_open(catalogue, stripe, disk);
     let request = PlacementRequest {
-        replicas: stripe.volume.replicas,
+        replicas: stripe.wanted_replicas(),
         size_bytes: stripe.volume.size_bytes,
         rules,
     };
@@ -233,7 +233,8 @@ pub fn limit_obstacle(
     let volume = stripe.volume;
     let percent = catalogue.overcommit_percent().filter(|_| volume.is_provisioned())?;
     let size_bytes = volume.replica_bytes();
-    let request = PlacementRequest { replicas: volume.replicas, size_bytes, rules: &volume.rules };
+    let request =
+        PlacementRequest { replicas: stripe.wanted_replicas(), size_bytes, rules: &volume.rules };
     let open = |disk: PartRef<'_>| {
         is_open(catalogue, stripe, disk)
             && !stripe.set.all().any(|it| it.node == disk.drive.node && is_down(it))
@@ -262,7 +263,7 @@ pub fn leaving(catalogue: &Catalogue, stripe: StripeRef<'_>) -> BTreeSet<Replica
     loop {
         let stay = stripe.set.members.iter().filter(|copy| !leaving.contains(&copy.replica));
         let stay: Vec<&ReplicaMember> = stay.collect();
-        if stay.len() <= usize::from(stripe.volume.replicas) {
+        if stay.len() <= usize::from(stripe.wanted_replicas()) {
             return leaving;
         }
         let flaws = |copy: &&ReplicaMember| {

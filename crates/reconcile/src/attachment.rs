@@ -202,7 +202,7 @@ pub fn replica_list(stripe: StripeRef<'_>, catalogue: &Catalogue) -> ReplicaList
     ReplicaList {
         generation: stripe.set.generation,
         members: voters.chain(learners).collect(),
-        wanted: stripe.volume.replicas,
-        least: catalogue.minimum_in_force(stripe),
+        wanted: stripe.wanted_replicas(),
+        least: catalogue.minimum_in_force(stripe).min(stripe.wanted_replicas()),
     }
 }

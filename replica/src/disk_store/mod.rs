@@ -42,7 +42,7 @@ pub use api::{
     SpareSpace, Tag, VolumeReport, WantedLog,
 };
 pub use calls::earmarks::ClaimBalance;
-pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers};
+pub use calls::usage::{DiskSpace, LogSpace, MapCacheUsage, ReplicaLayers, Shortage};
 pub use control::replica_label::REPLICA_LABEL_BYTES_MAX;
 pub use meta::{EntryBody, EntryMeta, EntryMetaError, FreshSlots, META_VERSION, MetaOp};
 pub(crate) use sharing::DriveLoads;
@@ -357,7 +357,12 @@ impl DiskStore {
     /// mappings into account and waits for space that is about to be freed. Answered by
     /// [`Event::Reserved`].
     pub fn reserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
-        self.reserver().take_reserve(tag, volume, range);
+        self.reserver().take_reserve(tag, volume, range, false);
+    }
+
+    /// Like [`Self::reserve`], for a record that a catch-up has fetched.
+    pub(crate) fn reserve_for_catch_up(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
+        self.reserver().take_reserve(tag, volume, range, true);
     }
 
     /// Cancels the [`Self::reserve`] call `tag`, because the write, or its remainder `range`, was

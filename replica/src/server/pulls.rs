@@ -459,7 +459,7 @@ impl ReplicaServer {
             DiskStoreCall::Fill(slots, applied) => disk_store.fill(tag(), volume, slots, applied),
             DiskStoreCall::FillDone(opened) => disk_store.fill_done(tag(), volume, opened),
             DiskStoreCall::DropDeleted(opened) => disk_store.drop_deleted_snapshots(volume, opened),
-            DiskStoreCall::Reserve(range) => disk_store.reserve(tag(), volume, range),
+            DiskStoreCall::Reserve(range) => disk_store.reserve_for_catch_up(tag(), volume, range),
             DiskStoreCall::Append(append) => {
                 let records = disk_store.append(append);
                 self.keep_spare(records);

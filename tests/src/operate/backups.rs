@@ -245,6 +245,7 @@ impl Tenant<'_> {
             Point::Backup(name) => request["backup"] = json!(name),
             Point::Time(ms) => request["at_ms"] = json!(ms),
         }
+        site.attempt("preview_restore", &[TARGET], request.clone()).await;
         let created = eventually(async || {
             match site.call("restore_volume", &[TARGET], request.clone()).await {
                 Ok(created) => Ok(Some(created)),

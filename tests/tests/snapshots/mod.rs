@@ -4,6 +4,7 @@
 mod backups;
 mod commands;
 mod contents;
+mod giving_way;
 mod healing;
 mod images;
 mod reserved;

@@ -17,7 +17,7 @@ impl CliCluster {
     }
 
     #[track_caller]
-    fn write_sevens(&self, name: &str, mibs: Range<usize>) {
+    pub(super) fn write_sevens(&self, name: &str, mibs: Range<usize>) {
         let mut client = self.connect(0, name);
         for mib in mibs {
             assert_eq!(
@@ -36,14 +36,14 @@ impl CliCluster {
     }
 
     #[track_caller]
-    fn undelete_sevens(&self, name: &str, mib: usize) {
+    pub(super) fn undelete_sevens(&self, name: &str, mib: usize) {
         self.run(&format!("volume undelete {name}"));
         self.run(&format!("volume attach {name}"));
         self.check(0, name, &vec![7; mib * MIB]);
     }
 
     #[track_caller]
-    fn await_event(&self, words: &str) {
+    pub(super) fn await_event(&self, words: &str) {
         WAIT.until(words, || self.run("events").contains(words));
     }
 }
@@ -141,7 +141,7 @@ fn the_oldest_volume_gives_way_and_no_write_fails_until_the_trash_is_empty() {
         rig.trash(name, time);
     }
     rig.create_with_sevens("live", 60, "");
-    rig.await_event("volume older: purged from the trash early, because writes need its space");
+    rig.await_event("volume older: gave up a replica in the trash, because");
     sleep(Duration::from_secs(3));
     rig.undelete_sevens("newer", 40);
     rig.trash("newer", "1h");

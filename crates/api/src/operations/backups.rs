@@ -8,7 +8,8 @@ use crate::{
     types::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, Expect, GarbageCollected, PromoteStandby, Promotion,
-        ProtectVolume, ProtectionStatus, PurgeStoredVolume, ResolveVolume, RestoreVolume,
+        ProtectVolume, ProtectionStatus, PurgeStoredVolume, ResolveVolume, RestorePreview,
+        RestoreVolume,
         Role::{Operator, User, Viewer},
         SetBackupSchedule, StoredVerified, StoredVolume, Transfer, VerifyStored, VolumeFilter,
     },
@@ -80,6 +81,11 @@ operations! {
     /// Repeating the request returns the same volume, unless the request now means other data.
     fn restore_volume(path target, body restore: RestoreVolume) -> Json<Changed>
         = Route::post("/v1/backup-targets/{target}/restore").roles(&[Operator]).long_running();
+
+    /// Says what a restore would do, and changes nothing. It fails if the restore would be refused.
+    fn preview_restore(path target, body restore: RestoreVolume) -> Json<RestorePreview>
+        = Route::post("/v1/backup-targets/{target}/restore/preview").roles(&[Operator])
+            .long_running().cancellable();
 
     /// Lists the running backups, restores, standbys and protections with their progress, without
     /// reading any target.

@@ -102,12 +102,15 @@ pub struct DeletedVolume {
     /// The Unix time of the deletion; absent while the volume is held.
     pub deleted_ms: Option<u64>,
     /// The earliest Unix time of its expiry. It is absent while the volume is held after a cluster
-    /// recovery, during which the volume neither expires nor gives way.
+    /// recovery or for an undelete, during which the volume neither expires nor gives way.
     pub expires_ms: Option<u64>,
     /// The number of its snapshots.
     pub snapshots: u32,
     /// The volume's labels.
     pub labels: BTreeMap<String, String>,
+    /// The fewest voting replicas that any of its stripes has left; absent before release 0.9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
 }
 
 impl DeletedVolume {

@@ -95,7 +95,7 @@ pub enum Reason {
     NoTarget,
     /// 404: the target has no such volume or backup, or cannot restore that time.
     NoBackup,
-    /// 409: the promotion could lose writes, and the request does not accept that.
+    /// 409: the promotion or the restore could lose writes, and the request does not accept that.
     WouldLoseData,
     /// 409: the volume has deletion protection.
     DeletionProtected,

@@ -44,6 +44,48 @@ pub struct RestoreVolume {
     pub encrypted: Option<bool>,
     /// Name or id of a node that should hold one of the replicas, if it is eligible.
     pub near: Option<String>,
+    /// Restores the volume even if that costs the last copy of later changes, which a deleted volume
+    /// in the trash has. Otherwise the restore is refused, or waits for space.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
+    /// The ids of further deleted volumes whose later changes count. The source and the volumes of
+    /// its name always do.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keep_deleted: Vec<String>,
+}
+
+/// What a restore would do.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct RestorePreview {
+    /// The name of the new volume.
+    pub name: String,
+    /// The id of the stored volume.
+    pub source: String,
+    /// The time of the state that the volume would get, or 0 if that is not known.
+    pub time_ms: u64,
+    /// The data of the backup from which that state is built.
+    pub data_bytes: u64,
+    /// Whether the volume exists already, so that the restore would create none.
+    pub exists: bool,
+    /// The volumes in the trash that may have to give way, oldest first.
+    pub displaced: Vec<DisplacedVolume>,
+    /// The warnings that the restore would give.
+    pub notice: Option<String>,
+}
+
+/// A volume in the trash whose space a restore may need.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct DisplacedVolume {
+    /// The name that the volume had.
+    pub name: String,
+    /// The volume's id.
+    pub id: String,
+    /// Whether it may be purged. Otherwise it loses some replicas, and can still be undeleted.
+    pub is_last_copy: bool,
+    /// Whether the restore passes over the volume, and the volume may have data that no backup has.
+    pub has_later_changes: bool,
 }
 
 /// A request for continuous protection.

@@ -43,9 +43,12 @@ pub(crate) struct RestoreArgs {
     /// stored, as after a rehearsal, is otherwise refused.
     #[arg(long, value_name = "ID", conflicts_with = "source")]
     pub(crate) cluster: Option<holdfast_types::ClusterId>,
-    /// With --all, only list what would be restored.
-    #[arg(long, conflicts_with_all = ["source", "wait"])]
+    /// Only say what would be restored, and which volumes in the trash would give way.
+    #[arg(long, conflicts_with = "wait")]
     pub(crate) dry_run: bool,
+    /// Restore although that costs the last copy of later changes, which a volume in the trash has.
+    #[arg(long)]
+    pub(crate) accept_data_loss: bool,
     /// Also restore the volume's labels, schedules and protection, as --all does.
     #[arg(long)]
     pub(crate) with_schedules: bool,
@@ -141,6 +144,9 @@ pub(crate) enum StandbyCommand {
         /// is downloaded, and a snapshot keeps the previous contents.
         #[arg(long)]
         overwrite: bool,
+        /// Create it although that costs the last copy of later changes, which a volume in the trash has.
+        #[arg(long)]
+        accept_data_loss: bool,
         #[command(flatten)]
         output: OutputArg,
         #[command(flatten)]

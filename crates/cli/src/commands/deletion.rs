@@ -194,7 +194,8 @@ pub(super) async fn list(call: &CallArgs) -> Result<(), Failure> {
     show(&deleted, call.output, |it| table(it))?;
     if deleted.iter().any(|it| it.expires_ms.is_none()) {
         remark(
-            "after a cluster recovery, a held volume neither expires nor gives way; undelete it, \
+            "a volume is held after a cluster recovery or an interrupted undelete, and neither expires \
+             nor gives way; undelete it, \
              purge it, or run `holdfast volume delete ID --trash TIME`",
         );
     }
@@ -202,8 +203,10 @@ pub(super) async fn list(call: &CallArgs) -> Result<(), Failure> {
 }
 
 fn table(deleted: &[DeletedVolume]) -> String {
-    let mut table =
-        Table::new(&["VOLUME", "SIZE", "USED", "DELETED", "EXPIRES", "ID", "CLAIM"], &[1, 2]);
+    let mut table = Table::new(
+        &["VOLUME", "SIZE", "USED", "DELETED", "EXPIRES", "ID", "CLAIM", "REPLICAS"],
+        &[1, 2],
+    );
     for volume in deleted {
         table.row([
             volume.name.clone(),
@@ -213,8 +216,10 @@ fn table(deleted: &[DeletedVolume]) -> String {
             volume.expires_ms.map_or_else(|| "held".to_owned(), time::show),
             volume.id.clone(),
             holdfast_kubernetes::recorded_claim(&volume.labels).unwrap_or_default(),
+            volume.replicas.map(|it| it.to_string()).unwrap_or_default(),
         ]);
     }
     table.drop_if_empty("CLAIM");
+    table.drop_if_empty("REPLICAS");
     table.to_string()
 }

@@ -77,6 +77,8 @@ pub enum InitialSetting {
     SpreadGroup(Tag),
     /// See [`Volume::reserve`].
     Reserve,
+    /// See [`BackupState::spared`](crate::BackupState::spared).
+    Spare(BTreeSet<VolumeId>),
 }
 
 impl InitialSetting {
@@ -91,6 +93,7 @@ impl InitialSetting {
                 Command::Provisioning(ProvisioningChange::SpreadGroup(volume, Some(name)))
             }
             Self::Reserve => Command::Provisioning(ProvisioningChange::Reserve(volume, true)),
+            Self::Spare(spared) => Command::Trash(crate::TrashChange::Spare(volume, spared)),
             Self::KeepLocal => Command::KeepLocal { volume, local: true },
             Self::Labels(labels) => {
                 let changes = labels.into_iter().map(|(key, value)| (key, Some(value))).collect();

@@ -79,6 +79,8 @@ pub(crate) struct VolumeProgress {
     held: BTreeMap<ReplicaId, Lsn>,
     /// The last epoch in which each replica of the set was a voter in sync.
     synced: BTreeMap<ReplicaId, Epoch>,
+    /// The log end that covered all commits when a voter last gave way in the trash.
+    required_end: (Epoch, Lsn),
 }
 
 fields!(VolumeProgress {
@@ -91,6 +93,7 @@ fields!(VolumeProgress {
     }
     optional: {
         6 => synced,
+        7 => required_end,
     }
 });
 
@@ -139,7 +142,7 @@ impl Catalogue {
         // `stripe` may come from a command's outcome, which has no doubts.
         let stored = self.stripe(stripe.id).filter(|it| it.history == stripe.history);
         ProgressBounds {
-            commit: (progress.epoch(), progress.commit),
+            commit: (progress.epoch(), progress.commit).max(progress.required_end),
             held: progress.held.into_iter().collect(),
             rolled_back: stored.iter().flat_map(|it| it.doubted(Doubt::RolledBack)).collect(),
         }
@@ -207,6 +210,10 @@ impl Catalogue {
     }
 
     fn progress_of(&self, stripe: StripeRef<'_>) -> VolumeProgress {
+        self.stored_progress(stripe.get())
+    }
+
+    fn stored_progress(&self, stripe: &Stripe) -> VolumeProgress {
         let (stripe, history) = (stripe.id, stripe.history);
         let stored = self.volume_progress.get(stripe).filter(|it| it.history == history);
         stored.cloned().unwrap_or(VolumeProgress { stripe, history, ..VolumeProgress::default() })
@@ -239,6 +246,13 @@ impl Catalogue {
         }
         progress.held.retain(|replica, _| stripe.has_voter(*replica));
         progress
+    }
+
+    /// Lets no engine of `stripe` start from a log that ends before `end`.
+    pub(super) fn require_log_end(&mut self, stripe: &Stripe, end: (Epoch, Lsn)) {
+        let mut progress = self.stored_progress(stripe);
+        progress.required_end = progress.required_end.max(end);
+        self.volume_progress.put(stripe.id, progress);
     }
 
     /// Drops the bounds of replicas that no longer vote, because a learner may discard its log.

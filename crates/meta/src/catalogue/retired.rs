@@ -101,6 +101,9 @@ impl Catalogue {
         if stripe.set.all().any(|copy| copy.replica == retired.replica) {
             return Err(RetainReason::Listed);
         }
+        if stripe.has_given_up(retired.replica) && stripe.unconfirmed.is_none() {
+            return Ok(());
+        }
         self.check_successors(stripe, retired, others)
     }
 

@@ -4,6 +4,7 @@ mod attachment_generations;
 mod disk_relocation;
 mod drives;
 mod evidence;
+mod giving_way;
 mod indexes;
 mod limits;
 mod minimum;

@@ -1,13 +1,14 @@
 //! The trash: deleted volumes that keep their data for a time, and can be undeleted (ADR 0105).
 
 use super::unconfirmed::name_with_id;
-use super::{Catalogue, IndexKey, RoleChange, TrashEntry, TrashTerm};
+use super::{Catalogue, IndexKey, RoleChange, Surrender, TrashEntry, TrashTerm};
 use crate::{
     CommandOutcome, Lineage, Rejected, ScheduleAction, Snapshot, SnapshotRejection, StripeRef,
     Volume, VolumeName,
 };
 use holdfast_types::{SnapshotId, StripeId, VolumeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A change of the trash. Log entries encode it by position, so variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +53,12 @@ pub enum TrashChange {
         /// The trash version in the label.
         version: u32,
     },
+    /// Drops the replicas that a volume in the trash has on one drive. They are not rebuilt.
+    GiveWay(Surrender),
+    /// Replaces the term of a volume that is in the trash. Without one, the volume is held.
+    SetTerm(VolumeId, Option<TrashTerm>),
+    /// Sets [`BackupState::spared`](crate::BackupState::spared) of the first volume.
+    Spare(VolumeId, BTreeSet<VolumeId>),
 }
 
 impl Snapshot {
@@ -144,6 +151,15 @@ impl Catalogue {
                 self.restore_lineage(*stripe, name, lineage)?;
                 self.recover_trash(stripe.volume(), name, *version)?;
             }
+            TrashChange::GiveWay(surrender) => self.surrender(surrender)?,
+            &TrashChange::SetTerm(id, term) => {
+                check_term(term.map_or(0, |it| it.keep_s))?;
+                self.volume(id).filter(|it| it.is_in_trash()).ok_or(Rejected::NoVolume(id))?;
+                self.put_in_trash(id, term)?;
+            }
+            TrashChange::Spare(id, spared) => {
+                self.update(*id, |it| it.backups.spared.clone_from(spared))?;
+            }
         }
         Ok(CommandOutcome::Done)
     }
@@ -183,6 +199,7 @@ impl Catalogue {
         let entry = volume.trash_entry().cloned().ok_or(Rejected::NoVolume(id))?;
         volume.change_role(RoleChange::Undelete)?;
         volume.trash_version = volume.trash_version.saturating_add(1);
+        volume.forget_given_up();
         self.resume_settings(&mut volume, entry);
         self.volumes.put(volume);
         self.rename(id, name)?;
@@ -269,7 +286,7 @@ impl Catalogue {
     }
 
     /// The volume, if it is in the trash with this trash version.
-    fn stay(&self, id: VolumeId, version: u32) -> Option<&Volume> {
+    pub(super) fn stay(&self, id: VolumeId, version: u32) -> Option<&Volume> {
         self.volume(id).filter(|it| it.is_in_trash() && it.trash_version == version)
     }
 

@@ -312,7 +312,7 @@ impl StripePlanner<'_> {
     }
 
     fn wanted(&self) -> usize {
-        usize::from(self.stripe.volume.replicas)
+        usize::from(self.stripe.wanted_replicas())
     }
 
     fn next(

@@ -1,5 +1,6 @@
 //! The API's operations on backups, restores, protection and standbys (ADR 0054).
 
+mod cost;
 mod create;
 mod promotion;
 mod protection;
@@ -20,8 +21,8 @@ use holdfast_api::{
         AddBackupTarget, BackupScheduleStatus, BackupStatus, BackupTargetStatus, BackupVerified,
         Changed, CollectGarbage, CreateBackup, ErrorBody, ErrorCode, Expect, GarbageCollected,
         PromoteStandby, Promotion, ProtectVolume, ProtectionStatus, PurgeStoredVolume, Reason,
-        ResolveVolume, RestoreVolume, SetBackupSchedule, StoredVerified, StoredVolume, Transfer,
-        VerifyStored, VolumeFilter,
+        ResolveVolume, RestorePreview, RestoreVolume, SetBackupSchedule, StoredVerified,
+        StoredVolume, Transfer, VerifyStored, VolumeFilter,
     },
 };
 use holdfast_backup::{Error, Target};
@@ -118,6 +119,16 @@ impl BackupApi for ApiService {
             let notice = super::volumes::both(notice, missing_settings.clone());
             Ok(Changed { missing_settings, ..self.changed(&name, notice).await? })
         })
+    }
+
+    fn preview_restore(
+        &self,
+        target: String,
+        restore: RestoreVolume,
+    ) -> ServiceFuture<'_, RestorePreview> {
+        Box::pin(
+            async move { restore::preview(&open(&self.context, &target).await?, restore).await },
+        )
     }
 
     fn transfers(&self, filter: VolumeFilter) -> ServiceFuture<'_, Vec<Transfer>> {

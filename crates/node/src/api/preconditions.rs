@@ -69,6 +69,19 @@ pub(super) fn compare(
     compared.map_err(|rejected| errors::refused(cluster, ProposeError::Rejected(rejected)))
 }
 
+/// Fails if the local catalogue would refuse `command`. An operation checks this before a step that can
+/// make the trash give way.
+pub(super) fn rehearse(
+    cluster: &Cluster,
+    volume: &Volume,
+    expect: &Expect,
+    command: &Command,
+) -> Result<(), ErrorBody> {
+    compare(cluster, volume, expect)?;
+    let applied = holdfast_meta::Catalogue::clone(&cluster.catalogue()).apply(command);
+    applied.map(drop).map_err(|rejected| errors::refused(cluster, rejected.into()))
+}
+
 /// Proposes a command that changes `volume`, with the request's preconditions.
 pub(super) async fn propose(
     cluster: &Cluster,

@@ -57,6 +57,7 @@ pub(super) async fn claim_and_propose(
     expect: &Expect,
     command: Command,
 ) -> Result<(), ErrorBody> {
+    preconditions::rehearse(cluster, volume, expect, &command)?;
     let claims = cluster.claim_for(volume.id, &command).await;
     let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
     let result = preconditions::propose(cluster, volume, expect, command).await;

@@ -1,5 +1,6 @@
 //! Deletes volumes, and lists, undeletes and purges those in the trash (ADR 0105).
 
+pub(super) mod forecast;
 pub(super) mod room;
 
 use super::{
@@ -9,7 +10,7 @@ use crate::{
     clock::format_time,
     cluster::{Cluster, Scope},
     context::NodeContext,
-    controllers::trash::purge,
+    controllers::trash::{Grounds, purge},
 };
 use holdfast_api::{
     ServiceFuture, TrashApi,
@@ -19,14 +20,13 @@ use holdfast_api::{
     },
 };
 use holdfast_meta::{
-    Catalogue, Command, LifecyclePhase, StripeRef, TrashChange, Volume, VolumeName,
+    Catalogue, Command, FeatureLevel, LifecyclePhase, StripeRef, TrashChange, Volume, VolumeName,
 };
 use holdfast_types::{ReplicaId, advice};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most volumes of one name that an error lists.
 const NAMED_MAX: usize = 5;
-const ON_REQUEST: &str = "on request";
 
 #[deny(clippy::missing_trait_methods)]
 impl TrashApi for ApiService {
@@ -59,7 +59,7 @@ impl TrashApi for ApiService {
             let cluster = &self.context.cluster;
             errors::catch_up(cluster).await?;
             let volume = find(&cluster.catalogue(), &volume)?;
-            purge(cluster, &volume, ON_REQUEST)
+            purge(cluster, &volume, Grounds::REQUEST)
                 .await
                 .map_err(|error| errors::refused(cluster, error))
         })
@@ -109,7 +109,7 @@ pub(super) async fn delete(
         ));
     } else if volume.is_in_trash() {
         preconditions::compare(cluster, &volume, expect)?;
-        purge(cluster, &volume, ON_REQUEST)
+        purge(cluster, &volume, Grounds::REQUEST)
             .await
             .map_err(|error| errors::refused(cluster, error))?;
     } else {
@@ -141,6 +141,7 @@ async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
             expires_ms: term.map(|it| it.since_s.saturating_add(it.keep_s).saturating_mul(1000)),
             snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
             labels: volume.labels.clone(),
+            replicas: volume.stripes.iter().map(|it| it.set.members.len() as u8).min(),
         })
     };
     catalogue.trash().filter_map(describe).collect()
@@ -188,18 +189,66 @@ async fn undelete(
         .because(Reason::Exists));
     }
     let command = Command::Trash(TrashChange::Undelete { volume: volume.id, name: name.clone() });
-    let thinned = super::provisioning::reclaim(cluster, &volume, &command).await?;
-    cluster.propose(command).await.map_err(|error| errors::refused(cluster, error))?;
+    preconditions::rehearse(cluster, &volume, &Expect::default(), &command)?;
+    // A task continues if the client disconnects, which would otherwise leave the volume held.
+    let task = tokio::spawn(pin_and_undelete(cluster.clone(), volume.clone(), command));
+    let unknown = |_| errors::refused(cluster, holdfast_meta::ProposeError::Unknown);
+    let thinned = task.await.map_err(unknown)??;
     let renamed = if name == volume.name { String::new() } else { format!(" as {name}") };
     let (former, now) =
         (FormerSettings::default().with_trashed(Some(&volume)), cluster.catalogue());
     let missing = now.volume(volume.id).and_then(|it| former.missing(&now, it));
     let notice = super::volumes::both(missing, thinned);
+    let notice = super::volumes::both(notice, missing_replicas(&volume, &name));
     let lost = notice.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
     cluster
         .events
         .record(format!("volume {}: undeleted from the trash{renamed}{lost}", volume.name));
     Ok((name, notice))
+}
+
+/// Proposes `undelete`, and returns a notice if the volume has lost its reservation. The claim of a
+/// reservation takes seconds, during which the volume is held, so that it can neither expire nor give way.
+async fn pin_and_undelete(
+    cluster: Cluster,
+    volume: Volume,
+    undelete: Command,
+) -> Result<Option<String>, ErrorBody> {
+    let propose = async |command| {
+        cluster.propose(command).await.map_err(|error| errors::refused(&cluster, error))
+    };
+    let must_pin = volume.reserve && cluster.meta.feature_level() >= FeatureLevel::V9;
+    let term = volume.trash_term().filter(|_| must_pin);
+    if term.is_some() {
+        propose(Command::Trash(TrashChange::SetTerm(volume.id, None))).await?;
+    }
+    let undeleted = async {
+        let thinned = super::provisioning::reclaim(&cluster, &volume, &undelete).await?;
+        propose(undelete.clone()).await.map(|_| thinned)
+    };
+    let undeleted = undeleted.await;
+    if undeleted.is_err() && term.is_some() {
+        // If this fails too, the volume stays held, which `volume list --deleted` shows.
+        let _ = propose(Command::Trash(TrashChange::SetTerm(volume.id, term))).await;
+    }
+    undeleted
+}
+
+/// Says that an undeleted volume has given up replicas, and what that means for its writes.
+fn missing_replicas(volume: &Volume, name: &VolumeName) -> Option<String> {
+    let reduced = volume.stripes().filter(|it| it.given_up.is_some());
+    let left = reduced.map(|it| it.set.members.len()).min()?;
+    let (wanted, minimum) = (volume.replicas, volume.min_replicas());
+    let rebuilt = format!(
+        "it has kept {left} of {wanted} replicas, and the others are rebuilt when disks have space"
+    );
+    Some(match left < usize::from(minimum) {
+        true => format!(
+            "{rebuilt}; writes wait until it has {minimum}, unless you lower its minimum ({})",
+            advice::set_minimum(name, &left, &volume.id)
+        ),
+        false => rebuilt,
+    })
 }
 
 /// The one volume in the trash that has this id or name.

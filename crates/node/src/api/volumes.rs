@@ -1,6 +1,7 @@
 //! Creates, resizes and deletes volumes: proposes the change, then waits for it to take effect.
 
 mod disks;
+mod plan;
 mod ready;
 
 pub(super) use ready::wait_ready;
@@ -11,18 +12,16 @@ use super::{
 use crate::{
     cluster::{Cluster, PROPOSE_MAX},
     context::NodeContext,
-    security::volume_keys,
 };
-use disks::{choose_healthy, healthy_disks};
 use holdfast_api::types::{
     CreateVolume, ErrorBody, ErrorCode, Expect, Reason, ResizeVolume, SetReplicas,
 };
 use holdfast_meta::{
-    Catalogue, Command, Creation, Drive, FeatureLevel, InitialSetting, NewVolume, PartRef,
-    PlacementRules, ProposeError, Rejected, SchedulingState, Volume, VolumeName, VolumeSource,
-    placement, planner::PART_REPLICAS_MAX,
+    Catalogue, Command, InitialSetting, PlacementRules, ProposeError, Rejected, ReplicaMember,
+    Volume, VolumeSource, planner::PART_REPLICAS_MAX,
 };
-use holdfast_types::{Epoch, HistoryId, VolumeId};
+use holdfast_types::Epoch;
+use plan::{Plan, Request};
 use std::time::{Duration, Instant};
 
 /// How long a creation chooses disks again, if concurrent requests take the space that it chose.
@@ -65,135 +64,47 @@ pub(super) async fn create_from(
     }
 }
 
+/// The replicas of each stripe that [`create_from`] would choose now. It changes nothing, and fails if
+/// the volume would be refused.
+pub(super) async fn rehearse(
+    context: &NodeContext,
+    create: CreateVolume,
+    source: VolumeSource,
+    settings: Vec<InitialSetting>,
+) -> Result<Vec<Vec<ReplicaMember>>, ErrorBody> {
+    let request = Request::parse(context, create, source, settings).await?;
+    errors::catch_up(&context.cluster).await?;
+    let Plan { new, .. } = match request.opening(context).await? {
+        Some((_, plan)) => plan,
+        None => request.rehearse(context, &context.cluster.catalogue()).await?,
+    };
+    Ok([new.volume.members].into_iter().chain(new.further).collect())
+}
+
 async fn try_create(
     context: &NodeContext,
     create: CreateVolume,
     source: VolumeSource,
-    mut settings: Vec<InitialSetting>,
+    settings: Vec<InitialSetting>,
 ) -> Result<Option<String>, ErrorBody> {
-    let from = source.inflow().map(|(_, from)| from);
-    let name: VolumeName = errors::parse(&create.name)?;
-    check_size(create.size_bytes)?;
-    let count = stripes::count(&context.cluster, create.stripes).await?;
-    let zones = placement_rules::zones(create.zones.unwrap_or_default());
-    let rules = PlacementRules { tags: placement_rules::tags(&create.tags)?, zones };
-    settings.extend(provisioning::initial(&context.cluster, &create).await?);
+    let request = Request::parse(context, create, source, settings).await?;
+    let Request { create, name, rules, .. } = &request;
+    let from = request.source.inflow().map(|(_, from)| from);
     // Placement needs the current catalogue, and this node's copy may lag.
     let barrier = context.cluster.meta.read_barrier(PROPOSE_MAX).await;
     barrier.map_err(|error| errors::refused(&context.cluster, error))?;
     let catalogue = context.cluster.catalogue();
-    if let Some(held) = catalogue.by_name(&name) {
+    if let Some(held) = catalogue.by_name(name) {
         check_restored_from(held, from.as_ref())?;
-        check_same(held, &create, &rules, &catalogue)?;
-        if let Some(wanted) = unfinished_count(held, &create) {
+        check_same(held, create, rules, &catalogue)?;
+        if let Some(wanted) = unfinished_count(held, create) {
             default_replicas::raise(context, held.id, wanted, held.min_replicas()).await?;
         }
         return wait_ready(&context.cluster, held.id).await;
     }
-    let wanted = create.replicas.unwrap_or_else(|| default_replicas::wanted(context, &catalogue));
-    let request = |replicas| placement::PlacementRequest {
-        replicas,
-        size_bytes: create.size_bytes.div_ceil(count.into()),
-        rules: &rules,
-    };
-    let least = create.min_replicas.unwrap_or(1);
-    // Invalid counts go to the catalogue unchanged, which refuses them.
-    let may_degrade = create.allow_degraded
-        && (1..=wanted).contains(&least)
-        && usize::from(wanted) <= holdfast_meta::MEMBERS_MAX;
-    let fewest = if may_degrade || create.replicas.is_none() { least } else { wanted };
-    let catalogue = super::trash::room::for_volume(context, &name, request(wanted), fewest).await;
-    let is_schedulable = |drive: &&Drive| {
-        catalogue.scheduling_state(drive.node) == SchedulingState::Full && !drive.draining
-    };
-    let open = |disk: PartRef<'_>| {
-        placement::accepts(&catalogue, disk, false)
-            && catalogue.disk_totals(disk.id).volumes < holdfast_replica::REPLICAS_PER_DISK_MAX
-    };
-    let replicas = if may_degrade {
-        let healthy = healthy_disks(&context.cluster, context.cluster.node_ids()).await;
-        let usable = |disk: PartRef<'_>| healthy.contains(&disk.id) && open(disk);
-        let fits = |count| placement::check(&catalogue, request(count), &usable).is_ok();
-        default_replicas::degraded(wanted, least, catalogue.storage_nodes().count(), fits)
-    } else {
-        create.replicas.unwrap_or(default_replicas::available(&catalogue).min(wanted))
-    };
-    // Level 1 cannot add replicas later, so the volume keeps the count that it starts with.
-    let cannot_grow = replicas < wanted && context.cluster.meta.feature_level() < FeatureLevel::V2;
-    let wanted = if cannot_grow && create.replicas.is_none() { replicas } else { wanted };
-    if replicas < wanted {
-        errors::require_level(&context.cluster, FeatureLevel::V2).await?;
-    }
-    let request = request(replicas);
-    let near =
-        create.near.as_deref().and_then(|near| errors::node(&context.cluster, Some(near)).ok());
-    let group = provisioning::group(create.spread_group.as_deref())?;
-    let wishes = placement::Wishes { near, group: group.as_ref(), reserve: create.reserve };
-    let mut further = choose_healthy(context, &catalogue, request, count, wishes, open)
-        .await
-        .map_err(|rejected| {
-            let refused = errors::refused(&context.cluster, rejected.into());
-            let full = catalogue
-                .drives()
-                .filter(is_schedulable)
-                .filter(|it| !it.parts().any(open))
-                .count();
-            match full {
-                0 => refused,
-                full => ErrorBody {
-                    remedy: format!(
-                        "{full} disks are too full for a new replica; see `holdfast disk list`"
-                    ),
-                    ..refused
-                },
-            }
-        })?;
-    let members = further.remove(0);
-    let volume = VolumeId::random().with_stripes(count);
-    let (size_bytes, history) = (create.size_bytes, HistoryId::random());
-    let logical_block_bytes = create.logical_block_bytes;
-    let logical_block_bytes =
-        logical_block_bytes.unwrap_or(crate::VolumeConfig::LOGICAL_BLOCK_BYTES_DEFAULT);
-    let has_default_minimum = create.min_replicas.is_none() && catalogue.defaults_to_two_copies();
-    let least = match has_default_minimum {
-        true => holdfast_meta::default_minimum(wanted, replicas.into()),
-        false => least,
-    };
-    // Cap a valid minimum at the initial count. Pass an invalid one on for the catalogue to reject.
-    let min_replicas = if least <= wanted { least.min(replicas) } else { least };
-    // Lower the minimum if the cluster is too small to meet it, because writes would block.
-    let least = if may_degrade { min_replicas } else { least };
-    let is_atomic = from.is_some()
-        || volume.is_striped()
-        || replicas < wanted && context.cluster.meta.feature_level() >= FeatureLevel::V3;
-    let wrapped_key = match create.encrypted {
-        true => volume_keys::generate(&context.security, volume).await.map(Some),
-        false => Ok(None),
-    };
-    let wrapped_key =
-        wrapped_key.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))?;
-    let counts = if is_atomic { (wanted, least) } else { (replicas, min_replicas) };
-    let new = NewVolume {
-        id: volume,
-        name,
-        size_bytes,
-        logical_block_bytes,
-        history,
-        members,
-        replicas: counts.0,
-        min_replicas: counts.1,
-    };
-    settings.extend(has_default_minimum.then_some(InitialSetting::DefaultMinimum));
-    settings.extend(super::qos::initial(create.qos));
-    let new = Creation {
-        volume: new,
-        further,
-        rules: rules.clone(),
-        wrapped_key,
-        degraded: is_atomic,
-        source,
-        settings,
-    };
+    let Plan { new, replicas, wanted: (wanted, least) } =
+        request.make_room_and_plan(context).await?;
+    let (volume, is_atomic) = (new.volume.id, new.degraded);
     match creation::propose(&context.cluster, new).await {
         // A concurrent request has taken the name, perhaps for an identical volume.
         Err(ProposeError::Rejected(Rejected::NameTaken(name))) => {
@@ -202,7 +113,7 @@ async fn try_create(
                 return Err(errors::refused(&context.cluster, Rejected::NameTaken(name).into()));
             };
             check_restored_from(held, from.as_ref())?;
-            check_same(held, &create, &rules, &catalogue)?;
+            check_same(held, create, rules, &catalogue)?;
             return wait_ready(&context.cluster, held.id).await;
         }
         created => created.map_err(|error| errors::refused(&context.cluster, error))?,
@@ -219,7 +130,7 @@ async fn try_create(
         ));
     }
     let missing = wait_ready(&context.cluster, volume).await?;
-    let overcommit = stripes::overcommit_warning(&context.cluster, volume, size_bytes);
+    let overcommit = stripes::overcommit_warning(&context.cluster, volume, create.size_bytes);
     Ok(both(degraded, both(overcommit, missing)))
 }
 

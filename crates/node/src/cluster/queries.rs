@@ -185,6 +185,23 @@ impl Cluster {
         }
     }
 
+    /// The states of those `replicas` of `stripe` that answer.
+    pub(crate) async fn replica_states(
+        &self,
+        stripe: StripeId,
+        replicas: Vec<holdfast_meta::ReplicaMember>,
+    ) -> Vec<holdfast_meta::ReplicaState> {
+        let ask = |copy: holdfast_meta::ReplicaMember| {
+            let cluster = self.clone();
+            async move {
+                let remains = cluster.surviving_state(copy.node, stripe, copy.replica).await;
+                Some(remains.ok()?.of_replica(copy.replica))
+            }
+        };
+        let asked: JoinSet<_> = replicas.into_iter().map(ask).collect();
+        asked.join_all().await.into_iter().flatten().collect()
+    }
+
     /// Fetches the faults that keep `nodes` out of the metadata group. Earlier releases report
     /// none.
     pub(crate) async fn metadata_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, String> {

@@ -2,9 +2,9 @@
 
 use super::{Cluster, Scope};
 use crate::peer::{PeerQuery, PeerResponse, QueryError, Room, SnapshotQuery, SnapshotResponse};
-use futures_util::{StreamExt as _, future::try_join_all, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use holdfast_engine::runtime::{SnapshotAction, SnapshotError, SnapshotPoint};
-use holdfast_meta::{ReplicaMember, StripeRef, Volume};
+use holdfast_meta::{ReplicaMember, StripeRef, Volume, VolumeName};
 use holdfast_types::{Backoff, DiskId, Epoch, NodeId, StripeId};
 use holdfast_wire::snapshot::{SnapshotReply, SnapshotReport, SnapshotRequest};
 use std::time::Duration;
@@ -151,41 +151,49 @@ impl Cluster {
         result
     }
 
-    /// Returns whether a commit quorum of each stripe's replicas can store a create or a revert. It
-    /// fails if too few replicas answer to form a quorum.
-    pub(crate) async fn quorum_has_space_for_snapshot(
+    /// Waits until a commit quorum of each stripe's replicas can store a create or a revert. The trash
+    /// gives way only if that helps every stripe, and on as few disks as complete their quorums.
+    ///
+    /// The error names a volume that lacks space. It has a cause if too few replicas have answered.
+    pub(crate) async fn await_space_for_snapshots(
         &self,
-        volume: &Volume,
-    ) -> Result<bool, SnapshotCallError> {
-        let catalogue = self.catalogue();
-        let asked: Vec<_> = catalogue
-            .volume(volume.id)
-            .unwrap_or(volume)
-            .stripes()
-            .map(|it| self.stripe_has_space(it))
-            .collect();
-        Ok(!try_join_all(asked).await?.contains(&false))
-    }
-
-    /// Lets the trash give way on as few disks as complete a quorum.
-    async fn stripe_has_space(&self, stripe: StripeRef<'_>) -> Result<bool, SnapshotCallError> {
-        let began = Instant::now();
-        let Some((missing, full)) = self.shortage(stripe).await? else { return Ok(true) };
-        let disks = self.disks_with_trash(full);
-        // A deleted volume displaces nothing, least of all itself.
-        if stripe.volume.is_retained() || disks.len() < missing {
-            return Ok(false);
-        }
-        while began.elapsed() < TRASH_WAIT_MAX {
-            for &disk in &disks[..missing] {
-                self.request_room(disk, Room::Snapshot(stripe.id), &stripe.volume.name).await;
-            }
+        volumes: &[Volume],
+    ) -> Result<(), (VolumeName, Option<SnapshotCallError>)> {
+        let (catalogue, began) = (self.catalogue(), Instant::now());
+        let current = volumes.iter().map(|it| catalogue.volume(it.id).unwrap_or(it));
+        let mut short: Vec<_> = current.flat_map(Volume::stripes).map(|it| (it, None)).collect();
+        loop {
             // This polls a full disk for at least `GROWTH_MAX`.
-            if self.shortage(stripe).await?.is_none() {
-                return Ok(true);
+            let asked: Vec<_> = short.iter().map(|(it, _)| self.shortage(*it)).collect();
+            let answers = short.into_iter().zip(join_all(asked).await);
+            short = Vec::new();
+            for ((stripe, chosen), answer) in answers {
+                let name = || stripe.volume.name.clone();
+                let Some((missing, full)) = answer.map_err(|it| (name(), Some(it)))? else {
+                    continue;
+                };
+                // A disk whose trash has given way is still freeing space, so the choice stays.
+                let disks: Vec<_> = chosen.unwrap_or_else(|| {
+                    self.disks_with_trash(full).into_iter().take(missing).collect()
+                });
+                // A deleted volume displaces nothing, least of all itself.
+                if stripe.volume.is_retained()
+                    || disks.len() < missing
+                    || began.elapsed() >= TRASH_WAIT_MAX
+                {
+                    return Err((name(), None));
+                }
+                short.push((stripe, Some(disks)));
+            }
+            if short.is_empty() {
+                return Ok(());
+            }
+            for (stripe, disks) in &short {
+                for &disk in disks.iter().flatten() {
+                    self.request_room(disk, Room::Snapshot(stripe.id), &stripe.volume.name).await;
+                }
             }
         }
-        Ok(false)
     }
 
     /// Unless a quorum has space, returns how many replicas it lacks, and the disks without space.

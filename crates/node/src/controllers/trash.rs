@@ -2,7 +2,10 @@
 
 mod drive;
 pub(crate) mod expiry;
+mod gate;
 pub(crate) mod space;
+
+pub(crate) use gate::unrestored_bytes;
 
 use crate::{cluster::Cluster, peer::Room};
 use holdfast_meta::{Command, ProposeError, TrashChange, Volume, repair_controller::trash::Demand};
@@ -16,13 +19,44 @@ use std::{
 /// still freeing space looks hopeless to the planner.
 const OTHER_DISK_AFTER: Duration = Duration::from_secs(60);
 
+/// The evidence on which a volume is purged.
+pub(crate) struct Grounds<'a>(Evidence<'a>);
+
+enum Evidence<'a> {
+    Request,
+    Expiry,
+    CatalogueLimit,
+    Space(&'a gate::Demand),
+}
+
+impl<'a> Grounds<'a> {
+    /// An operator has asked for the purge. No other grounds can be named outside this module.
+    pub(crate) const REQUEST: Self = Self(Evidence::Request);
+
+    fn space(permit: &gate::Permit<'a>) -> Self {
+        Self(Evidence::Space(permit.demand()))
+    }
+}
+
+/// Says who needs the space, and on which drive.
+fn cause(cluster: &Cluster, demand: &gate::Demand) -> String {
+    let (catalogue, drive) = (cluster.catalogue(), demand.drive());
+    let path = catalogue.drive(drive).map_or_else(|| drive.to_string(), |it| it.path.clone());
+    format!("{demand} on {path} of {}", cluster.me.name)
+}
+
 /// Deletes a volume for good, unless its stay in the trash has changed since `volume` was read.
-/// `cause` ends the event.
 pub(crate) async fn purge(
     cluster: &Cluster,
     volume: &Volume,
-    cause: &str,
+    grounds: Grounds<'_>,
 ) -> Result<(), ProposeError> {
+    let cause = match grounds.0 {
+        Evidence::Request => "on request".to_owned(),
+        Evidence::Expiry => "because it has expired".to_owned(),
+        Evidence::CatalogueLimit => "early, because the catalogue is nearly full".to_owned(),
+        Evidence::Space(demand) => format!("early, because {}", cause(cluster, demand)),
+    };
     let snapshots = cluster
         .catalogue()
         .snapshots_of(volume.id)

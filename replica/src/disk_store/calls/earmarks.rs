@@ -99,6 +99,12 @@ impl DiskStore {
         });
     }
 
+    /// Whether a claim keeps space for a change that may yet be refused.
+    #[must_use]
+    pub fn has_claims(&self) -> bool {
+        self.storage.earmarks.has_claims()
+    }
+
     /// Starts an apply pass, because logged writes take more space than they will keep.
     pub fn settle_space(&mut self) {
         if self.replicas.has_appliable() {

@@ -5,6 +5,25 @@ use crate::store::SlotStore;
 use holdfast_types::{BLOCK_BYTES, ReplicaId, SLOT_BYTES, SnapshotId, StripeId};
 use std::collections::BTreeMap;
 
+/// A catch-up that lacked space counts as waiting for this long. Its engine repeats it sooner.
+const REFUSAL_MS_MAX: u64 = 10_000;
+
+/// An operation that lacks space on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// A write is waiting.
+    Write {
+        /// The stripe that it is for.
+        stripe: StripeId,
+        /// The space that it still needs.
+        bytes: u64,
+        /// The time since it was first refused that space.
+        waited_ms: u64,
+    },
+    /// The disk's replica of this stripe cannot catch up.
+    CatchUp(StripeId),
+}
+
 /// The space usage of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
@@ -106,10 +125,25 @@ impl DiskStore {
         self.storage.is_surplus_awaited = is_surplus_awaited;
     }
 
-    /// Returns a counter that rises while writes wait for the trash.
+    /// Returns the writes and catch-ups that cannot continue for lack of space. A write is listed
+    /// only while it waits for the trash.
     #[must_use]
-    pub fn shortages(&self) -> u64 {
-        self.storage.reserves.shortages
+    pub fn shortages(&self) -> Vec<Shortage> {
+        let now_ms = self.clock.now_ms();
+        let parked = self.storage.reserves.awaiting_trash().filter_map(|(call, waited_ms)| {
+            let stripe = self.replicas.get(call.replica_no)?.volume;
+            let bytes = slot_bytes(call.range.slots().skip(call.granted).count() as u64);
+            Some(match call.is_catch_up {
+                true => Shortage::CatchUp(stripe),
+                false => Shortage::Write { stripe, bytes, waited_ms },
+            })
+        });
+        let refused = self.replicas.iter().filter(|it| {
+            let is_recent = |at_ms: u64| now_ms < at_ms + REFUSAL_MS_MAX;
+            it.sink_times.refused_ms.is_some_and(is_recent)
+                || now_ms < it.sink_times.paused_until_ms
+        });
+        parked.chain(refused.map(|it| Shortage::CatchUp(it.volume))).collect()
     }
 
     /// Whether the space of a deleted replica or snapshot has yet to become free.

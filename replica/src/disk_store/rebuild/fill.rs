@@ -352,6 +352,10 @@ impl FillHandler<'_> {
             None if task.is_incomplete => Err(FillError::Full),
             None => Ok(()),
         };
+        if let Some(replica) = self.replicas.get_mut(task.replica_no) {
+            let is_refused = matches!(result, Err(FillError::Full));
+            replica.sink_times.refused_ms = is_refused.then(|| self.clock.now_ms());
+        }
         self.out.emit(Event::Filled { tag: task.tag, result });
     }
 

@@ -66,6 +66,10 @@ impl Earmarks {
         self.owed.values().sum()
     }
 
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.claims.is_empty()
+    }
+
     pub(crate) fn covers(&self, volume: StripeId) -> bool {
         self.owed.contains_key(&volume)
     }

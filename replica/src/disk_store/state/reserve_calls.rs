@@ -19,6 +19,10 @@ pub(crate) struct ReserveCall {
     pub(crate) checkpoints: u8,
     /// When the call was first parked.
     pub(crate) parked_ms: Option<u64>,
+    /// Whether it was last parked for the trash, and not for a revert.
+    pub(crate) awaits_trash: bool,
+    /// Whether the slots are for a catch-up, and not for a client's write.
+    pub(crate) is_catch_up: bool,
 }
 
 /// The reservation calls in progress.
@@ -29,17 +33,13 @@ pub(crate) struct ReserveCalls {
     pub(crate) short: Vec<usize>,
     /// The calls that are waiting for the trash or a revert. Each tick retries them.
     pub(crate) parked: Vec<usize>,
-    /// How often a call has been parked for the trash.
-    pub(crate) shortages: u64,
     now_ms: u64,
 }
 
 impl ReserveCalls {
     /// Lets a call that would be denied wait for the trash, and returns whether it does.
     pub(crate) fn park(&mut self, number: usize) -> bool {
-        let waits = self.postpone(number);
-        self.shortages += u64::from(waits);
-        waits
+        self.postpone(number, true)
     }
 
     /// Like [`Self::park`], but waits for a revert to end, for which the trash need not give way.
@@ -48,18 +48,25 @@ impl ReserveCalls {
         if let Some(call) = self.calls.get_mut(number) {
             call.checkpoints = 0;
         }
-        self.postpone(number)
+        self.postpone(number, false)
     }
 
-    fn postpone(&mut self, number: usize) -> bool {
+    fn postpone(&mut self, number: usize, awaits_trash: bool) -> bool {
         let Some(call) = self.calls.get_mut(number) else {
             return false;
         };
+        call.awaits_trash = awaits_trash;
         let waits = self.now_ms < *call.parked_ms.get_or_insert(self.now_ms) + TRASH_WAIT_MS_MAX;
         if waits {
             self.parked.push(number);
         }
         waits
+    }
+
+    /// The calls that wait for the trash, each with the time since it was first parked.
+    pub(crate) fn awaiting_trash(&self) -> impl Iterator<Item = (&ReserveCall, u64)> {
+        let calls = self.calls.iter().map(|(_, call)| call).filter(|call| call.awaits_trash);
+        calls.filter_map(|call| Some((call, self.now_ms.saturating_sub(call.parked_ms?))))
     }
 
     pub(crate) fn tick(&mut self, now_ms: u64) {

@@ -53,6 +53,8 @@ pub(crate) struct SinkTimes {
     pub(crate) fetched_ms: Option<(u64, u64)>,
     /// A rebuild that did not fit starts again at this time.
     pub(crate) paused_until_ms: u64,
+    /// When the last fetched slots were refused for lack of space, unless later ones were stored.
+    pub(crate) refused_ms: Option<u64>,
     /// When the replica of a clone began to wait for its origin.
     pub(crate) awaits_origin_ms: Option<u64>,
 }

@@ -25,12 +25,26 @@ pub(crate) struct ReserveHandler<'a> {
 }
 
 impl ReserveHandler<'_> {
-    pub(crate) fn take_reserve(&mut self, tag: Tag, volume: StripeId, range: BlockRange) {
+    pub(crate) fn take_reserve(
+        &mut self,
+        tag: Tag,
+        volume: StripeId,
+        range: BlockRange,
+        is_catch_up: bool,
+    ) {
         let Ok(replica_no) = self.replicas.serving(volume) else {
             return self.out.emit(Event::Reserved { tag, granted: false });
         };
-        let call =
-            ReserveCall { tag, replica_no, range, granted: 0, checkpoints: 0, parked_ms: None };
+        let call = ReserveCall {
+            tag,
+            replica_no,
+            range,
+            granted: 0,
+            checkpoints: 0,
+            parked_ms: None,
+            awaits_trash: false,
+            is_catch_up,
+        };
         let call = self.storage.reserves.calls.insert(call);
         self.resolve_reserve(call);
     }

@@ -42,7 +42,7 @@ def main(arguments):
     test = Replay(Cluster(*arguments))
     versions = [test.cluster.get("version", via=it)["version"] for it in ("node1", "node2")]
     assert versions[0] != versions[1], versions
-    for chapter in (scenario.volumes, scenario.snapshots, scenario.backups, scenario.disks, scenario.nodes):
+    for chapter in (scenario.volumes, scenario.snapshots, lambda it: scenario.backups(it, previews=False), scenario.disks, scenario.nodes):
         chapter(test)
     assert len(test.indexes) >= 40, f"too few states were compared: {test.indexes}"
 

@@ -110,7 +110,7 @@ def provisioning(test):
     delete(test, "kept")
 
 
-def backups(test):
+def backups(test, previews=True):
     def has_ended(transfers):
         return all(it["kind"] != "restore" for it in transfers)
 
@@ -119,6 +119,8 @@ def backups(test):
     test.until(lambda stored: stored and stored[0]["backups"], "list_stored_volumes", "vault")
     test.do("verify_backup", "vault", "db@first")
     test.do("verify_stored", "vault")
+    if previews:
+        test.do("preview_restore", "vault", source="db", name="restored", stripes=stripes)
     test.do("restore_volume", "vault", source="db", name="restored", stripes=stripes)
     test.until(has_ended, "list_transfers")
     test.do("attach_volume", "restored", node="node1")

@@ -1,10 +1,10 @@
 //! The trash together with backups, restores, standbys and recovered catalogues.
 
 use super::{
-    cluster_with_directory, cluster_with_store, is_empty, moment, recover_from_export,
-    second_cluster, standby::wait_for_standby,
+    cluster_with_directory, cluster_with_store, empty_cluster, is_empty, moment,
+    recover_from_export, second_cluster, standby::wait_for_standby,
 };
-use crate::snapshots::rig::{BYTES, MIB, WAIT, nodes};
+use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::tools::ToolOutput;
 use std::{fs, thread::sleep, time::Duration};
 
@@ -155,4 +155,69 @@ fn a_stalled_base_backup_does_not_keep_the_space_of_a_purged_volume() {
     rig.trash("old", "1h");
     rig.create_with_sevens("live", 90, "");
     assert!(is_empty(&rig.show("backup status")));
+}
+
+/// A node with a disk of 128 MiB, which has backed up `mib` MiB of each of the attached volumes.
+fn backed_up(volumes: &[&str], mib: usize) -> CliCluster {
+    let rig = empty_cluster(nodes(1).with(["--capacity", "128MiB"]));
+    fs::create_dir(rig.root().join("vault")).unwrap();
+    rig.run(&format!(
+        "backup target add vault file://{}/vault --key-file key",
+        rig.root().display()
+    ));
+    for name in volumes {
+        rig.create_with_sevens(name, mib, "");
+        rig.run(&format!("backup create {name}"));
+    }
+    rig
+}
+
+#[test]
+fn a_restore_costs_the_last_copy_of_later_changes_only_with_consent() {
+    let rig = backed_up(&["db"], 72);
+    rig.write_sevens("db", 72..73);
+    let id = rig.trash("db", "1h");
+    for line in [
+        "backup restore db",
+        "backup restore db --dry-run",
+        "backup restore --all",
+        "backup restore --all --dry-run",
+    ] {
+        rig.try_run(line).exits(1, &format!("volume undelete {id}"));
+    }
+    let preview = rig.show("backup restore db --dry-run --accept-data-loss");
+    assert_eq!(preview["displaced"][0]["is_last_copy"], true, "{preview}");
+    assert!(is_empty(&rig.show("volume list")));
+    rig.check_trash(&[("db", 1)]);
+    rig.run("backup restore db --accept-data-loss --wait");
+    rig.check_trash(&[]);
+}
+
+#[test]
+fn a_restore_displaces_a_volume_without_later_changes_unasked() {
+    let rig = backed_up(&["db"], 72);
+    rig.trash("db", "1h");
+    rig.run("backup restore db --wait");
+    rig.check_trash(&[]);
+}
+
+#[test]
+fn a_restore_that_loses_its_space_waits_instead_of_costing_later_changes() {
+    let (rig, store) = cluster_with_store(nodes(1).with(["--capacity", "128MiB"]), MIB);
+    rig.create_with_sevens("db", 0, "");
+    // Data that compresses would arrive in objects that are too small to be held.
+    let mut model = vec![0; 40 * MIB];
+    rig.write("db", &mut model, 0, 40 * MIB);
+    rig.run("backup create db");
+    rig.write_sevens("db", 40..41);
+    rig.trash("db", "1h");
+    store.set(|faults| faults.hold_from_bytes = Some(MIB / 2));
+    rig.run("backup restore db --as back");
+    rig.create_with_sevens("other", 56, "");
+    store.set(|faults| faults.hold_from_bytes = None);
+    rig.await_event("volume db: stays in the trash although a restore waits");
+    rig.check_trash(&[("db", 1)]);
+    rig.run("volume purge db");
+    rig.until("backup status", is_empty);
+    rig.check_attached("back", &model);
 }

@@ -30,7 +30,16 @@ pub(crate) async fn unprotect(name: &str, api: &ApiArgs) -> Result<(), Failure> 
 /// Runs a subcommand of `holdfast standby`.
 pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failure> {
     match command {
-        StandbyCommand::Create { volume, from, name, overwrite, output, overrides, api } => {
+        StandbyCommand::Create {
+            volume,
+            from,
+            name,
+            overwrite,
+            accept_data_loss,
+            output,
+            overrides,
+            api,
+        } => {
             let (client, target) = connect(api, from.from.as_deref()).await?;
             let request = RestoreVolume {
                 source: volume.to_string(),
@@ -38,6 +47,7 @@ pub(crate) async fn standby(command: &StandbyCommand) -> Result<ExitCode, Failur
                 standby: true,
                 overwrite: *overwrite,
                 with_schedules: true,
+                accept_data_loss: *accept_data_loss,
                 ..overrides.request()
             };
             changed(client.restore_volume(&target, &request).await?, output.output)?;

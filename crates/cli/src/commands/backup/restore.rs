@@ -11,14 +11,16 @@ use crate::{
 use holdfast_api::{
     client::Client,
     types::{
-        CataloguePosition, DeletedVolume, RestoreVolume, StoredVolume, Transfer, TransferKind,
-        VolumeFilter,
+        CataloguePosition, DeletedVolume, DisplacedVolume, RestorePreview, RestoreVolume,
+        StoredVolume, Transfer, TransferKind, VolumeFilter,
     },
 };
 use serde::Serialize;
 use std::{cmp::Reverse, process::ExitCode};
 
 const RESTORE_BY_ID: &str = "restore one with `holdfast backup restore ID --with-schedules`";
+/// The protocol of the first release that previews restores, and spares volumes in the trash.
+const PREVIEW_PROTOCOL: u16 = 9;
 
 /// What `--all` did with one stored volume.
 #[derive(Serialize)]
@@ -55,12 +57,19 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
         at_ms,
         with_schedules: args.with_schedules || args.all,
         size_bytes: args.size.as_ref().map(|size| size.bytes),
+        accept_data_loss: args.accept_data_loss,
         ..args.overrides.request()
     };
     let Some(BackupRef { volume: source, backup }) = args.source.clone() else {
         return restore_all(args, &mut client, &target, request).await;
     };
     let request = RestoreVolume { source, backup, ..request };
+    if args.dry_run {
+        let preview = client.preview_restore(&target, &request).await?;
+        preview.notice.iter().for_each(|notice| remark(notice));
+        show(&preview, args.output.output, describe_preview)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let mut restored = client.restore_volume(&target, &request).await?;
     if args.wait {
         restored.notice.take().iter().for_each(|notice| remark(notice));
@@ -69,6 +78,29 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     }
     changed(restored, args.output.output)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn describe_preview(preview: &RestorePreview) -> String {
+    let RestorePreview { name, source, time_ms, data_bytes, .. } = preview;
+    if preview.exists {
+        return format!("volume {name} exists, and would stay as it is\n");
+    }
+    let time =
+        if *time_ms == 0 { String::new() } else { format!(" as of {}", time::show(*time_ms)) };
+    let size = holdfast_types::size::show(*data_bytes);
+    let restored =
+        format!("volume {name} would be restored from {source}{time}, with {size} of data");
+    let lines = [restored].into_iter().chain(preview.displaced.iter().map(describe_displaced));
+    lines.map(|line| line + "\n").collect()
+}
+
+fn describe_displaced(volume: &DisplacedVolume) -> String {
+    let fate = match (volume.is_last_copy, volume.has_later_changes) {
+        (true, true) => "be purged from the trash, with changes that no backup has",
+        (true, false) => "be purged from the trash",
+        (false, _) => "give up replicas, and could still be undeleted",
+    };
+    format!("the deleted volume {} ({}) would {fate}", volume.name, volume.id)
 }
 
 async fn wait_for(args: &RestoreArgs, client: &mut Client, names: &[&str]) -> Result<(), Failure> {
@@ -94,6 +126,14 @@ async fn restore_all(
         return Err(format!("target {target} has no {what}{of}; see `holdfast backup list`").into());
     }
     let (existing, trash) = (client.volumes().await?, client.trash().await?);
+    // No volume's restore may cost the later changes of another one.
+    let has_previews = client.version().await?.protocol >= PREVIEW_PROTOCOL;
+    let is_stored = |it: &&DeletedVolume| {
+        has_previews
+            && stored.iter().any(|stored| stored.settings.name == it.name || stored.id == it.id)
+    };
+    let keep_deleted = trash.iter().filter(is_stored).map(|it| it.id.clone()).collect();
+    let request = RestoreVolume { keep_deleted, ..request.clone() };
     let (mut outcomes, mut problems) = (Vec::new(), Vec::new());
     stored.sort_by_cached_key(|it| {
         let rank = it.settings.as_of.as_ref().map(CataloguePosition::rank);
@@ -116,6 +156,16 @@ async fn restore_all(
             }
             _ if ambiguity.is_some() => ("failed", ambiguity),
             Some(backup) if !has_state => ("skipped", Some(format!("it has no backup {backup}"))),
+            _ if args.dry_run && has_state && has_previews && !trash.is_empty() => {
+                let request = RestoreVolume { source: stored.id.clone(), ..request.clone() };
+                match client.preview_restore(target, &request).await {
+                    Ok(preview) => {
+                        preview.displaced.iter().for_each(|it| remark(&describe_displaced(it)));
+                        ("would restore", None)
+                    }
+                    Err(error) => ("failed", Some(error.to_string())),
+                }
+            }
             _ if args.dry_run && has_state => ("would restore", None),
             _ if args.dry_run => ("failed", Some("its log does not cover that time".to_owned())),
             _ => {

@@ -25,6 +25,8 @@ pub struct BackupState {
     pub copy_origin: Option<crate::CloneOrigin>,
     /// The state that a restore has copied, or in which a standby was promoted.
     pub copied: Option<CopiedState>,
+    /// The volumes in the trash whose last copy does not give way to this restore or standby.
+    pub spared: std::collections::BTreeSet<VolumeId>,
     /// A random number that separates the volume's backups from those of a future that a rollback
     /// has lost, or 0. It is a part of the history of its backups.
     pub branch: u64,

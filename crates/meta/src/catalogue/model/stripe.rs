@@ -1,7 +1,7 @@
 //! The stripes of a volume (ADR 0109).
 
 use crate::{
-    CloneOrigin, Doubt, Incarnation, ReplicaMember, ReplicaSet, UnconfirmedVolume, Volume,
+    CloneOrigin, Doubt, GivenUp, Incarnation, ReplicaMember, ReplicaSet, UnconfirmedVolume, Volume,
 };
 use holdfast_types::{DiskId, Generation, HistoryId, NodeId, ReplicaId, StripeId};
 use std::collections::BTreeMap;
@@ -27,12 +27,24 @@ pub struct Stripe {
     pub doubts: BTreeMap<ReplicaId, Doubt>,
     /// The target disk of each replica that is marked to move.
     pub replica_moves: BTreeMap<ReplicaId, DiskId>,
+    /// Present while the volume is in the trash, once a replica has given way.
+    pub given_up: Option<GivenUp>,
 }
 
 impl Stripe {
     pub(crate) fn new(id: StripeId, history: HistoryId, set: ReplicaSet, min_replicas: u8) -> Self {
-        let (unconfirmed, confirmed_rank, doubts, replica_moves) = Default::default();
-        Self { id, history, set, min_replicas, unconfirmed, confirmed_rank, doubts, replica_moves }
+        let (unconfirmed, confirmed_rank, doubts, replica_moves, given_up) = Default::default();
+        Self {
+            id,
+            history,
+            set,
+            min_replicas,
+            unconfirmed,
+            confirmed_rank,
+            doubts,
+            replica_moves,
+            given_up,
+        }
     }
 
     /// Whether this is the [placeholder](crate::LabelReport::placeholder) for a stripe of which a

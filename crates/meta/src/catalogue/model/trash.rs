@@ -9,7 +9,8 @@ pub struct TrashEntry {
     /// Orders the entries as the log has ordered their deletions. The lowest is the oldest.
     pub number: u64,
     /// How long the volume stays. A cluster recovery removes the term, because the volume may have
-    /// been undeleted since. Such a volume is *held*: only an operator can purge it.
+    /// been undeleted since, and so does an undelete that takes several steps. Such a volume is
+    /// *held*: only an operator can purge it.
     pub term: Option<TrashTerm>,
     /// The schedules that an undelete resumes.
     pub schedules: Schedules,

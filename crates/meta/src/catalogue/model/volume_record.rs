@@ -125,6 +125,8 @@ impl Volume {
         write_optional(out, 80, &self.spread_group);
         write_optional(out, 81, &self.reserve);
         write_optional(out, 84, &self.restricted_users);
+        write_optional(out, 90, &stripe.given_up);
+        write_optional(out, 91, &self.backups.spared);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -142,6 +144,7 @@ impl Volume {
             replica_moves: records.optional(18)?,
             doubts: records.optional(42)?,
             confirmed_rank: records.optional(43)?,
+            given_up: records.optional(90)?,
         };
         let volume = Self {
             id: stripe.id.volume(),
@@ -194,6 +197,7 @@ impl Volume {
                 repositories: records.optional(37)?,
                 restored_from: records.optional(38)?,
                 copied: records.optional(41)?,
+                spared: records.optional(91)?,
                 copy_origin: records.optional(67)?,
                 branch: records.optional(69)?,
                 epoch_offset: records.optional(70)?,

@@ -1,7 +1,9 @@
 //! Creates a restored volume or a standby, and turns a volume into a standby for a failback.
 
 use super::{
-    Opened, failed, invalid, propose,
+    Opened,
+    cost::{self, Cost},
+    failed, invalid, propose,
     stored::{self, Stored},
     transfers,
 };
@@ -15,8 +17,8 @@ use crate::{
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
-    CreateVolume, DeletedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume, StoredVolume,
-    VolumeSettings,
+    CreateVolume, DeletedVolume, ErrorBody, ErrorCode, Reason, RestorePreview, RestoreVolume,
+    StoredVolume, VolumeSettings,
 };
 use holdfast_backup::{Point, Timeline, is_future};
 use holdfast_meta::{
@@ -41,6 +43,25 @@ pub(super) async fn restore(
     opened: &Opened<'_>,
     request: RestoreVolume,
 ) -> Result<(String, Option<String>, FormerSettings), ErrorBody> {
+    run(opened, request, false).await.map(|(it, former)| (it.name, it.notice, former))
+}
+
+/// Takes the steps of [`restore`] up to its first change.
+pub(super) async fn preview(
+    opened: &Opened<'_>,
+    request: RestoreVolume,
+) -> Result<RestorePreview, ErrorBody> {
+    if request.overwrite {
+        return Err(invalid("a failback has no preview"));
+    }
+    run(opened, request, true).await.map(|(preview, _)| preview)
+}
+
+async fn run(
+    opened: &Opened<'_>,
+    request: RestoreVolume,
+    is_dry_run: bool,
+) -> Result<(RestorePreview, FormerSettings), ErrorBody> {
     let context = opened.context;
     let RestoreVolume { backup, at_ms, standby, overwrite, .. } = &request;
     if usize::from(backup.is_some()) + usize::from(at_ms.is_some()) + usize::from(*standby) > 1 {
@@ -79,6 +100,14 @@ pub(super) async fn restore(
     let existing = context.cluster.catalogue().by_name(&errors::parse(&name)?).cloned();
     let follows =
         |it: &Volume| it.is_standby() && it.inflow().is_some_and(|it| it.repository == repository);
+    let mut outcome = RestorePreview {
+        name: name.clone(),
+        source: repository.to_string(),
+        time_ms: point.time_ms,
+        data_bytes: point.data_bytes(),
+        exists: existing.is_some(),
+        ..RestorePreview::default()
+    };
     let notice = match existing {
         Some(held) if request.stripes.is_some_and(|count| count != held.id.stripe_count()) => {
             let message =
@@ -98,7 +127,10 @@ pub(super) async fn restore(
             let thin = (settings.reserve && name == settings.name && !held.reserve).then(|| {
                 "its space is no longer reserved; see `holdfast volume place --help`".to_owned()
             });
-            return Ok((name, volumes::both(Some(notice), thin), former));
+            return Ok((
+                RestorePreview { notice: volumes::both(Some(notice), thin), ..outcome },
+                former,
+            ));
         }
         Some(held) if *overwrite => {
             let (cluster, inherited) =
@@ -131,7 +163,7 @@ pub(super) async fn restore(
                     VolumeSource::Restore { target, repository, point, from }
                 }
             };
-            let inherited = inherited_settings(opened, &name, &settings, &request)?;
+            let mut inherited = inherited_settings(opened, &name, &settings, &request)?;
             let new = build_create_request(
                 &context.cluster.catalogue(),
                 &name,
@@ -139,6 +171,22 @@ pub(super) async fn restore(
                 &point,
                 &request,
             )?;
+            let is_newest = backup.is_none() && at_ms.is_none();
+            let lacking =
+                volumes::both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored))
+                    .filter(|_| is_newest);
+            if is_dry_run || cost::may_be_refused(opened, &stored, &request) {
+                let new = (new.clone(), source.clone(), inherited.clone());
+                let cost = Cost::of(opened, (&stored, &point), &request, new).await?;
+                inherited.extend(cost.accept(opened, &request)?);
+                outcome.displaced = cost.displaced;
+            }
+            if is_dry_run {
+                return Ok((
+                    RestorePreview { notice: volumes::both(lacking, doubts(&stored)), ..outcome },
+                    former,
+                ));
+            }
             let created = volumes::create_from(context, new, source, inherited).await?;
             wait_for_marker(opened, &name).await;
             let thin = match settings.reserve && name == settings.name {
@@ -156,16 +204,16 @@ pub(super) async fn restore(
                 false => format!("restoring {state} as of {}", format_time(point.time_ms)),
             };
             context.cluster.events.record(format!("volume {name}: {what}"));
-            let is_newest = backup.is_none() && at_ms.is_none();
-            let lacking =
-                volumes::both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored))
-                    .filter(|_| is_newest);
             let unrecorded =
                 if *standby { None } else { record_succession(opened, &stored, &name).await };
             volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
         }
     };
+    Ok((RestorePreview { notice: volumes::both(notice, doubts(&stored)), ..outcome }, former))
+}
 
+/// A warning, if the target may have a state or a namesake that could not be read.
+fn doubts(stored: &Stored) -> Option<String> {
     let damage = stored
         .timeline
         .uncertainty()
@@ -173,7 +221,7 @@ pub(super) async fn restore(
     let unread = stored
         .unread
         .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
-    Ok((name, volumes::both(volumes::both(notice, damage), unread), former))
+    volumes::both(damage, unread)
 }
 
 /// Makes `stored` the last holder of its name, if it is restored under that name. It returns a
@@ -237,11 +285,8 @@ async fn check_cluster(
 
 /// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
 fn in_trash(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
-    let (catalogue, name) = (opened.context.cluster.catalogue(), stored.name());
-    let is_related = |it: &&Volume| {
-        it.name.as_str() == name || it.repository(&opened.name) == stored.repository.id()
-    };
-    let last = catalogue.trash().filter(is_related).last()?;
+    let catalogue = opened.context.cluster.catalogue();
+    let last = catalogue.trash().filter(|it| cost::is_related(opened, stored, it)).last()?;
     let id = last.id.to_string();
     Some(DeletedVolume::restore_warning(last.name.as_str(), &id, "holdfast volume undelete"))
 }

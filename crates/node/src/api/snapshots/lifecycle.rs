@@ -60,10 +60,11 @@ pub(super) async fn revert(
 ) -> Result<(VolumeName, Option<String>), ErrorBody> {
     let (snapshot, volume) = current(&context.cluster, text).await?;
     preconditions::check_id(&volume, expect)?;
-    let checked = check_space(context.cluster.clone(), volume.clone()).await;
-    checked.map_err(|error| failed(&context.cluster, error))?;
     let engine = engine_node(&context.cluster, &volume).await;
     let command = Command::Snapshot(SnapshotChange::Revert { snapshot: snapshot.id, engine });
+    preconditions::rehearse(&context.cluster, &volume, expect, &command)?;
+    let checked = check_space(&context.cluster, std::slice::from_ref(&volume)).await;
+    checked.map_err(|error| failed(&context.cluster, error))?;
     preconditions::propose(&context.cluster, &volume, expect, command).await?;
     let has_ended = |catalogue: &Arc<Catalogue>| {
         catalogue.volume(volume.id).is_none_or(|it| it.revert != Some(snapshot.id))

@@ -2,11 +2,16 @@
 
 use crate::{context::NodeContext, controllers::repair::RepairController, peer::Room};
 use holdfast_meta::{
-    Catalogue, Fullness, MEMBERS_MAX, PartRef, VolumeName,
+    Catalogue, Command, Creation, Fullness, InitialSetting, MEMBERS_MAX, PartRef, VolumeName,
     placement::{self, PlacementRequest},
-    repair_controller::trash::{Estimate, emptied},
+    repair_controller::{
+        DiskUtilization,
+        trash::{Estimate, emptied},
+    },
 };
+use holdfast_types::{DiskId, DriveId};
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,72 +22,124 @@ const WAIT_MAX: Duration = Duration::from_secs(40);
 const MEASURE_MAX: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waits while the trash makes room for more of a volume's replicas, if at least `fewest` then fit.
-/// Returns the catalogue in which to place them.
-pub(in crate::api) async fn for_volume(
-    context: &NodeContext,
-    name: &VolumeName,
-    request: PlacementRequest<'_>,
-    fewest: u8,
-) -> Arc<Catalogue> {
-    let (cluster, began) = (&context.cluster, Instant::now());
-    // The replica count that the trash is making room for, and on which disks. A disk that is still
-    // freeing space looks hopeless, so the choice changes only for more replicas.
-    let (mut awaited, mut chosen) = (0, Vec::new());
+/// The replicas of a new volume.
+#[derive(Clone, Copy)]
+pub(in crate::api) struct Wanted<'a> {
+    pub(in crate::api) request: PlacementRequest<'a>,
+    /// The volume is refused with fewer replicas than this.
+    pub(in crate::api) fewest: u8,
+}
+
+/// The disks that would take more replicas of a new volume if their trash gave way.
+pub(in crate::api) struct Opening {
+    disks: Vec<DiskId>,
+    /// The number of replicas that would then fit.
+    replicas: u8,
+    /// The catalogue in which those disks are open.
+    pub(in crate::api) catalogue: Catalogue,
+    /// The space of each disk without its trash.
+    spaces: BTreeMap<DiskId, DiskUtilization>,
+}
+
+impl Opening {
+    /// Whether the drives would have the space that `new` reserves.
+    pub(in crate::api) fn covers(&self, new: &Creation) -> bool {
+        let bytes = new.volume.size_bytes.div_ceil(new.further.len() as u64 + 1);
+        let mut needed = BTreeMap::<DriveId, u64>::new();
+        for copy in new.volume.members.iter().chain(new.further.iter().flatten()) {
+            *needed.entry(copy.disk.drive()).or_default() += bytes;
+        }
+        let fits = |(drive, bytes): (DriveId, u64)| {
+            drive.parts().filter_map(|it| self.spaces.get(&it)).any(|it| it.free_bytes >= bytes)
+        };
+        !new.settings.contains(&InitialSetting::Reserve) || needed.into_iter().all(fits)
+    }
+
+    /// Waits while the trash gives way, and returns the catalogue in which to place the replicas. The
+    /// caller has found that nothing else keeps the volume from being created.
+    pub(in crate::api) async fn make(
+        self,
+        context: &NodeContext,
+        name: &VolumeName,
+        request: PlacementRequest<'_>,
+    ) -> Arc<Catalogue> {
+        let (cluster, began) = (&context.cluster, Instant::now());
+        let request = PlacementRequest { replicas: self.replicas, ..request };
+        loop {
+            let catalogue = cluster.catalogue();
+            let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
+            let is_closed = |disk: &DiskId| catalogue.part(*disk).is_some_and(|it| !is_open(it));
+            let closed: Vec<_> = self.disks.iter().copied().filter(is_closed).collect();
+            let works = |disk: PartRef<'_>| self.spaces.contains_key(&disk.id) && is_open(disk);
+            let fits = placement::check(&catalogue, request, &works).is_ok();
+            if fits || closed.is_empty() || began.elapsed() > WAIT_MAX {
+                return catalogue;
+            }
+            for disk in closed {
+                cluster.request_room(disk, Room::Replica(0), name).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Finds the disks on which the trash would have to give way. It changes nothing.
+pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -> Option<Opening> {
+    let (cluster, began, Wanted { request, fewest }) = (&context.cluster, Instant::now(), wanted);
     loop {
         let catalogue = cluster.catalogue();
         let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
-        if awaited == 0 && catalogue.trash().next().is_none()
+        if catalogue.trash().next().is_none()
             || usize::from(request.replicas) > MEMBERS_MAX
             || catalogue.parts().all(|it| it.fullness == Fullness::Normal)
             || placement::check(&catalogue, request, &is_open).is_ok()
-            || began.elapsed() > WAIT_MAX
         {
-            return catalogue;
+            return None;
         }
         let observed = RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
-        let most = |usable: &dyn Fn(PartRef<'_>) -> bool| {
-            let works = |disk: PartRef<'_>| observed.disks.contains_key(&disk.id) && usable(disk);
+        let most_with = |disks: &[DiskId]| {
+            let works = |disk: PartRef<'_>| {
+                observed.disks.contains_key(&disk.id) && (is_open(disk) || disks.contains(&disk.id))
+            };
             let fits = |&replicas: &u8| {
                 placement::check(&catalogue, PlacementRequest { replicas, ..request }, &works)
                     .is_ok()
             };
             (fewest..=request.replicas).rfind(fits).unwrap_or(0)
         };
-        let opened = |estimate| -> Vec<_> {
-            let after = emptied(&catalogue, &observed, context.rules, estimate).0;
+        let opened = |estimate| {
+            let (after, emptied) = emptied(&catalogue, &observed, context.rules, estimate);
             let opens = |disk: &PartRef<'_>| {
                 !is_open(*disk)
                     && after.part(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
             };
-            catalogue.parts().filter(opens).map(|disk| disk.id).collect()
+            (
+                catalogue.parts().filter(opens).map(|disk| disk.id).collect::<Vec<_>>(),
+                emptied.spaces,
+            )
         };
-        let most_with = |disks: &[_]| most(&|disk| is_open(disk) || disks.contains(&disk.id));
-        let mut needed = opened(Estimate::Measured);
-        let (now, possible) = (most_with(&[]), most_with(&needed));
-        let is_unmeasured =
-            began.elapsed() < MEASURE_MAX && most_with(&opened(Estimate::UpperBound)) > now;
-        if now >= possible.max(awaited) && !is_unmeasured {
-            return catalogue;
+        let (mut disks, spaces) = opened(Estimate::Measured);
+        let replicas = most_with(&disks);
+        if replicas < most_with(&opened(Estimate::UpperBound).0) && began.elapsed() < MEASURE_MAX {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
         }
         // Spare every disk that the volume can do without, beginning with the newest trash.
-        needed.sort_by_cached_key(|disk| {
+        disks.sort_by_cached_key(|disk| {
             catalogue
                 .expendable_stripes()
                 .position(|it| it.set.all().any(|it| it.disk.drive() == disk.drive()))
         });
-        for at in (0..needed.len()).rev() {
-            let disk = needed.remove(at);
-            if most_with(&needed) < possible {
-                needed.insert(at, disk);
+        for at in (0..disks.len()).rev() {
+            let disk = disks.remove(at);
+            if most_with(&disks) < replicas {
+                disks.insert(at, disk);
             }
         }
-        if possible > awaited {
-            (awaited, chosen) = (possible, needed);
+        let mut catalogue = Catalogue::clone(&catalogue);
+        for &disk in &disks {
+            catalogue.apply(&Command::NoteFullness { disk, fullness: Fullness::Normal }).ok()?;
         }
-        for &disk in &chosen {
-            cluster.request_room(disk, Room::Replica(0), name).await;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        return (!disks.is_empty()).then_some(Opening { disks, replicas, catalogue, spaces });
     }
 }

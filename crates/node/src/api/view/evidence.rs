@@ -158,7 +158,7 @@ impl ClusterView {
             last: self.replica(replica.node, replica.replica).map(|held| held.last),
             doubt: stripe.doubts.get(&replica.replica).copied(),
         });
-        let is_short = stripe.set.all().count() < stripe.volume.replicas.into();
+        let is_short = stripe.set.all().count() < stripe.wanted_replicas().into();
         StripeEvidence {
             id: stripe.id,
             name: stripe.volume.shown_name(),
@@ -173,7 +173,7 @@ impl ClusterView {
             missing_stripes: stripe.volume.missing_stripes().map(|it| it.place().index).collect(),
             not_serving: self.why_not_serving(stripe),
             share_error: self.share_error(stripe.volume),
-            replicas_wanted: stripe.volume.replicas.into(),
+            replicas_wanted: stripe.wanted_replicas().into(),
             min_replicas: self.catalogue.minimum_in_force(stripe).into(),
             replicas: replicas.collect(),
             placement_problem: is_short

@@ -35,7 +35,7 @@ pub(super) async fn find(cluster: &Cluster) -> BTreeSet<VolumeId> {
         good_disks.remove(&full.disk);
     }
     let is_unhealthy = |stripe: StripeRef<'_>| {
-        stripe.set.members.len() < stripe.volume.replicas.into()
+        stripe.set.members.len() < stripe.wanted_replicas().into()
             || !stripe.set.learners.is_empty()
             || !stripe.doubts.is_empty()
             || stripe

@@ -8,12 +8,10 @@ use crate::{
 };
 use holdfast_engine::runtime::{ReplicaError, ShardGone};
 use holdfast_meta::{
-    Destruction, FoundReplica, LifecyclePhase, ProposeError, ReplicaLabel, ReplicaMember,
-    ReplicaState, RetainReason,
+    Destruction, FoundReplica, LifecyclePhase, ProposeError, ReplicaLabel, RetainReason,
 };
 use holdfast_types::{DiskId, Epoch, NodeId, ReplicaId, StripeId};
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
 
 /// Evidence counts for this long, which allows for a read barrier and one proposal.
 const EVIDENCE_MAX: Duration = Duration::from_secs(30);
@@ -69,7 +67,7 @@ pub(super) async fn permit(
     let active = catalogue.stripe(stripe).filter(|it| it.volume.phase == LifecyclePhase::Active);
     let mut voters = active.map(|it| it.set.members.clone()).unwrap_or_default();
     voters.retain(|voter| is_reachable(voter.node));
-    let voters = ask(cluster, stripe, voters).await;
+    let voters = cluster.replica_states(stripe, voters).await;
     // The local catalogue may be stale, and the volume may have been recovered from this very replica.
     cluster.meta.read_barrier(PROPOSE_MAX).await?;
     let status = cluster.shard.status_of(vec![stripe]).await?;
@@ -116,18 +114,6 @@ impl Permit<'_> {
         assert_eq!(self.what, what, "the permit is for another step");
         (self.asked.elapsed() < EVIDENCE_MAX).then_some(self.candidate).ok_or(Refusal::Expired)
     }
-}
-
-async fn ask(cluster: &Cluster, stripe: StripeId, voters: Vec<ReplicaMember>) -> Vec<ReplicaState> {
-    let ask = |voter: ReplicaMember| {
-        let cluster = cluster.clone();
-        async move {
-            let remains = cluster.surviving_state(voter.node, stripe, voter.replica).await;
-            Some(remains.ok()?.of_replica(voter.replica))
-        }
-    };
-    let asked: JoinSet<_> = voters.into_iter().map(ask).collect();
-    asked.join_all().await.into_iter().flatten().collect()
 }
 
 async fn holds(cluster: &Cluster, stripe: StripeId) -> Result<bool, ShardGone> {

@@ -121,7 +121,7 @@ async fn take(
     label: &SnapshotLabel,
     mut snapshots: Vec<SnapshotId>,
 ) -> Result<Vec<SnapshotId>, CreateError> {
-    each(volumes.iter().map(|volume| check_space(cluster.clone(), volume.clone()))).await?;
+    check_space(cluster, volumes).await?;
     if snapshots.is_empty() {
         snapshots = begin(cluster, volumes, label).await?;
     }
@@ -153,13 +153,12 @@ fn existing<'a>(
     }
 }
 
-/// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
-pub(crate) async fn check_space(cluster: Cluster, volume: Volume) -> Result<(), CreateError> {
-    match cluster.quorum_has_space_for_snapshot(&volume).await {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(CreateError::NoSpace(volume.name)),
-        Err(cause) => Err(CreateError::NoQuorum(volume.name, cause)),
-    }
+/// Fails unless a quorum of each volume can store a snapshot record. A rejected record would block the log.
+pub(crate) async fn check_space(cluster: &Cluster, volumes: &[Volume]) -> Result<(), CreateError> {
+    cluster.await_space_for_snapshots(volumes).await.map_err(|(name, cause)| match cause {
+        None => CreateError::NoSpace(name),
+        Some(cause) => CreateError::NoQuorum(name, cause),
+    })
 }
 
 async fn begin(

@@ -92,8 +92,8 @@ impl LocalEngine<'_> {
 
     /// Fails unless a quorum can store a snapshot record. A rejected record would block the log.
     pub(crate) async fn check_space(&self) -> Result<(), StepError> {
-        let has_space = self.cluster.quorum_has_space_for_snapshot(&self.record()?).await?;
-        has_space.then_some(()).ok_or(StepError::NoSpace)
+        let checked = self.cluster.await_space_for_snapshots(&[self.record()?]).await;
+        checked.map_err(|(_, cause)| cause.map_or(StepError::NoSpace, StepError::from))
     }
 
     /// The caller has passed [`Self::check_space`].

@@ -75,7 +75,7 @@ pub(crate) async fn choose_members(
     wishes: Wishes<'_>,
     count: u8,
 ) -> Result<Vec<ReplicaMember>, CreateError> {
-    check_space(cluster.clone(), source.clone()).await?;
+    check_space(cluster, std::slice::from_ref(source)).await?;
     let catalogue = cluster.catalogue();
     let found = catalogue.snapshot(snapshot.id).zip(catalogue.volume(snapshot.volume));
     let (now, volume) = found.ok_or(Rejected::from(SnapshotRejection::NoSnapshot(snapshot.id)))?;

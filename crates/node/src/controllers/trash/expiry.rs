@@ -3,7 +3,7 @@
 //! A term ends when its length has passed on monotonic clocks, and the cluster's date agrees. Every
 //! storage node counts, so a new leader loses nothing. The leader stores the count for restarts.
 
-use super::purge;
+use super::{Evidence, Grounds, purge};
 use crate::cluster::{Cluster, Reading};
 use holdfast_meta::{
     Command, ProposeError, TrashChange, TrashTerm, repair_controller::trash::may_free_nothing,
@@ -34,12 +34,12 @@ pub(crate) async fn run(cluster: Cluster) {
             let aged_s =
                 age(*ages.entry(stay).or_insert(own.unwrap_or((term.aged_s, Instant::now()))));
             if has_ended(TrashTerm { aged_s, ..term }, date) {
-                due.push((volume, "because it has expired"));
+                due.push((volume, Evidence::Expiry));
             } else if due.is_empty()
                 && catalogue.is_nearly_full()
                 && !may_free_nothing(&catalogue, volume.id)
             {
-                due.push((volume, "early, because the catalogue is nearly full"));
+                due.push((volume, Evidence::CatalogueLimit));
             } else if term.aged_s < term.keep_s
                 && aged_s > term.aged_s + term.keep_s / STORES_PER_TERM
             {
@@ -50,9 +50,9 @@ pub(crate) async fn run(cluster: Cluster) {
             continue;
         }
         // The next round repeats whatever fails.
-        for (volume, cause) in due {
+        for (volume, evidence) in due {
             if !matches!(
-                purge(&cluster, volume, cause).await,
+                purge(&cluster, volume, Grounds(evidence)).await,
                 Ok(()) | Err(ProposeError::Rejected(_))
             ) {
                 break;
