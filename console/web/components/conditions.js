@@ -16,7 +16,7 @@ export const TONES = { info: 'info', warning: 'warn', critical: 'bad' };
 export const problemsOf = (health) => (health?.conditions ?? []).filter((it) => it.severity !== 'info');
 
 /** The causes that concern a volume's protection and not its replicas. @type {Api.Cause[]} */
-const BACKUP_CAUSES = ['backup-transfer', 'backup-damage', 'drill', 'schedule'];
+const BACKUP_CAUSES = ['backup-transfer', 'backup-damage', 'backup-diverged', 'drill', 'schedule'];
 
 /** The part of the console that a condition belongs to. @param {Api.Condition} condition */
 export const areaOf = ({ cause, subject }) => (BACKUP_CAUSES.includes(cause) ? 'target' : (subject?.kind ?? 'cluster'));

@@ -182,6 +182,7 @@ impl<'a> Follower<'a> {
                 let next = Promotion::rank(root.promotion).saturating_add(1);
                 let generation = next.max(repository.target.host.now_ms());
                 root.promotion = Some(Promotion { generation, owner: me });
+                root.lines.successors.clear();
                 last_snapshot.into_iter().for_each(|(history, lsn)| root.abandon(history, lsn));
             }
             (root.owner, root.epoch) = (Some(me), epoch);
@@ -234,7 +235,7 @@ impl<'a> Follower<'a> {
         let is_known = has_ended
             || self.held.version.is_some()
             || !matches!(self.held.position, Position::Log { .. });
-        let latest = timeline.latest().await?;
+        let latest = timeline.clone().main_line().latest().await?;
         let goal = Held::of(&latest, timeline);
         self.held.rebase(&goal);
         self.future_ms = timeline.future_ms(&latest);

@@ -86,6 +86,10 @@ impl Held {
     pub(crate) fn is_newer_than(&self, other: &Self, timeline: &Timeline) -> bool {
         let (root, now_ms) = (&timeline.root, timeline.repository.target.present_ms());
         match self.version.zip(other.version) {
+            // A standby follows the main line, whatever it has copied before the lines were split.
+            _ if root.is_on_main_line(self.backup) != root.is_on_main_line(other.backup) => {
+                root.is_on_main_line(self.backup)
+            }
             Some((own, other)) if own.0 == other.0 => own.1 > other.1,
             Some(_) => match root.age_rank(self.backup).zip(root.age_rank(other.backup)) {
                 Some((own, other)) => own > other,

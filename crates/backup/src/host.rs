@@ -1,6 +1,6 @@
 //! The clock, randomness and threads, and two helpers that are built on them.
 
-use crate::TransferMemory;
+use crate::{Process, TransferMemory};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::{
@@ -28,6 +28,10 @@ pub trait Host: Send + Sync {
     /// The memory for each backup or restore.
     fn transfer_memory(&self) -> TransferMemory {
         TransferMemory::AMPLE
+    }
+    /// The process, if it belongs to a cluster.
+    fn process(&self) -> Option<Process> {
+        None
     }
     /// Completes after `time`.
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()>;

@@ -29,27 +29,45 @@ impl Repository {
     /// The store fails, or the repository has changed since `seen` was read.
     pub async fn purge(&self, seen: &Timeline) -> Result<()> {
         let (target, now_ms) = (&self.target, Now::of(&*self.target.host).latest_ms);
+        if let Some(parent) = seen.root.lines.parent {
+            let purge = |root: &mut Root| {
+                root.purge_line(self.id(), now_ms);
+                Ok(())
+            };
+            target.repository(parent).update(purge).await?;
+        }
+        if seen.repository.id() != self.id() {
+            return Ok(());
+        }
         let purge = |root: &mut Root| {
-            if *root != *seen.root {
+            if *root != *seen.whole {
                 let changed =
                     "a cluster has just written to the stored volume, so nothing was deleted";
                 return Err(Error::Unusable(changed.to_owned()));
             }
             root.close_writers(|_| true);
             seen.runs.iter().for_each(|run| root.close_run(run));
-            for backup in &mut root.backups {
+            for backup in root.backups.iter_mut().filter(|it| seen.root.is_on_main_line(it.id)) {
                 backup.deleted_ms.get_or_insert(now_ms);
             }
             root.accept_damage(now_ms);
-            root.keep_ms = 0;
+            if root.is_empty() {
+                root.keep_ms = 0;
+            }
             Ok(())
         };
         self.update(purge).await?;
         if seen.runs.last().is_none_or(|run| run.closed) {
             return Ok(());
         }
-        // A live shipper does not read the root while it appends. A fence makes it start a new run.
-        for number in seen.next_free.. {
+        self.fence(seen.next_free).await
+    }
+
+    /// Takes the first free number of the log from `first` on. A live shipper does not read the root
+    /// while it appends, and the conflict makes it do so.
+    pub(crate) async fn fence(&self, first: u64) -> Result<()> {
+        let target = &self.target;
+        for number in first.. {
             let mut summary = Summary { salt: target.host.random(), ..Summary::default() };
             let [index, _] = log::seal(&target.key, &mut summary, &[], &[]);
             let fence = vec![self.seal_summary(number, &summary), index];

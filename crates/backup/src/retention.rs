@@ -1,13 +1,15 @@
 //! The retention of a schedule that keeps a number of backups.
 
 use crate::{Purpose, Root, pack::ChunkRef};
+use std::collections::BTreeSet;
 
 impl Root {
     /// Deletes all but the newest `keep` intact backups of a schedule. A damaged backup never takes
     /// the place of an intact one, and is deleted once `keep` backups of any kind are newer.
     pub(crate) fn keep_newest(&mut self, own: &str, keep: u32, now_ms: u64) {
         let (mut newer, mut newer_intact) = (0, 0);
-        for backup in self.backups.iter_mut().rev().filter(|it| it.deleted_ms.is_none()) {
+        let counted: BTreeSet<_> = self.main_line().map(|it| it.id).collect();
+        for backup in self.backups.iter_mut().rev().filter(|it| counted.contains(&it.id)) {
             if !matches!(&backup.purpose, Purpose::Scheduled { schedule, .. } if schedule == own) {
                 continue;
             }

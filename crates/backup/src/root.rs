@@ -1,6 +1,6 @@
 //! The root of a repository: the only mutable state, stored as a numbered sequence of JSON documents.
 
-use crate::{BLOCK, Error, Result, damage::Damage, log::BLOCKS_MAX, pack::ChunkRef};
+use crate::{BLOCK, Error, Result, damage::Damage, lines::Lines, log::BLOCKS_MAX, pack::ChunkRef};
 use holdfast_types::{ClusterId, HistoryId, SnapshotId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -62,6 +62,10 @@ pub struct Root {
     /// repository never received. Their snapshots can still be backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) abandoned: Vec<(HistoryId, RangeInclusive<u64>)>,
+    /// What separates the states of two copies of the owner. Release 0.8 drops this field when it
+    /// commits.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) lines: Lines,
     /// Whether the reader has reinstated a promotion, which the next update must commit.
     #[serde(skip)]
     pub(crate) is_reinstated: bool,

@@ -6,7 +6,7 @@ use crate::{
     overlay::LogRange,
     root::{Contents, Mark, Run},
 };
-use holdfast_types::HistoryId;
+use holdfast_types::{HistoryId, VolumeId};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
@@ -66,7 +66,13 @@ pub struct Timeline {
     /// Why an object after the open run's head, which may belong to that run, cannot be read.
     pub(crate) unreadable_end: Option<Error>,
     /// See [`Self::find_leaps`].
-    leaps: BTreeMap<u64, u64>,
+    pub(crate) leaps: BTreeMap<u64, u64>,
+    /// See [`Self::id`].
+    pub(crate) line: VolumeId,
+    /// The root with the states of all lines.
+    pub(crate) whole: Arc<Root>,
+    /// See [`Self::sections`].
+    pub(crate) earlier: Option<Box<Self>>,
 }
 
 impl Repository {
@@ -109,6 +115,9 @@ impl Repository {
         let leaps = BTreeMap::new();
         let listed = Timeline {
             repository,
+            line: self.id(),
+            whole: root.clone(),
+            earlier: None,
             root,
             runs,
             next_free,

@@ -109,6 +109,9 @@ pub async fn back_up(
         let earlier = root.writers.iter().find(|writer| writer.backup == new.backup.id);
         let earlier = earlier.filter(|_| repository.check_no_lost_root(root).is_ok()).cloned();
         let opened = open(root, new, source, attempt, now_ms)?;
+        if opened.is_ok() {
+            root.admit(new.backup.history, host.process())?;
+        }
         Ok(opened.map(|writer| (writer, earlier, root.inventory.take(), root.damage.packs.clone())))
     };
     let (writer, earlier, known, bad_packs) = match repository.update(register).await? {
@@ -139,6 +142,9 @@ pub async fn back_up(
     let commit = |root: &mut Root| {
         // The retention must know of this damage before a check has confirmed it.
         lost_tree.into_iter().for_each(|tree| root.mark_damaged(tree));
+        if root.stored(backup.id).is_none() {
+            root.admit(backup.history, host.process())?;
+        }
         publish(root, new, attempt, &backup)?;
         source.update_settings(&mut root.settings);
         root.inventory = confirmed;
@@ -160,7 +166,7 @@ fn open(
         return Ok(Err(complete.clone()));
     }
     root.claim(new.owner)?;
-    if root.live().any(|backup| backup.name == *name) {
+    if root.main_line().any(|backup| backup.name == *name) {
         return Err(Error::NameTaken(name.clone()));
     }
     check_space_for_backup(root)?;
@@ -202,7 +208,7 @@ fn publish(root: &mut Root, new: &NewBackup, attempt: u64, backup: &Backup) -> R
     root.check_owner(new.owner)?;
     let at = root.writers.iter().position(|writer| writer.attempt == attempt);
     root.writers.remove(at.ok_or(Error::Superseded)?);
-    if root.live().any(|other| other.name == backup.name) {
+    if root.main_line().any(|other| other.name == backup.name) {
         return Err(Error::NameTaken(backup.name.clone()));
     }
     root.insert(backup.clone());

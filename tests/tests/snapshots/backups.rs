@@ -8,6 +8,7 @@ mod contents;
 mod drills;
 mod failures;
 mod integrity;
+mod lines;
 mod newest;
 mod outdated_catalogue;
 mod promotion;

@@ -199,9 +199,41 @@ pub struct StoredVolume {
     pub damage: Vec<String>,
     /// Why this entry is incomplete, if an object could not be read.
     pub error: Option<String>,
+    /// If several copies of one cluster have continued the volume, each has a stored volume, which
+    /// is called its line. All lines have the id of the first one here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_line: Option<String>,
 }
 
 impl StoredVolume {
+    /// Whether both are lines of one volume. Neither is the successor of the other (ADR 0123).
+    #[must_use]
+    pub fn diverges_from(&self, other: &Self) -> bool {
+        self.id != other.id && self.first_line.is_some() && self.first_line == other.first_line
+    }
+
+    /// Lists the lines among `namesakes` that have the backup and existed at the requested time, if
+    /// there are several and no other volume has succeeded them.
+    #[must_use]
+    pub fn divergence<'a>(
+        namesakes: impl IntoIterator<Item = &'a Self>,
+        backup: Option<&str>,
+        at_ms: Option<u64>,
+    ) -> Option<String> {
+        let is_meant = |it: &&Self| it.has(backup, None) && it.began_by(at_ms);
+        let meant: Vec<_> = namesakes.into_iter().filter(is_meant).collect();
+        let is_succeeded =
+            |line: &Self| meant.iter().any(|it| it.outlasts(line) && it.has(backup, at_ms));
+        let is_line =
+            |line: &&&Self| meant.iter().any(|it| it.diverges_from(line)) && !is_succeeded(line);
+        let lines: Vec<_> = meant.iter().filter(is_line).map(|it| it.candidate()).collect();
+        let name = &meant.first().filter(|_| !lines.is_empty())?.settings.name;
+        Some(format!(
+            "several copies of a cluster have continued volume {name}: {}",
+            lines.join(", ")
+        ))
+    }
+
     /// The latest date of the stored volume's backups and log. Dates that are more than a minute
     /// after `now_ms` come from a wrong clock, and count only if there is no other.
     #[must_use]
@@ -235,6 +267,7 @@ impl StoredVolume {
     #[must_use]
     pub fn outlasts(&self, other: &Self) -> bool {
         self.owner == other.owner
+            && !self.diverges_from(other)
             && match (&self.settings.as_of, &other.settings.as_of) {
                 (Some(own), Some(its)) if own.sequence == its.sequence => own.index > its.index,
                 (Some(own), Some(its)) => own.rank().0 > its.rank().0 && self.begins_after(other),
@@ -291,7 +324,14 @@ impl StoredVolume {
     /// the same name.
     #[must_use]
     pub fn candidate(&self) -> String {
-        format!("{} of cluster {}", self.id, self.owner)
+        let (id, owner) = (&self.id, &self.owner);
+        match (&self.first_line, self.backups.last()) {
+            (None, _) => format!("{id} of cluster {owner}"),
+            (Some(_), None) => format!("{id} of a copy of cluster {owner}"),
+            (Some(_), Some(last)) => {
+                format!("{id} of a copy of cluster {owner} (last backup {})", last.name)
+            }
+        }
     }
 
     /// Lists the `namesakes` that have the backup and existed at the requested time, if they belong
@@ -520,6 +560,10 @@ pub struct VolumeBackups {
     /// Why the last restore drill failed, for each target where it did.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub drill_errors: BTreeMap<String, String>,
+    /// The stored volumes that other copies of this cluster have written for it, for each target
+    /// that has any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub other_lines: BTreeMap<String, Vec<String>>,
     /// Whether its data is still arriving. It can be used meanwhile.
     pub restoring: bool,
     /// Whether it is a standby, which cannot be attached until it is promoted.

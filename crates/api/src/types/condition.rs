@@ -209,6 +209,8 @@ pub enum Cause {
     BackupTransfer,
     /// Objects in a backup target are missing or damaged.
     BackupDamage,
+    /// Another copy of the cluster, such as a booted machine image, has backed the volume up.
+    BackupDiverged,
     /// A backup target cannot be read, or its checks do not finish.
     BackupTarget,
     /// A node or a disk is being drained.

@@ -118,8 +118,9 @@ pub struct ProtectionStatus {
     /// For how many seconds each moment stays restorable.
     pub keep_s: u64,
     /// `current`; `starting` while a base backup is being made; `behind` while uploads fail or
-    /// trail; `idle` for a detached volume; `superseded` after a standby was promoted; or `unknown`
-    /// if the engine's node does not answer.
+    /// trail; `idle` for a detached volume; `superseded` after a standby was promoted; `unknown`
+    /// if the engine's node does not answer; or `diverged` in place of `current` while the target
+    /// has states that another copy of the cluster has stored.
     #[cfg_attr(test, schema(value_type = String))]
     pub state: ProtectionState,
     /// For how long the oldest write that cannot be restored yet has been waiting. It is 0 if there

@@ -102,6 +102,8 @@ named_states! {
         /// The engine's node does not answer.
         #[default]
         Unknown = "unknown",
+        /// Recent writes can be restored, but another copy of the cluster has stored other states.
+        Diverged = "diverged",
     }
 }
 
@@ -188,7 +190,8 @@ mod tests {
         let replicas = "streaming joining catching-up slow down lost at-risk idle creating suspect \
                         deleting unreachable";
         assert_eq!(json!(ReplicaState::ALL), json!(replicas.split(' ').collect::<Vec<_>>()));
-        let protection = ["current", "starting", "behind", "idle", "superseded", "unknown"];
+        let protection =
+            ["current", "starting", "behind", "idle", "superseded", "unknown", "diverged"];
         assert_eq!(json!(ProtectionState::ALL), json!(protection));
         assert_eq!(
             from_value::<Vec<ProtectionState>>(json!(protection)).unwrap(),

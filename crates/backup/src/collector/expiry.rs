@@ -86,7 +86,8 @@ fn expired_bases(
     let taken = bounds(root.backups.iter().map(|backup| backup.taken_ms), now);
     let taken: BTreeMap<_, _> = root.backups.iter().map(|backup| backup.id).zip(taken).collect();
     let is_base = |backup: &&Backup| backup.purpose == Purpose::Base;
-    let newest = root.intact().rev().find(is_base).map(|base| base.id);
+    let newest =
+        root.intact().rfind(|it| is_base(it) && root.is_on_main_line(it.id)).map(|it| it.id);
     let has_expired = |base: &&Backup| {
         let run = runs.iter().rfind(|run| run.has_base(base));
         let is_replaced = |run: &Run| {

@@ -56,6 +56,7 @@ impl Repository {
             let timeline = self.timeline_of(root, Seen::default()).await?;
             timeline.runs.iter().for_each(|run| next.close_run(run));
             next.close_writers(|_| true);
+            next.lines.successors.clear();
             next.superseded = next.live().map(|backup| backup.id).collect();
             (next.owner, next.epoch, next.is_reinstated) = (Some(promotion.owner), 0, true);
         }

@@ -262,6 +262,7 @@ impl Uploader<'_> {
         let id = host.random_id().max(1);
         let commit = |root: &mut Root| {
             check(root)?;
+            root.admit(*history, repository.target.host.process())?;
             root.set_keep_ms(keep_ms, self.volume.is_keep_outdated());
             if root.runs.last().is_some_and(|run| run.id == id) {
                 return Ok(true);

@@ -2,6 +2,7 @@
 
 mod cost;
 mod create;
+mod lines;
 mod promotion;
 mod protection;
 mod purge;

@@ -10,6 +10,7 @@ pub(crate) mod drills;
 mod host;
 mod inflow;
 mod inheritance;
+mod lines;
 mod listings;
 mod locks;
 mod protect;
@@ -155,6 +156,12 @@ impl Backups {
     pub(crate) async fn propose(&self, change: BackupChange) -> Result<(), ProposeError> {
         self.cluster.propose(Command::Backup(change)).await.map(drop)
     }
+
+    /// Like [`Self::propose`], with the error of a transfer.
+    async fn change(&self, change: BackupChange) -> Result<(), Error> {
+        let proposed = self.propose(change).await;
+        proposed.map_err(|error| Error::Volume(format!("cannot update the catalogue: {error}")))
+    }
 }
 
 impl EngineTransfers {
@@ -207,8 +214,7 @@ impl Engine {
     }
 
     async fn propose(&self, change: BackupChange) -> Result<(), Error> {
-        let proposed = self.backups.propose(change).await;
-        proposed.map_err(|error| Error::Volume(format!("cannot update the catalogue: {error}")))
+        self.backups.change(change).await
     }
 
     /// Records an event about the volume.

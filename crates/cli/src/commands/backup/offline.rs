@@ -12,7 +12,9 @@ use crate::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use holdfast_api::types::{AddBackupTarget, StoredVolume};
-use holdfast_backup::{Credentials, Image, Key, Location, Point, SystemHost, Target, Timeline};
+use holdfast_backup::{
+    Credentials, Image, Key, Location, Point, Repository, SystemHost, Target, Timeline,
+};
 use holdfast_image::Output;
 use holdfast_types::{VolumeId, size, text::printable};
 use serde::Serialize;
@@ -64,7 +66,7 @@ async fn read(target: &Target, url: &str, volume: Option<&str>) -> Result<Vec<Fo
         _ => (target.repositories().await?, volume),
     };
     let read = stream::iter(ids).map(|id| async move {
-        let timeline = target.repository(id).timeline().await.and_then(Timeline::unless_all_lost);
+        let timeline = target.repository(id).line().await.and_then(Timeline::unless_all_lost);
         let volume = holdfast_node::stored_volume(url, id, timeline.as_ref());
         Found { id, timeline: timeline.ok(), volume }
     });
@@ -92,14 +94,21 @@ async fn choose(
     all: &[Found],
     source: &BackupRef,
     at_ms: Option<u64>,
-) -> Result<(VolumeId, Point), Failure> {
+) -> Result<(VolumeId, Repository, Point), Failure> {
     let namesakes = all.iter().map(|it| &it.volume);
-    if let Some(ambiguity) = StoredVolume::ambiguity(namesakes, source.backup.as_deref(), at_ms) {
+    let lines = StoredVolume::divergence(namesakes.clone(), source.backup.as_deref(), at_ms);
+    if let Some(ambiguity) =
+        StoredVolume::ambiguity(namesakes, source.backup.as_deref(), at_ms).or(lines)
+    {
         return Err(format!("{ambiguity}; give one of these ids instead").into());
     }
     let matching = all.iter().filter(|it| it.volume.has(source.backup.as_deref(), at_ms));
     let matching: Vec<_> = matching.filter_map(|it| Some((it.id, it.timeline.as_ref()?))).collect();
     if let [(id, timeline)] = matching[..] {
+        let timeline = timeline.section(|it| {
+            source.backup.as_ref().is_none_or(|name| it.root.backup(name).is_some())
+                && at_ms.is_none_or(|at_ms| it.spans().iter().any(|span| span.contains(&at_ms)))
+        });
         let backup = source.backup.as_ref().and_then(|name| timeline.root.backup(name));
         let point = match (backup, at_ms) {
             (Some(backup), _) => backup.into(),
@@ -115,7 +124,7 @@ async fn choose(
                 unread.id
             ));
         }
-        return Ok((id, point));
+        return Ok((id, timeline.repository().clone(), point));
     }
     let ids: Vec<_> = matching.iter().map(|(id, _)| id.to_string()).collect();
     let lost = all.iter().find_map(|it| Some(it.timeline.as_ref()?.uncertainty()?.to_string()));
@@ -146,7 +155,7 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     let cannot = |error: io::Error| failed("export to", &args.image, error);
     let target = open(url, &args.key_file, &args.store).await?;
     let all = read(&target, url, Some(&source.volume)).await?;
-    let (id, point) = choose(&all, source, at_ms).await?;
+    let (id, repository, point) = choose(&all, source, at_ms).await?;
     if let Some(chosen) = all.iter().find(|it| it.id == id && it.volume.id != source.volume) {
         let others = read(&target, url, None).await?;
         let (others, backup) = (others.iter().map(|it| &it.volume), source.backup.as_deref());
@@ -161,7 +170,7 @@ pub(super) async fn export(args: &BackupExportArgs) -> Result<(), Failure> {
     file.warning.iter().for_each(|warning| remark(warning));
     let mut interrupts = Interrupts::new()?;
     let copy = async {
-        let image = Image::open(&target.repository(id), point).await?;
+        let image = Image::open(&repository, point).await?;
         let (counted, mut bar) = (holdfast_backup::Progress::default(), Progress::new("export"));
         let pieces = image.read_all(&counted).map_err(io::Error::other).map_ok(|(offset, data)| {
             let (done, total) = counted.get();

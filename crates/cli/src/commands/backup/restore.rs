@@ -228,6 +228,9 @@ fn ambiguity(
     if let Some(clusters) = StoredVolume::ambiguity(namesakes, backup, at_ms) {
         return Some(clusters + "; choose a cluster with --cluster");
     }
+    if let Some(lines) = StoredVolume::divergence(namesakes, backup, at_ms) {
+        return Some(format!("{lines}; {RESTORE_BY_ID}"));
+    }
     let describe = |it: &StoredVolume| match it.newest_ms(now_ms()) {
         Some(time_ms) => format!("{} as of {}", it.id, time::show(time_ms)),
         None => format!("{} without a complete backup", it.id),

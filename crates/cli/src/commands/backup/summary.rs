@@ -61,6 +61,8 @@ pub(crate) fn cell(volume: &VolumeStatus, all: &[Transfer]) -> String {
         parts.push("DAMAGED".to_owned());
     } else if has(Cause::BackupTransfer) || has(Cause::Drill) {
         parts.push("FAILING".to_owned());
+    } else if has(Cause::BackupDiverged) {
+        parts.push("DIVERGED".to_owned());
     }
     parts.join(", ")
 }
@@ -99,6 +101,10 @@ pub(crate) fn lines(volume: &VolumeStatus, all: &[Transfer]) -> String {
     }
     for (target, damage) in &backups.damage {
         lines.push(("backup", format!("DAMAGED in {target}: {damage}")));
+    }
+    for (target, ids) in &backups.other_lines {
+        let ids = ids.join(", ");
+        lines.push(("backup", format!("DIVERGED in {target}: another copy has written {ids}")));
     }
     for transfer in all.iter().filter(|it| it.volume == volume.name) {
         let error = transfer.error.as_ref().filter(|it| backups.errors.values().all(|e| e != *it));

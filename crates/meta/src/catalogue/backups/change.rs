@@ -197,6 +197,15 @@ pub enum BackupChange {
         /// The proposer's Unix time.
         now_ms: u64,
     },
+    /// Records the stored volumes that other copies of this cluster have written (ADR 0123).
+    NoteLines {
+        /// The volume that was copied.
+        volume: VolumeId,
+        /// The target that holds the stored volumes.
+        target: TargetName,
+        /// The other copies' stored volumes that still have a state.
+        lines: Vec<VolumeId>,
+    },
 }
 
 impl BackupChange {
@@ -204,6 +213,7 @@ impl BackupChange {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn minimum_level(&self) -> FeatureLevel {
         match self {
+            Self::NoteLines { .. } => FeatureLevel::V9,
             Self::Branch { .. } | Self::SetGuard { to: crate::InflowGuard::Resumed, .. } => {
                 FeatureLevel::V8
             }

@@ -13,6 +13,18 @@ use holdfast_types::VolumeId;
 
 /// The maximum number of jobs per volume and target. See [`Catalogue::may_run`] for their order.
 const JOBS_MAX: usize = 8;
+/// The number of jobs that a volume remembers for each target. The leader compares them with the
+/// target long before so many have begun.
+const RECENT_JOBS_MAX: usize = 2 * JOBS_MAX;
+
+impl Volume {
+    /// The ids of the last jobs that have begun for `target` at feature level 9, oldest first. A new
+    /// backup with another id comes from a copy of this cluster (ADR 0123).
+    #[must_use]
+    pub fn recent_backup_jobs(&self, target: &TargetName) -> &[u64] {
+        self.backups.targets.get(target).map_or(&[], |it| &it.recent_jobs)
+    }
+}
 
 impl Catalogue {
     /// A volume's jobs for `target` in the order in which they run, each with its view. That is
@@ -79,7 +91,11 @@ impl Catalogue {
         {
             scheduled.schedule.last_s = job.started_ms / 1000;
         }
-        source.target_record(&job.target);
+        let recent = &mut source.target_record(&job.target).recent_jobs;
+        if self.feature_level() >= FeatureLevel::V9 {
+            recent.push(job.id);
+            recent.drain(..recent.len().saturating_sub(RECENT_JOBS_MAX));
+        }
         self.volumes.put(source);
         self.add_to_view(view, |jobs| jobs.backups.push(job.clone()))
     }

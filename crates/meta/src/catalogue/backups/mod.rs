@@ -116,6 +116,11 @@ impl Catalogue {
             BackupChange::NoteListing { volume, target, listing } => {
                 self.note_listing(*volume, target, *listing)
             }
+            BackupChange::NoteLines { volume, target, lines } => {
+                self.backup_target(target)?;
+                let note = |it: &mut Volume| it.target_record(target).other_lines.clone_from(lines);
+                self.update(*volume, note).map(drop)
+            }
             BackupChange::NoteError { volume, target, error } => {
                 self.note_error(*volume, target, error)
             }

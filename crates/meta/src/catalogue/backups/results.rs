@@ -27,6 +27,7 @@ impl TargetRecord {
     pub(super) fn forget_results(&mut self) {
         self.end_failures();
         (self.uploaded_ms, self.listing) = (None, None);
+        self.other_lines.clear();
     }
 }
 
@@ -62,6 +63,13 @@ impl Volume {
     pub fn last_backup_ms(&self, target: &TargetName) -> Option<u64> {
         let record = self.backups.targets.get(target).filter(|_| self.makes_backups())?;
         self.backup_listing(target).map_or(record.uploaded_ms, |it| it.newest_ms)
+    }
+
+    /// The stored volumes in `target` that other copies of this cluster have written for the volume.
+    #[must_use]
+    pub fn other_lines(&self, target: &TargetName) -> &[VolumeId] {
+        let record = self.backups.targets.get(target).filter(|_| self.makes_backups());
+        record.map_or(&[], |it| &it.other_lines)
     }
 
     /// Why the last restore drill of the volume's backups in `target` failed.

@@ -58,6 +58,10 @@ pub struct TargetRecord {
     pub drill: Option<DrillState>,
     /// What the target holds. It is absent below feature level 7, and until a node has read it.
     pub listing: Option<BackupListing>,
+    /// See [`Volume::recent_backup_jobs`](crate::Volume::recent_backup_jobs).
+    pub recent_jobs: Vec<u64>,
+    /// See [`Volume::other_lines`](crate::Volume::other_lines).
+    pub other_lines: Vec<VolumeId>,
 }
 
 /// What one root of a stored volume lists. Nodes derive it from each root that they read or write,

@@ -127,6 +127,10 @@ impl Volume {
         write_optional(out, 84, &self.restricted_users);
         write_optional(out, 90, &stripe.given_up);
         write_optional(out, 91, &self.backups.spared);
+        let jobs = column(targets, |it| Some(&it.recent_jobs).filter(|it| !it.is_empty()));
+        write_optional(out, 93, &jobs);
+        let lines = column(targets, |it| Some(&it.other_lines).filter(|it| !it.is_empty()));
+        write_optional(out, 94, &lines);
         write_optional(out, 26, &self.keeps_only_snapshots());
         write_optional(out, 36, &self.unfinished_inflow());
     }
@@ -225,10 +229,14 @@ fn read_targets(records: &mut Records<'_>) -> Result<ByTarget<TargetRecord>, Dec
     let mut checks: ByTarget<_> = records.optional(44)?;
     let mut drills: ByTarget<_> = records.optional(50)?;
     let mut listings: ByTarget<_> = records.optional(60)?;
+    let mut jobs: ByTarget<_> = records.optional(93)?;
+    let mut lines: ByTarget<_> = records.optional(94)?;
     let join = |(name, (uploaded_ms, error))| {
         let (check, drill) = (checks.remove(&name), drills.remove(&name));
         let listing = listings.remove(&name);
-        (name, TargetRecord { uploaded_ms, error, check, drill, listing })
+        let recent_jobs = jobs.remove(&name).unwrap_or_default();
+        let other_lines = lines.remove(&name).unwrap_or_default();
+        (name, TargetRecord { uploaded_ms, error, check, drill, listing, recent_jobs, other_lines })
     };
     Ok(results.into_iter().map(join).collect())
 }

@@ -19,6 +19,10 @@ pub(super) async fn create(
 ) -> Result<Vec<BackupStatus>, ErrorBody> {
     let context = opened.context;
     opened.writable()?;
+    // Another copy's backup of the same name must not pass for this one.
+    for volume in sources(opened, &create)?.0 {
+        context.backups.compare_lines(volume.id, &opened.name).await.map_err(failed)?;
+    }
     let (mut volumes, snapshots) = sources(opened, &create)?;
     volumes.iter().try_for_each(|it| preconditions::check(&context.cluster, it, expect))?;
     if create.fork {

@@ -144,7 +144,8 @@ impl Standby<'_> {
         };
         let silent = |_| ErrorBody::new(ErrorCode::Timeout, "the target does not answer", "");
         let target = timeout(TARGET_MAX, reach).await.map_err(silent)??;
-        target.repository(self.inflow.repository).timeline().await.map_err(failed)
+        let timeline = target.repository(self.inflow.repository).timeline().await;
+        timeline.map(Timeline::main_line).map_err(failed)
     }
 
     /// Predicts which writes a promotion would keep if it takes over the stored volume.

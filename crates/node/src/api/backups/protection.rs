@@ -71,9 +71,13 @@ pub(super) async fn status(
             (format!("volume {name} is not protected"), "see `holdfast volume protect`");
         return Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup));
     };
+    let (mut has_changed, mut other_lines) =
+        (false, volume.other_lines(&protection.target).to_vec());
     let read = async {
+        let compared = context.backups.compare_lines(volume.id, &protection.target).await?;
+        (has_changed, other_lines) = (compared.has_changed, compared.other_lines);
         let target = context.backups.targets.open(&protection.target).await?;
-        target.repository(volume.repository(&protection.target)).timeline().await
+        target.repository(volume.repository(&protection.target)).line().await
     };
     let report = transfers::report(
         &context.cluster,
@@ -107,6 +111,9 @@ pub(super) async fn status(
         Some(report) if report.lag_ms > Some(ProtectionStatus::CURRENT_LAG_MS) => {
             ProtectionState::Behind
         }
+        // The comparison has just interrupted the log.
+        Some(_) if has_changed => ProtectionState::Starting,
+        Some(_) if !other_lines.is_empty() => ProtectionState::Diverged,
         Some(_) => ProtectionState::Current,
         None if context.cluster.catalogue().engine_node(&volume).is_some() => {
             ProtectionState::Unknown
@@ -121,13 +128,17 @@ pub(super) async fn status(
         from_ms: pair[0].until_ms + 1,
         until_ms: pair[1].from_ms.saturating_sub(1),
     };
+    let diverged = other_lines
+        .first()
+        .map(|line| format!("another copy of this cluster has stored other states as {line}"));
     Ok(ProtectionStatus {
         target: protection.target.to_string(),
         keep_s: protection.keep_s,
         state,
         lag_ms: report.and_then(|it| it.lag_ms),
         error: error
-            .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string))),
+            .or(timeline.map_or_else(Some, |it| it.problems().first().map(ToString::to_string)))
+            .or(diverged),
         gaps: restorable.windows(2).map(gap).filter(|gap| gap.from_ms <= gap.until_ms).collect(),
         restorable,
     })

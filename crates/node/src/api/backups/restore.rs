@@ -3,7 +3,7 @@
 use super::{
     Opened,
     cost::{self, Cost},
-    failed, invalid, propose,
+    failed, invalid, lines, propose,
     stored::{self, Stored},
     transfers,
 };
@@ -77,6 +77,7 @@ async fn run(
         )));
     }
     if backup.is_none() && !standby {
+        lines::separate(opened, &request.source).await?;
         flush(opened, &request.source, at_ms.unwrap_or_else(now_ms)).await;
     }
     let has = |timeline: &Timeline| match (backup, at_ms) {
@@ -86,6 +87,7 @@ async fn run(
     };
     let stored = opened.find(&request.source, has).await?;
     opened.check_rename(&request.source, &stored, backup.as_deref(), *at_ms).await?;
+    let doubts = volumes::both(lines::check(opened, &stored, &request).await?, doubts(&stored));
     if at_ms.is_some() {
         check_cluster(opened, &stored, &request).await?;
     }
@@ -183,7 +185,7 @@ async fn run(
             }
             if is_dry_run {
                 return Ok((
-                    RestorePreview { notice: volumes::both(lacking, doubts(&stored)), ..outcome },
+                    RestorePreview { notice: volumes::both(lacking, doubts), ..outcome },
                     former,
                 ));
             }
@@ -209,7 +211,7 @@ async fn run(
             volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
         }
     };
-    Ok((RestorePreview { notice: volumes::both(notice, doubts(&stored)), ..outcome }, former))
+    Ok((RestorePreview { notice: volumes::both(notice, doubts), ..outcome }, former))
 }
 
 /// A warning, if the target may have a state or a namesake that could not be read.
@@ -264,7 +266,7 @@ async fn check_cluster(
     stored: &Stored,
     request: &RestoreVolume,
 ) -> Result<(), ErrorBody> {
-    let (catalogue, id) = (opened.context.cluster.catalogue(), stored.repository.id());
+    let (catalogue, id) = (opened.context.cluster.catalogue(), stored.timeline.id());
     let is_own = |it: &Volume| {
         it.repository(&opened.name) == id
             || it.stored_inflow().is_some_and(|it| it.repository == id)
@@ -273,7 +275,8 @@ async fn check_cluster(
         return Ok(());
     }
     let namesakes = stored::list(opened, Some(request.source.clone())).await?;
-    match StoredVolume::ambiguity(&namesakes, None, request.at_ms) {
+    let lines = StoredVolume::divergence(&namesakes, None, request.at_ms);
+    match StoredVolume::ambiguity(&namesakes, None, request.at_ms).or(lines) {
         Some(message) => Err(ErrorBody::new(
             ErrorCode::Conflict,
             message,
@@ -337,6 +340,13 @@ async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
             sleep(POLL_INTERVAL).await;
             query = BackupQuery::Flush(volume.id);
         }
+        // Another copy of the cluster has interrupted the log, so the last writes need a new base.
+        let needs_base = |it: &Volume| {
+            !it.other_lines(&opened.name).is_empty()
+                && it.backups.protection.as_ref().is_some_and(|it| it.needs_base)
+        };
+        let mut catalogues = opened.context.cluster.meta.catalogue();
+        let _ = catalogues.wait_for(|it| !it.volume(volume.id).is_some_and(needs_base)).await;
     };
     let _ = timeout(FLUSH_MAX, shipped).await;
 }

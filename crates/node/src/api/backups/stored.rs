@@ -26,12 +26,18 @@ impl Stored {
     pub(super) fn name(&self) -> String {
         stored_settings(&self.timeline.root).name
     }
+
+    /// Selects the section of the line that satisfies `has`, if one does.
+    fn having(self, has: impl Fn(&Timeline) -> bool) -> Self {
+        let timeline = self.timeline.section(has).clone();
+        Self { repository: timeline.repository().clone(), timeline, ..self }
+    }
 }
 
 impl Opened<'_> {
     pub(super) async fn read(&self, id: VolumeId) -> Result<Stored, Error> {
-        let repository = self.target.repository(id);
-        Ok(Stored { timeline: repository.timeline().await?, repository, unread: None })
+        let timeline = self.target.repository(id).line().await?;
+        Ok(Stored { repository: timeline.repository().clone(), timeline, unread: None })
     }
 
     /// Reads the repositories that have the name or id `volume`, or all. An unreadable repository
@@ -66,7 +72,7 @@ impl Opened<'_> {
     }
 
     /// The repository that this cluster's `volume` writes to or, as a standby, follows.
-    fn local_repository(&self, volume: &str) -> Option<VolumeId> {
+    pub(super) fn local_repository(&self, volume: &str) -> Option<VolumeId> {
         self.context.cluster.catalogue().find_volume(volume).map(|it| match it.stored_inflow() {
             Some(inflow) if it.is_standby() => inflow.repository,
             _ => it.repository(&self.name),
@@ -83,7 +89,7 @@ impl Opened<'_> {
     ) -> Result<Stored, ErrorBody> {
         let local = self.local_repository(volume);
         if let Some(id) = local {
-            let stored = self.read(id).await.map_err(failed)?;
+            let stored = self.read(id).await.map_err(failed)?.having(&has);
             if !stored.timeline.root.is_empty() && has(&stored.timeline) {
                 return Ok(stored);
             }
@@ -96,17 +102,24 @@ impl Opened<'_> {
         let (mut found, mut unreadable) = (Vec::new(), None);
         for (id, stored) in self.read_all(Some(volume)).await? {
             match stored {
-                Ok(stored) => found.push(stored),
+                Ok(stored) => found.push(stored.having(&has)),
                 Err(error) if error.is_data_loss() => unreadable = Some((id, error)),
                 Err(error) => return Err(failed(error)),
             }
         }
         let (mut matching, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|it| has(&it.timeline));
+        // A backup keeps the id that it was made under, even if its line has got another one since.
+        if let ([], [named], Ok(_)) = (&matching[..], &others[..], volume.parse::<VolumeId>()) {
+            for line in named.timeline.root.other_lines().collect::<Vec<_>>() {
+                let stored = self.read(line).await.map_err(failed)?.having(&has);
+                matching.extend(has(&stored.timeline).then_some(stored));
+            }
+        }
         if matching.len() > 1 {
             let ids: Vec<_> = matching
                 .iter()
-                .map(|it| stored_volume("", it.repository.id(), Ok(&it.timeline)).candidate())
+                .map(|it| stored_volume("", it.timeline.id(), Ok(&it.timeline)).candidate())
                 .collect();
             let message = format!(
                 "target {} has several volumes named {volume}: {}",
@@ -121,7 +134,7 @@ impl Opened<'_> {
         if let (true, Some(error)) = (matching.is_empty(), unreadable) {
             return Err(failed(error));
         }
-        let closest = || others.into_iter().max_by_key(|it| Some(it.repository.id()) == local);
+        let closest = || others.into_iter().max_by_key(|it| Some(it.timeline.id()) == local);
         matching
             .pop()
             .or_else(closest)
@@ -138,11 +151,11 @@ impl Opened<'_> {
         backup: Option<&str>,
         at_ms: Option<u64>,
     ) -> Result<(), ErrorBody> {
-        let chosen = stored_volume("", stored.repository.id(), Ok(&stored.timeline));
+        let chosen = stored_volume("", stored.timeline.id(), Ok(&stored.timeline));
         // The target learns of a rename a few seconds late.
         let is_renamed = chosen.is_renamed() || chosen.settings.name != volume;
         let is_past = backup.is_some() || at_ms.is_some();
-        let is_own = self.local_repository(volume) == Some(stored.repository.id());
+        let is_own = self.local_repository(volume) == Some(stored.timeline.id());
         let is_in_doubt = !is_own || is_renamed && is_past;
         if !is_in_doubt || chosen.id == volume {
             return Ok(());
@@ -228,7 +241,7 @@ pub(super) fn running(
 }
 
 pub(super) fn describe(target: &TargetName, stored: &Stored, backup: &Backup) -> BackupStatus {
-    backup_status(target.as_str(), stored.repository.id(), &stored.timeline, backup)
+    backup_status(target.as_str(), stored.timeline.id(), &stored.timeline, backup)
 }
 
 fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backup) -> BackupStatus {
@@ -254,8 +267,8 @@ fn backup_status(target: &str, id: VolumeId, timeline: &Timeline, backup: &Backu
 
 pub(super) fn spans(timeline: &Timeline) -> Vec<TimeSpan> {
     timeline
-        .spans()
-        .iter()
+        .sections()
+        .flat_map(Timeline::spans)
         .map(|it| TimeSpan { from_ms: *it.start(), until_ms: *it.end() })
         .collect()
 }
@@ -272,11 +285,16 @@ pub fn stored_volume(
         Ok(timeline) => timeline,
         Err(error) => return StoredVolume { error: Some(error.to_string()), ..empty },
     };
-    let root = &timeline.root;
+    let (root, mut backups) = (&timeline.root, Vec::new());
+    for section in timeline.sections() {
+        backups
+            .extend(section.root.listed().iter().map(|it| backup_status(target, id, section, it)));
+    }
     StoredVolume {
+        first_line: root.first_line().map(|id| id.to_string()),
         owner: root.owner.map(|owner| owner.cluster.to_string()).unwrap_or_default(),
         settings: stored_settings(root),
-        backups: root.listed().iter().map(|it| backup_status(target, id, timeline, it)).collect(),
+        backups,
         restorable: spans(timeline),
         damage: timeline.problems().iter().map(ToString::to_string).collect(),
         ..empty
@@ -373,8 +391,7 @@ async fn check_unrepeated(
     }
     let all = opened.read_with_empty(None).await?;
     let others = all.iter().filter(|(id, _)| *id != found).flat_map(|(_, read)| read);
-    let mut namesakes =
-        others.filter(|it| it.name() == volume || local == Some(it.repository.id()));
+    let mut namesakes = others.filter(|it| it.name() == volume || local == Some(it.timeline.id()));
     if !namesakes.any(|it| it.timeline.root.has_had(name, since_ms))
         && !opened.context.backups.cancellations.includes(&opened.name, text)
     {
@@ -410,7 +427,8 @@ async fn delete_complete(opened: &Opened<'_>, text: &str) -> Result<(), ErrorBod
     opened.writable()?;
     let (stored, backup) = opened.find_only_backup(text).await?;
     let (backups, id) = (&opened.context.backups, stored.repository.id());
-    check_unrepeated(opened, text, id, backup.taken_ms).await?;
+    super::lines::check_deletion(opened, &stored, split(text)?).await?;
+    check_unrepeated(opened, text, stored.timeline.id(), backup.taken_ms).await?;
     let repository = opened.target.with_half_reserve().repository(id);
     repository.delete_backup(backup.id).await.map_err(failed)?;
     backups.record_listing(&opened.name, id).await;

@@ -23,6 +23,10 @@ pub(in crate::api) fn summary(catalogue: &Catalogue, volume: &Volume) -> VolumeB
         }),
         protected_to: volume.backups.protection.as_ref().map(|it| it.target.to_string()),
         drill_errors: by_target(volume, |target| volume.drill_failure(target).cloned()),
+        other_lines: by_target(volume, |target| {
+            let lines = Some(volume.other_lines(target)).filter(|it| !it.is_empty())?;
+            Some(lines.iter().map(ToString::to_string).collect())
+        }),
         restoring: volume.inflow().is_some() && !volume.is_standby(),
         standby: volume.is_standby(),
         restored_from: volume.backups.restored_from.clone(),

@@ -5,7 +5,7 @@ use super::{
     stored::{not_found, stored_volume},
 };
 use holdfast_api::types::{BackupVerified, ErrorBody, StoredVerified, VerifyStored};
-use holdfast_backup::{Check, Image, Reading};
+use holdfast_backup::{Check, Checked, Image, Reading};
 use holdfast_types::VolumeId;
 
 pub(super) async fn backup(opened: &Opened<'_>, text: &str) -> Result<BackupVerified, ErrorBody> {
@@ -62,6 +62,7 @@ pub(super) async fn stored(
         {
             continue;
         }
+        let checked = checked.map(|it| Checked { timeline: it.timeline.main_line(), ..it });
         all.push(StoredVerified {
             volume: stored_volume(target.as_str(), id, checked.as_ref().map(|it| &it.timeline)),
             data_bytes: checked.map_or(0, |it| it.data_bytes),

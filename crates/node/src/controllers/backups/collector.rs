@@ -1,10 +1,11 @@
 //! Collects the garbage of targets: on request, and daily on the metadata leader.
 
-use super::{Backups, checks::sample_of_day, witness::writer_of};
+use super::{Backups, checks::sample_of_day, stored_settings, witness::writer_of};
 use crate::clock::now_ms;
 use holdfast_api::types::GarbageCollected;
 use holdfast_backup::{Check, Collection, Error, Repository, Result, collect};
 use holdfast_meta::TargetName;
+use holdfast_types::VolumeId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -98,6 +99,18 @@ async fn is_of_deleted_volume(
         })
 }
 
+/// Whether the target records a protection that another copy of this cluster may continue.
+async fn is_protected_by_a_copy(
+    backups: &Backups,
+    repository: &Repository,
+    volume: VolumeId,
+) -> Result<bool> {
+    let root = repository.root().await?;
+    Ok(stored_settings(&root).protection_keep_s.is_some()
+        && (root.first_line().is_some()
+            || backups.is_behind(volume, repository).await? == Some(true)))
+}
+
 async fn collection(
     backups: &Backups,
     name: &TargetName,
@@ -126,7 +139,8 @@ async fn collection(
     // Treat other clusters' volumes as protected, because only the owner knows when that ends.
     let protected = !is_ours
         || protection.is_some_and(|it| it.target == *name)
-        || super::retention::may_be_protected(backups, repository, owner.volume).await?;
+        || super::retention::may_be_protected(backups, repository, owner.volume).await?
+        || is_protected_by_a_copy(backups, repository, owner.volume).await?;
     let collection = Collection { grace_ms: grace_s.saturating_mul(1000), protected, force: all };
     // Collect a purged volume regardless of its owner, because that cluster may no longer exist.
     Ok((all || is_ours || repository.root().await?.is_empty()).then_some(collection))

@@ -35,7 +35,7 @@ impl Backups {
     ) -> Result<VolumeImage> {
         let reader = ViewReader { backups: self.clone(), snapshot: id, opening: Mutex::default() };
 
-        let host = Arc::new(NodeHost(self.cluster.clone()));
+        let host = Arc::new(NodeHost::new(self.cluster.clone()));
         let (size_bytes, data_bytes) = (reader.size_bytes().await?, self.data_bytes(source).await);
         Ok(VolumeImage {
             blocks: Arc::new(reader),

@@ -2,10 +2,24 @@
 
 use crate::{cluster::Cluster, storage::memory::MemoryBudget};
 use futures_util::future::BoxFuture;
-use holdfast_backup::{Host, SystemHost, TransferMemory};
+use holdfast_backup::{Host, Process, SystemHost, TransferMemory};
 use std::time::Duration;
 
-pub(super) struct NodeHost(pub(super) Cluster);
+#[derive(Clone)]
+pub(super) struct NodeHost {
+    cluster: Cluster,
+    started_ms: u64,
+}
+
+impl NodeHost {
+    pub(super) fn new(cluster: Cluster) -> Self {
+        Self { cluster, started_ms: SystemHost.now_ms() }
+    }
+
+    pub(super) fn this_process(&self) -> Process {
+        Process { started_ms: self.started_ms, incarnation: self.cluster.last_gap().0 }
+    }
+}
 
 #[deny(clippy::missing_trait_methods)]
 impl Host for NodeHost {
@@ -18,15 +32,19 @@ impl Host for NodeHost {
     }
 
     fn cluster_ms(&self) -> u64 {
-        self.0.clock.read().now_s.saturating_mul(1000)
+        self.cluster.clock.read().now_s.saturating_mul(1000)
     }
 
     fn steady_ms(&self) -> u64 {
-        self.0.clock.read().settled_s.saturating_mul(1000)
+        self.cluster.clock.read().settled_s.saturating_mul(1000)
     }
 
     fn transfer_memory(&self) -> TransferMemory {
         MemoryBudget::of_this_process().transfers().each
+    }
+
+    fn process(&self) -> Option<Process> {
+        Some(self.this_process())
     }
 
     fn sleep(&self, time: Duration) -> BoxFuture<'static, ()> {

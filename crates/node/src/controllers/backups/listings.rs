@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 const TICK: Duration = Duration::from_secs(2);
 /// The leader's pause after it has visited all stored volumes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(30);
+/// That pause if all targets are directories, whose listings cost nothing.
+const DIRECTORY_ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the addition of a target waits for the listings of its stored volumes.
 const DISCOVER_MAX: Duration = Duration::from_secs(5);
 
@@ -29,7 +31,8 @@ pub(super) fn derive(
 ) -> BackupListing {
     // After another cluster has taken the stored volume over, its backups hold that cluster's data.
     let is_owner = root.check_owner(owner).is_ok();
-    let counts = |it: &&Backup| !root.is_damaged(it) && (is_owner || it.history == history);
+    let is_own = |it: &Backup| root.is_on_main_line(it.id) && (is_owner || it.history == history);
+    let counts = |it: &&Backup| !root.is_damaged(it) && is_own(it);
     let newest = root.listed().into_iter().filter(counts).max_by_key(|it| root.is_current(it));
     let newest_ms = newest.map(|it| it.taken_ms);
     BackupListing { repository, root: number, newest_ms, is_empty: root.is_empty() }
@@ -82,16 +85,25 @@ impl Backups {
         Ok(())
     }
 
-    /// Reads the volume's root, unless the catalogue has the listing of the newest one.
+    /// Reads the volume's root and compares its lines, unless both are done for the newest root.
     async fn refresh_listing(&self, volume: &Volume, target: &TargetName) -> Result<()> {
         let repository = self.targets.open(target).await?.repository(volume.repository(target));
-        if let Some(known) = volume.backup_listing(target)
-            && !repository.has_root_after(known.root).await?
+        let (compared, key) =
+            (&self.targets.observations.compared, (target.clone(), repository.id()));
+        let listed = volume.backup_listing(target).map(|it| it.root);
+        let known = listed.min(compared.lock().get(&key).copied());
+        if let Some(known) = known
+            && !repository.has_root_after(known).await?
         {
             return Ok(());
         }
         repository.root().await?;
         self.record_listing(target, repository.id()).await;
+        compared.lock().remove(&key);
+        match self.compare_lines(volume.id, target).await {
+            Ok(it) => compared.lock().extend(listed.filter(|_| it.is_settled).map(|it| (key, it))),
+            Err(error) => tracing::debug!(volume = %volume.id, %error, "cannot compare the lines"),
+        }
         Ok(())
     }
 
@@ -107,7 +119,10 @@ pub(super) async fn run(backups: &Backups) {
         sleep(TICK).await;
         if backups.polls_listings() {
             visit_all(backups).await;
-            sleep(ROUND_INTERVAL).await;
+            let catalogue = backups.cluster.catalogue();
+            let is_free = catalogue.backup_targets().all(|(_, it)| it.url.starts_with("file://"));
+            drop(catalogue);
+            sleep(if is_free { DIRECTORY_ROUND_INTERVAL } else { ROUND_INTERVAL }).await;
         }
     }
 }

@@ -305,7 +305,15 @@ impl Protected for Shipper {
     }
 
     fn check_history(&self, reached: Reached) -> BoxFuture<'_, Result<()>> {
-        Box::pin(rollback::check_log(&self.engine, self.history, self.epoch, reached))
+        Box::pin(async move {
+            let Engine { backups, volume, .. } = &self.engine;
+            let has_changed = backups.compare_lines(*volume, &self.target).await?.has_changed;
+            let current = backups.cluster.volume(*volume).map(|it| it.repository(&self.target));
+            if has_changed || current.is_some_and(|it| it != self.id) {
+                return Err(Error::Superseded);
+            }
+            rollback::check_log(&self.engine, self.history, self.epoch, reached).await
+        })
     }
 
     fn make_base(&self, lsn: u64) -> BoxFuture<'_, Result<()>> {

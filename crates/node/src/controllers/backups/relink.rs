@@ -84,7 +84,12 @@ async fn relink(backups: &Backups, target: &TargetName, volumes: &[VolumeId]) ->
     }
     for volume in volumes.iter().filter_map(|id| backups.cluster.volume(*id)) {
         let (current, candidates) = (volume.repository(target), owned.remove(&volume.id));
-        let candidates = candidates.into_iter().flatten();
+        let mut candidates = candidates.unwrap_or_default();
+        // The other lines of the current stored volume belong to other copies of this cluster.
+        let first = candidates.iter().find(|it| it.0 == current).and_then(|it| it.1.first_line());
+        candidates
+            .retain(|(id, root)| *id == current || first.is_none() || root.first_line() != first);
+        let candidates = candidates.into_iter();
         let chosen = candidates.max_by(|a, b| compare(volume.backup_history(), current, a, b));
         let Some((repository, root)) = chosen else { continue };
         let keep_s = stored_settings(&root).protection_keep_s;

@@ -40,6 +40,7 @@ pub(super) async fn expire(
     let expired_among = |with_damaged: bool| {
         let own = root
             .complete()
+            .filter(|it| root.is_on_main_line(it.id))
             .filter(|it| is_own(&it.purpose) && (with_damaged || !root.is_damaged(it)));
         schedules::expired(
             &backups.cluster,

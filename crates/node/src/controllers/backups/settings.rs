@@ -85,7 +85,8 @@ async fn store_changes(
             }
             let key = (volume.id, target.clone());
             let wanted = (settings(volume, target), volume.recovered_ms(), volume.trash_version);
-            if before.remove(&key).as_ref() != Some(&wanted) {
+            let last = before.remove(&key);
+            if last.as_ref() != Some(&wanted) {
                 if unreachable.contains(target) {
                     continue;
                 }
@@ -96,13 +97,20 @@ async fn store_changes(
                     unchanged[AS_OF] = it[AS_OF].clone();
                     let has_position =
                         it[AS_OF]["sequence"] == as_of.sequence && volume.trash_version == 0;
-                    if !has_position || *it != unchanged {
+                    // A machine that was started from an image must not restate its old settings.
+                    let is_outdated = last.is_none()
+                        && it[AS_OF]["sequence"] == as_of.sequence
+                        && it[AS_OF]["index"].as_u64() > Some(as_of.index);
+                    if !is_outdated && (!has_position || *it != unchanged) {
                         update(it, volume, target, as_of);
                     }
                 };
                 let written = async {
                     let opened = backups.targets.open(target).await?;
                     let repository = opened.repository(volume.repository(target));
+                    if may_be_of_a_copy(backups, volume, &repository).await? {
+                        return Ok(());
+                    }
                     repository.update_settings(backups.owner(volume.id), change).await
                 };
                 if let Err(error) = written.await {
@@ -118,6 +126,17 @@ async fn store_changes(
         }
     }
     unreachable.is_empty()
+}
+
+/// Whether the stored settings describe states that another copy of this cluster may continue.
+async fn may_be_of_a_copy(
+    backups: &Backups,
+    volume: &Volume,
+    repository: &Repository,
+) -> Result<bool> {
+    Ok(repository.root().await?.moved_to(volume.backup_history()).is_some()
+        || volume.recovered_ms().is_none()
+            && backups.is_behind(volume.id, repository).await? == Some(true))
 }
 
 fn is_live(volume: &Volume) -> bool {

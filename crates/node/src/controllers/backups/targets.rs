@@ -10,8 +10,8 @@ use crate::{
 };
 use bytes::Bytes;
 use holdfast_backup::{
-    Credentials, Error, Host as _, Key, Location, ObjectLock, PutMode, Result, Store, StoreError,
-    StoreFuture, SystemHost, Target, Throttle,
+    Credentials, Error, Host as _, Key, Location, ObjectLock, Process, PutMode, Result, Store,
+    StoreError, StoreFuture, SystemHost, Target, Throttle,
 };
 use holdfast_meta::{BackupTarget, Catalogue, TargetKey, TargetName};
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ const CREDENTIALS: &str = "credentials";
 #[derive(Clone)]
 pub(crate) struct Targets {
     cluster: Cluster,
+    host: NodeHost,
     security: Arc<Security>,
     opened: Arc<Mutex<BTreeMap<TargetName, Arc<Opened>>>>,
     pub(super) observations: Arc<Observations>,
@@ -57,7 +58,13 @@ fn unseal_credentials(key: &Key, sealed: &[u8]) -> Option<(Credentials, Option<S
 
 impl Targets {
     pub(super) fn new(cluster: Cluster, security: Arc<Security>) -> Self {
-        Self { cluster, security, opened: Arc::default(), observations: Arc::default() }
+        let host = NodeHost::new(cluster.clone());
+        Self { cluster, host, security, opened: Arc::default(), observations: Arc::default() }
+    }
+
+    /// This process as a writer of targets.
+    pub(super) fn process(&self) -> Process {
+        self.host.this_process()
     }
 
     /// Opens a target of the catalogue. It follows later changes of its credentials.
@@ -68,7 +75,7 @@ impl Targets {
             name: name.clone(),
             url: opened.record.url.clone(),
         });
-        let host = Arc::new(NodeHost(self.cluster.clone()));
+        let host = Arc::new(self.host.clone());
         let target = Target::new(&opened.record.url, store, opened.key.clone(), host);
         Ok(target.with_witness(Arc::new(TargetWitness {
             cluster: self.cluster.clone(),

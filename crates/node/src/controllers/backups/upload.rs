@@ -119,6 +119,7 @@ impl Upload<'_> {
     async fn attempt(&self, transfer: &Transfer) -> Result<Backup> {
         let (backups, job) = (&self.engine.backups, self.job);
         let _turn = backups.uploads.wait(job.target.as_str()).await;
+        backups.compare_lines(self.origin.volume, &job.target).await?;
         let (volume, snapshot) = {
             let catalogue = backups.cluster.catalogue();
             (
@@ -160,6 +161,11 @@ impl Upload<'_> {
         let repository = target.repository(volume.repository(&job.target));
         let throttle = backups.targets.throttle(&job.target).await?;
         rollback::check_backup(self.engine, &job.target, &repository, &mut new).await?;
+        // A branch suspends the retention, which would otherwise delete the lost backups.
+        if let (BackupKind::Scheduled(_), Some(it)) = (&job.kind, backups.cluster.volume(volume.id))
+        {
+            new.backup.purpose = retention::purpose(&it, job);
+        }
         let result = loop {
             let result = back_up(&repository, &new, self, &throttle, &transfer.progress).await;
             // The name of a scheduled backup may have been taken by a run under another clock, or by

@@ -1,6 +1,6 @@
 //! Records what this node's readers and writers observe in the cluster's stored volumes.
 
-use super::{Backups, listings};
+use super::{Backups, lines, listings};
 use crate::cluster::Cluster;
 use holdfast_backup::{Owner, Promotion, Root, Seen, Witness};
 use holdfast_meta::{BackupCheck, BackupListing, Catalogue, TargetName, Volume};
@@ -33,6 +33,9 @@ pub(super) struct Observations {
     /// Likewise for the listing of the newest root.
     pub(super) listings: Mutex<BTreeMap<Key, (String, BackupListing)>>,
     has_news: Notify,
+    /// What the comparisons of lines remember, and the number of a root that the leader has compared.
+    pub(super) lines: Mutex<BTreeMap<Key, lines::Memory>>,
+    pub(super) compared: Mutex<BTreeMap<Key, u64>>,
     /// The stored volumes that need a check, with the objects that it should read.
     pub(super) wanted: Mutex<BTreeMap<Key, BTreeSet<String>>>,
     /// Recent suspects. A reader that keeps retrying must not cause a check each time.

@@ -26,6 +26,17 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
             verify_backups = advice::verify_backups(&name, &target)
         )));
     }
+    for (target, lines) in &backups.other_lines {
+        let summary = format!(
+            "Another copy of this cluster, such as a booted machine image, has backed volume {name} \
+             up to target {target}."
+        );
+        let draft = warning(Cause::BackupDiverged, "volumes that another copy backs up", summary);
+        add(draft.fact("its stored volume", lines.join(", ")).remedy(
+            "Stop the copy that should not run. Check with `holdfast backup list` that nobody needs \
+             its stored volume, and then delete that; see `holdfast backup purge --help`.",
+        ));
+    }
     for (target, error) in &backups.errors {
         let summary = format!("The backups of volume {name} to target {target} fail.");
         let draft = warning(Cause::BackupTransfer, "volumes whose backups fail", summary);

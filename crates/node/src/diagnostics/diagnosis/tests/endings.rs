@@ -136,6 +136,10 @@ const FAULTS: &[(Change, Change)] = &[
         |it| _ = backups(it).drill_errors.insert("s3".into(), "x".into()),
         |it| backups(it).drill_errors.clear(),
     ),
+    (
+        |it| _ = backups(it).other_lines.insert("s3".into(), vec!["x".into()]),
+        |it| backups(it).other_lines.clear(),
+    ),
     (|it| backups(it).restoring = true, |it| backups(it).restoring = false),
     (|it| backups(it).standby = true, |it| backups(it).standby = false),
     (

@@ -1,0 +1,84 @@
+//! Keeps a request on the line that it means, if two copies of a cluster have written (ADR 0123).
+
+use super::{Opened, failed, stored::Stored};
+use holdfast_api::types::{ErrorBody, ErrorCode, RestoreVolume};
+use holdfast_types::VolumeId;
+
+/// Separates the line of this cluster's volume `source` from any other, before a state is chosen.
+pub(super) async fn separate(opened: &Opened<'_>, source: &str) -> Result<(), ErrorBody> {
+    let catalogue = opened.context.cluster.catalogue();
+    let by_id = || {
+        let id = source.parse().ok()?;
+        catalogue.volumes_with_backups().find(|it| it.repository(&opened.name) == id)
+    };
+    let Some(volume) = catalogue.find_volume(source).or_else(by_id) else { return Ok(()) };
+    opened.context.backups.compare_lines(volume.id, &opened.name).await.map(drop).map_err(failed)
+}
+
+/// Refuses to substitute another line for the requested one. Returns a warning if there are others.
+pub(super) async fn check(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    request: &RestoreVolume,
+) -> Result<Option<String>, ErrorBody> {
+    let (RestoreVolume { source, .. }, id) = (request, stored.timeline.id());
+    if request.backup.is_some() {
+        return Ok(None);
+    }
+    let refuse =
+        |message: String, remedy| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+    let meant = source.parse().ok().or_else(|| opened.local_repository(source));
+    if is_other_line(opened, stored, meant).await? {
+        return refuse(
+            format!(
+                "only stored volume {id}, which another copy of the cluster continues, has that \
+                 state of volume {source}"
+            ),
+            "choose another time, or give that id instead; see `holdfast backup list`",
+        );
+    }
+    if request.standby && stored.repository.id() != id {
+        return refuse(
+            format!("stored volume {id} has had no backup since it left another line"),
+            "make a backup in its cluster first, or restore it without a standby",
+        );
+    }
+    let mut others = Vec::new();
+    for other in stored.timeline.root.other_lines() {
+        let is_empty = opened.read(other).await.is_ok_and(|it| it.timeline.root.is_empty());
+        others.extend((!is_empty).then(|| other.to_string()));
+    }
+    Ok((!others.is_empty()).then(|| {
+        format!("another copy of its cluster has stored other states as {}", others.join(", "))
+    }))
+}
+
+/// Refuses to delete another line's backup by the name of this cluster's volume.
+pub(super) async fn check_deletion(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    (volume, name): (&str, &str),
+) -> Result<(), ErrorBody> {
+    let meant = opened.local_repository(volume).filter(|_| volume.parse::<VolumeId>().is_err());
+    if !is_other_line(opened, stored, meant).await? {
+        return Ok(());
+    }
+    let id = stored.timeline.id();
+    let message =
+        format!("backup {name} belongs to {id}, which another copy of the cluster continues");
+    let remedy = format!("check `holdfast backup list`; to delete it, name it as {id}@{name}");
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+}
+
+/// Whether `stored` and `meant` are different lines of one volume.
+async fn is_other_line(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    meant: Option<VolumeId>,
+) -> Result<bool, ErrorBody> {
+    let first = stored.timeline.root.first_line();
+    let Some(meant) = meant.filter(|it| first.is_some() && *it != stored.timeline.id()) else {
+        return Ok(false);
+    };
+    Ok(opened.read(meant).await.map_err(failed)?.timeline.root.first_line() == first)
+}

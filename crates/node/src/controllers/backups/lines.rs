@@ -1,0 +1,253 @@
+//! Notices that another copy of this cluster writes to a stored volume, and keeps the two lines
+//! apart (ADR 0123).
+//!
+//! Every writer compares before it writes, a restore before it chooses, and the leader whenever the
+//! root has changed.
+
+use super::{Backups, rollback, settings};
+use holdfast_backup::{Error, Process, Repository, Result, Rivals, Root};
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
+use holdfast_types::VolumeId;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// What this process remembers of a stored volume. An image of the machine does not contain it, so
+/// it tells the writes of a living copy from those that a rollback has lost.
+#[derive(Clone)]
+pub(super) enum Memory {
+    Current(Baseline),
+    /// A process that started earlier writes to it, so this one is taken for the copy.
+    Yielded,
+}
+
+/// A root that held no state which the volume had not reached.
+#[derive(Clone)]
+pub(super) struct Baseline {
+    url: String,
+    root: Arc<Root>,
+    process: Process,
+    /// The last job that had begun before the root was read, and those that were running.
+    last_job: Option<u64>,
+    running: BTreeSet<u64>,
+}
+
+/// The result of a comparison.
+#[derive(Default)]
+pub(crate) struct Compared {
+    /// Whether the volume has another history or stored volume now, or its log was fenced.
+    pub(crate) has_changed: bool,
+    /// Whether the result holds for as long as the root stays the same.
+    pub(super) is_settled: bool,
+    /// The other lines that still have a state.
+    pub(crate) other_lines: Vec<VolumeId>,
+}
+
+enum Finding {
+    Alone,
+    /// The other copy keeps the stored volume, and has provided this one.
+    Moved(VolumeId),
+    /// Another history has taken over from the volume's.
+    Succeeded(Rivals),
+    /// Another copy has written while this process was watching.
+    Joined(Rivals),
+}
+
+fn running_jobs(catalogue: &Catalogue, volume: &Volume, target: &TargetName) -> BTreeSet<u64> {
+    catalogue.backup_jobs(volume.id, target).iter().map(|(_, job)| job.id).collect()
+}
+
+/// Compares `root` with what `catalogue` knows. A finding is valid only if the catalogue has every
+/// change from before the root was read.
+fn find(
+    root: &Root,
+    (catalogue, volume, target): (&Catalogue, &Volume, &TargetName),
+    process: Process,
+    baseline: Option<&Baseline>,
+) -> Finding {
+    let (history, epoch) = (volume.backup_history(), volume.backups.stored_epoch(volume.epoch));
+    if let Some(line) = root.moved_to(history) {
+        return Finding::Moved(line);
+    }
+    let (recent, mut jobs) =
+        (volume.recent_backup_jobs(target), running_jobs(catalogue, volume, target));
+    jobs.extend(recent);
+    if let Some(it) = Rivals::succeeding(root, (history, process.incarnation), jobs.clone(), epoch)
+    {
+        return Finding::Succeeded(it);
+    }
+    let is_comparable = |it: &&Baseline| {
+        it.process == process
+            && it.root.promotion == root.promotion
+            && catalogue.feature_level() >= FeatureLevel::V8
+    };
+    let Some(baseline) = baseline.filter(is_comparable) else { return Finding::Alone };
+    jobs.extend(&baseline.running);
+    let jobs = baseline.last_job.is_some_and(|it| recent.contains(&it)).then_some(jobs);
+    Rivals::writing_since(root, baseline.root.clone(), jobs, epoch)
+        .map_or(Finding::Alone, Finding::Joined)
+}
+
+impl Backups {
+    /// Separates the line of a volume from that of any other copy that has written to `target`, and
+    /// records the other lines. Damage is left to the checks, because it must not prevent a backup.
+    pub(crate) async fn compare_lines(
+        &self,
+        id: VolumeId,
+        target: &TargetName,
+    ) -> Result<Compared> {
+        match Box::pin(self.compare(id, target)).await {
+            Err(error) if error.is_data_loss() || matches!(error, Error::Unreadable(..)) => {
+                Ok(Compared { is_settled: true, ..Compared::default() })
+            }
+            compared => compared,
+        }
+    }
+
+    async fn compare(&self, id: VolumeId, target: &TargetName) -> Result<Compared> {
+        let before = self.cluster.catalogue();
+        let volume = before.volume(id).filter(|it| it.makes_backups() && it.inflow().is_none());
+        let (Some(volume), Ok(record)) = (volume, before.backup_target(target)) else {
+            return Ok(Compared { is_settled: true, ..Compared::default() });
+        };
+        let (key, process) = ((target.clone(), volume.repository(target)), self.targets.process());
+        let repository = self.targets.open(target).await?.with_half_reserve().repository(key.1);
+        let memories = &self.targets.observations.lines;
+        let memory = memories.lock().get(&key).cloned();
+        let root = repository.root().await?;
+        if root.check_owner(self.owner(id)).is_err() || root.follows_lost_root() {
+            memories.lock().remove(&key);
+            return self.report_lines(id, target, false).await;
+        }
+        let baseline = match &memory {
+            Some(Memory::Current(it)) if it.url == record.url => Some(it),
+            _ => None,
+        };
+        let catalogue = match find(&root, (&before, volume, target), process, baseline) {
+            Finding::Alone => before.clone(),
+            _ => rollback::latest(self).await?,
+        };
+        let Some(latest) = catalogue.volume(id).filter(|it| it.repository(target) == key.1) else {
+            return Ok(Compared::default());
+        };
+        let rivals = match find(&root, (&catalogue, latest, target), process, baseline) {
+            Finding::Alone => {
+                let is_current = match &memory {
+                    Some(Memory::Yielded) => false,
+                    _ => {
+                        baseline.is_some() || self.is_behind(id, &repository).await? == Some(false)
+                    }
+                };
+                if is_current {
+                    let baseline = Baseline {
+                        url: record.url.clone(),
+                        root: root.clone(),
+                        process,
+                        last_job: volume.recent_backup_jobs(target).last().copied(),
+                        running: running_jobs(&before, volume, target),
+                    };
+                    memories.lock().insert(key, Memory::Current(baseline));
+                }
+                if root.first_line().is_none() && latest.other_lines(target).is_empty() {
+                    return Ok(Compared { is_settled: true, ..Compared::default() });
+                }
+                None
+            }
+            Finding::Moved(line) => {
+                self.move_to(latest, target, line).await?;
+                return self.report_lines(id, target, true).await;
+            }
+            // A volume that lacks states of its own history is one more copy, and branches itself.
+            Finding::Succeeded(rivals) => match self.lacks_states(id, &repository).await? {
+                Some(lacks_states) => Some(rivals).filter(|_| !lacks_states),
+                None => return Ok(Compared::default()),
+            },
+            Finding::Joined(rivals) if root.has_younger_writer(process) => Some(rivals),
+            Finding::Joined(_) => memories.lock().insert(key, Memory::Yielded).and(None),
+        };
+        let has_changed = rivals.is_some();
+        if let Some(rivals) = rivals {
+            // A separate task completes all steps, even if the caller stops waiting.
+            let (backups, volume, target) = (self.clone(), latest.clone(), target.clone());
+            let split = async move { backups.split(&volume, &target, &repository, &rivals).await };
+            tokio::spawn(split).await.map_err(|error| Error::Volume(error.to_string()))??;
+        }
+        self.report_lines(id, target, has_changed).await
+    }
+
+    async fn split(
+        &self,
+        volume: &Volume,
+        target: &TargetName,
+        repository: &Repository,
+        rivals: &Rivals,
+    ) -> Result<()> {
+        // The volume leaves a shared history first. In the other order, a crash would make it take
+        // the other line for its own.
+        if rivals.use_history(volume.backup_history()) {
+            let cause = "another copy of this cluster has added states to its backups";
+            rollback::branch(self, volume, 0, cause).await?;
+            rollback::latest(self).await?;
+        }
+        let (line, as_of) = (VolumeId::random(), settings::position(self));
+        let restore =
+            |stored: &mut serde_json::Value| settings::update(stored, volume, target, &as_of);
+        if !repository.split(self.owner(volume.id), rivals, line, restore).await? {
+            return Ok(());
+        }
+        self.cluster.events.record(format!(
+            "volume {}: another copy of this cluster has written to its backups in {target}; that \
+             copy's states are the stored volume {line} from now on",
+            volume.name
+        ));
+        if super::protect::wanted(volume) == Some(target) {
+            let (volume, epoch) = (volume.id, volume.epoch);
+            // If this fails, the shipper finds the fence with its next object.
+            let _ =
+                self.propose(BackupChange::SetNeedsBase { volume, epoch, needs_base: true }).await;
+        }
+        Ok(())
+    }
+
+    async fn move_to(&self, volume: &Volume, target: &TargetName, line: VolumeId) -> Result<()> {
+        let (id, name) = (volume.id, &volume.name);
+        let relink = BackupChange::Relink {
+            volume: id,
+            target: target.clone(),
+            repository: line,
+            keep_s: None,
+        };
+        self.change(relink).await?;
+        self.cluster.events.record(format!(
+            "volume {name}: another copy of this cluster keeps its stored volume in {target}, so \
+             its backups continue in the stored volume {line}"
+        ));
+        rollback::latest(self).await.map(drop)
+    }
+
+    /// Reads the volume's other lines, and records those that have a state.
+    async fn report_lines(
+        &self,
+        id: VolumeId,
+        target: &TargetName,
+        has_changed: bool,
+    ) -> Result<Compared> {
+        let Some(volume) = self.cluster.volume(id) else { return Ok(Compared::default()) };
+        let opened = self.targets.open(target).await?;
+        let (root, mut lines) =
+            (opened.repository(volume.repository(target)).root().await?, Vec::new());
+        for line in root.other_lines() {
+            lines.extend((!opened.repository(line).line().await?.root.is_empty()).then_some(line));
+        }
+        let mut is_settled = root.first_line().is_none();
+        if volume.other_lines(target) != lines
+            && self.cluster.catalogue().feature_level() >= FeatureLevel::V9
+        {
+            let note = BackupChange::NoteLines {
+                volume: id,
+                target: target.clone(),
+                lines: lines.clone(),
+            };
+            is_settled &= self.propose(note).await.is_ok();
+        }
+        Ok(Compared { has_changed, is_settled, other_lines: lines })
+    }
+}
