@@ -164,3 +164,47 @@ fn a_refused_request_displaces_nothing() {
     rig.run("volume create new --size 1MiB");
     rig.check_trash(&[]);
 }
+
+#[test]
+fn the_rebuild_of_an_undeleted_volume_spares_the_last_copy_of_another() {
+    let rig = with_disks(&[512, 512, 256]);
+    rig.run(&format!("node tag {} third", rig.name(2)));
+    rig.trash_sevens("first", 60);
+    rig.create_with_sevens("second", 100, "--replicas 1 --tags third");
+    rig.trash("second", "1h");
+    rig.create_with_sevens("live", 100, "--replicas 1 --tags third");
+    rig.check_trash(&[("first", 2), ("second", 1)]);
+    rig.run("volume undelete first");
+    rig.await_event(
+        "volume second: keeps its last copy in the trash, although a new replica of first",
+    );
+    rig.undelete_sevens("second", 100);
+}
+
+#[test]
+fn a_maintenance_engine_releases_the_replica_that_has_given_way() {
+    let rig = with_disks(&[128, 128, 512]);
+    rig.create_with_sevens("old", 8, "");
+    rig.await_healthy("old");
+    rig.kill(2).unwrap();
+    rig.write_sevens("old", 8..56);
+    rig.trash("old", "1h");
+    rig.await_event("maintenance");
+    // The engine is on one of the two nodes, and each write needs both.
+    rig.create_with_sevens("live", 100, "--replicas 2");
+    rig.check_trash(&[("old", 1)]);
+}
+
+#[test]
+fn a_volume_with_a_snapshot_does_not_expire_while_a_replica_is_unheard() {
+    let rig = with_disks(&[128, 128, 128]);
+    rig.create_with_sevens("old", 1, "");
+    rig.run("snapshot create old kept");
+    rig.await_healthy("old");
+    rig.kill(2).unwrap();
+    rig.trash("old", "1s");
+    sleep(3 * QUIET);
+    rig.check_trash(&[("old", 3)]);
+    start(&rig, 2, 128).unwrap();
+    rig.await_event("volume old: purged from the trash because it has expired");
+}

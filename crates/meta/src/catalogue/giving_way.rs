@@ -12,7 +12,8 @@ use holdfast_types::{DriveId, Epoch, Generation, Lsn, ReplicaId, StripeId, Volum
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What a stripe has given up during its volume's stay in the trash.
+/// What a stripe has given up in the trash. After an undelete, an empty record remains until the
+/// replicas are rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     /// The replicas, which their nodes may delete without asking the others.
@@ -62,9 +63,17 @@ impl StripeRef<'_> {
 }
 
 impl Volume {
-    /// Ends the effects of a stay in the trash on the repairs of the volume.
-    pub(super) fn forget_given_up(&mut self) {
-        self.stripes.iter_mut().for_each(|it| it.given_up = None);
+    /// Whether the volume has left the trash, and still lacks replicas that it gave up there.
+    #[must_use]
+    pub fn regains_replicas(&self) -> bool {
+        !self.is_in_trash() && self.stripes.iter().any(|it| it.given_up.is_some())
+    }
+
+    /// Lets repairs rebuild the replicas that have given way, because the stay in the trash ends.
+    pub(super) fn want_all_replicas(&mut self) {
+        for given_up in self.stripes.iter_mut().filter_map(|it| it.given_up.as_mut()) {
+            *given_up = GivenUp { replicas: BTreeSet::new(), wanted: u8::MAX };
+        }
     }
 }
 

@@ -43,6 +43,9 @@ impl Catalogue {
         if volume.has_default_minimum {
             held.raise_default_minimum(volume.replicas);
         }
+        if !volume.is_in_trash() && held.set.members.len() >= usize::from(volume.replicas) {
+            held.given_up = None;
+        }
         self.release_bounds(&held);
         Ok(self.store_stripe(volume, held))
     }

@@ -199,7 +199,7 @@ impl Catalogue {
         let entry = volume.trash_entry().cloned().ok_or(Rejected::NoVolume(id))?;
         volume.change_role(RoleChange::Undelete)?;
         volume.trash_version = volume.trash_version.saturating_add(1);
-        volume.forget_given_up();
+        volume.want_all_replicas();
         self.resume_settings(&mut volume, entry);
         self.volumes.put(volume);
         self.rename(id, name)?;

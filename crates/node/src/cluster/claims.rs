@@ -130,9 +130,10 @@ impl Cluster {
                     ));
                 }
             } else if short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
-                // A volume that is being undeleted displaces nothing, least of all itself.
-                let is_deleted = self.volume(volume.id).is_some_and(|it| it.is_retained());
-                if !is_deleted && is_confirmed(volume, &states) && self.trash_covers(&short).await {
+                if self.may_displace(volume.id)
+                    && is_confirmed(volume, &states)
+                    && self.trash_covers(&short).await
+                {
                     awaits_trash = true;
                     for it in &short {
                         let room = Room::Reservation(it.missing_bytes);
@@ -145,6 +146,16 @@ impl Cluster {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether the trash may give way to a claim of this volume. One that is being undeleted displaces
+    /// nothing, and neither does a restored one while the trash has changes that its restore must spare.
+    fn may_displace(&self, id: VolumeId) -> bool {
+        let catalogue = self.catalogue();
+        let is_in_trash = |id: &VolumeId| catalogue.volume(*id).is_some_and(Volume::is_in_trash);
+        catalogue
+            .volume(id)
+            .is_none_or(|it| !it.is_retained() && !it.backups.spared.iter().any(is_in_trash))
     }
 
     /// Whether purges would end every shortage, so that no volume is purged in vain.

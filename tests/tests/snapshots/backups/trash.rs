@@ -215,9 +215,22 @@ fn a_restore_that_loses_its_space_waits_instead_of_costing_later_changes() {
     rig.run("backup restore db --as back");
     rig.create_with_sevens("other", 56, "");
     store.set(|faults| faults.hold_from_bytes = None);
-    rig.await_event("volume db: stays in the trash although a restore waits");
+    rig.await_event("volume db: keeps its last copy in the trash, although");
     rig.check_trash(&[("db", 1)]);
     rig.run("volume purge db");
     rig.until("backup status", is_empty);
     rig.check_attached("back", &model);
+}
+
+#[test]
+fn the_reservation_of_a_restore_does_not_cost_later_changes() {
+    let rig = backed_up(&[], 0);
+    rig.run("volume create db --size 72MiB --reserve");
+    rig.run("volume attach db");
+    rig.write_sevens("db", 0..8);
+    rig.run("backup create db");
+    rig.write_sevens("db", 8..64);
+    rig.trash("db", "1h");
+    rig.try_run("backup restore db --wait").exits(0, "no longer reserved");
+    rig.check_trash(&[("db", 1)]);
 }

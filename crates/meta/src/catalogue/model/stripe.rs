@@ -27,7 +27,7 @@ pub struct Stripe {
     pub doubts: BTreeMap<ReplicaId, Doubt>,
     /// The target disk of each replica that is marked to move.
     pub replica_moves: BTreeMap<ReplicaId, DiskId>,
-    /// Present while the volume is in the trash, once a replica has given way.
+    /// Present from when a replica has given way in the trash until it is rebuilt.
     pub given_up: Option<GivenUp>,
 }
 

@@ -18,7 +18,7 @@ impl Catalogue {
                 volume.unfinished_inflow().is_some() && self.marks_inflows();
             volume.change_role(RoleChange::Retain)?;
             volume.replace_attachment(None);
-            volume.forget_given_up();
+            volume.want_all_replicas();
             // A recovered catalogue may still protect a volume that has since been deleted.
             volume.deletion_protection = false;
             (volume.backups.protection, volume.reverted_to) = (None, None);

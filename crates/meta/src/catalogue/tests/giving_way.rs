@@ -124,6 +124,7 @@ fn a_replica_that_has_given_way_is_deleted_and_not_rebuilt_until_the_undelete() 
         .apply(&trash(TrashChange::Undelete { volume: VOLUME, name: "demo".parse().unwrap() }))
         .unwrap();
     assert_eq!(catalogue.stripe(STRIPE).unwrap().wanted_replicas(), 3);
+    assert!(catalogue.volume(VOLUME).unwrap().regains_replicas());
     assert!(catalogue.may_delete(STRIPE, &states[0], &[]).is_err());
     reject(&mut catalogue, &trash(TrashChange::SetTerm(VOLUME, None)));
 }

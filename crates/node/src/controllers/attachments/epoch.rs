@@ -18,7 +18,8 @@ use tokio::sync::watch;
 /// this many rollbacks.
 const SKIPPED_MAX: u64 = 1 << 16;
 
-/// Returns once `volume recover` has ended `epoch` to choose between two histories.
+/// Returns once `volume recover` has ended `epoch` to choose between two histories, or once a volume in
+/// the trash has ended the epoch of its maintenance engine to give up a replica.
 pub(super) async fn revoked(
     cluster: &Cluster,
     volume: VolumeId,
@@ -26,7 +27,9 @@ pub(super) async fn revoked(
     mut touched: watch::Receiver<()>,
 ) {
     let is_revoked = |catalogue: &Catalogue| {
-        catalogue.volume(volume).is_some_and(|it| it.epoch > epoch && has_diverged(it))
+        catalogue.volume(volume).is_some_and(|it| {
+            it.epoch > epoch && (has_diverged(it) || it.maintenance_node == Some(cluster.me.id))
+        })
     };
     while !is_revoked(&cluster.catalogue()) {
         if touched.changed().await.is_err() {

@@ -63,8 +63,39 @@ pub(super) struct Demand {
     who: Option<(Operation, VolumeName)>,
     drive: DriveId,
     bytes: u64,
-    /// The volumes whose last copy must stay.
-    spared: BTreeSet<VolumeId>,
+    spared: Spared,
+}
+
+/// The volumes in the trash whose last copy does not give way to a demand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Spared {
+    These(BTreeSet<VolumeId>),
+    All,
+}
+
+impl Spared {
+    const NONE: Self = Self::These(BTreeSet::new());
+
+    /// What an `operation` of `volume` must spare, whichever way it has asked for space.
+    fn by(operation: Operation, volume: &Volume) -> Self {
+        // Someone who undeletes several volumes in turn must not lose the later ones.
+        if volume.regains_replicas()
+            && matches!(operation, Operation::NewReplica | Operation::CatchUp)
+        {
+            Self::All
+        } else if volume.inflow().is_some() {
+            Self::These(volume.backups.spared.clone())
+        } else {
+            Self::NONE
+        }
+    }
+
+    fn contains(&self, volume: VolumeId) -> bool {
+        match self {
+            Self::These(all) => all.contains(&volume),
+            Self::All => true,
+        }
+    }
 }
 
 /// A volume in the trash that has a replica on the drive.
@@ -165,7 +196,7 @@ pub(super) fn demands(
         who: Some((operation, name.clone())),
         drive,
         bytes,
-        spared: BTreeSet::new(),
+        spared: catalogue.by_name(name).map_or(Spared::NONE, |it| Spared::by(operation, it)),
     };
     let mut waiting = BTreeMap::<(bool, VolumeId), (&Volume, u64)>::new();
     for shortage in &measured.shortages {
@@ -195,8 +226,10 @@ pub(super) fn demands(
             let round_bytes = space.used_bytes.saturating_add(space.free_bytes) / 100;
             (Operation::Writes, bytes.max(round_bytes.min(WRITES_BYTES_MAX)))
         };
-        let spared = volume.inflow().map(|_| volume.backups.spared.clone()).unwrap_or_default();
-        found.push(Demand { spared, ..demand(operation, &volume.name, bytes) });
+        found.push(Demand {
+            spared: Spared::by(operation, volume),
+            ..demand(operation, &volume.name, bytes)
+        });
     }
     let asked = drive.parts().filter_map(|part| requests.get(&part));
     found.extend(asked.filter(|_| measured.is_timely).map(|(room, name, _)| {
@@ -218,7 +251,7 @@ pub(super) fn demands(
             })
     };
     if drive.parts().any(is_crowded) {
-        found.push(Demand { who: None, drive, bytes: 0, spared: BTreeSet::new() });
+        found.push(Demand { who: None, drive, bytes: 0, spared: Spared::NONE });
     }
     found
 }
@@ -310,7 +343,7 @@ pub(super) fn decide<'a>(
             continue;
         };
         let is_loss = !matches!(concession, Concession::SpareCopy(_));
-        match is_loss && demand.spared.contains(&it.volume.id) {
+        match is_loss && demand.spared.contains(it.volume.id) {
             true => spared.push(it.volume),
             false => offers.push(((it.may_be_in_vain, is_loss), it, concession)),
         }

@@ -56,7 +56,7 @@ struct Watcher {
     cluster: Cluster,
     limits: FillLimits,
     drives: BTreeMap<DriveId, DriveTrash>,
-    /// The volumes in the trash for which an event has said that a restore waits.
+    /// The volumes in the trash for which an event has said that a demand spares them.
     spared: BTreeSet<VolumeId>,
 }
 
@@ -146,9 +146,10 @@ impl Watcher {
         let verdict = gate::decide(catalogue, demand, &candidates, &states);
         for volume in verdict.spared.into_iter().filter(|it| self.spared.insert(it.id)) {
             cluster.events.record(format!(
-                "volume {}: stays in the trash although a restore waits for its space, because it has \
-                 later changes; add space, or give them up with `{}`",
+                "volume {}: keeps its last copy in the trash, although {}; add space, or give the \
+                 volume up with `{}`",
                 volume.name,
+                super::cause(&cluster, demand),
                 advice::purge(&volume.id)
             ));
         }
