@@ -171,13 +171,13 @@ commands! {
     undelete(volume: Id) = "volume undelete {volume}";
     undelete_as(volume: Id) = "volume undelete {volume} --as NAME";
     protect(volume: Volume, target: Target, keep: Seconds, id: Id) =
-        "volume protect {volume} --to {target} --keep {keep} --if-id {id}";
+        "volume protect {volume} --to {target} --keep {keep} --if-id {id} --if-unset";
     schedule_snapshots(volume: Volume, name: Schedule, times: Times, keep: Retention, id: Id) =
-        "snapshot schedule set {volume} {name} {times} {keep} --if-id {id}";
+        "snapshot schedule set {volume} {name} {times} {keep} --if-id {id} --if-unset";
     schedule_backups(volume: Volume, name: Schedule, times: Times, keep: Retention, target: Target, id: Id) =
-        "backup schedule set {volume} {name} {times} {keep} --to {target} --if-id {id}";
+        "backup schedule set {volume} {name} {times} {keep} --to {target} --if-id {id} --if-unset";
     schedule_drills(volume: Volume, name: Schedule, times: Times, target: Target, id: Id) =
-        "backup drill schedule set {volume} {name} {times} --from {target} --if-id {id}";
+        "backup drill schedule set {volume} {name} {times} --from {target} --if-id {id} --if-unset";
     attach_device(volume: Export, id: Id) = "device attach {volume} --if-id {id}";
     detach_device(volume: Export, id: Id) = "device detach {volume} --if-id {id}";
     back_up(volume: Volume, target: Target, id: Id) =

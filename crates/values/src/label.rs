@@ -43,16 +43,26 @@ impl Change {
         selector::parse(&text).ok().filter(|labels| labels.len() > 1 && !text.contains(','))
     }
 
-    /// This change, or its separate labels if only those are among the `selectors`.
+    /// This change, or its separate labels if only those are among the `selectors`. The text never
+    /// changes a further label that the volume has `held` already.
     #[must_use]
-    pub fn as_selected(&self, selectors: &[Selector]) -> Vec<Self> {
+    pub fn as_selected(
+        &self,
+        held: &BTreeMap<String, String>,
+        selectors: &[Selector],
+    ) -> Vec<Self> {
         let (key, value) = &self.clean;
         let is_whole = selectors.iter().any(|it| {
             it.iter().any(|held| trim(held.0) == key && Some(trim(held.1)) == value.as_deref())
         });
+        let is_kept = |(other, value): (&String, &String)| {
+            other == key || held.get(other).is_none_or(|it| it == value)
+        };
         match self.separated() {
             Some(labels)
-                if !is_whole && selectors.iter().any(|it| selector::selects(&labels, it)) =>
+                if !is_whole
+                    && labels.iter().all(is_kept)
+                    && selectors.iter().any(|it| selector::selects(&labels, it)) =>
             {
                 let change = |(key, value)| Self { clean: (key, Some(value)), padded: None };
                 labels.into_iter().map(change).collect()
@@ -86,7 +96,7 @@ pub fn resolve(
     selectors: &[Selector],
 ) -> BTreeMap<String, Option<String>> {
     let mut literal = BTreeMap::<String, Option<String>>::new();
-    let changes = changes.iter().flat_map(|it| it.as_selected(selectors));
+    let changes = changes.iter().flat_map(|it| it.as_selected(held, selectors));
     for Change { clean: (key, value), padded } in &Vec::from_iter(changes) {
         // The last change of a key counts.
         literal.retain(|earlier, _| trim(earlier) != key.as_str());

@@ -121,6 +121,9 @@ pub(crate) struct ProtectArgs {
     pub(crate) keep: Duration,
     #[command(flatten)]
     pub(crate) only: super::IfIdArg,
+    /// Require that the volume is not protected yet.
+    #[arg(long)]
+    pub(crate) if_unset: bool,
     #[command(flatten)]
     pub(crate) call: CallArgs,
 }

@@ -24,6 +24,9 @@ pub(crate) enum ScheduleCommand<T: Args> {
         options: T,
         #[command(flatten)]
         only: super::IfIdArg,
+        /// Require that no schedule of this name exists there yet.
+        #[arg(long)]
+        if_unset: bool,
         #[command(flatten)]
         call: CallArgs,
     },

@@ -57,7 +57,7 @@ pub(super) async fn run(command: &LabelCommand) -> Result<(), Failure> {
             };
             for typed in changes {
                 let (key, value) = (&typed.clean.0, typed.clean.1.as_deref().unwrap_or_default());
-                match typed.as_selected(&selectors).len() {
+                match typed.as_selected(&held, &selectors).len() {
                     1 => remark_doubtful(key, value),
                     count => remark(&format!(
                         "{key}={value} is set as {count} labels, because a schedule selects those"

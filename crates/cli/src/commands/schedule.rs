@@ -27,7 +27,7 @@ pub(super) async fn run<T: clap::Args>(
     split: fn(&T) -> (Option<&str>, KeepArgs),
 ) -> Result<(), Failure> {
     match command {
-        ScheduleCommand::Set { scope, name, when, options, only, call } => {
+        ScheduleCommand::Set { scope, name, when, options, only, if_unset, call } => {
             let (interval_s, cron) = times(name, when)?;
             let (target, KeepArgs { keep, keep_daily, keep_weekly, keep_monthly }) = split(options);
             let (client, target) = match action {
@@ -37,6 +37,15 @@ pub(super) async fn run<T: clap::Args>(
                 }
             };
             let (volume, time_zone) = (scope.volume.clone(), when.time_zone.clone());
+            let is_same = |it: &ScheduleDetail| {
+                it.name == *name && it.volume == volume.as_deref().unwrap_or_default()
+            };
+            if *if_unset && list(&client, action).await?.iter().any(is_same) {
+                return Err(format!(
+                    "precondition failed: schedule {name} exists, and is left as it is"
+                )
+                .into());
+            }
             let selector = selector_to_set(&client, action, scope, name).await?;
             let put = PutSchedule {
                 name: name.clone(),

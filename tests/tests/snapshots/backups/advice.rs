@@ -61,6 +61,8 @@ fn a_restore_names_the_settings_that_it_drops_and_the_commands_for_them() {
     has(&said, &["without its snapshot schedule often", "its continuous protection"]);
     follow(&rig, &said, 0);
     assert_scheduled_and_protected(&rig);
+    // The same commands would now replace settings that may have been changed since.
+    follow(&rig, &said, 1);
 
     rig.run("volume delete demo");
     rig.run("volume create demo --size 1MiB");

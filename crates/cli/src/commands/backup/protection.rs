@@ -13,6 +13,13 @@ use std::process::ExitCode;
 
 pub(crate) async fn protect(args: &ProtectArgs) -> Result<(), Failure> {
     let (client, target) = connect(&args.call.api, args.to.to.as_deref()).await?;
+    let name = args.name.as_str();
+    if args.if_unset && client.volume(name).await?.backups.protected_to.is_some() {
+        return Err(format!(
+            "precondition failed: volume {name} is protected, and is left as it is"
+        )
+        .into());
+    }
     let protect = ProtectVolume { target, keep_s: args.keep.as_secs() };
     let status =
         client.expecting(args.only.expect()).protect_volume(args.name.as_str(), &protect).await?;

@@ -22,13 +22,16 @@ pub(super) async fn check(
     request: &RestoreVolume,
 ) -> Result<Option<String>, ErrorBody> {
     let (RestoreVolume { source, .. }, id) = (request, stored.timeline.id());
-    if request.backup.is_some() {
-        return Ok(None);
-    }
     let refuse =
         |message: String, remedy| Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     let meant = source.parse().ok().or_else(|| opened.local_repository(source));
-    if is_other_line(opened, stored, meant).await? {
+    let is_other = is_other_line(opened, stored, meant).await?;
+    if let Some(name) = &request.backup {
+        return Ok(is_other.then(|| {
+            format!("another copy of the cluster has made backup {name}, in stored volume {id}")
+        }));
+    }
+    if is_other {
         return refuse(
             format!(
                 "only stored volume {id}, which another copy of the cluster continues, has that \
@@ -48,9 +51,26 @@ pub(super) async fn check(
         let is_empty = opened.read(other).await.is_ok_and(|it| it.timeline.root.is_empty());
         others.extend((!is_empty).then(|| other.to_string()));
     }
-    Ok((!others.is_empty()).then(|| {
+    let others = (!others.is_empty()).then(|| {
         format!("another copy of its cluster has stored other states as {}", others.join(", "))
-    }))
+    });
+    Ok(others.or_else(|| unknown_backup(opened, stored).filter(|_| request.at_ms.is_none())))
+}
+
+/// A warning, if the newest backup follows one of this cluster's volume, which has not begun it. A copy
+/// that wrote while this cluster was off cannot be told from a future that a rollback has lost.
+fn unknown_backup(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
+    let catalogue = opened.context.cluster.catalogue();
+    let volume = catalogue.find_volume(stored.name())?;
+    let (recent, backups) =
+        (volume.recent_backup_jobs(&opened.name), stored.timeline.root.listed());
+    let (newest, earlier) = backups.split_last()?;
+    (!recent.contains(&newest.id) && earlier.iter().any(|it| recent.contains(&it.id))).then(|| {
+        format!(
+            "this cluster has no record of the newest backup, {}; a copy of its machines may have made it",
+            newest.name
+        )
+    })
 }
 
 /// Refuses to delete another line's backup by the name of this cluster's volume.
