@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Starts the original. Returns it with the flags that open its target.
 fn original() -> (CliCluster, String) {
     let (rig, access) = cluster_with_directory();
-    rig.until("status", |it| it["feature_level"]["current"].as_u64() >= Some(9));
+    rig.until("status", |it| it["feature_level"]["current"] == it["feature_level"]["newest"]);
     (rig, access)
 }
 
