@@ -125,19 +125,18 @@ fn is_passed_over(
 
 /// Whether a volume in the trash is the source of `stored`, or has its name.
 pub(super) fn is_related(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
-    volume.name.as_str() == stored.name()
-        || volume.repository(&opened.name) == stored.repository.id()
+    volume.name.as_str() == stored.name() || volume.repository(&opened.name) == stored.timeline.id()
 }
 
 /// Whether a volume in the trash may have data that its target lacks. Any doubt counts as a change.
 async fn has_later_changes(opened: &Opened<'_>, stored: &Stored, volume: &Volume) -> bool {
     let (cluster, id) = (&opened.context.cluster, volume.repository(&opened.name));
-    let other = match id == stored.repository.id() {
+    let other = match id == stored.timeline.id() {
         true => None,
         false => opened.find(&id.to_string(), |_| true).await.ok(),
     };
     let timeline = &other.as_ref().unwrap_or(stored).timeline;
-    let is_own = other.is_some() || id == stored.repository.id();
+    let is_own = other.is_some() || id == stored.timeline.id();
     if is_own && detached::is_shipped(volume, timeline) {
         return false;
     }
