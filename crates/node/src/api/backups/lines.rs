@@ -61,7 +61,7 @@ pub(super) async fn check(
 /// that wrote while this cluster was off cannot be told from a future that a rollback has lost.
 fn unknown_backup(opened: &Opened<'_>, stored: &Stored) -> Option<String> {
     let catalogue = opened.context.cluster.catalogue();
-    let volume = catalogue.find_volume(stored.name())?;
+    let volume = catalogue.find_volume(&stored.name())?;
     let (recent, backups) =
         (volume.recent_backup_jobs(&opened.name), stored.timeline.root.listed());
     let (newest, earlier) = backups.split_last()?;

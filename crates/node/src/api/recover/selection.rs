@@ -73,6 +73,7 @@ mod tests {
             doubt: None,
         });
         let record = Stripe {
+            given_up: None,
             id: StripeId::from_u128(id),
             history,
             set: ReplicaSet { generation: Generation::new(1), members: vec![], learners: vec![] },
