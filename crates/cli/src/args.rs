@@ -114,7 +114,9 @@ impl Cli {
     /// but only `holdfast node --help` and `docs/configuration.md` describe them.
     pub(crate) fn with_short_help() -> clap::Command {
         Self::command().mut_args(|arg| {
-            let is_hidden = arg.is_hide_set() || arg.get_help_heading().is_some();
+            // Only an upgrade needs the feature level, and the help of a node describes it.
+            let is_rare = arg.get_help_heading().is_some() || arg.get_id() == "feature_level";
+            let is_hidden = arg.is_hide_set() || is_rare;
             arg.hide(is_hidden).hide_env(true)
         })
     }
@@ -388,7 +390,7 @@ mod tests {
             &["backup", "target", "add", "vault", "file:///backups"],
             &["volume", "restore"],
             &["volume", "restore", "db", "--all"],
-            &["volume", "restore", "db", "--dry-run"],
+            &["volume", "restore", "db", "--dry-run", "--wait"],
             &["volume", "restore", "db", "--time-zone", "UTC"],
             &["volume", "protect", "db", "--keep", "never"],
             &["node", "--lease-ms", "0"],
