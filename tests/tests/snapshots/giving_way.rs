@@ -188,6 +188,10 @@ fn a_maintenance_engine_releases_the_replica_that_has_given_way() {
     rig.await_healthy("old");
     rig.kill(2).unwrap();
     rig.write_sevens("old", 8..56);
+    // A volume that lacks a voter gets an engine in the trash.
+    let has_learner =
+        |it: &Value| it["replicas"].as_array().unwrap().iter().any(|it| it["voter"] == false);
+    rig.until("volume show old", has_learner);
     rig.trash("old", "1h");
     rig.await_event("maintenance");
     // The engine is on one of the two nodes, and each write needs both.
