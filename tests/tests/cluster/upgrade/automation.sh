@@ -6,6 +6,8 @@ set -uo pipefail
 
 holdfast() { timeout 60 "$HOLDFAST" "$@"; }
 since() { ((RELEASE >= $1)); }
+# Release 0.5 restores with `volume restore`.
+if since 6; then restorer=backup; else restorer=volume; fi
 # step NAME COMMAND...: a step whose result is only its exit status.
 step() { "${@:2}" >&2; printf '%s\t%s\t\n' "$1" $?; }
 # result NAME COMMAND...: a step whose result is its output.
@@ -28,7 +30,7 @@ scheduled() { json '[.[].name] | sort' "$1" schedule list "$2"; }
 add_target() { holdfast backup target add vault "file://$PWD/target" --key-file key; }
 # restore_in_place VOLUME@BACKUP
 restore_in_place() {
-    holdfast volume delete "${1%@*}" && holdfast backup restore "$1" --with-schedules --wait
+    holdfast volume delete "${1%@*}" && holdfast "$restorer" restore "$1" --with-schedules --wait
 }
 # Waits until the target can restore the last write of a detached volume.
 shipped() {
@@ -56,7 +58,7 @@ first_week() {
     mkdir target
     (umask 077 && head -c 32 /dev/urandom | base64 >key)
     step 'add a target' add_target
-    step 'label' holdfast volume label db tier=gold 'note=a, b'
+    ! since 6 || step 'label' holdfast volume label db tier=gold 'note=a, b'
     step 'limit' holdfast volume qos db --max-iops 5000 --max-bandwidth 100MiB/s
     step 'back up on Monday' holdfast backup create db --name monday
     step 'write on Tuesday' fill db 2
@@ -67,8 +69,8 @@ first_week() {
     step 'write on Wednesday' fill db 3
     step 'back up on Wednesday' holdfast backup create db --name wednesday
     step 'create a second volume' create home
-    step 'label with spaces' holdfast volume label home 'team = big data'
-    step 'label with an equals sign' holdfast volume label home 'owner=Jo Doe id=7'
+    ! since 6 || step 'label with spaces' holdfast volume label home 'team = big data'
+    ! since 6 || step 'label with an equals sign' holdfast volume label home 'owner=Jo Doe id=7'
     step 'snapshot' holdfast snapshot create home first --label 'by=cron job'
     step 'back up a snapshot' holdfast backup create home@first
     step 'protect' eval 'create pg && holdfast volume protect pg --keep 1d && fill pg 6 && shipped pg'
@@ -90,14 +92,14 @@ second_week() {
     result 'labels' json .labels volume show db
     result 'snapshots by label' json '[.[].name]' snapshot list home --label 'by=cron job'
     step 'clone' holdfast volume clone home@first test
-    step 'label with a blank key' holdfast volume label test ' =x'
+    ! since 6 || step 'label with a blank key' holdfast volume label test ' =x'
     step 'delete the clone' holdfast volume delete test
     step 'verify an old backup' holdfast backup verify db@monday
-    step 'refuse a restore over a volume' holdfast backup restore db@monday
-    step 'restore an old backup as a copy' holdfast backup restore db@monday --as copy --wait
+    step 'refuse a restore over a volume' holdfast "$restorer" restore db@monday
+    step 'restore an old backup as a copy' holdfast "$restorer" restore db@monday --as copy --wait
     result 'read the copy' first_byte copy
     step 'limit the copy' holdfast volume qos copy --max-iops 700
-    step 'repeat the restore' holdfast backup restore db@monday --as copy --wait
+    step 'repeat the restore' holdfast "$restorer" restore db@monday --as copy --wait
     result 'limit after the repeated restore' json .qos.max_iops volume show copy
     step 'delete the copy' holdfast volume delete copy
     step 'back up for a day' holdfast backup create db --name brief
@@ -109,7 +111,7 @@ second_week() {
     step 'back up on Thursday' holdfast backup create db --name thursday
 
     step 'delete the protected volume' holdfast volume delete pg
-    step 'restore a time under the same name' holdfast backup restore pg --at "$(<moment)" --with-schedules --wait
+    step 'restore a time under the same name' holdfast "$restorer" restore pg --at "$(<moment)" --with-schedules --wait
     result 'read the state of that time' first_byte pg
     step 'write to the protected volume' eval 'fill pg 9 && shipped pg'
 
@@ -121,7 +123,7 @@ second_week() {
 
     step 'delete a volume with a snapshot' eval 'create old && holdfast snapshot create old kept &&
         holdfast volume delete old'
-    result 'preview a drain' json '[.stuck[].volume | sub("^[0-9a-f-]{36}$"; "ID")] | sort' node drain node1 --dry-run
+    ! since 6 || result 'preview a drain' json '[.stuck[].volume | sub("^[0-9a-f-]{36}$"; "ID")] | sort' node drain node1 --dry-run
     since 6 || return 0
 
     local yearly=(--cron '0 0 1 7 *' --keep 2)
@@ -152,11 +154,11 @@ disaster() {
 
     step 'add the old target' add_target
     result 'restore everything' json '[.[] | [.volume, .result]]' \
-        backup restore --all --wait
+        "$restorer" restore --all --wait
     result 'read after the disaster' first_byte db
     result 'read the protected volume after the disaster' first_byte pg
     result 'settings after the disaster' json '[.size_bytes, .labels, .qos.max_iops]' volume show db
-    step 'repeat the disaster script' holdfast backup restore --all --wait
+    step 'repeat the disaster script' holdfast "$restorer" restore --all --wait
     step 'back up after the disaster' holdfast backup create db --name friday
     step 'expire a backup of the lost cluster' holdfast backup delete db@tuesday
     # Release 0.8 has left Monday's backup behind.
