@@ -194,8 +194,11 @@ fn a_maintenance_engine_releases_the_replica_that_has_given_way() {
     rig.until("volume show old", has_learner);
     rig.trash("old", "1h");
     rig.await_event("maintenance");
-    // The engine is on one of the two nodes, and each write needs both.
-    rig.create_with_sevens("live", 100, "--replicas 2");
+    let events = rig.run("events");
+    let has_engine = |name: &&str| events.contains(&format!("attached to {name} for maintenance"));
+    let engine = [rig.name(0), rig.name(1)].into_iter().find(has_engine).unwrap();
+    rig.run(&format!("node tag {engine} engine"));
+    rig.create_with_sevens("live", 100, "--replicas 1 --tags engine");
     rig.check_trash(&[("old", 1)]);
 }
 
