@@ -59,7 +59,8 @@ first_week() {
     (umask 077 && head -c 32 /dev/urandom | base64 >key)
     step 'add a target' add_target
     ! since 6 || step 'label' holdfast volume label db tier=gold 'note=a, b'
-    step 'limit' holdfast volume qos db --max-iops 5000 --max-bandwidth 100MiB/s
+    # A restore with release 0.5 dropped the limits, so their fate would depend on the phase of the upgrade.
+    ! since 6 || step 'limit' holdfast volume qos db --max-iops 5000 --max-bandwidth 100MiB/s
     step 'back up on Monday' holdfast backup create db --name monday
     step 'write on Tuesday' fill db 2
     step 'back up on Tuesday' holdfast backup create db --name tuesday
