@@ -149,6 +149,18 @@ pub(crate) fn split_next(text: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_text_that_a_selector_splits_changes_no_other_label() {
+        let text = "owner=Jo id=7";
+        let (changes, selectors) = ([change(text).unwrap()], [selector::parse(text).unwrap()]);
+        let keys = |held: &[(&str, &str)]| {
+            let held = held.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
+            resolve(&changes, &held, &selectors).into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(keys(&[]), ["id", "owner"]);
+        assert_eq!(keys(&[("id", "8")]), ["owner"]);
+    }
+
     /// Release 0.7 selected every volume that was labelled with the parts between a selector's commas.
     #[test]
     fn a_selector_selects_its_own_text_whichever_is_set_first() {
