@@ -215,3 +215,22 @@ fn a_volume_with_a_snapshot_does_not_expire_while_a_replica_is_unheard() {
     start(&rig, 2, 128).unwrap();
     rig.await_event("volume old: purged from the trash because it has expired");
 }
+
+#[test]
+fn a_volume_with_a_snapshot_is_not_purged_for_space_by_nodes_that_started_without_a_replica() {
+    let rig = with_disks(&[128, 128, 128]);
+    rig.create_with_sevens("old", 1, "");
+    rig.run("snapshot create old kept");
+    rig.write_sevens("old", 1..56);
+    rig.await_healthy("old");
+    rig.trash("old", "1h");
+    (0..3).for_each(|node| rig.kill(node).unwrap());
+    (0..2).for_each(|node| start(&rig, node, 128).unwrap());
+    rig.until("volume list --deleted", |it| it[0]["name"] == "old");
+    rig.run("volume create live --size 100MiB --replicas 2");
+    rig.run("volume attach live");
+    let mut client = rig.connect(0, "live");
+    assert!((0..100).any(|at| client.write((at * MIB) as u64, &vec![7; MIB]) != 0));
+    rig.await_event("volume old: keeps its last copy in the trash");
+    rig.check_trash(&[("old", 3)]);
+}

@@ -7,14 +7,15 @@
 use crate::{cluster::RoomRequests, peer::Room, storage::space::SpaceReport};
 use holdfast_backup::Point;
 use holdfast_meta::{
-    Catalogue, Concession, FillLimits, InflowStage, ReplicaState, RestorePoint, Volume, VolumeName,
+    Catalogue, Concession, FillLimits, InflowStage, ReplicaMember, ReplicaState, RestorePoint,
+    Volume, VolumeName,
     repair_controller::{
         shortfall_bytes,
         trash::{may_free_nothing, share},
     },
 };
 use holdfast_replica::{REPLICAS_PER_DISK_MAX, Shortage};
-use holdfast_types::{DriveId, ReplicaId, STRIPES_MAX, StripeId, VolumeId, size};
+use holdfast_types::{DriveId, NodeId, ReplicaId, STRIPES_MAX, StripeId, VolumeId, size};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -331,11 +332,13 @@ pub(super) fn shortlist<'a>(
 
 /// Chooses the `candidates` that give way, given the `states` that their voters have just reported.
 /// Spare copies go before any that may be a volume's last, and the oldest deletion goes first.
+/// `was_silent_at_start` says whether a node was away when this one started.
 pub(super) fn decide<'a>(
     catalogue: &Catalogue,
     demand: &'a Demand,
     candidates: &[Candidate<'a>],
     states: &[ReplicaState],
+    was_silent_at_start: impl Fn(NodeId) -> bool,
 ) -> Verdict<'a> {
     let (mut offers, mut spared) = (Vec::new(), Vec::new());
     for it in candidates {
@@ -343,7 +346,15 @@ pub(super) fn decide<'a>(
             continue;
         };
         let is_loss = !matches!(concession, Concession::SpareCopy(_));
-        match is_loss && demand.spared.contains(it.volume.id) {
+        // The voters may have been restored from before an undelete. A purge would then revert the head,
+        // and pass that on to the returning replica before its label is read (ADR 0122).
+        let is_unheard = |copy: &ReplicaMember| {
+            was_silent_at_start(copy.node) && states.iter().all(|it| it.replica != copy.replica)
+        };
+        let may_be_live = concession == Concession::LastCopy
+            && may_free_nothing(catalogue, it.volume.id)
+            && it.volume.stripes().any(|it| it.set.members.iter().any(is_unheard));
+        match may_be_live || is_loss && demand.spared.contains(it.volume.id) {
             true => spared.push(it.volume),
             false => offers.push(((it.may_be_in_vain, is_loss), it, concession)),
         }

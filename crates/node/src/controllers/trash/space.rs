@@ -143,7 +143,8 @@ impl Watcher {
         // The answers can take seconds, in which the operation may have ended.
         let current = self.demands(catalogue).await?;
         let Some(demand) = current.iter().find(|it| it.continues(demand)) else { return Ok(false) };
-        let verdict = gate::decide(catalogue, demand, &candidates, &states);
+        let was_silent = |node| cluster.meta.was_silent_at_start(node);
+        let verdict = gate::decide(catalogue, demand, &candidates, &states, was_silent);
         for volume in verdict.spared.into_iter().filter(|it| self.spared.insert(it.id)) {
             cluster.events.record(format!(
                 "volume {}: keeps its last copy in the trash, although {}; add space, or give the \
