@@ -23,6 +23,7 @@ mod security;
 mod snapshot;
 pub(crate) mod standard_names;
 mod state;
+mod stored;
 mod verify;
 mod volume;
 
@@ -49,5 +50,6 @@ pub use schedule::*;
 pub use security::*;
 pub use snapshot::*;
 pub use state::*;
+pub use stored::*;
 pub use verify::*;
 pub use volume::*;

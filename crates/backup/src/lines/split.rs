@@ -1,6 +1,6 @@
 //! Finds the states that another copy of the owner has written, and makes them a line of their own.
 
-use super::{Line, Lines};
+use super::{Line, Lines, Process};
 use crate::{
     Backup, Owner, Purpose, Repository, Result, Root, Timeline,
     damage::unless_lost,
@@ -59,6 +59,37 @@ impl Rivals {
         let logged = root.runs.last().filter(|_| root.epoch > epoch).map(|it| it.history);
         rivals.histories = unknown.chain(logged).collect();
         (!rivals.histories.is_empty()).then_some(rivals)
+    }
+
+    /// Finds the backups that follow those of the own `jobs` in `history`, if all are from before
+    /// `process` started, and `is_foreign` says of each that the volume never had its state. A backup from a
+    /// future that a rollback has lost is ahead of the volume instead.
+    #[must_use]
+    pub fn writing_before(
+        root: &Root,
+        (history, process): (HistoryId, Process),
+        (jobs, epoch): (BTreeSet<u64>, u64),
+        is_foreign: impl Fn(&Backup) -> bool,
+    ) -> Option<Self> {
+        let own = root.backups.iter().filter(|it| jobs.contains(&it.id));
+        let own_ms = own.map(|it| it.completed_ms).max()?;
+        let first = root.backups.iter().rposition(|it| jobs.contains(&it.id))? + 1;
+        let mut earlier = root.clone();
+        let later = earlier.backups.split_off(first);
+        // The dates can only veto. The catalogue forgets old jobs, and a running writer keeps its id.
+        let is_theirs = |it: &Backup| {
+            it.history == history
+                && it.purpose != Purpose::Base
+                && (own_ms..process.started_ms).contains(&it.completed_ms)
+                && is_foreign(it)
+        };
+        let exists = later.iter().any(|it| it.deleted_ms.is_none());
+        (exists && later.iter().all(is_theirs)).then(|| Self {
+            histories: BTreeSet::from([history]),
+            epoch: epoch.max(earlier.epoch),
+            earlier: Arc::new(earlier),
+            jobs,
+        })
     }
 
     /// Whether the other copy writes under `history`. The own volume must leave such a history

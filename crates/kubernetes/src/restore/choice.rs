@@ -263,7 +263,8 @@ mod tests {
         let bound = |name, taken_ms, sequence: &str, index| {
             let mut it = stored(name, "shop/data", &[taken_ms], &[]);
             it.settings.labels.insert("kubernetes-claim".into(), "data".into());
-            it.settings.as_of = Some(CataloguePosition { sequence: sequence.into(), index });
+            it.settings.as_of =
+                Some(CataloguePosition { sequence: sequence.into(), index, since: None });
             it
         };
         let newest = |other| chosen(&Restore::default(), &[bound("old", 90, "a", 1), other]);

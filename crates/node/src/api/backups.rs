@@ -7,6 +7,7 @@ mod promotion;
 mod protection;
 mod purge;
 mod restore;
+mod source;
 mod stored;
 pub(super) mod targets;
 pub(super) mod transfers;

@@ -47,6 +47,11 @@ impl Cluster {
         let _ = self.outdated.at_start.set((catalogue, is_behind));
     }
 
+    /// The catalogue that this node had stored when it started.
+    pub(crate) fn catalogue_at_start(&self) -> Option<&Catalogue> {
+        self.outdated.at_start.get().map(|(own, _)| &**own)
+    }
+
     /// Whether a replica's label was newer than the node's own metadata at its start.
     pub(super) fn started_behind_its_disks(&self) -> bool {
         self.outdated.at_start.get().is_some_and(|(_, is_behind)| *is_behind)

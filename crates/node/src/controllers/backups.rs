@@ -20,6 +20,7 @@ pub(crate) mod relink;
 mod retention;
 mod rollback;
 pub(crate) mod settings;
+mod stamp;
 pub(crate) mod start;
 pub(crate) mod targets;
 mod turns;
@@ -27,6 +28,7 @@ mod upload;
 mod witness;
 
 pub(crate) use settings::stored_settings;
+pub(crate) use stamp::Stamp;
 
 use crate::{
     cluster::Cluster,

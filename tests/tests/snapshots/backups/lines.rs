@@ -235,3 +235,101 @@ fn an_idle_copy_does_not_take_the_stored_volume_from_the_original() {
     assert_eq!(new.show("backup list").as_array().unwrap().len(), 1);
     new.check_restore("demo", &own);
 }
+
+#[test]
+fn a_copy_that_lacks_no_backup_is_noticed_although_the_original_was_off() {
+    let (rig, access) = original();
+    let saved = rig.fill();
+    rig.run("backup create demo --name monday");
+    let copy = image(&rig);
+    rig.fill();
+    let own = rig.fill();
+    rig.stop(0).unwrap();
+    boot(&copy);
+    let mut copied = saved.clone();
+    copy.write("demo", &mut copied, 0, 4096);
+    copy.run("backup create demo --name nightly");
+    copy.stop(0).unwrap();
+    boot(&rig);
+    rig.check_restore("demo", &saved);
+    let theirs = other_line(&rig);
+    // The copy's backup of that name must not pass for this one.
+    rig.run("backup create demo --name nightly");
+    rig.check_restore("demo@nightly", &own);
+    new_cluster(&access).check_restore(&format!("{theirs}@nightly"), &copied);
+}
+
+#[test]
+fn a_restore_warns_of_a_backup_that_a_copy_has_made() {
+    let (rig, _) = original();
+    rig.fill();
+    rig.run("backup create demo --name monday");
+    let copy = image(&rig);
+    rig.fill();
+    rig.run("backup create demo --name tuesday");
+    boot_beside(&copy, &rig);
+    let notice = |rig: &CliCluster, source: &str| {
+        rig.show(&format!("backup restore {source} --as other --dry-run"))["notice"].to_string()
+    };
+    has(&notice(&copy, "demo"), &["no record of the newest backup, tuesday"]);
+    copy.run("backup create demo --name wednesday");
+    has(&notice(&rig, "demo"), &[&other_line(&rig)]);
+    has(&notice(&rig, "demo@wednesday"), &["another copy of the cluster has made backup"]);
+}
+
+#[test]
+fn the_original_restates_the_settings_that_a_copy_has_changed() {
+    let (rig, access) = original();
+    rig.fill();
+    rig.run("backup schedule set demo yearly --every 365d --keep 14");
+    rig.run("backup create demo --name monday");
+    rig.until("backup status", is_empty);
+    let reader = new_cluster(&access);
+    let await_schedules = |count: usize| {
+        reader.until("backup list", |all| {
+            all[0]["settings"]["backup_schedules"].as_array().is_some_and(|it| it.len() == count)
+        });
+    };
+    // The label shows that the leader has stored the settings since the backup.
+    rig.run("volume label demo site=production");
+    reader.until("backup list", |all| all[0]["settings"]["labels"]["site"] == "production");
+    let copy = image(&rig);
+    rig.freeze(0).unwrap();
+    boot(&copy);
+    copy.run("backup schedule remove demo yearly");
+    await_schedules(0);
+    rig.signal(0, Signal::CONT).unwrap();
+    await_schedules(1);
+    rig.await_event("another copy of this cluster has changed its settings");
+}
+
+#[test]
+fn a_copy_that_continues_a_deleted_volume_does_not_take_its_name_back() {
+    for is_restored in [false, true] {
+        let (rig, access) = original();
+        rig.fill();
+        rig.run("backup create demo --name monday");
+        let id = |rig: &CliCluster| rig.show("volume show demo")["id"].as_str().unwrap().to_owned();
+        let (copy, old) = (image(&rig), id(&rig));
+        rig.run("volume detach demo");
+        rig.run("volume delete demo");
+        rig.until("volume list", is_empty);
+        rig.run(match is_restored {
+            true => "backup restore demo --wait",
+            false => "volume create demo --size 1MiB",
+        });
+        rig.run("backup create demo --name tuesday");
+        let (new, reader) = (id(&rig), new_cluster(&access));
+        rig.stop(0).unwrap();
+        has(&reader.run("backup restore --all --dry-run"), &[&new]);
+
+        boot(&copy);
+        let index = |id: &str| {
+            reader.show(&format!("backup list {id}"))[0]["settings"]["as_of"]["index"].as_u64()
+        };
+        while index(&old) <= index(&new) {
+            copy.run("backup create demo");
+        }
+        has(&reader.fails("backup restore --all"), &[&old, &new]);
+    }
+}

@@ -65,6 +65,11 @@ pub(crate) async fn restore(args: &RestoreArgs) -> Result<ExitCode, Failure> {
     };
     let request = RestoreVolume { source, backup, ..request };
     if args.dry_run {
+        if client.version().await?.protocol < PREVIEW_PROTOCOL {
+            return Err("this node's release cannot preview the restore of one volume; upgrade it"
+                .to_owned()
+                .into());
+        }
         let preview = client.preview_restore(&target, &request).await?;
         preview.notice.iter().for_each(|notice| remark(notice));
         show(&preview, args.output.output, describe_preview)?;

@@ -55,7 +55,11 @@ pub(super) async fn purge(
     if !purge.force {
         let remedy = "give --force to delete all its backups anyway";
         if let Some(volume) = catalogue.volume(owner.volume).filter(|_| is_ours) {
-            return refuse(format!("belongs to volume {}, which exists", volume.name), remedy);
+            let cause = match volume.other_lines(name).contains(&id) {
+                true => format!("is the line of another copy of volume {}", volume.name),
+                false => format!("belongs to volume {}, which exists", volume.name),
+            };
+            return refuse(cause, remedy);
         }
         let now_ms = target.with_half_reserve().confirmed_ms().await.map_err(failed)?;
         if now_ms.saturating_sub(timeline.last_written_ms()) < ALIVE_DAYS * 86_400_000 {

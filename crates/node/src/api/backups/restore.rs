@@ -3,40 +3,33 @@
 use super::{
     Opened,
     cost::{self, Cost},
-    failed, invalid, lines, propose,
-    stored::{self, Stored},
-    transfers,
+    invalid, propose, source,
+    stored::Stored,
 };
 use crate::{
     api::{errors, provisioning, schedules::missing::FormerSettings, snapshots, volumes},
     clock::{compact_time, format_time, now_ms, now_s},
     controllers::{
-        backups::{detached, settings::note_restored, stored_settings},
+        backups::{Stamp, detached, settings::note_restored, stored_settings},
         snapshots::create::create,
     },
-    peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
     CreateVolume, DeletedVolume, ErrorBody, ErrorCode, Reason, RestorePreview, RestoreVolume,
-    StoredVolume, VolumeSettings,
+    VolumeSettings,
 };
-use holdfast_backup::{Point, Timeline, is_future};
+use holdfast_backup::Point;
 use holdfast_meta::{
     BackupChange, CopiedState, InflowGuard, InflowStage, InitialSetting, Rejected, SnapshotLabel,
     Volume, VolumeSource,
 };
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// How long a restore waits for a running volume's log to reach the requested time.
-const FLUSH_MAX: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a request waits for the first marker of its inflow.
 const MARKER_MAX: Duration = Duration::from_secs(3);
 /// How long a request waits for the target to record that a name has returned to a stored volume.
 const SUCCESSION_MAX: Duration = Duration::from_secs(3);
-/// The most recent spans that an error lists.
-const SPANS_SHOWN: usize = 5;
 
 /// Returns the volume's name, a notice for the caller, and the settings that the source had.
 pub(super) async fn restore(
@@ -76,27 +69,13 @@ async fn run(
             format_time(at_ms)
         )));
     }
-    if backup.is_none() && !standby {
-        lines::separate(opened, &request.source).await?;
-        flush(opened, &request.source, at_ms.unwrap_or_else(now_ms)).await;
-    }
-    let has = |timeline: &Timeline| match (backup, at_ms) {
-        (Some(name), _) => timeline.root.backup(name).is_some(),
-        (_, Some(at_ms)) => effective_time(opened, timeline, *at_ms).is_some(),
-        _ => true,
-    };
-    let stored = opened.find(&request.source, has).await?;
-    opened.check_rename(&request.source, &stored, backup.as_deref(), *at_ms).await?;
-    let doubts = volumes::both(lines::check(opened, &stored, &request).await?, doubts(&stored));
-    if at_ms.is_some() {
-        check_cluster(opened, &stored, &request).await?;
-    }
+    let (stored, doubts) = source::choose(opened, &request).await?;
     let (settings, repository) = (stored_settings(&stored.timeline.root), stored.repository.id());
     let name = request.name.clone().unwrap_or_else(|| settings.name.clone());
     let former = FormerSettings::stored(&opened.name, &settings).with_trashed(
         context.cluster.catalogue().trash().find(|it| it.repository(&opened.name) == repository),
     );
-    let point = point(opened, &stored, &request).await?;
+    let point = source::point(opened, &stored, &request).await?;
     let suffix = backup.clone().or(at_ms.map(|at_ms| at_ms.to_string())).map(|it| format!("@{it}"));
     let source = format!("{}/{repository}{}", opened.name, suffix.unwrap_or_default());
     let existing = context.cluster.catalogue().by_name(&errors::parse(&name)?).cloned();
@@ -189,6 +168,7 @@ async fn run(
                     former,
                 ));
             }
+            let as_of = Stamp::now(&context.backups);
             let created = volumes::create_from(context, new, source, inherited).await?;
             wait_for_marker(opened, &name).await;
             let thin = match settings.reserve && name == settings.name {
@@ -206,35 +186,36 @@ async fn run(
                 false => format!("restoring {state} as of {}", format_time(point.time_ms)),
             };
             context.cluster.events.record(format!("volume {name}: {what}"));
-            let unrecorded =
-                if *standby { None } else { record_succession(opened, &stored, &name).await };
+            let unrecorded = if *standby {
+                None
+            } else {
+                record_succession(opened, &stored, &name, &as_of).await
+            };
             volumes::both(volumes::both(Some(what), lacking), volumes::both(created, unrecorded))
         }
     };
     Ok((RestorePreview { notice: volumes::both(notice, doubts), ..outcome }, former))
 }
 
-/// A warning, if the target may have a state or a namesake that could not be read.
-fn doubts(stored: &Stored) -> Option<String> {
-    let damage = stored
-        .timeline
-        .uncertainty()
-        .map(|it| format!("the target may have had a newer state: {it}"));
-    let unread = stored
-        .unread
-        .map(|id| format!("stored volume {id} cannot be read, and may have the same name"));
-    volumes::both(damage, unread)
-}
-
 /// Makes `stored` the last holder of its name, if it is restored under that name. It returns a
 /// warning on failure, because a restore must not depend on writing to the target.
-async fn record_succession(opened: &Opened<'_>, stored: &Stored, name: &str) -> Option<String> {
+async fn record_succession(
+    opened: &Opened<'_>,
+    stored: &Stored,
+    name: &str,
+    as_of: &Stamp,
+) -> Option<String> {
     // A restore leaves a repository with lost objects as it is.
     if opened.writable().is_err() || stored.timeline.uncertainty().is_some() {
         return None;
     }
-    let note =
-        note_restored(&opened.context.backups, &stored.repository, &stored.timeline.root, name);
+    let note = note_restored(
+        &opened.context.backups,
+        &stored.repository,
+        &stored.timeline.root,
+        name,
+        as_of,
+    );
     let is_noted = matches!(timeout(SUCCESSION_MAX, note).await, Ok(Ok(())));
     (!is_noted).then(|| {
         format!("the target has not recorded which volume is now named {name}; back it up soon")
@@ -257,33 +238,6 @@ fn is_repeated(held: &Volume, request: &RestoreVolume, source: &str, point: &Poi
         && !held.is_standby()
         && held.backups.restored_from.as_deref() == Some(source)
         && has_same_data
-}
-
-/// Refuses a point-in-time restore by name if several clusters had a volume of that name at that
-/// time. It might otherwise restore the copy from a disaster recovery test.
-async fn check_cluster(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    request: &RestoreVolume,
-) -> Result<(), ErrorBody> {
-    let (catalogue, id) = (opened.context.cluster.catalogue(), stored.timeline.id());
-    let is_own = |it: &Volume| {
-        it.repository(&opened.name) == id
-            || it.stored_inflow().is_some_and(|it| it.repository == id)
-    };
-    if catalogue.find_volume(&request.source).is_some_and(is_own) {
-        return Ok(());
-    }
-    let namesakes = stored::list(opened, Some(request.source.clone())).await?;
-    let lines = StoredVolume::divergence(&namesakes, None, request.at_ms);
-    match StoredVolume::ambiguity(&namesakes, None, request.at_ms).or(lines) {
-        Some(message) => Err(ErrorBody::new(
-            ErrorCode::Conflict,
-            message,
-            "give one of these ids instead of the name",
-        )),
-        None => Ok(()),
-    }
 }
 
 /// A warning, if the trash has the source or a volume of its name. It names the last one deleted.
@@ -318,82 +272,6 @@ async fn wait_for_marker(opened: &Opened<'_>, name: &str) {
     let marked = catalogues
         .wait_for(|it| !it.marks_inflows() || !it.find_volume(name).is_some_and(is_waiting));
     let _ = timeout(MARKER_MAX, marked).await;
-}
-
-/// If `source` is a protected volume of this cluster, asks its shipper to upload all writes up to
-/// `at_ms`. This is best effort.
-async fn flush(opened: &Opened<'_>, source: &str, at_ms: u64) {
-    let is_shipping =
-        |it: &Volume| it.backups.protection.as_ref().is_some_and(|it| it.target == opened.name);
-    let Some(volume) =
-        opened.context.cluster.catalogue().find_volume(source).cloned().filter(is_shipping)
-    else {
-        return;
-    };
-    let shipped = async {
-        let mut query = BackupQuery::Flush(volume.id);
-        while let Some(report) =
-            transfers::report(&opened.context.cluster, &volume, TransferRole::Shipper, query).await
-            && (report.until_ms < at_ms || is_future(report.until_ms, now_ms()))
-            && report.error.is_none()
-        {
-            sleep(POLL_INTERVAL).await;
-            query = BackupQuery::Flush(volume.id);
-        }
-        // Another copy of the cluster has interrupted the log, so the last writes need a new base.
-        let needs_base = |it: &Volume| {
-            !it.other_lines(&opened.name).is_empty()
-                && it.backups.protection.as_ref().is_some_and(|it| it.needs_base)
-        };
-        let mut catalogues = opened.context.cluster.meta.catalogue();
-        let _ = catalogues.wait_for(|it| !it.volume(volume.id).is_some_and(needs_base)).await;
-    };
-    let _ = timeout(FLUSH_MAX, shipped).await;
-}
-
-/// Maps `at_ms` to a restorable time with the same contents. If a volume of this cluster has had no
-/// engine since its log ended, any later time maps to the end of the log.
-fn effective_time(opened: &Opened<'_>, timeline: &Timeline, at_ms: u64) -> Option<u64> {
-    let owner =
-        timeline.root.owner.filter(|owner| *owner == opened.context.backups.owner(owner.volume));
-    let epoch = owner
-        .and_then(|owner| opened.context.cluster.volume(owner.volume))
-        .map(|it| it.backups.stored_epoch(it.epoch));
-    let stopped =
-        timeline.stopped().filter(|(_, last)| Some(*last) == epoch && timeline.ends_by(at_ms));
-    let at_ms = stopped.map_or(at_ms, |(stopped_ms, _)| at_ms.min(stopped_ms));
-    timeline.spans().iter().any(|span| span.contains(&at_ms)).then_some(at_ms)
-}
-
-async fn point(
-    opened: &Opened<'_>,
-    stored: &Stored,
-    request: &RestoreVolume,
-) -> Result<Point, ErrorBody> {
-    let (timeline, volume) = (&stored.timeline, &request.source);
-    if let Some(name) = &request.backup {
-        let backup = timeline.root.backup(name).map(Point::from);
-        return backup
-            .ok_or_else(|| stored::not_found(&opened.name, &format!("backup {volume}@{name}")));
-    }
-    let Some(at_ms) = request.at_ms else { return timeline.newest().await.map_err(failed) };
-    if let Some(at_ms) = effective_time(opened, timeline, at_ms) {
-        return timeline.at(at_ms).await.map_err(failed);
-    }
-    let mut spans = timeline.spans();
-    spans.sort_by_key(|span| span.start().abs_diff(at_ms).min(span.end().abs_diff(at_ms)));
-    spans.truncate(SPANS_SHOWN);
-    spans.sort_by_key(|span| *span.start());
-    let shown: Vec<_> = spans
-        .iter()
-        .map(|it| format!("{} to {}", format_time(*it.start()), format_time(*it.end())))
-        .collect();
-    let remedy = match shown.is_empty() {
-        true => "it has no log; restore one of its backups".to_owned(),
-        false => format!("the nearest restorable times are {}", shown.join(", and ")),
-    };
-    let message = format!("volume {volume} cannot be restored to {}", format_time(at_ms));
-    Err(ErrorBody::new(ErrorCode::NotFound, message, remedy).because(Reason::NoBackup))
 }
 
 /// Completes the request with the stored settings.

@@ -4,9 +4,9 @@
 //! Every writer compares before it writes, a restore before it chooses, and the leader whenever the
 //! root has changed.
 
-use super::{Backups, rollback, settings};
-use holdfast_backup::{Error, Process, Repository, Result, Rivals, Root};
-use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, TargetName, Volume};
+use super::{Backups, Stamp, rollback, settings};
+use holdfast_backup::{Backup, Error, Process, Repository, Result, Rivals, Root};
+use holdfast_meta::{BackupChange, Catalogue, FeatureLevel, Incarnation, TargetName, Volume};
 use holdfast_types::VolumeId;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -45,7 +45,7 @@ enum Finding {
     Alone,
     /// The other copy keeps the stored volume, and has provided this one.
     Moved(VolumeId),
-    /// Another history has taken over from the volume's.
+    /// Another history has taken over from the volume's, or another copy wrote before this process began.
     Succeeded(Rivals),
     /// Another copy has written while this process was watching.
     Joined(Rivals),
@@ -60,7 +60,7 @@ fn running_jobs(catalogue: &Catalogue, volume: &Volume, target: &TargetName) -> 
 fn find(
     root: &Root,
     (catalogue, volume, target): (&Catalogue, &Volume, &TargetName),
-    process: Process,
+    (process, at_start): (Process, Option<&Catalogue>),
     baseline: Option<&Baseline>,
 ) -> Finding {
     let (history, epoch) = (volume.backup_history(), volume.backups.stored_epoch(volume.epoch));
@@ -79,7 +79,20 @@ fn find(
             && it.root.promotion == root.promotion
             && catalogue.feature_level() >= FeatureLevel::V8
     };
-    let Some(baseline) = baseline.filter(is_comparable) else { return Finding::Alone };
+    let Some(baseline) = baseline.filter(is_comparable) else {
+        // A catalogue that has lost changes may have forgotten its own backups.
+        let at_start = at_start.filter(|it| {
+            process.incarnation == Incarnation::FIRST.0
+                && it.volume(volume.id).is_some_and(|it| it.backup_history() == history)
+        });
+        let Some(at_start) = at_start else { return Finding::Alone };
+        let is_foreign = |it: &Backup| {
+            it.lsn <= rollback::known_position(at_start, volume.id)
+                && [at_start, catalogue].iter().all(|known| known.snapshot(it.snapshot).is_none())
+        };
+        return Rivals::writing_before(root, (history, process), (jobs, epoch), is_foreign)
+            .map_or(Finding::Alone, Finding::Succeeded);
+    };
     jobs.extend(&baseline.running);
     let jobs = baseline.last_job.is_some_and(|it| recent.contains(&it)).then_some(jobs);
     Rivals::writing_since(root, baseline.root.clone(), jobs, epoch)
@@ -121,14 +134,15 @@ impl Backups {
             Some(Memory::Current(it)) if it.url == record.url => Some(it),
             _ => None,
         };
-        let catalogue = match find(&root, (&before, volume, target), process, baseline) {
+        let this = (process, self.cluster.catalogue_at_start());
+        let catalogue = match find(&root, (&before, volume, target), this, baseline) {
             Finding::Alone => before.clone(),
             _ => rollback::latest(self).await?,
         };
         let Some(latest) = catalogue.volume(id).filter(|it| it.repository(target) == key.1) else {
             return Ok(Compared::default());
         };
-        let rivals = match find(&root, (&catalogue, latest, target), process, baseline) {
+        let rivals = match find(&root, (&catalogue, latest, target), this, baseline) {
             Finding::Alone => {
                 let is_current = match &memory {
                     Some(Memory::Yielded) => false,
@@ -187,7 +201,7 @@ impl Backups {
             rollback::branch(self, volume, 0, cause).await?;
             rollback::latest(self).await?;
         }
-        let (line, as_of) = (VolumeId::random(), settings::position(self));
+        let (line, as_of) = (VolumeId::random(), Stamp::now(self));
         let restore =
             |stored: &mut serde_json::Value| settings::update(stored, volume, target, &as_of);
         if !repository.split(self.owner(volume.id), rivals, line, restore).await? {

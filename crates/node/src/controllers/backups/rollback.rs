@@ -156,7 +156,7 @@ async fn stored_position(
 }
 
 /// A lower bound of the volume's position. It can lag, so it only rules a rollback out.
-fn known_position(catalogue: &Catalogue, id: VolumeId) -> u64 {
+pub(super) fn known_position(catalogue: &Catalogue, id: VolumeId) -> u64 {
     let stripes = catalogue.volume(id).into_iter().flat_map(Volume::stripes);
     let recorded: u64 =
         stripes.map(|it| it.id.place().position(catalogue.bounds(it).commit.1)).sum();

@@ -1,13 +1,14 @@
 //! The settings that are stored with a volume's backups.
 
-use super::Backups;
+use super::{Backups, Stamp};
 use crate::{clock::now_ms, controllers::schedules};
-use holdfast_api::types::{CataloguePosition, StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
+use holdfast_api::types::{StoredSchedule, VolumeQos, VolumeSettings, ZoneRule};
 use holdfast_backup::{Repository, Result, Root};
 use holdfast_meta::{
     Catalogue, LifecyclePhase, RECOVERED_LABEL, ScheduleAction, TargetName, Volume, ZonePolicy,
 };
 use holdfast_types::{Qos, VolumeId};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
@@ -20,8 +21,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PODS_LABEL: &str = "kubernetes-pods";
 /// The stored name of [`VolumeSettings::protection_keep_s`].
 const PROTECTION: &str = "protection_keep_s";
-/// The stored name of [`VolumeSettings::as_of`].
-const AS_OF: &str = "as_of";
 /// The stored name of [`VolumeSettings::former_names_ms`].
 const FORMER_NAMES: &str = "former_names_ms";
 /// The label of a volume that is bound to a Kubernetes claim.
@@ -29,8 +28,18 @@ const CLAIM_LABEL: &str = "kubernetes-claim";
 /// The label of a volume whose claim has moved to another one.
 const SUCCESSOR_LABEL: &str = "kubernetes-replaced-by";
 
-/// The settings that were last stored in each target, and the volume's recovery and trash version then.
-type Stored = BTreeMap<(VolumeId, TargetName), (serde_json::Value, Option<u64>, u32)>;
+/// What a target should store for a volume: its settings, as of its recovery and its trash version.
+type Wanted = (serde_json::Value, Option<u64>, u32);
+
+/// What the leader has last stored for a volume in a target, or found there.
+struct Last {
+    wanted: Wanted,
+    /// The root that the catalogue listed before, and the stamp that the settings had afterwards.
+    root: Option<u64>,
+    stamp: Stamp,
+}
+
+type Stored = BTreeMap<(VolumeId, TargetName), Last>;
 
 /// On the leader, writes changed settings to the targets, until it is dropped. A restore would
 /// otherwise get those of the last backup, which for a protected volume can be from its creation.
@@ -38,7 +47,7 @@ pub(crate) async fn run(backups: Backups) {
     let (cluster, mut stored, mut done) = (&backups.cluster, Stored::new(), Weak::new());
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let (as_of, catalogue) = (position(&backups), cluster.catalogue());
+        let (as_of, catalogue) = (Stamp::now(&backups), cluster.catalogue());
         if cluster.meta.status().leader != Some(cluster.me.id) {
             (stored, done) = Default::default();
         } else if !done.ptr_eq(&Arc::downgrade(&catalogue))
@@ -49,22 +58,11 @@ pub(crate) async fn run(backups: Backups) {
     }
 }
 
-/// This node's place in the catalogue's changes. Call it before reading the catalogue, so that a
-/// volume never gets a position after its deletion.
-pub(super) fn position(backups: &Backups) -> CataloguePosition {
-    let status = backups.cluster.meta.status();
-    let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
-    CataloguePosition {
-        sequence: format!("{cluster}/{}", backups.cluster.last_gap().0),
-        index: status.last_applied,
-    }
-}
-
 /// Returns whether all targets were reachable.
 async fn store_changes(
     backups: &Backups,
     catalogue: &Catalogue,
-    as_of: &CataloguePosition,
+    as_of: &Stamp,
     stored: &mut Stored,
 ) -> bool {
     let (mut before, mut unreachable) = (std::mem::take(stored), BTreeSet::new());
@@ -85,47 +83,99 @@ async fn store_changes(
             }
             let key = (volume.id, target.clone());
             let wanted = (settings(volume, target), volume.recovered_ms(), volume.trash_version);
-            let last = before.remove(&key);
-            if last.as_ref() != Some(&wanted) {
-                if unreachable.contains(target) {
-                    continue;
-                }
-                let change = |it: &mut serde_json::Value| {
-                    // A later position alone is worth a new root only if the volume has been in the
-                    // trash, because another one may have had its name meanwhile.
-                    let mut unchanged = wanted.0.clone();
-                    unchanged[AS_OF] = it[AS_OF].clone();
-                    let has_position =
-                        it[AS_OF]["sequence"] == as_of.sequence && volume.trash_version == 0;
-                    // A machine that was started from an image must not restate its old settings.
-                    let is_outdated = last.is_none()
-                        && it[AS_OF]["sequence"] == as_of.sequence
-                        && it[AS_OF]["index"].as_u64() > Some(as_of.index);
-                    if !is_outdated && (!has_position || *it != unchanged) {
-                        update(it, volume, target, as_of);
-                    }
+            let root = volume.backup_listing(target).map(|it| it.root);
+            let mut last = before.remove(&key);
+            if last.as_ref().is_none_or(|it| it.wanted != wanted || it.root != root) {
+                let written = match unreachable.contains(target) {
+                    true => None,
+                    false => store(backups, (volume, target), &wanted, as_of, last.as_ref()).await,
                 };
-                let written = async {
-                    let opened = backups.targets.open(target).await?;
-                    let repository = opened.repository(volume.repository(target));
-                    if may_be_of_a_copy(backups, volume, &repository).await? {
-                        return Ok(());
-                    }
-                    repository.update_settings(backups.owner(volume.id), change).await
-                };
-                if let Err(error) = written.await {
-                    tracing::debug!(volume = %volume.id, %error, "cannot store the settings");
-                    // One damaged repository must not hold up the others.
-                    if !error.is_data_loss() {
-                        unreachable.insert(target);
-                        continue;
-                    }
+                match written {
+                    Some(stamp) => last = Some(Last { wanted, root, stamp }),
+                    None => _ = unreachable.insert(target),
                 }
             }
-            stored.insert(key, wanted);
+            stored.extend(last.map(|it| (key, it)));
         }
     }
     unreachable.is_empty()
+}
+
+/// Why the leader rewrites stored settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Changed,
+    /// Another copy of this cluster has replaced them (ADR 0123).
+    Overwritten,
+}
+
+/// Decides whether the `stored` settings must give way to the `wanted` ones.
+fn cause(
+    stored: &serde_json::Value,
+    wanted: &Wanted,
+    as_of: &Stamp,
+    last: Option<&Last>,
+) -> Option<Cause> {
+    let (stamp, (settings, _, trash_version)) = (Stamp::of(stored), wanted);
+    let is_setting = |key: &&String| ![Stamp::KEY, FORMER_NAMES].contains(&key.as_str());
+    let mut keys = [stored, settings].into_iter().filter_map(|it| it.as_object()).flatten();
+    let differs = keys.any(|(key, _)| is_setting(&key) && stored[key] != settings[key]);
+    match last {
+        // Only the older process answers, so two copies do not overwrite each other for ever.
+        Some(last) if last.wanted == *wanted => {
+            (differs && stamp != last.stamp && as_of.has_older_writer_than(&stamp))
+                .then_some(Cause::Overwritten)
+        }
+        // A machine that was started from an image must not restate its old settings.
+        None if as_of.precedes(&stamp) => None,
+        // A later position alone is worth a new root only if the volume has been in the trash, because
+        // another one may have had its name meanwhile.
+        _ => (differs || !as_of.shares_sequence(&stamp) || *trash_version > 0)
+            .then_some(Cause::Changed),
+    }
+}
+
+/// Returns the stamp that the settings have afterwards, or `None` if the target is unreachable.
+async fn store(
+    backups: &Backups,
+    (volume, target): (&Volume, &TargetName),
+    wanted: &Wanted,
+    as_of: &Stamp,
+    last: Option<&Last>,
+) -> Option<Stamp> {
+    let outcome = Mutex::new((Stamp::default(), None));
+    let change = |stored: &mut serde_json::Value| {
+        let cause = cause(stored, wanted, as_of, last);
+        if cause.is_some() {
+            update(stored, volume, target, as_of);
+        }
+        *outcome.lock() = (Stamp::of(stored), cause);
+    };
+    let written = async {
+        let repository = backups.targets.open(target).await?.repository(volume.repository(target));
+        let root = repository.root().await?;
+        outcome.lock().0 = Stamp::of(&root.settings);
+        if cause(&root.settings, wanted, as_of, last).is_none()
+            || may_be_of_a_copy(backups, volume, &repository).await?
+        {
+            return Ok(());
+        }
+        repository.update_settings(backups.owner(volume.id), change).await
+    };
+    if let Err(error) = written.await {
+        tracing::debug!(volume = %volume.id, %error, "cannot store the settings");
+        // One damaged repository must not hold up the others.
+        return error.is_data_loss().then(Stamp::default);
+    }
+    let (stamp, cause) = outcome.into_inner();
+    if cause == Some(Cause::Overwritten) && volume.recovered_ms().is_none() {
+        backups.cluster.events.record(format!(
+            "volume {}: another copy of this cluster has changed its settings in {target}, so \
+             they were stored again",
+            volume.name
+        ));
+    }
+    Some(stamp)
 }
 
 /// Whether the stored settings describe states that another copy of this cluster may continue.
@@ -151,11 +201,13 @@ pub(super) fn update(
     stored: &mut serde_json::Value,
     volume: &Volume,
     target: &TargetName,
-    as_of: &CataloguePosition,
+    as_of: &Stamp,
 ) {
     let mut current = settings(volume, target);
     if is_live(volume) {
-        current[AS_OF] = serde_json::json!(as_of);
+        let earlier = (stored["name"] == current["name"]).then(|| Stamp::of(stored));
+        current[Stamp::KEY] =
+            serde_json::json!(as_of.following(earlier.as_ref(), volume.trash_version));
     }
     if let Some(names) = stored.get(FORMER_NAMES).filter(|it| it.is_object()) {
         current[FORMER_NAMES] = names.clone();
@@ -166,7 +218,7 @@ pub(super) fn update(
     match stored.as_object_mut() {
         Some(_) if !is_live(volume) => {}
         Some(stored) if volume.recovered_ms().is_some() => {
-            for key in ["name", FORMER_NAMES, AS_OF] {
+            for key in ["name", FORMER_NAMES, Stamp::KEY] {
                 stored.extend(current.get(key).map(|it| (key.to_owned(), it.clone())));
             }
             // The catalogue may predate a migration, so a stored successor is never removed.
@@ -200,22 +252,23 @@ pub(crate) async fn note_unprotected(
 }
 
 /// Records that a restore has given `name` back to the data of a repository, because the restored
-/// volume has no position before its first backup. It changes only this cluster's repositories.
+/// volume has no position before its first backup. It changes only this cluster's repositories. `as_of`
+/// must precede the volume's creation, so that the volume's own positions follow it.
 pub(crate) async fn note_restored(
     backups: &Backups,
     repository: &Repository,
     root: &Root,
     name: &str,
+    as_of: &Stamp,
 ) -> Result<()> {
     // With the label, the position would also say that the volume has its claim back.
     let applies =
         |it: &serde_json::Value| it["name"] == name && it["labels"][CLAIM_LABEL].is_null();
     let owner = root.owner.filter(|it| *it == backups.owner(it.volume) && applies(&root.settings));
     let Some(owner) = owner else { return Ok(()) };
-    let as_of = position(backups);
     let advance = |stored: &mut serde_json::Value| {
         if applies(stored) {
-            stored[AS_OF] = serde_json::json!(as_of);
+            stored[Stamp::KEY] = serde_json::json!(as_of.renewing(&Stamp::of(stored)));
         }
     };
     repository.update_settings(owner, advance).await

@@ -200,7 +200,7 @@ impl Source for Upload<'_> {
     }
 
     fn update_settings(&self, stored: &mut serde_json::Value) {
-        let as_of = settings::position(&self.engine.backups);
+        let as_of = super::Stamp::now(&self.engine.backups);
         if let Some(volume) = self.engine.backups.cluster.volume(self.origin.volume) {
             settings::update(stored, &volume, &self.job.target, &as_of);
         }

@@ -1,0 +1,71 @@
+//! The stored setting `as_of`, which says when and by whom a volume's settings were written.
+
+use super::Backups;
+use holdfast_api::types::CataloguePosition;
+use serde::{Deserialize, Serialize};
+
+/// A [`CataloguePosition`], and what only the writers of a stored volume need to know about it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    #[serde(flatten)]
+    position: CataloguePosition,
+    /// The volume's trash version, which shows whether it has had its name without interruption.
+    #[serde(default)]
+    trash_version: u32,
+    /// The Unix time at which the writer's process started.
+    #[serde(default)]
+    writer_started_ms: Option<u64>,
+}
+
+impl Stamp {
+    /// This node's place in the catalogue's changes. Call it before reading the catalogue, so that a
+    /// volume never gets a position after its deletion.
+    pub(crate) fn now(backups: &Backups) -> Self {
+        let status = backups.cluster.meta.status();
+        let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
+        let position = CataloguePosition {
+            sequence: format!("{cluster}/{}", backups.cluster.last_gap().0),
+            index: status.last_applied,
+            since: Some(status.last_applied),
+        };
+        let writer_started_ms = Some(backups.targets.process().started_ms);
+        Self { position, trash_version: 0, writer_started_ms }
+    }
+
+    /// The stamp of stored `settings`. Those of a release before 0.8 get one that is in no sequence.
+    pub(super) fn of(settings: &serde_json::Value) -> Self {
+        Self::deserialize(&settings[Self::KEY]).unwrap_or_default()
+    }
+
+    /// The stored name of [`holdfast_api::types::VolumeSettings::as_of`].
+    pub(super) const KEY: &str = "as_of";
+
+    /// This stamp for a volume with `trash_version`, whose settings had the stamp `stored` under the
+    /// same name, if they had that name.
+    pub(super) fn following(&self, stored: Option<&Self>, trash_version: u32) -> Self {
+        let unbroken =
+            stored.filter(|it| self.shares_sequence(it) && it.trash_version == trash_version);
+        let first = unbroken.map(|it| it.position.since.unwrap_or(it.position.index));
+        let since = first.into_iter().chain(self.position.since).min();
+        let position = CataloguePosition { since, ..self.position.clone() };
+        Self { position, trash_version, ..*self }
+    }
+
+    /// This stamp for the data with the stamp `stored`, which has just got its name back.
+    pub(super) fn renewing(&self, stored: &Self) -> Self {
+        self.following(None, stored.trash_version)
+    }
+
+    pub(super) fn shares_sequence(&self, other: &Self) -> bool {
+        self.position.sequence == other.position.sequence
+    }
+
+    pub(super) fn precedes(&self, other: &Self) -> bool {
+        self.shares_sequence(other) && self.position.index < other.position.index
+    }
+
+    /// Whether the process that wrote `other` started later than the one that wrote this stamp.
+    pub(super) fn has_older_writer_than(&self, other: &Self) -> bool {
+        self.writer_started_ms < other.writer_started_ms
+    }
+}
