@@ -284,6 +284,10 @@ fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
     if let Some(program) = args.previous.as_ref().filter(|it| !it.is_file()) {
         return Err(format!("--previous: {} is not a file", program.display()));
     }
+    // Any campaign may be reached, so the first hundred stand for all.
+    let upcoming = if args.minutes == 0 { 1 } else { 100 };
+    let upcoming: Vec<_> = (args.campaign..).take(upcoming).map(|it| args.scenario(it)).collect();
+    operate::preconditions::check(&upcoming).map_err(|error| error.to_string())?;
     let until = Instant::now() + Duration::from_secs(60 * args.minutes);
     let (mut totals, mut failed) = (Totals::default(), Vec::new());
     let mut number = args.campaign;

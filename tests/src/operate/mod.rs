@@ -21,6 +21,7 @@ mod large_backup;
 mod layout;
 mod model;
 mod multipath;
+pub mod preconditions;
 mod provisioning;
 mod recovery;
 mod refusals;

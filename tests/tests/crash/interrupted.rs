@@ -1,4 +1,4 @@
-//! A run of `holdfast-verify` that is ended by a signal.
+//! A run of `holdfast-verify` that ends early.
 
 use crate::support::{in_scratch, soon};
 use holdfast_tests::daemon::binary;
@@ -26,4 +26,14 @@ fn an_interrupted_campaign_leaves_no_process_mount_or_namespace() {
             assert_eq!(netns::all_of(run.0.id()).first(), None);
         });
     }
+}
+
+#[test]
+fn a_campaign_names_its_missing_programs_before_it_starts() {
+    in_scratch(|dir| {
+        let mut run = command!(env!("CARGO_BIN_EXE_holdfast-verify"), "--operate", "--keep-going");
+        let ran = holdfast_tests::tools::run(run.env("TMPDIR", dir).env("PATH", dir)).unwrap();
+        let ran = ran.exits(1, "promtool (package prometheus)").exits(1, "ganesha.nfsd");
+        assert_eq!(ran.out, "");
+    });
 }
