@@ -55,6 +55,8 @@ kinds! {
     Id(str, String, VolumeId, NodeId) = [ID];
     /// The number of a volume's attachment, or `None` if it is detached.
     Attachment() = [Some(7_u64), None];
+    /// The number of a volume's stay in the trash, or `None` if its node's release reports none.
+    Stay() = [Some(3_u32)];
     /// A drive's id.
     Disk(str, String, DriveId) = [ID];
     /// A backup target's name.
@@ -80,6 +82,12 @@ kinds! {
 impl Argument<Attachment> for Option<u64> {
     fn quoted(&self) -> String {
         self.map_or_else(|| "--if-free".to_owned(), |number| format!("--if-attachment {number}"))
+    }
+}
+
+impl Argument<Stay> for Option<u32> {
+    fn quoted(&self) -> String {
+        self.map(|number| format!(" --if-stay {number}")).unwrap_or_default()
     }
 }
 
@@ -157,8 +165,8 @@ commands! {
         "volume relay {volume} --node {node} --if-id {id} {seen}";
     move_engine(volume: Export, id: Id, seen: Attachment) =
         "volume move {volume} --node NODE --if-id {id} {seen}";
-    set_minimum(volume: Volume, minimum: Count, id: Id) =
-        "volume replicas {volume} --min-replicas {minimum} --if-id {id}";
+    set_minimum(volume: Volume, minimum: Count, id: Id, seen: Count) =
+        "volume replicas {volume} --min-replicas {minimum} --if-id {id} --if-min-replicas {seen}";
     qos(volume: Volume, id: Id) = "volume qos {volume} --if-id {id}";
     set_weight(volume: Volume, id: Id) = "volume qos {volume} --weight N --if-id {id}";
     read_across_zones(volume: Volume, id: Id) =
@@ -167,7 +175,7 @@ commands! {
     resolve_as_ended(volume: Volume, id: Id) = "volume resolve {volume} --ended --if-id {id}";
     delete(volume: Volume, id: Id) = "volume delete {volume} --if-id {id}";
     set_trash_time(volume: Id) = "volume delete {volume} --trash TIME";
-    purge(volume: Id) = "volume purge {volume}";
+    purge(volume: Id, seen: Stay) = "volume purge {volume}{seen}";
     undelete(volume: Id) = "volume undelete {volume}";
     undelete_as(volume: Id) = "volume undelete {volume} --as NAME";
     protect(volume: Volume, target: Target, keep: Seconds, id: Id) =

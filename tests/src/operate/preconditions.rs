@@ -49,7 +49,9 @@ fn missing(scenario: &Scenario, path: &OsStr) -> Vec<String> {
     if scenario.events.contains(&Event::FileSystems) {
         needed.extend(OF_FILE_SYSTEMS);
     }
-    needed.extend(scenario.sicknesses.contains(&Sickness::HungMetadata).then_some(OF_FILE_SYSTEMS[2]));
+    needed.extend(
+        scenario.sicknesses.contains(&Sickness::HungMetadata).then_some(OF_FILE_SYSTEMS[2]),
+    );
     needed.extend(scenario.machine.map(|_| ("cc", "gcc")));
     needed.retain(|(program, _)| !std::env::split_paths(path).any(|it| it.join(program).is_file()));
     if scenario.events.contains(&Event::ClockJumps) && !has_faketime() {

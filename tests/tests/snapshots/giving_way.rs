@@ -9,14 +9,14 @@ use std::{thread::sleep, time::Duration};
 const QUIET: Duration = Duration::from_secs(4);
 
 /// A cluster whose nodes have disks of these sizes in MiB. No replica moves by itself.
-fn with_disks(sizes: &[usize]) -> CliCluster {
+pub(super) fn with_disks(sizes: &[usize]) -> CliCluster {
     let setup = Setup { nodes: sizes.len(), ..Setup::three() };
     let rig = CliCluster::prepare(setup.with(["--rebalance", "asked"]));
     rig.bootstrap(|node| start(&rig, node, sizes[node])).unwrap();
     rig
 }
 
-fn start(rig: &CliCluster, node: usize, mib: usize) -> holdfast_tests::Result<()> {
+pub(super) fn start(rig: &CliCluster, node: usize, mib: usize) -> holdfast_tests::Result<()> {
     rig.start_with(node, &["--capacity".into(), format!("{mib}MiB").into()])
 }
 
@@ -31,7 +31,7 @@ impl CliCluster {
         assert_eq!(found.collect::<Vec<_>>(), expected, "{}", self.run("events"));
     }
 
-    fn await_healthy(&self, name: &str) {
+    pub(super) fn await_healthy(&self, name: &str) {
         self.until(&format!("volume show {name}"), |it| it["health"]["state"] == "healthy");
     }
 
@@ -233,4 +233,11 @@ fn a_volume_with_a_snapshot_is_not_purged_for_space_by_nodes_that_started_withou
     assert!((0..100).any(|at| client.write((at * MIB) as u64, &vec![7; MIB]) != 0));
     rig.await_event("volume old: keeps its last copy in the trash");
     rig.check_trash(&[("old", 3)]);
+
+    // Once the node has been heard, its absence is an ordinary failure.
+    start(&rig, 2, 128).unwrap();
+    rig.until("status", |it| it["nodes"].as_array().unwrap().iter().all(|it| it["online"] == true));
+    sleep(3 * QUIET);
+    rig.kill(2).unwrap();
+    rig.write_sevens("live", 0..100);
 }

@@ -328,3 +328,26 @@ fn the_trash_does_not_give_way_to_a_benchmark() {
     rig.refuses("bench", "could purge the trash");
     rig.undelete_sevens("old", 56);
 }
+
+#[test]
+fn late_advice_neither_purges_a_later_deletion_nor_replaces_a_later_minimum() {
+    let rig = formed(nodes(3));
+    rig.create_with_sevens("db", 1, "--min-replicas 1");
+    let advised = |text: &str, start: &str| {
+        let command = text.split('`').find(|it| it.starts_with(start)).expect(text);
+        command.trim_start_matches("holdfast ").to_owned()
+    };
+    let raise = advised(&rig.try_run("doctor").out, "holdfast volume replicas");
+    rig.run("volume replicas db --min-replicas 3");
+    rig.refuses(&raise, "the minimum of volume db is 3, expected 1");
+
+    rig.trash("db", "1h");
+    let advice =
+        || advised(&rig.try_run("volume delete db --trash none").err, "holdfast volume purge");
+    let outdated = advice();
+    rig.run("volume undelete db");
+    rig.trash("db", "1h");
+    rig.refuses(&outdated, "has been deleted again");
+    rig.run(&advice());
+    assert_eq!(rig.names(DELETED), [""; 0]);
+}

@@ -4,7 +4,7 @@ use crate::{
     client::{Client, ClientError},
     operation::{Json, Null, PageKey, Pages, Route, operations},
     types::{
-        Changed, Expect, Reason,
+        Changed, Expect, PurgeVolume, Reason,
         Role::{Operator, Viewer},
     },
 };
@@ -35,7 +35,7 @@ operations! {
         = Route::post("/v1/trash/{volume}/undelete").roles(&[Operator]);
 
     /// Deletes a volume in the trash for good. Its snapshots and clones stay.
-    fn purge_deleted_volume(path volume) -> Null
+    fn purge_deleted_volume(path volume, query purge: PurgeVolume) -> Null
         = Route::delete("/v1/trash/{volume}").roles(&[Operator]);
 }
 
@@ -111,6 +111,9 @@ pub struct DeletedVolume {
     /// The fewest voting replicas that any of its stripes has left; absent before release 0.9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
+    /// The number of this stay in the trash; absent before release 0.9. A later deletion gets another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stay: Option<u32>,
 }
 
 impl DeletedVolume {

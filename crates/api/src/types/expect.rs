@@ -1,5 +1,7 @@
 //! Preconditions of a change to a volume.
 
+use super::{ErrorBody, snapshot::query};
+use crate::operation::{Call, Query, encode_query};
 use serde::{Deserialize, Serialize};
 
 /// Preconditions in the query of an operation that changes a volume. They keep a delayed or
@@ -29,6 +31,17 @@ impl Expect {
         *self == Self::default()
     }
 }
+
+/// The precondition of a purge.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default)]
+pub struct PurgeVolume {
+    /// The volume's `stay` must have this value, which rules out a later deletion of the same volume.
+    pub if_stay: Option<u32>,
+}
+
+query!(PurgeVolume, "give if_stay= or nothing");
 
 impl super::VolumeStatus {
     /// The number that [`Expect::if_attachment`] names, or `None` if the volume is detached.

@@ -99,8 +99,9 @@ impl StoredVolume {
             && !self.diverges_from(other)
             && match (&self.settings.as_of, &other.settings.as_of) {
                 (Some(own), Some(its)) if own.sequence == its.sequence => {
-                    let is_namesake = self.settings.name == other.settings.name;
-                    own.index > its.index && !(is_namesake && own.encloses(its))
+                    let is_contested = self.settings.name == other.settings.name
+                        && own.is_contested_by(its, other.newest_ms(u64::MAX));
+                    own.index > its.index && !is_contested
                 }
                 (Some(own), Some(its)) => own.rank().0 > its.rank().0 && self.begins_after(other),
                 // An upgrade gives every live volume a position, so `other` was deleted before it.
@@ -263,11 +264,31 @@ pub struct CataloguePosition {
     /// not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
+    /// When the position was stored. Releases before 0.9 did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written_ms: Option<u64>,
+    /// When the process that last wrote the settings started. Releases before 0.9 did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer_started_ms: Option<u64>,
 }
 
 impl CataloguePosition {
+    /// Whether a namesake went on in another copy of the cluster, although its position `earlier` precedes
+    /// this one. `state_ms` dates its newest state. Dates can only reveal that, and never choose (ADR 0123).
+    #[must_use]
+    pub fn is_contested_by(&self, earlier: &Self, state_ms: Option<u64>) -> bool {
+        // One process belongs to one copy, whatever its clock has done.
+        let has_two_writers = self.writer_started_ms != earlier.writer_started_ms;
+        let is_later = match self.encloses(earlier) {
+            // After a rollback, the lost volume has ended before the restored machine started.
+            true => earlier.written_ms.max(state_ms) > self.writer_started_ms,
+            false => earlier.written_ms > self.written_ms,
+        };
+        self.written_ms.is_some() && has_two_writers && is_later
+    }
+
     /// Whether one volume has kept its name from before `other` got it until afterwards. A name has one
-    /// holder at a time, so the two positions then come from two copies of the cluster.
+    /// holder at a time, so the two positions then come from two histories of the cluster.
     fn encloses(&self, other: &Self) -> bool {
         self.since.is_some_and(|since| since < other.since.unwrap_or(other.index))
             && self.index > other.index

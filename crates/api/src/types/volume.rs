@@ -106,6 +106,9 @@ pub struct VolumeStatus {
     /// Whether the cluster refuses to delete the volume.
     #[serde(default)]
     pub deletion_protection: bool,
+    /// The number of its stay in the trash, if it is there. See [`PurgeVolume`](super::PurgeVolume).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stay: Option<u32>,
 }
 
 /// The connections from one machine to a volume.

@@ -1,6 +1,6 @@
 //! Finds the states that another copy of the owner has written, and makes them a line of their own.
 
-use super::{Line, Lines, Process};
+use super::{Line, Lines};
 use crate::{
     Backup, Owner, Purpose, Repository, Result, Root, Timeline,
     damage::unless_lost,
@@ -9,6 +9,7 @@ use crate::{
 use holdfast_types::{HistoryId, VolumeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -61,13 +62,13 @@ impl Rivals {
         (!rivals.histories.is_empty()).then_some(rivals)
     }
 
-    /// Finds the backups that follow those of the own `jobs` in `history`, if all are from before
-    /// `process` started, and `is_foreign` says of each that the volume never had its state. A backup from a
+    /// Finds the backups that follow those of the own `jobs` in `history`, if all were completed while
+    /// the own machine was `off`, and `is_foreign` says of each that the volume never had its state. A backup from a
     /// future that a rollback has lost is ahead of the volume instead.
     #[must_use]
     pub fn writing_before(
         root: &Root,
-        (history, process): (HistoryId, Process),
+        (history, off): (HistoryId, Range<u64>),
         (jobs, epoch): (BTreeSet<u64>, u64),
         is_foreign: impl Fn(&Backup) -> bool,
     ) -> Option<Self> {
@@ -76,11 +77,13 @@ impl Rivals {
         let first = root.backups.iter().rposition(|it| jobs.contains(&it.id))? + 1;
         let mut earlier = root.clone();
         let later = earlier.backups.split_off(first);
-        // The dates can only veto. The catalogue forgets old jobs, and a running writer keeps its id.
+        // The dates can only veto. The catalogue forgets old jobs, and a machine that has run since a
+        // backup may have passed its position after a rollback.
         let is_theirs = |it: &Backup| {
             it.history == history
                 && it.purpose != Purpose::Base
-                && (own_ms..process.started_ms).contains(&it.completed_ms)
+                && it.completed_ms > own_ms
+                && off.contains(&it.completed_ms)
                 && is_foreign(it)
         };
         let exists = later.iter().any(|it| it.deleted_ms.is_none());

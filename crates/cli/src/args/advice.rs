@@ -76,6 +76,8 @@ fn missing_precondition(words: &[&str]) -> Option<&'static str> {
         }
         "node remove" if has("--force") && !has("--if-down") => Some("--if-down"),
         "backup delete" if !has("--if-running") => Some("--if-running"),
+        "volume purge" if !has("--if-stay") => Some("--if-stay"),
+        "volume replicas" if !has("--if-min-replicas") => Some("--if-min-replicas"),
         _ => None,
     }
 }
@@ -101,6 +103,8 @@ fn a_change_without_its_preconditions_is_reported() {
         "volume unprotect db",
         "node remove NODE",
         "node remove ID --force",
+        "volume purge ID",
+        "volume replicas db --min-replicas 1 --if-id ID",
     ] {
         let error = parse_words(line.split(' ')).unwrap_err().to_string();
         assert!(error.contains("its preconditions lack"), "{line}: {error}");

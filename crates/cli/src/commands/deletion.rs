@@ -11,8 +11,8 @@ use clap::{Args, Subcommand};
 use holdfast_api::{
     client::ClientError,
     types::{
-        DeletedVolume, Expect, ProtectionState, Reason, SetDeletionProtection, TrashVolume,
-        UndeleteVolume,
+        DeletedVolume, Expect, ProtectionState, PurgeVolume, Reason, SetDeletionProtection,
+        TrashVolume, UndeleteVolume,
     },
 };
 use holdfast_meta::VolumeName;
@@ -55,6 +55,9 @@ pub(crate) enum DeletionCommand {
     Purge {
         /// Name or id of the deleted volume, as `holdfast volume list --deleted` prints it.
         name: VolumeName,
+        /// Require this stay in the trash, which rules out a later deletion of the same volume
+        #[arg(long, value_name = "N")]
+        if_stay: Option<u32>,
         #[command(flatten)]
         api: ApiArgs,
     },
@@ -86,8 +89,9 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
             let undeleted = call.client().await?.undelete_volume(name.as_str(), &wanted).await;
             changed(undeleted.map_err(needs_trash)?, call.output)
         }
-        DeletionCommand::Purge { name, api } => {
-            let purged = api.client().await?.purge_deleted_volume(name.as_str()).await;
+        DeletionCommand::Purge { name, if_stay, api } => {
+            let wanted = PurgeVolume { if_stay: *if_stay };
+            let purged = api.client().await?.purge_deleted_volume(name.as_str(), wanted).await;
             unless_gone(purged.map_err(needs_trash), &[Reason::NoVolume]).map(drop)
         }
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {
@@ -148,12 +152,12 @@ async fn delete(
     }
     let is_deleted = unless_gone(answer, &[Reason::NoVolume])?.is_some();
     if !is_deleted || gone.is_some() {
-        for DeletedVolume { id, .. } in trashed.iter().filter(|it| it.name == name) {
+        for DeletedVolume { id, stay, .. } in trashed.iter().filter(|it| it.name == name) {
             remark(&format!(
                 "a volume {name} is in the trash, and is left as it is; to change that, run \
                  `{purge}` or `{set_trash_time}`",
                 set_trash_time = advice::set_trash_time(&id),
-                purge = advice::purge(&id)
+                purge = advice::purge(&id, stay)
             ));
         }
     }

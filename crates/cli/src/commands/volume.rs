@@ -112,8 +112,17 @@ pub(crate) async fn run(command: &VolumeCommand) -> Result<ExitCode, Failure> {
             let resized = Box::pin(client.resize_volume(args.name.as_str(), &resize));
             changed(super::delays::explained(&args.call.api, resized).await?, args.call.output)?;
         }
-        VolumeCommand::Replicas { name, replicas, min_replicas, expect, call } => {
+        VolumeCommand::Replicas { name, replicas, min_replicas, if_min_replicas, expect, call } => {
             let client = call.client().await?.expecting(expect.expect());
+            if let Some(expected) = *if_min_replicas {
+                let held = client.volume(name.as_str()).await?.min_replicas;
+                if held != expected && Some(held) != *min_replicas {
+                    return Err(format!(
+                        "precondition failed: the minimum of volume {name} is {held}, expected {expected}"
+                    )
+                    .into());
+                }
+            }
             let replicas = match replicas {
                 Some(count) => *count,
                 None => client.volume(name.as_str()).await?.replicas_wanted,

@@ -63,7 +63,7 @@ async fn minimums(client: &Client) -> Vec<Finding> {
         findings.push(note(
             &format!("volume {name}"),
             format!("since release 0.7, its minimum of {replicas} can stop writes while any of its nodes restarts"),
-            format!("unless that is intended, run `{}`", advice::set_minimum(name, &(replicas - 1), &volume.id)),
+            format!("unless that is intended, run `{}`", advice::set_minimum(name, &(replicas - 1), &volume.id, &volume.min_replicas)),
         ));
     }
     volumes.retain(|it| it.replicas_wanted >= 3 && it.min_replicas == 1 && !it.name.contains('@'));
@@ -72,7 +72,10 @@ async fn minimums(client: &Client) -> Vec<Finding> {
         findings.push(note(
             &format!("volume {name}"),
             format!("it has {replicas} replicas, but can acknowledge a write that only one has"),
-            format!("run `{}`", advice::set_minimum(&name, &2_u8, &volume.id)),
+            format!(
+                "run `{}`",
+                advice::set_minimum(&name, &2_u8, &volume.id, &volume.min_replicas)
+            ),
         ));
     }
     if volumes.len() > VOLUMES_NAMED_MAX {

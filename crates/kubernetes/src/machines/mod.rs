@@ -115,7 +115,10 @@ fn is_too_new(error: &ClientError) -> bool {
 fn volume_names<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> Option<String> {
     let name = |volume: &VolumeStatus| match (&volume.state, claims::of(volume)) {
         (VolumeState::InTrash(name), _) => {
-            format!("{name} (in the trash; `kubectl {}` deletes it)", advice::purge(&volume.id))
+            format!(
+                "{name} (in the trash; `kubectl {}` deletes it)",
+                advice::purge(&volume.id, &volume.stay)
+            )
         }
         (_, Some((namespace, claim))) => format!("{} ({namespace}/{claim})", volume.name),
         (_, None) => volume.name.clone(),

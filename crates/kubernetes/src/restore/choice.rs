@@ -264,7 +264,7 @@ mod tests {
             let mut it = stored(name, "shop/data", &[taken_ms], &[]);
             it.settings.labels.insert("kubernetes-claim".into(), "data".into());
             it.settings.as_of =
-                Some(CataloguePosition { sequence: sequence.into(), index, since: None });
+                Some(CataloguePosition { sequence: sequence.into(), index, ..Default::default() });
             it
         };
         let newest = |other| chosen(&Restore::default(), &[bound("old", 90, "a", 1), other]);

@@ -66,7 +66,10 @@ impl Volume {
     /// Whether the volume has left the trash, and still lacks replicas that it gave up there.
     #[must_use]
     pub fn regains_replicas(&self) -> bool {
-        !self.is_in_trash() && self.stripes.iter().any(|it| it.given_up.is_some())
+        let lacks = |it: &crate::Stripe| {
+            it.given_up.is_some() && it.set.members.len() < usize::from(self.replicas)
+        };
+        !self.is_in_trash() && self.stripes.iter().any(lacks)
     }
 
     /// Lets repairs rebuild the replicas that have given way, because the stay in the trash ends.

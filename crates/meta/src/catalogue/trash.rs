@@ -99,6 +99,12 @@ impl Volume {
         format!("{} (formerly {}, {state})", self.id, self.name)
     }
 
+    /// A number that distinguishes the volume's present stay in the trash from its other ones.
+    #[must_use]
+    pub fn stay_in_trash(&self) -> Option<u32> {
+        self.is_in_trash().then_some(self.trash_version)
+    }
+
     /// Keeps a volume of a recovered catalogue in the trash until an operator decides.
     pub(super) fn hold_in_trash(&mut self) {
         if let Some(entry) = self.trash_entry_mut() {

@@ -49,7 +49,9 @@ pub(crate) struct GroupInner {
     pub(crate) rolled_back_from: OnceLock<LogId>,
     /// The last entry in the log when this process started.
     pub(crate) opened_at: Option<LogId>,
-    /// See `MetaGroup::was_silent_at_start`.
+    /// See `MetaGroup::last_written_before_start_ms`.
+    pub(crate) written_ms: Option<u64>,
+    /// See `MetaGroup::silent_at_start`.
     pub(crate) silent_at_start: BTreeSet<NodeId>,
     /// See `MetaGroup::lost_catalogue`.
     pub(crate) lost_catalogue: Option<Arc<Catalogue>>,
@@ -82,9 +84,12 @@ impl GroupInner {
     ) -> Result<Arc<Self>, MetaError> {
         let raft_config = raft_config(&config, tuning)?;
         let (dir, node) = (config.dir.clone(), config.node);
-        let opened = tokio::task::spawn_blocking(move || MetaStore::open(&dir, node)).await;
-        let store = match opened {
-            Ok(opened) => opened?,
+        let opened = tokio::task::spawn_blocking(move || {
+            (MetaStore::written_ms(&dir), MetaStore::open(&dir, node))
+        })
+        .await;
+        let (written_ms, store) = match opened {
+            Ok((written_ms, opened)) => (written_ms, opened?),
             Err(error) => return Err(MetaError::Stopped(error.to_string())),
         };
         let mut stored = StartupState::read(store.clone()).await?;
@@ -153,6 +158,7 @@ impl GroupInner {
             lost_log_id: lost,
             rolled_back_from: OnceLock::new(),
             opened_at,
+            written_ms,
             silent_at_start,
             lost_catalogue,
             lower_leader: watch::Sender::new(None),

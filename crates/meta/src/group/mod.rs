@@ -241,10 +241,16 @@ impl MetaGroup {
         self.inner.note_rollback().await;
     }
 
-    /// Whether `node` did not answer at this node's start, and so could not report a rollback.
+    /// The nodes that did not answer at this node's start, and so could not report a rollback.
     #[must_use]
-    pub fn was_silent_at_start(&self, node: NodeId) -> bool {
-        self.inner.silent_at_start.contains(&node)
+    pub fn silent_at_start(&self) -> &std::collections::BTreeSet<NodeId> {
+        &self.inner.silent_at_start
+    }
+
+    /// The Unix time at which an earlier process last wrote this node's metadata, if one did.
+    #[must_use]
+    pub fn last_written_before_start_ms(&self) -> Option<u64> {
+        self.inner.written_ms
     }
 
     /// Whether this node has discarded its log at this start, because the group had continued

@@ -159,7 +159,7 @@ impl DrainObstacle {
         };
         format!(
             "it is in the trash, and {cause}, or delete it for good ({})",
-            advice::purge(&volume.id)
+            advice::purge(&volume.id, &volume.stay_in_trash())
         )
     }
 }

@@ -101,6 +101,12 @@ pub(crate) struct MetaStore {
 }
 
 impl MetaStore {
+    /// The Unix time at which the store in `dir` was last written, if it exists.
+    pub(crate) fn written_ms(dir: &Path) -> Option<u64> {
+        let written = dir.join(FILE).metadata().ok()?.modified().ok()?;
+        written.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis().try_into().ok()
+    }
+
     /// Opens the store in `dir`, creating the directory and the store if necessary.
     pub(crate) fn open(dir: &Path, node: NodeId) -> Result<Self, MetaError> {
         let path = dir.join(FILE);

@@ -118,7 +118,7 @@ fn classify_snapshot_rejection(rejection: &SnapshotRejection) -> (ErrorCode, Rea
             "undelete it first (holdfast volume undelete ID [--as NAME])",
         ),
         Why::CopyInTrash(..) => {
-            (Conflict, Reason::InUse, "undelete the clone, or purge it (holdfast volume purge ID)")
+            (Conflict, Reason::InUse, "undelete the clone, or purge it (holdfast volume purge)")
         }
         Why::TooSmall(_) => (Invalid, Reason::SmallerThanSource, ""),
     }

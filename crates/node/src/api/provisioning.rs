@@ -6,6 +6,8 @@ use holdfast_api::types::{CreateVolume, ErrorBody, ErrorCode, Expect, SetPlaceme
 use holdfast_meta::{
     Command, FeatureLevel, InitialSetting, ProvisioningChange, Rejected, Tag, Volume,
 };
+use holdfast_types::VolumeId;
+use std::collections::BTreeSet;
 
 /// Parses the name of a spread group. `none` and the empty name stand for no group.
 pub(super) fn group(name: Option<&str>) -> Result<Option<Tag>, ErrorBody> {
@@ -83,11 +85,24 @@ pub(super) async fn reclaim(
 }
 
 /// Reserves the space of a restored volume. As in [`reclaim`], a refusal is only a notice.
-pub(super) async fn reserve_restored(cluster: &Cluster, name: &str) -> Option<String> {
-    let wanted = SetPlacement { reserve: Some(true), ..SetPlacement::default() };
-    let reserved = match errors::volume(cluster, name) {
-        Ok(volume) => set(cluster, &volume, &Expect::default(), &wanted).await,
-        Err(error) => Err(error),
+/// The catalogue records the `spared` volumes only from feature level 9 on, so the claim names them.
+pub(super) async fn reserve_restored(
+    cluster: &Cluster,
+    name: &str,
+    spared: BTreeSet<VolumeId>,
+) -> Option<String> {
+    let reserve = async {
+        let volume = errors::volume(cluster, name)?;
+        errors::require_level(cluster, FeatureLevel::V8).await?;
+        let command = Command::Provisioning(ProvisioningChange::Reserve(volume.id, true));
+        let claims = cluster.claim_sparing(volume.id, &command, spared).await;
+        let claims = claims.map_err(|it| errors::refused(cluster, it.into()))?;
+        let result = cluster.propose(command).await;
+        if result.is_err() {
+            claims.release(cluster).await;
+        }
+        result.map_err(|error| errors::refused(cluster, error))
     };
+    let reserved = reserve.await;
     reserved.err().map(|it| format!("its space is no longer reserved, because {}", it.message))
 }

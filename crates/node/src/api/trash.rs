@@ -15,8 +15,8 @@ use crate::{
 use holdfast_api::{
     ServiceFuture, TrashApi,
     types::{
-        Changed, DeletedVolume, ErrorBody, ErrorCode, Expect, Reason, TRASH_S_DEFAULT, TrashVolume,
-        UndeleteVolume,
+        Changed, DeletedVolume, ErrorBody, ErrorCode, Expect, PurgeVolume, Reason, TRASH_S_DEFAULT,
+        TrashVolume, UndeleteVolume,
     },
 };
 use holdfast_meta::{
@@ -54,11 +54,19 @@ impl TrashApi for ApiService {
         })
     }
 
-    fn purge_deleted_volume(&self, volume: String) -> ServiceFuture<'_, ()> {
+    fn purge_deleted_volume(&self, volume: String, wanted: PurgeVolume) -> ServiceFuture<'_, ()> {
         Box::pin(async move {
             let cluster = &self.context.cluster;
             errors::catch_up(cluster).await?;
             let volume = find(&cluster.catalogue(), &volume)?;
+            if wanted.if_stay.is_some_and(|it| volume.stay_in_trash() != Some(it)) {
+                let message = format!(
+                    "precondition failed: volume {} has been deleted again since, or got a new time",
+                    volume.name
+                );
+                let remedy = "see `holdfast volume list --deleted`";
+                return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
+            }
             purge(cluster, &volume, Grounds::REQUEST)
                 .await
                 .map_err(|error| errors::refused(cluster, error))
@@ -142,6 +150,7 @@ async fn list(context: &NodeContext) -> Vec<DeletedVolume> {
             snapshots: catalogue.snapshots_of(volume.id).filter(|it| it.is_listed()).count() as u32,
             labels: volume.labels.clone(),
             replicas: volume.stripes.iter().map(|it| it.set.members.len() as u8).min(),
+            stay: volume.stay_in_trash(),
         })
     };
     catalogue.trash().filter_map(describe).collect()
@@ -245,7 +254,7 @@ fn missing_replicas(volume: &Volume, name: &VolumeName) -> Option<String> {
     Some(match left < usize::from(minimum) {
         true => format!(
             "{rebuilt}; writes wait until it has {minimum}, unless you lower its minimum ({})",
-            advice::set_minimum(name, &left, &volume.id)
+            advice::set_minimum(name, &left, &volume.id, &minimum)
         ),
         false => rebuilt,
     })

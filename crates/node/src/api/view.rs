@@ -359,6 +359,7 @@ impl ClusterView {
             labels: volume.labels.clone(),
             qos: super::qos::to_api(volume),
             deletion_protection: volume.deletion_protection,
+            stay: volume.stay_in_trash(),
         }
     }
 

@@ -81,6 +81,16 @@ impl Cluster {
         id: VolumeId,
         command: &Command,
     ) -> Result<Claims, Rejected> {
+        self.claim_sparing(id, command, BTreeSet::new()).await
+    }
+
+    /// Like [`Self::claim_for`], with further volumes in the trash that must keep their last copy.
+    pub(crate) async fn claim_sparing(
+        &self,
+        id: VolumeId,
+        command: &Command,
+        spared: BTreeSet<VolumeId>,
+    ) -> Result<Claims, Rejected> {
         let before = self.catalogue();
         let mut after = (*before).clone();
         after.apply(command)?;
@@ -88,7 +98,9 @@ impl Cluster {
         let known = before.volume(id).and_then(reserved);
         match after.volume(id) {
             Some(volume) if reserved(volume) > known => {
-                self.claim(volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
+                let mut volume = volume.clone();
+                volume.backups.spared.extend(spared);
+                self.claim(&volume, ClaimPurpose::Size).await.map_err(Rejected::NoPlacement)
             }
             _ => Ok(Claims::default()),
         }
@@ -130,9 +142,9 @@ impl Cluster {
                     ));
                 }
             } else if short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
-                if self.may_displace(volume.id)
+                if self.may_displace(volume)
                     && is_confirmed(volume, &states)
-                    && self.trash_covers(&short).await
+                    && self.trash_covers(&short, &volume.backups.spared).await
                 {
                     awaits_trash = true;
                     for it in &short {
@@ -148,24 +160,28 @@ impl Cluster {
         }
     }
 
-    /// Whether the trash may give way to a claim of this volume. One that is being undeleted displaces
-    /// nothing, and neither does a restored one while the trash has changes that its restore must spare.
-    fn may_displace(&self, id: VolumeId) -> bool {
+    /// Whether the trash may give way to a claim of `volume`. One that is being undeleted displaces
+    /// nothing. Neither does one that must spare more than the catalogue tells the drives' nodes.
+    fn may_displace(&self, volume: &Volume) -> bool {
         let catalogue = self.catalogue();
-        let is_in_trash = |id: &VolumeId| catalogue.volume(*id).is_some_and(Volume::is_in_trash);
-        catalogue
-            .volume(id)
-            .is_none_or(|it| !it.is_retained() && !it.backups.spared.iter().any(is_in_trash))
+        let stored = catalogue.volume(volume.id);
+        stored.is_none_or(|it| !it.is_retained())
+            && volume
+                .backups
+                .spared
+                .iter()
+                .all(|id| stored.is_some_and(|it| it.backups.spared.contains(id)))
     }
 
     /// Whether purges would end every shortage, so that no volume is purged in vain.
-    async fn trash_covers(&self, short: &[Shortage]) -> bool {
+    async fn trash_covers(&self, short: &[Shortage], spared: &BTreeSet<VolumeId>) -> bool {
         let catalogue = self.catalogue();
         let (mut nodes, mut trash) = (BTreeSet::new(), BTreeSet::new());
         for stripe in catalogue.expendable_stripes() {
             for copy in stripe.set.all() {
                 if short.iter().any(|it| it.drive == copy.disk.drive())
                     && !may_free_nothing(&catalogue, stripe.volume.id)
+                    && !spared.contains(&stripe.volume.id)
                 {
                     nodes.insert(copy.node);
                     trash.insert(copy.replica);

@@ -13,6 +13,7 @@ mod inheritance;
 mod lines;
 mod listings;
 mod locks;
+mod namesakes;
 mod protect;
 mod reachability;
 mod registry;

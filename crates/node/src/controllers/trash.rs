@@ -3,6 +3,7 @@
 mod drive;
 pub(crate) mod expiry;
 mod gate;
+mod hearing;
 pub(crate) mod space;
 
 pub(crate) use gate::unrestored_bytes;

@@ -130,7 +130,10 @@ impl PeerQuery {
                 | DiagnosticsQuery::ShortOfMemory
                 | DiagnosticsQuery::CatalogueLags,
             ) => FeatureLevel::V8,
-            Self::Diagnostics(DiagnosticsQuery::DuplicateNodes) => FeatureLevel::V9,
+            Self::Diagnostics(DiagnosticsQuery::DuplicateNodes)
+            | Self::SharedSpace(super::SpaceQuery::MakeRoom(_, super::Room::Restore(_), _)) => {
+                FeatureLevel::V9
+            }
             Self::Snapshot { .. } | Self::SnapshotSpace => FeatureLevel::V4,
             Self::Diagnostics(
                 DiagnosticsQuery::Vitals

@@ -63,7 +63,7 @@ enum EncodedPurpose {
 }
 
 /// What waits for the trash to give way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Room {
     /// A new replica with this many bytes.
     Replica(u64),
@@ -71,6 +71,8 @@ pub(crate) enum Room {
     Snapshot(StripeId),
     /// A claim of reserved space that lacks this many bytes.
     Reservation(u64),
+    /// The first replica of a restore that must spare these volumes. It needs feature level 9.
+    Restore(std::collections::BTreeSet<holdfast_types::VolumeId>),
 }
 
 /// The response to a [`SpaceQuery`].

@@ -303,33 +303,133 @@ fn the_original_restates_the_settings_that_a_copy_has_changed() {
     rig.await_event("another copy of this cluster has changed its settings");
 }
 
+fn id(rig: &CliCluster) -> String {
+    rig.show("volume show demo")["id"].as_str().unwrap().to_owned()
+}
+
+/// Gives the name to a new volume, and backs that up. Returns its id.
+fn replace(rig: &CliCluster, command: &str) -> String {
+    rig.run("volume detach demo");
+    rig.run("volume delete demo");
+    rig.until("volume list", is_empty);
+    rig.run(command);
+    rig.run("backup create demo --name tuesday");
+    id(rig)
+}
+
+/// Makes backups until the stored position of `rig`'s volume has passed that of the volume `other`.
+fn overtake(rig: &CliCluster, reader: &CliCluster, other: &str) {
+    let index = |id: &str| {
+        reader.show(&format!("backup list {id}"))[0]["settings"]["as_of"]["index"].as_u64()
+    };
+    while index(&id(rig)) <= index(other) {
+        rig.run("backup create demo");
+    }
+}
+
+const REPLACEMENTS: [&str; 2] = ["volume create demo --size 1MiB", "backup restore demo --wait"];
+
 #[test]
-fn a_copy_that_continues_a_deleted_volume_does_not_take_its_name_back() {
-    for is_restored in [false, true] {
+fn a_namesake_of_a_copy_does_not_succeed_the_volume_of_a_living_original() {
+    for (is_copy_replacing, command) in [false, true].into_iter().zip(REPLACEMENTS) {
         let (rig, access) = original();
         rig.fill();
         rig.run("backup create demo --name monday");
-        let id = |rig: &CliCluster| rig.show("volume show demo")["id"].as_str().unwrap().to_owned();
-        let (copy, old) = (image(&rig), id(&rig));
-        rig.run("volume detach demo");
-        rig.run("volume delete demo");
-        rig.until("volume list", is_empty);
-        rig.run(match is_restored {
-            true => "backup restore demo --wait",
-            false => "volume create demo --size 1MiB",
-        });
-        rig.run("backup create demo --name tuesday");
-        let (new, reader) = (id(&rig), new_cluster(&access));
-        rig.stop(0).unwrap();
-        has(&reader.run("backup restore --all --dry-run"), &[&new]);
-
+        let (copy, reader) = (image(&rig), new_cluster(&access));
+        let own = if is_copy_replacing { id(&rig) } else { replace(&rig, command) };
+        rig.freeze(0).unwrap();
         boot(&copy);
-        let index = |id: &str| {
-            reader.show(&format!("backup list {id}"))[0]["settings"]["as_of"]["index"].as_u64()
-        };
-        while index(&old) <= index(&new) {
-            copy.run("backup create demo");
-        }
-        has(&reader.fails("backup restore --all"), &[&old, &new]);
+        let theirs = if is_copy_replacing { replace(&copy, command) } else { id(&copy) };
+        overtake(&copy, &reader, &own);
+        copy.stop(0).unwrap();
+        rig.signal(0, Signal::CONT).unwrap();
+        rig.await_event(&format!("a volume of this name in vault, as {theirs}"));
+        has(&reader.fails("backup restore --all"), &[&own, &theirs]);
     }
+}
+
+#[test]
+fn a_rollback_over_a_replaced_volume_needs_no_id() {
+    for command in REPLACEMENTS {
+        let (rig, access) = original();
+        rig.fill();
+        rig.run("backup create demo --name monday");
+        let (restored, reader) = (image(&rig), new_cluster(&access));
+        let lost = replace(&rig, command);
+        rig.stop(0).unwrap();
+        has(&reader.run("backup restore --all --dry-run"), &[&lost]);
+        boot(&restored);
+        overtake(&restored, &reader, &lost);
+        has(&reader.run("backup restore --all"), &[&id(&restored)]);
+    }
+}
+
+#[test]
+fn a_restart_after_a_rollback_starts_no_line() {
+    let (rig, access) = original();
+    rig.fill();
+    rig.run("backup create demo --name monday");
+    let restored = image(&rig);
+    rig.run("backup create demo --name tuesday");
+    rig.stop(0).unwrap();
+    boot(&restored);
+    let own = restored.fill();
+    restored.stop(0).unwrap();
+    boot(&restored);
+    restored.run("backup create demo --name wednesday");
+    let reader = new_cluster(&access);
+    assert_eq!(reader.show("backup list").as_array().unwrap().len(), 1);
+    reader.check_restore("demo", &own);
+}
+
+#[test]
+fn the_original_restates_the_protection_that_a_copy_has_ended() {
+    let (rig, access) = original();
+    rig.protect();
+    rig.fill();
+    rig.run("volume detach demo");
+    rig.protection_is("idle");
+    let reader = new_cluster(&access);
+    let await_stored = |is_protected: bool| {
+        reader.until("backup list", |all| {
+            all[0]["settings"]["protection_keep_s"].is_u64() == is_protected
+        });
+    };
+    rig.run("volume label demo site=production");
+    reader.until("backup list", |all| all[0]["settings"]["labels"]["site"] == "production");
+    let copy = image(&rig);
+    rig.freeze(0).unwrap();
+    copy.start_with(0, &[]).unwrap();
+    copy.until("status", |it| it["cluster"]["stale"].is_null());
+    copy.run("volume unprotect demo");
+    copy.stop(0).unwrap();
+    await_stored(false);
+    rig.signal(0, Signal::CONT).unwrap();
+    await_stored(true);
+}
+
+#[test]
+fn a_standby_of_the_wrong_line_is_not_promoted_as_complete() {
+    let (rig, access) = original();
+    rig.protect();
+    rig.fill();
+    let standby = new_cluster(&access);
+    standby.run("standby create demo");
+    let copy = image(&rig);
+    rig.freeze(0).unwrap();
+    boot(&copy);
+    copy.protection_is("current");
+    rig.signal(0, Signal::CONT).unwrap();
+    let theirs = other_line(&rig);
+    other_line(&copy);
+    // Production goes on in the line that the standby does not follow.
+    rig.run("volume detach demo");
+    standby
+        .until("standby promote demo --dry-run", |it| it["summary"].to_string().contains(&theirs));
+    rig.until("volume protection demo", |it| it["lag_ms"] == 0 || it["lag_ms"].is_null());
+    rig.stop(0).unwrap();
+    copy.fill();
+    copy.run("backup create demo --name later");
+    has(&standby.fails("standby promote demo"), &[&theirs, "--accept-data-loss"]);
+    has(&standby.run("standby promote demo --accept-data-loss"), &[&theirs]);
 }

@@ -4,6 +4,7 @@ use super::{
     cluster_with_directory, cluster_with_store, empty_cluster, is_empty, moment,
     recover_from_export, second_cluster, standby::wait_for_standby,
 };
+use crate::snapshots::giving_way::{start, with_disks};
 use crate::snapshots::rig::{BYTES, CliCluster, MIB, WAIT, nodes};
 use holdfast_tests::tools::ToolOutput;
 use std::{fs, thread::sleep, time::Duration};
@@ -159,7 +160,11 @@ fn a_stalled_base_backup_does_not_keep_the_space_of_a_purged_volume() {
 
 /// A node with a disk of 128 MiB, which has backed up `mib` MiB of each of the attached volumes.
 fn backed_up(volumes: &[&str], mib: usize) -> CliCluster {
-    let rig = empty_cluster(nodes(1).with(["--capacity", "128MiB"]));
+    backed_up_on(empty_cluster(nodes(1).with(["--capacity", "128MiB"])), volumes, mib)
+}
+
+fn backed_up_on(rig: CliCluster, volumes: &[&str], mib: usize) -> CliCluster {
+    fs::write(rig.root().join("key"), format!("{}\n", super::KEY)).unwrap();
     fs::create_dir(rig.root().join("vault")).unwrap();
     rig.run(&format!(
         "backup target add vault file://{}/vault --key-file key",
@@ -233,4 +238,46 @@ fn the_reservation_of_a_restore_does_not_cost_later_changes() {
     rig.trash("db", "1h");
     rig.try_run("backup restore db --wait").exits(0, "no longer reserved");
     rig.check_trash(&[("db", 1)]);
+}
+
+#[test]
+fn the_reservation_of_a_restore_displaces_other_volumes() {
+    let rig = backed_up(&[], 0);
+    rig.run("volume create db --size 56MiB --reserve");
+    rig.run("volume attach db");
+    rig.run("backup create db");
+    rig.write_sevens("db", 0..1);
+    rig.trash("db", "1h");
+    rig.create_with_sevens("junk", 72, "");
+    rig.trash("junk", "1h");
+    rig.run("backup restore db --wait");
+    assert_eq!(rig.show("volume show db")["placement"]["reserve"], true);
+    rig.check_trash(&[("db", 1)]);
+}
+
+#[test]
+fn the_last_replica_of_a_finished_restore_does_not_cost_later_changes() {
+    let rig = backed_up_on(with_disks(&[128, 128, 128]), &["db"], 66);
+    rig.write_sevens("db", 66..67);
+    rig.await_healthy("db");
+    rig.trash("db", "1h");
+    rig.run(&format!("node cordon {}", rig.name(2)));
+    rig.run("backup restore db --wait");
+    rig.run(&format!("node uncordon {}", rig.name(2)));
+    rig.await_event("volume db: keeps its last copy in the trash, although");
+    rig.check_trash(&[("db", 1)]);
+}
+
+#[test]
+fn a_restore_does_not_count_a_silent_replica_as_the_copy_that_remains() {
+    let rig = backed_up_on(with_disks(&[128, 128, 128]), &["db"], 66);
+    rig.write_sevens("db", 66..67);
+    rig.await_healthy("db");
+    let id = rig.trash("db", "1h");
+    rig.kill(2).unwrap();
+    WAIT.until("the offline node", || rig.try_run("status").out.contains("offline nodes"));
+    rig.refuses("backup restore db", &format!("volume undelete {id}"));
+    rig.check_trash(&[("db", 3)]);
+    start(&rig, 2, 128).unwrap();
+    rig.undelete_sevens("db", 67);
 }

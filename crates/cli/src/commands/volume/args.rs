@@ -118,6 +118,9 @@ pub(crate) enum VolumeCommand {
         /// unchanged, or the default for the new count if it was never set]
         #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
         min_replicas: Option<u8>,
+        /// Require that the volume has this minimum, or already has the new one
+        #[arg(long, value_name = "N", value_parser = typed::count::<u8>(1..=7))]
+        if_min_replicas: Option<u8>,
         #[command(flatten)]
         expect: ExpectArgs,
         #[command(flatten)]

@@ -16,9 +16,9 @@ use holdfast_api::types::{
     CreateVolume, DisplacedVolume, ErrorBody, ErrorCode, Reason, RestoreVolume,
 };
 use holdfast_backup::Point;
-use holdfast_meta::{Catalogue, FeatureLevel, InitialSetting, StripeRef, Volume, VolumeSource};
+use holdfast_meta::{Catalogue, InitialSetting, StripeRef, Volume, VolumeSource};
 use holdfast_replica::Deletion;
-use holdfast_types::{VolumeId, advice};
+use holdfast_types::{ReplicaId, VolumeId, advice};
 use std::{collections::BTreeSet, time::Duration};
 
 /// How long a disk may take to find a volume's changes. It first applies its log, for up to 4 s.
@@ -68,39 +68,53 @@ impl Cost {
             is_last_copy,
             has_later_changes: newer.contains(&volume.id),
         };
+        let silent = silent_voters(cluster, &related).await;
         let displaced =
-            forecast::displaced(&catalogue, (&replicas.concat(), bytes), &spaces, limits);
+            forecast::displaced(&catalogue, (&replicas.concat(), bytes), &spaces, limits, &silent);
         Ok(Self { displaced: displaced.into_iter().map(describe).collect(), newer })
     }
 
     /// Refuses a restore that would cost the last copy of later changes, unless the request accepts
-    /// that. The cost is only an estimate, so the returned setting protects those changes afterwards.
+    /// that. The cost is only an estimate, so the restore must spare the returned volumes afterwards.
     pub(super) fn accept(
         &self,
-        opened: &Opened<'_>,
+        catalogue: &Catalogue,
         request: &RestoreVolume,
-    ) -> Result<Option<InitialSetting>, ErrorBody> {
-        if request.accept_data_loss || self.newer.is_empty() {
-            return Ok(None);
+    ) -> Result<BTreeSet<VolumeId>, ErrorBody> {
+        if request.accept_data_loss {
+            return Ok(BTreeSet::new());
         }
         let Some(lost) = self.displaced.iter().rfind(|it| it.is_last_copy && it.has_later_changes)
         else {
-            let can_spare = opened.context.cluster.meta.feature_level() >= FeatureLevel::V9;
-            return Ok(can_spare.then(|| InitialSetting::Spare(self.newer.clone())));
+            return Ok(self.newer.clone());
         };
         let message = format!(
             "the restore needs the space of the deleted volume {} ({}), whose last copy in the trash \
              may have changes that no backup has",
             lost.name, lost.id
         );
+        let stay = catalogue
+            .trash()
+            .find(|it| it.id.to_string() == lost.id)
+            .and_then(Volume::stay_in_trash);
         let remedy = format!(
             "bring that volume back (`{}`), add space, or give its changes up with \
              --accept-data-loss or `{}`",
             advice::undelete(&lost.id),
-            advice::purge(&lost.id)
+            advice::purge(&lost.id, &stay)
         );
         Err(ErrorBody::new(ErrorCode::Conflict, message, remedy).because(Reason::WouldLoseData))
     }
+}
+
+/// The voters of `volumes` that do not answer, or are not intact.
+async fn silent_voters(cluster: &Cluster, volumes: &[&Volume]) -> BTreeSet<ReplicaId> {
+    let stripes = || volumes.iter().flat_map(|it| it.stripes());
+    let asked: Vec<_> =
+        stripes().map(|it| cluster.replica_states(it.id, it.set.members.clone())).collect();
+    let states = join_all(asked).await.concat();
+    let voters = stripes().flat_map(|it| &it.get().set.members).map(|it| it.replica);
+    voters.filter(|id| !states.iter().any(|it| it.replica == *id && it.intact)).collect()
 }
 
 /// Whether the trash has a volume for whose sake [`Cost::accept`] may refuse the request.

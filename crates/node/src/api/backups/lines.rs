@@ -2,6 +2,7 @@
 
 use super::{Opened, failed, stored::Stored};
 use holdfast_api::types::{ErrorBody, ErrorCode, RestoreVolume};
+use holdfast_backup::Root;
 use holdfast_types::VolumeId;
 
 /// Separates the line of this cluster's volume `source` from any other, before a state is chosen.
@@ -46,15 +47,25 @@ pub(super) async fn check(
             "make a backup in its cluster first, or restore it without a standby",
         );
     }
-    let mut others = Vec::new();
-    for other in stored.timeline.root.other_lines() {
-        let is_empty = opened.read(other).await.is_ok_and(|it| it.timeline.root.is_empty());
-        others.extend((!is_empty).then(|| other.to_string()));
-    }
+    let (others, _) = others(opened, &stored.timeline.root).await;
     let others = (!others.is_empty()).then(|| {
         format!("another copy of its cluster has stored other states as {}", others.join(", "))
     });
     Ok(others.or_else(|| unknown_backup(opened, stored).filter(|_| request.at_ms.is_none())))
+}
+
+/// The other lines of `root` that have a state, and when any was last written. One that cannot be read
+/// counts as the latest.
+pub(super) async fn others(opened: &Opened<'_>, root: &Root) -> (Vec<String>, u64) {
+    let (mut ids, mut written_ms) = (Vec::new(), 0);
+    for other in root.other_lines() {
+        let line = opened.read(other).await.ok().map(|it| it.timeline);
+        if !line.as_ref().is_some_and(|it| it.root.is_empty()) {
+            ids.push(other.to_string());
+            written_ms = written_ms.max(line.map_or(u64::MAX, |it| it.last_written_ms()));
+        }
+    }
+    (ids, written_ms)
 }
 
 /// A warning, if the newest backup follows one of this cluster's volume, which has not begun it. A copy

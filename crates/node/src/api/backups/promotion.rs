@@ -1,7 +1,7 @@
 //! Promotes standbys. Also records an operator's decision on whether a restore or standby had
 //! ended, when a recovered catalogue does not know.
 
-use super::{failed, open, propose, rejected, transfers};
+use super::{failed, lines, open, propose, rejected, transfers};
 use crate::{
     api::{
         errors, preconditions,
@@ -168,6 +168,9 @@ impl Standby<'_> {
             remedy = "detach the volume and run `holdfast backup verify` in the old cluster, and wait \
                       until its protection is idle";
         }
+        if self.note_other_lines(&timeline, &mut prediction).await {
+            remedy = "stop the copy that is not in production and purge its line";
+        }
         // An engine of an earlier release does not record its position on request.
         let may_be_earlier = self.node.cluster.catalogue().feature_level() < FeatureLevel::V7;
         let has_reached = self.recorded().is_some_and(|it| it.has_reached(&latest, &timeline))
@@ -175,6 +178,26 @@ impl Standby<'_> {
         let delay = (!has_reached).then(|| "it is still copying".to_owned());
         let former = FormerSettings::stored(&self.inflow.target, &stored_settings(&timeline.root));
         Ok(Assessment { prediction, remedy, delay, former })
+    }
+
+    /// Names the lines of other copies of the old cluster. The target cannot tell which copy was in
+    /// production, so the promotion is not complete if one has gone on for longer (ADR 0123). Returns
+    /// whether that has changed the verdict.
+    async fn note_other_lines(&self, timeline: &Timeline, promotion: &mut Promotion) -> bool {
+        let Ok(opened) = open(self.node, self.inflow.target.as_str()).await else { return false };
+        let (others, written_ms) = lines::others(&opened, &timeline.root).await;
+        let is_overtaken = promotion.complete && written_ms > promotion.until_ms;
+        if is_overtaken {
+            *promotion = describe(promotion.promoted, promotion.until_ms, false);
+        }
+        if !others.is_empty() {
+            promotion.summary += &format!(
+                ". Another copy of the old cluster has stored other states as {}, which the standby \
+                 lacks; if that copy was in production, restore that id instead",
+                others.join(", ")
+            );
+        }
+        is_overtaken
     }
 
     /// Repeats the assessment until the standby has the state that a lossless promotion needs. Until
@@ -250,6 +273,7 @@ impl Standby<'_> {
             && held_ms.is_none_or(|held_ms| held_ms == until_ms)
         {
             result = describe(true, until_ms, complete && target_has_every_write(&timeline));
+            self.note_other_lines(&timeline, &mut result).await;
         }
         let missing = former.missing(&self.node.cluster.catalogue(), &volume);
         result.summary.extend(missing.map(|it| format!("; {it}")));

@@ -20,10 +20,10 @@ use holdfast_api::types::{
 };
 use holdfast_backup::Point;
 use holdfast_meta::{
-    BackupChange, CopiedState, InflowGuard, InflowStage, InitialSetting, Rejected, SnapshotLabel,
-    Volume, VolumeSource,
+    BackupChange, CopiedState, FeatureLevel, InflowGuard, InflowStage, InitialSetting, Rejected,
+    SnapshotLabel, Volume, VolumeSource,
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::timeout;
 
 /// How long a request waits for the first marker of its inflow.
@@ -156,11 +156,15 @@ async fn run(
             let lacking =
                 volumes::both(lacks_changes(opened, &stored, &point), in_trash(opened, &stored))
                     .filter(|_| is_newest);
+            let mut spared = BTreeSet::new();
             if is_dry_run || cost::may_be_refused(opened, &stored, &request) {
                 let new = (new.clone(), source.clone(), inherited.clone());
                 let cost = Cost::of(opened, (&stored, &point), &request, new).await?;
-                inherited.extend(cost.accept(opened, &request)?);
+                spared = cost.accept(&context.cluster.catalogue(), &request)?;
                 outcome.displaced = cost.displaced;
+            }
+            if !spared.is_empty() && context.cluster.meta.feature_level() >= FeatureLevel::V9 {
+                inherited.push(InitialSetting::Spare(spared.clone()));
             }
             if is_dry_run {
                 return Ok((
@@ -176,7 +180,9 @@ async fn run(
                 true if *standby => {
                     Some("unlike its source, the standby has no reserved space".to_owned())
                 }
-                true => Box::pin(provisioning::reserve_restored(&context.cluster, &name)).await,
+                true => {
+                    Box::pin(provisioning::reserve_restored(&context.cluster, &name, spared)).await
+                }
                 false => None,
             };
             let created = volumes::both(created, thin);
@@ -295,8 +301,7 @@ fn build_create_request(
     let is_default = catalogue.defaults_to_two_copies() && stored.min_replicas == usual;
     let inherited = (!is_default).then_some(stored.min_replicas.min(replicas));
     // A copy under another name is no member of the original's group.
-    let rejoins =
-        name == stored.name && catalogue.feature_level() >= holdfast_meta::FeatureLevel::V8;
+    let rejoins = name == stored.name && catalogue.feature_level() >= FeatureLevel::V8;
     Ok(CreateVolume {
         name: name.to_owned(),
         size_bytes,
@@ -368,7 +373,7 @@ fn inherited_settings(
     let mut all = Vec::from_iter(stored.local.then_some(InitialSetting::KeepLocal));
     all.extend(stored.qos.map(crate::api::qos::from_api).map(InitialSetting::Qos));
     let crosses_zones = stored.qos.is_some_and(|qos| qos.cross_zone_reads)
-        && opened.context.cluster.meta.feature_level() >= holdfast_meta::FeatureLevel::V8;
+        && opened.context.cluster.meta.feature_level() >= FeatureLevel::V8;
     all.extend(crosses_zones.then_some(InitialSetting::CrossZoneReads));
     if request.with_schedules {
         all.push(InitialSetting::Labels(stored.labels.clone()));

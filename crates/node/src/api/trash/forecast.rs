@@ -8,7 +8,7 @@ use holdfast_meta::{
         trash::{may_free_nothing, share},
     },
 };
-use holdfast_types::{DriveId, VolumeId};
+use holdfast_types::{DriveId, ReplicaId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A volume in the trash that may have to give way.
@@ -21,11 +21,13 @@ pub(in crate::api) struct Displaced<'a> {
 
 /// The volumes that give way if each of the new `replicas` gets `bytes` of data, oldest first.
 /// `spaces` describes their drives with all replicas, and `limits` apply to those without their own.
+/// The `silent` replicas have not answered, so they do not count as remaining copies.
 pub(in crate::api) fn displaced<'a>(
     catalogue: &'a Catalogue,
     (replicas, bytes): (&[ReplicaMember], u64),
     spaces: &[SpaceReport<DriveId>],
     limits: FillLimits,
+    silent: &BTreeSet<ReplicaId>,
 ) -> Vec<Displaced<'a>> {
     let (mut short, mut reached) = (BTreeSet::<DriveId>::new(), BTreeSet::<VolumeId>::new());
     for space in spaces {
@@ -60,7 +62,10 @@ pub(in crate::api) fn displaced<'a>(
         }
     }
     let is_lost = |stripe: StripeRef<'_>| {
-        let left = stripe.set.members.iter().filter(|it| !short.contains(&it.disk.drive())).count();
+        let remains = |it: &&ReplicaMember| {
+            !short.contains(&it.disk.drive()) && !silent.contains(&it.replica)
+        };
+        let left = stripe.set.members.iter().filter(remains).count();
         let has_live_data = may_free_nothing(catalogue, stripe.volume.id);
         left < if has_live_data { stripe.min_replicas.into() } else { 1 }
     };

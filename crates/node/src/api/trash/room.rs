@@ -60,11 +60,16 @@ impl Opening {
     pub(in crate::api) async fn make(
         self,
         context: &NodeContext,
-        name: &VolumeName,
+        (name, settings): (&VolumeName, &[InitialSetting]),
         request: PlacementRequest<'_>,
     ) -> Arc<Catalogue> {
         let (cluster, began) = (&context.cluster, Instant::now());
         let request = PlacementRequest { replicas: self.replicas, ..request };
+        let restore = settings.iter().find_map(|it| match it {
+            InitialSetting::Spare(spared) => Some(Room::Restore(spared.clone())),
+            _ => None,
+        });
+        let room = restore.unwrap_or(Room::Replica(0));
         loop {
             let catalogue = cluster.catalogue();
             let is_open = |disk: PartRef<'_>| placement::accepts(&catalogue, disk, false);
@@ -76,7 +81,7 @@ impl Opening {
                 return catalogue;
             }
             for disk in closed {
-                cluster.request_room(disk, Room::Replica(0), name).await;
+                cluster.request_room(disk, room.clone(), name).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -105,7 +105,9 @@ impl Request {
     ) -> Result<Plan, ErrorBody> {
         let catalogue = match self.opening(context).await? {
             Some((opening, plan)) => {
-                opening.make(context, &self.name, self.placement(plan.replicas)).await
+                opening
+                    .make(context, (&self.name, &self.settings), self.placement(plan.replicas))
+                    .await
             }
             None => context.cluster.catalogue(),
         };

@@ -68,7 +68,7 @@ impl AttachmentTask {
         let catalogue = cluster.catalogue();
         let holders = volume.copies().map(|it| it.node);
         let mut unheard: Vec<_> =
-            holders.filter(|it| cluster.meta.was_silent_at_start(*it)).collect();
+            holders.filter(|it| cluster.meta.silent_at_start().contains(it)).collect();
         if !unheard.is_empty() {
             let peers = cluster.shard.status_of(Vec::new()).await?.peers;
             unheard.retain(|node| !peers.iter().any(|peer| peer.node == *node && peer.alive));

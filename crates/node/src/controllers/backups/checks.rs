@@ -33,6 +33,7 @@ pub(crate) async fn run(backups: Backups) {
         check_wanted(&backups),
         check_due(&backups),
         super::listings::run(&backups),
+        super::namesakes::run(&backups),
         super::reachability::run(&backups)
     );
 }

@@ -60,7 +60,7 @@ fn running_jobs(catalogue: &Catalogue, volume: &Volume, target: &TargetName) -> 
 fn find(
     root: &Root,
     (catalogue, volume, target): (&Catalogue, &Volume, &TargetName),
-    (process, at_start): (Process, Option<&Catalogue>),
+    (process, at_start): (Process, Option<(&Catalogue, u64)>),
     baseline: Option<&Baseline>,
 ) -> Finding {
     let (history, epoch) = (volume.backup_history(), volume.backups.stored_epoch(volume.epoch));
@@ -81,16 +81,17 @@ fn find(
     };
     let Some(baseline) = baseline.filter(is_comparable) else {
         // A catalogue that has lost changes may have forgotten its own backups.
-        let at_start = at_start.filter(|it| {
+        let at_start = at_start.filter(|(it, _)| {
             process.incarnation == Incarnation::FIRST.0
                 && it.volume(volume.id).is_some_and(|it| it.backup_history() == history)
         });
-        let Some(at_start) = at_start else { return Finding::Alone };
+        let Some((at_start, stopped_ms)) = at_start else { return Finding::Alone };
         let is_foreign = |it: &Backup| {
             it.lsn <= rollback::known_position(at_start, volume.id)
                 && [at_start, catalogue].iter().all(|known| known.snapshot(it.snapshot).is_none())
         };
-        return Rivals::writing_before(root, (history, process), (jobs, epoch), is_foreign)
+        let off = stopped_ms..process.started_ms;
+        return Rivals::writing_before(root, (history, off), (jobs, epoch), is_foreign)
             .map_or(Finding::Alone, Finding::Succeeded);
     };
     jobs.extend(&baseline.running);
@@ -134,7 +135,8 @@ impl Backups {
             Some(Memory::Current(it)) if it.url == record.url => Some(it),
             _ => None,
         };
-        let this = (process, self.cluster.catalogue_at_start());
+        let stopped_ms = self.cluster.meta.last_written_before_start_ms();
+        let this = (process, self.cluster.catalogue_at_start().zip(stopped_ms));
         let catalogue = match find(&root, (&before, volume, target), this, baseline) {
             Finding::Alone => before.clone(),
             _ => rollback::latest(self).await?,

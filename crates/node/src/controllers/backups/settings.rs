@@ -28,8 +28,9 @@ const CLAIM_LABEL: &str = "kubernetes-claim";
 /// The label of a volume whose claim has moved to another one.
 const SUCCESSOR_LABEL: &str = "kubernetes-replaced-by";
 
-/// What a target should store for a volume: its settings, as of its recovery and its trash version.
-type Wanted = (serde_json::Value, Option<u64>, u32);
+/// What a target should store for a volume: its settings, as of its recovery, its trash version and its
+/// last backup job, which has stored the settings of its time.
+type Wanted = (serde_json::Value, Option<u64>, u32, Option<u64>);
 
 /// What the leader has last stored for a volume in a target, or found there.
 struct Last {
@@ -82,7 +83,9 @@ async fn store_changes(
                 continue;
             }
             let key = (volume.id, target.clone());
-            let wanted = (settings(volume, target), volume.recovered_ms(), volume.trash_version);
+            let job = volume.recent_backup_jobs(target).last().copied();
+            let wanted =
+                (settings(volume, target), volume.recovered_ms(), volume.trash_version, job);
             let root = volume.backup_listing(target).map(|it| it.root);
             let mut last = before.remove(&key);
             if last.as_ref().is_none_or(|it| it.wanted != wanted || it.root != root) {
@@ -116,7 +119,7 @@ fn cause(
     as_of: &Stamp,
     last: Option<&Last>,
 ) -> Option<Cause> {
-    let (stamp, (settings, _, trash_version)) = (Stamp::of(stored), wanted);
+    let (stamp, (settings, _, trash_version, _)) = (Stamp::of(stored), wanted);
     let is_setting = |key: &&String| ![Stamp::KEY, FORMER_NAMES].contains(&key.as_str());
     let mut keys = [stored, settings].into_iter().filter_map(|it| it.as_object()).flatten();
     let differs = keys.any(|(key, _)| is_setting(&key) && stored[key] != settings[key]);
@@ -179,7 +182,7 @@ async fn store(
 }
 
 /// Whether the stored settings describe states that another copy of this cluster may continue.
-async fn may_be_of_a_copy(
+pub(super) async fn may_be_of_a_copy(
     backups: &Backups,
     volume: &Volume,
     repository: &Repository,
@@ -189,7 +192,7 @@ async fn may_be_of_a_copy(
             && backups.is_behind(volume.id, repository).await? == Some(true))
 }
 
-fn is_live(volume: &Volume) -> bool {
+pub(super) fn is_live(volume: &Volume) -> bool {
     volume.phase == LifecyclePhase::Active && !volume.is_retained() && volume.inflow().is_none()
 }
 
@@ -245,8 +248,12 @@ pub(crate) async fn note_unprotected(
     target: &TargetName,
 ) -> Result<()> {
     let repository = backups.targets.open(target).await?.repository(volume.repository(target));
+    let now = Stamp::now(backups);
     let clear = |stored: &mut serde_json::Value| {
-        stored.get_mut(PROTECTION).map(serde_json::Value::take);
+        let was_protected = stored.get_mut(PROTECTION).is_some_and(|it| !it.take().is_null());
+        if was_protected && stored[Stamp::KEY].is_object() {
+            stored[Stamp::KEY] = serde_json::json!(now.amending(Stamp::of(stored)));
+        }
     };
     repository.update_settings(backups.owner(volume.id), clear).await
 }

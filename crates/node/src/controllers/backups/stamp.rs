@@ -1,8 +1,12 @@
 //! The stored setting `as_of`, which says when and by whom a volume's settings were written.
 
 use super::Backups;
+use crate::clock::now_ms;
 use holdfast_api::types::CataloguePosition;
 use serde::{Deserialize, Serialize};
+
+/// The cluster's clock has whole seconds, so a node that differs by this much may still be right.
+const SKEW_MAX_S: u64 = 1;
 
 /// A [`CataloguePosition`], and what only the writers of a stored volume need to know about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,9 +16,6 @@ pub(crate) struct Stamp {
     /// The volume's trash version, which shows whether it has had its name without interruption.
     #[serde(default)]
     trash_version: u32,
-    /// The Unix time at which the writer's process started.
-    #[serde(default)]
-    writer_started_ms: Option<u64>,
 }
 
 impl Stamp {
@@ -27,9 +28,10 @@ impl Stamp {
             sequence: format!("{cluster}/{}", backups.cluster.last_gap().0),
             index: status.last_applied,
             since: Some(status.last_applied),
+            written_ms: Some(steady_ms(backups)),
+            writer_started_ms: Some(backups.targets.process().started_ms),
         };
-        let writer_started_ms = Some(backups.targets.process().started_ms);
-        Self { position, trash_version: 0, writer_started_ms }
+        Self { position, trash_version: 0 }
     }
 
     /// The stamp of stored `settings`. Those of a release before 0.8 get one that is in no sequence.
@@ -48,12 +50,18 @@ impl Stamp {
         let first = unbroken.map(|it| it.position.since.unwrap_or(it.position.index));
         let since = first.into_iter().chain(self.position.since).min();
         let position = CataloguePosition { since, ..self.position.clone() };
-        Self { position, trash_version, ..*self }
+        Self { position, trash_version }
     }
 
     /// This stamp for the data with the stamp `stored`, which has just got its name back.
     pub(super) fn renewing(&self, stored: &Self) -> Self {
         self.following(None, stored.trash_version)
+    }
+
+    /// The stamp `stored`, after this stamp's writer has changed a setting that has no position.
+    pub(super) fn amending(&self, mut stored: Self) -> Self {
+        stored.position.writer_started_ms = self.position.writer_started_ms;
+        stored
     }
 
     pub(super) fn shares_sequence(&self, other: &Self) -> bool {
@@ -64,8 +72,25 @@ impl Stamp {
         self.shares_sequence(other) && self.position.index < other.position.index
     }
 
+    /// Whether readers take the namesake with the stamp `other` for the successor of a volume that has
+    /// this stamp, and has not been in the trash since.
+    pub(super) fn is_succeeded_by(&self, other: &Self, trash_version: u32) -> bool {
+        self.trash_version == trash_version
+            && self.precedes(other)
+            && !other.position.is_contested_by(&self.position, None)
+    }
+
     /// Whether the process that wrote `other` started later than the one that wrote this stamp.
     pub(super) fn has_older_writer_than(&self, other: &Self) -> bool {
-        self.writer_started_ms < other.writer_started_ms
+        self.position.writer_started_ms < other.position.writer_started_ms
+    }
+}
+
+/// This node's time, unless the other nodes' clocks outvote it.
+fn steady_ms(backups: &Backups) -> u64 {
+    let (own_ms, cluster_s) = (now_ms(), backups.cluster.clock.read().now_s);
+    match (own_ms / 1000).abs_diff(cluster_s) <= SKEW_MAX_S {
+        true => own_ms,
+        false => cluster_s.saturating_mul(1000),
     }
 }

@@ -3,13 +3,12 @@
 //! A term ends when its length has passed on monotonic clocks, and the cluster's date agrees. Every
 //! storage node counts, so a new leader loses nothing. The leader stores the count for restarts.
 
-use super::{Evidence, Grounds, purge};
-use crate::cluster::{Cluster, Reading, Scope};
+use super::{Evidence, Grounds, hearing::Hearing, purge};
+use crate::cluster::{Cluster, Reading};
 use holdfast_meta::{
     Command, ProposeError, TrashChange, TrashTerm, Volume,
     repair_controller::trash::may_free_nothing,
 };
-use holdfast_types::NodeId;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -20,14 +19,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STORES_PER_TERM: u64 = 32;
 /// The most volumes in one command, which keeps it far below the size limit of a log entry.
 const BATCH_MAX: usize = 256;
-/// A node that has answered for this long has compared its replicas' labels with the catalogue.
-const HEARD_MIN: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(cluster: Cluster) {
     // For each stay, an age that it had reached at an instant.
     let mut ages = BTreeMap::<_, (u64, Instant)>::new();
-    let mut heard_since = BTreeMap::<NodeId, Instant>::new();
+    let mut hearing = Hearing::default();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (catalogue, before) = (cluster.catalogue(), std::mem::take(&mut ages));
@@ -54,16 +51,13 @@ pub(crate) async fn run(cluster: Cluster) {
         if cluster.meta.status().leader != Some(cluster.me.id) {
             continue;
         }
-        // The purge of a volume with snapshots reverts its head, and that record would reach a returning
-        // replica before its label can show that the catalogue has lost an undelete.
         let is_reverted = |volume: &Volume| may_free_nothing(&catalogue, volume.id);
         let reverted = due.iter().filter(|(it, _)| is_reverted(it));
         let nodes = reverted.flat_map(|(it, _)| it.copies()).map(|it| it.node);
-        let heard = cluster.reports(&Scope::disks(nodes.collect::<Vec<_>>())).await;
-        let since = |node| (node, heard_since.get(&node).copied().unwrap_or_else(Instant::now));
-        heard_since = heard.into_keys().map(since).collect();
-        let is_heard = |node| heard_since.get(&node).is_some_and(|it| it.elapsed() >= HEARD_MIN);
-        due.retain(|(it, _)| !is_reverted(it) || it.copies().all(|copy| is_heard(copy.node)));
+        let heard = hearing.ask(&cluster, nodes.collect()).await;
+        due.retain(|(it, _)| {
+            !is_reverted(it) || it.copies().all(|copy| heard.contains(&copy.node))
+        });
         // The next round repeats whatever fails.
         for (volume, evidence) in due {
             if !matches!(

@@ -7,8 +7,7 @@
 use crate::{cluster::RoomRequests, peer::Room, storage::space::SpaceReport};
 use holdfast_backup::Point;
 use holdfast_meta::{
-    Catalogue, Concession, FillLimits, InflowStage, ReplicaMember, ReplicaState, RestorePoint,
-    Volume, VolumeName,
+    Catalogue, Concession, FillLimits, InflowStage, ReplicaState, RestorePoint, Volume, VolumeName,
     repair_controller::{
         shortfall_bytes,
         trash::{may_free_nothing, share},
@@ -84,7 +83,8 @@ impl Spared {
             && matches!(operation, Operation::NewReplica | Operation::CatchUp)
         {
             Self::All
-        } else if volume.inflow().is_some() {
+        // The work that a restore causes goes on after its last byte. Only the clients' writes are new.
+        } else if volume.inflow().is_some() || operation != Operation::Writes {
             Self::These(volume.backups.spared.clone())
         } else {
             Self::NONE
@@ -235,11 +235,13 @@ pub(super) fn demands(
     let asked = drive.parts().filter_map(|part| requests.get(&part));
     found.extend(asked.filter(|_| measured.is_timely).map(|(room, name, _)| {
         let is_full = space.percent() >= measured.limits.full.min(FULL_PERCENT_MAX);
-        match *room {
-            Room::Replica(bytes) => {
-                demand(Operation::NewReplica, name, shortfall_bytes(space, measured.limits, bytes))
-            }
-            Room::Reservation(bytes) => demand(Operation::Reservation, name, bytes),
+        let replica = |bytes| {
+            demand(Operation::NewReplica, name, shortfall_bytes(space, measured.limits, bytes))
+        };
+        match room {
+            Room::Replica(bytes) => replica(*bytes),
+            Room::Restore(spared) => Demand { spared: Spared::These(spared.clone()), ..replica(0) },
+            Room::Reservation(bytes) => demand(Operation::Reservation, name, *bytes),
             // A disk that is not full refuses a snapshot for a reason that no purge removes.
             Room::Snapshot(_) => demand(Operation::Snapshot, name, u64::from(is_full)),
         }
@@ -332,13 +334,13 @@ pub(super) fn shortlist<'a>(
 
 /// Chooses the `candidates` that give way, given the `states` that their voters have just reported.
 /// Spare copies go before any that may be a volume's last, and the oldest deletion goes first.
-/// `was_silent_at_start` says whether a node was away when this one started.
+/// The `unheard` nodes have had no chance to show that the catalogue is older than their disks.
 pub(super) fn decide<'a>(
     catalogue: &Catalogue,
     demand: &'a Demand,
     candidates: &[Candidate<'a>],
     states: &[ReplicaState],
-    was_silent_at_start: impl Fn(NodeId) -> bool,
+    unheard: &BTreeSet<NodeId>,
 ) -> Verdict<'a> {
     let (mut offers, mut spared) = (Vec::new(), Vec::new());
     for it in candidates {
@@ -348,12 +350,9 @@ pub(super) fn decide<'a>(
         let is_loss = !matches!(concession, Concession::SpareCopy(_));
         // The voters may have been restored from before an undelete. A purge would then revert the head,
         // and pass that on to the returning replica before its label is read (ADR 0122).
-        let is_unheard = |copy: &ReplicaMember| {
-            was_silent_at_start(copy.node) && states.iter().all(|it| it.replica != copy.replica)
-        };
         let may_be_live = concession == Concession::LastCopy
             && may_free_nothing(catalogue, it.volume.id)
-            && it.volume.stripes().any(|it| it.set.members.iter().any(is_unheard));
+            && it.volume.copies().any(|it| unheard.contains(&it.node));
         match may_be_live || is_loss && demand.spared.contains(it.volume.id) {
             true => spared.push(it.volume),
             false => offers.push(((it.may_be_in_vain, is_loss), it, concession)),

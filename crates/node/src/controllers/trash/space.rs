@@ -5,6 +5,7 @@ use super::{
     Grounds,
     drive::DriveTrash,
     gate::{self, Candidate, Demand, Measurement, Permit},
+    hearing::Unheard,
     purge,
 };
 use crate::{
@@ -34,8 +35,17 @@ const ALTERNATIVES_MAX: usize = 32;
 
 /// Runs until it is dropped, or the shards have stopped.
 pub(crate) async fn run(cluster: Cluster, limits: FillLimits) {
+    let unheard = Unheard::at_start(&cluster);
+    tokio::select! {
+        never = unheard.follow(&cluster) => match never {},
+        () = watch(cluster.clone(), limits, &unheard) => {}
+    }
+}
+
+async fn watch(cluster: Cluster, limits: FillLimits, unheard: &Unheard) {
     let mut catalogues = cluster.meta.catalogue();
-    let mut watcher = Watcher { cluster, limits, drives: BTreeMap::new(), spared: BTreeSet::new() };
+    let (drives, spared) = Default::default();
+    let mut watcher = Watcher { cluster, limits, unheard, drives, spared };
     loop {
         let catalogue = catalogues.borrow_and_update().clone();
         watcher.follow(&catalogue);
@@ -52,15 +62,16 @@ pub(crate) async fn run(cluster: Cluster, limits: FillLimits) {
     }
 }
 
-struct Watcher {
+struct Watcher<'a> {
     cluster: Cluster,
     limits: FillLimits,
+    unheard: &'a Unheard,
     drives: BTreeMap<DriveId, DriveTrash>,
     /// The volumes in the trash for which an event has said that a demand spares them.
     spared: BTreeSet<VolumeId>,
 }
 
-impl Watcher {
+impl Watcher<'_> {
     fn follow(&mut self, catalogue: &Catalogue) {
         let mut found: BTreeMap<_, Vec<VolumeId>> =
             self.drives.keys().map(|it| (*it, Vec::new())).collect();
@@ -143,15 +154,14 @@ impl Watcher {
         // The answers can take seconds, in which the operation may have ended.
         let current = self.demands(catalogue).await?;
         let Some(demand) = current.iter().find(|it| it.continues(demand)) else { return Ok(false) };
-        let was_silent = |node| cluster.meta.was_silent_at_start(node);
-        let verdict = gate::decide(catalogue, demand, &candidates, &states, was_silent);
+        let verdict = gate::decide(catalogue, demand, &candidates, &states, &self.unheard.nodes());
         for volume in verdict.spared.into_iter().filter(|it| self.spared.insert(it.id)) {
             cluster.events.record(format!(
                 "volume {}: keeps its last copy in the trash, although {}; add space, or give the \
                  volume up with `{}`",
                 volume.name,
                 super::cause(&cluster, demand),
-                advice::purge(&volume.id)
+                advice::purge(&volume.id, &volume.stay_in_trash())
             ));
         }
         for permit in &verdict.permits {
@@ -199,7 +209,7 @@ async fn open_requests(cluster: &Cluster) -> RoomRequests {
     for (disk, (room, name, at)) in requests {
         let is_open = match room {
             _ if at.elapsed() >= REQUEST_MAX => false,
-            Room::Replica(_) | Room::Reservation(_) => true,
+            Room::Replica(_) | Room::Reservation(_) | Room::Restore(_) => true,
             Room::Snapshot(volume) => {
                 matches!(cluster.shard.has_space_for_snapshot(disk, volume).await, Ok(false))
             }

@@ -199,7 +199,7 @@ fn copies(report: &mut Report<'_>, volume: &StripeEvidence) {
             format!(
                 "{restore} Writes then resume. To accept the risk of fewer copies instead, run \
                  `{set_minimum}`.",
-                set_minimum = advice::set_minimum(&name, &have, &volume.shown_id)
+                set_minimum = advice::set_minimum(&name, &have, &volume.shown_id, minimum)
             ),
         )
     } else if volume.runs_on_one_copy() {

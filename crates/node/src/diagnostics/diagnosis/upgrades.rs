@@ -38,7 +38,7 @@ pub(super) fn changes(report: &mut Report<'_>) {
                     ),
                     format!(
                         "To write with {earlier}, run `{set_minimum}`.",
-                        set_minimum = advice::set_minimum(&name, &earlier, id)
+                        set_minimum = advice::set_minimum(&name, &earlier, id, minimum)
                     ),
                 )
             }
@@ -50,7 +50,7 @@ pub(super) fn changes(report: &mut Report<'_>) {
                 ),
                 format!(
                     "To keep writing with {copies}, run `{set_minimum}`.",
-                    set_minimum = advice::set_minimum(&name, &copies, id)
+                    set_minimum = advice::set_minimum(&name, &copies, id, minimum)
                 ),
             ),
             UpgradeChange::NvmeIdentifiers { awaits_level } => (
