@@ -5,6 +5,9 @@ use super::{BackupStatus, ScheduleOptions, TimeSpan, VolumeQos, ZoneRule};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The most by which the dates that two nodes of one cluster store can differ.
+const SKEW_MAX_MS: u64 = 4000;
+
 /// What a target holds of one volume. Several can have one name, for example if a volume was
 /// deleted and created again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,6 +267,9 @@ pub struct CataloguePosition {
     /// not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
+    /// When `since` was stored, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since_ms: Option<u64>,
     /// When the position was stored. Releases before 0.9 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_ms: Option<u64>,
@@ -282,9 +288,15 @@ impl CataloguePosition {
         let is_later = match self.encloses(earlier) {
             // After a rollback, the lost volume has ended before the restored machine started.
             true => earlier.written_ms.max(state_ms) > self.writer_started_ms,
-            false => earlier.written_ms > self.written_ms,
+            false => {
+                let begun_ms = self.since_ms.map(|it| it.saturating_add(SKEW_MAX_MS));
+                earlier.written_ms > begun_ms.into_iter().chain(self.written_ms).min()
+            }
         };
-        self.written_ms.is_some() && has_two_writers && is_later
+        // A copy starts after the volume in its image was stored, so other dates come from a wrong clock.
+        let imaged = if self.encloses(earlier) { self } else { earlier };
+        let is_plausible = imaged.since_ms <= self.writer_started_ms;
+        self.written_ms.is_some() && has_two_writers && is_later && is_plausible
     }
 
     /// Whether one volume has kept its name from before `other` got it until afterwards. A name has one
@@ -314,4 +326,59 @@ pub struct StoredSchedule {
     /// Its calendar and selector.
     #[serde(flatten)]
     pub options: ScheduleOptions,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A volume `db` whose writer started at `started_s`, with its first and last stored index and second.
+    fn stored(started_s: u64, first: (u64, u64), last: (u64, u64)) -> StoredVolume {
+        let as_of = CataloguePosition {
+            sequence: "cluster/0".to_owned(),
+            index: last.0,
+            since: Some(first.0),
+            since_ms: Some(first.1 * 1000),
+            written_ms: Some(last.1 * 1000),
+            writer_started_ms: Some(started_s * 1000),
+        };
+        let settings = VolumeSettings { as_of: Some(as_of), ..VolumeSettings::default() };
+        StoredVolume { settings, ..StoredVolume::default() }
+    }
+
+    #[test]
+    fn a_later_position_succeeds_unless_the_dates_show_two_copies() {
+        for (what, later, earlier, outlasts) in [
+            ("a replacement", stored(5, (30, 30), (40, 40)), stored(0, (10, 10), (20, 20)), true),
+            ("a skewed node", stored(5, (30, 18), (40, 40)), stored(0, (10, 10), (20, 20)), true),
+            ("a stepped clock", stored(0, (30, 1), (40, 2)), stored(0, (10, 10), (20, 20)), true),
+            (
+                "a corrected clock",
+                stored(5, (30, 6), (40, 7)),
+                stored(90, (10, 91), (20, 92)),
+                true,
+            ),
+            ("and a rollback", stored(5, (10, 91), (60, 7)), stored(90, (30, 93), (40, 94)), true),
+            ("a rollback", stored(50, (10, 10), (60, 60)), stored(0, (30, 30), (40, 40)), true),
+            (
+                "a copy continues",
+                stored(35, (10, 10), (60, 60)),
+                stored(0, (30, 30), (40, 40)),
+                false,
+            ),
+            (
+                "a copy replaces",
+                stored(25, (30, 30), (40, 40)),
+                stored(0, (10, 10), (20, 41)),
+                false,
+            ),
+            ("and goes on", stored(25, (30, 30), (40, 90)), stored(50, (10, 10), (20, 60)), false),
+        ] {
+            assert_eq!(
+                (later.outlasts(&earlier), earlier.outlasts(&later)),
+                (outlasts, false),
+                "{what}"
+            );
+        }
+    }
 }

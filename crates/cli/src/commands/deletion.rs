@@ -18,6 +18,9 @@ use holdfast_api::{
 use holdfast_meta::VolumeName;
 use holdfast_types::{VolumeId, advice, size};
 
+/// The protocol of the first release that checks the precondition of a purge.
+const STAY_PROTOCOL: u16 = 9;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeletionCommand {
     /// Delete a detached volume and its data, or move it to the trash.
@@ -90,8 +93,12 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
             changed(undeleted.map_err(needs_trash)?, call.output)
         }
         DeletionCommand::Purge { name, if_stay, api } => {
-            let wanted = PurgeVolume { if_stay: *if_stay };
-            let purged = api.client().await?.purge_deleted_volume(name.as_str(), wanted).await;
+            let (client, wanted) = (api.client().await?, PurgeVolume { if_stay: *if_stay });
+            if if_stay.is_some() && client.version().await?.protocol < STAY_PROTOCOL {
+                let message = "this node's release would ignore --if-stay; ask an upgraded node";
+                return Err(message.to_owned().into());
+            }
+            let purged = client.purge_deleted_volume(name.as_str(), wanted).await;
             unless_gone(purged.map_err(needs_trash), &[Reason::NoVolume]).map(drop)
         }
         DeletionCommand::Lock(args) | DeletionCommand::Unlock(args) => {

@@ -178,10 +178,13 @@ impl Cluster {
         let catalogue = self.catalogue();
         let (mut nodes, mut trash) = (BTreeSet::new(), BTreeSet::new());
         for stripe in catalogue.expendable_stripes() {
+            let is_short =
+                |disk: holdfast_types::DiskId| short.iter().any(|it| it.drive == disk.drive());
+            let would_be_lost = stripe.set.members.iter().all(|it| is_short(it.disk));
             for copy in stripe.set.all() {
-                if short.iter().any(|it| it.drive == copy.disk.drive())
+                if is_short(copy.disk)
                     && !may_free_nothing(&catalogue, stripe.volume.id)
-                    && !spared.contains(&stripe.volume.id)
+                    && !(would_be_lost && spared.contains(&stripe.volume.id))
                 {
                     nodes.insert(copy.node);
                     trash.insert(copy.replica);

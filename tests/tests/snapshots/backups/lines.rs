@@ -433,3 +433,16 @@ fn a_standby_of_the_wrong_line_is_not_promoted_as_complete() {
     has(&standby.fails("standby promote demo"), &[&theirs, "--accept-data-loss"]);
     has(&standby.run("standby promote demo --accept-data-loss"), &[&theirs]);
 }
+
+#[test]
+fn a_protection_that_is_ended_and_begun_at_once_stays_stored() {
+    let (rig, _) = original();
+    rig.protect();
+    rig.run("volume label demo site=production");
+    rig.until("backup list", |all| all[0]["settings"]["labels"]["site"] == "production");
+    let keep_s = || rig.show("backup list")[0]["settings"]["protection_keep_s"].as_u64();
+    let before = keep_s().unwrap();
+    rig.run("volume unprotect demo");
+    rig.run(&format!("volume protect demo --keep {before}s"));
+    assert_eq!(keep_s(), Some(before));
+}

@@ -250,6 +250,8 @@ fn the_reservation_of_a_restore_displaces_other_volumes() {
     rig.trash("db", "1h");
     rig.create_with_sevens("junk", 72, "");
     rig.trash("junk", "1h");
+    let displaced = rig.show("backup restore db --dry-run")["displaced"].take();
+    assert_eq!((&displaced[0]["name"], displaced[1].is_null()), (&"junk".into(), true));
     rig.run("backup restore db --wait");
     assert_eq!(rig.show("volume show db")["placement"]["reserve"], true);
     rig.check_trash(&[("db", 1)]);
@@ -280,4 +282,32 @@ fn a_restore_does_not_count_a_silent_replica_as_the_copy_that_remains() {
     rig.check_trash(&[("db", 3)]);
     start(&rig, 2, 128).unwrap();
     rig.undelete_sevens("db", 67);
+}
+
+#[test]
+fn a_restore_under_another_name_spares_the_deleted_volume_of_that_name() {
+    let rig = backed_up(&["prod"], 66);
+    rig.run("volume detach prod");
+    rig.run("volume delete prod");
+    rig.run("backup restore prod --as db --wait");
+    rig.run("volume attach db");
+    rig.write_sevens("db", 66..67);
+    let id = rig.trash("db", "1h");
+    rig.refuses("backup restore prod --as db", &format!("volume undelete {id}"));
+    rig.undelete_sevens("db", 67);
+}
+
+#[test]
+fn the_reservation_of_a_restore_takes_a_spare_copy_of_later_changes() {
+    let rig = backed_up_on(with_disks(&[256, 256, 128]), &[], 0);
+    rig.run("volume create db --size 72MiB --reserve");
+    rig.run("volume attach db");
+    rig.run("backup create db");
+    rig.write_sevens("db", 0..64);
+    rig.await_healthy("db");
+    rig.trash("db", "1h");
+    sleep(Duration::from_secs(5));
+    rig.run("backup restore db --wait");
+    assert_eq!(rig.show("volume show db")["placement"]["reserve"], true);
+    rig.check_trash(&[("db", 2)]);
 }

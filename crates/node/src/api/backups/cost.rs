@@ -35,13 +35,15 @@ pub(super) struct Cost {
 
 impl Cost {
     /// Plans the volume `new`, and fails if it could not be created. It changes nothing.
+    /// `is_reserved` says whether the restore will go on to reserve its space.
     pub(super) async fn of(
         opened: &Opened<'_>,
         (stored, point): (&Stored, &Point),
-        request: &RestoreVolume,
+        (request, is_reserved): (&RestoreVolume, bool),
         (new, source, settings): (CreateVolume, VolumeSource, Vec<InitialSetting>),
     ) -> Result<Self, ErrorBody> {
         let (context, cluster) = (opened.context, &opened.context.cluster);
+        let size_bytes = new.size_bytes;
         let replicas = match Box::pin(volumes::rehearse(context, new, source, settings)).await {
             // A concurrent request has taken the name, which the creation examines.
             Err(error) if error.reason == Reason::Exists => return Ok(Self::default()),
@@ -60,7 +62,6 @@ impl Cost {
 
         let scope = Scope::everything(replicas.iter().flatten().map(|it| it.node));
         let spaces = by_drive(cluster.disk_space(&scope).await);
-        let bytes = point.data_bytes() / replicas.len().max(1) as u64;
         let limits = context.rules.fill_limits;
         let describe = |Displaced { volume, is_last_copy }| DisplacedVolume {
             name: volume.name.to_string(),
@@ -69,8 +70,19 @@ impl Cost {
             has_later_changes: newer.contains(&volume.id),
         };
         let silent = silent_voters(cluster, &related).await;
-        let displaced =
-            forecast::displaced(&catalogue, (&replicas.concat(), bytes), &spaces, limits, &silent);
+        let (all, stripes) = (replicas.concat(), replicas.len().max(1) as u64);
+        let forecast = |bytes: u64| {
+            forecast::displaced(&catalogue, (&all, bytes / stripes), &spaces, limits, &silent)
+        };
+        let mut displaced = forecast(point.data_bytes());
+        if is_reserved {
+            // The volume returns thin if its reservation would cost the last copy of later changes.
+            let mut reserved = forecast(size_bytes);
+            reserved.retain(|it| !(it.is_last_copy && newer.contains(&it.volume.id)));
+            displaced.retain(|it| reserved.iter().all(|other| other.volume.id != it.volume.id));
+            displaced.extend(reserved);
+            displaced.sort_by_key(|it| it.volume.trash_entry().map(|entry| entry.number));
+        }
         Ok(Self { displaced: displaced.into_iter().map(describe).collect(), newer })
     }
 
@@ -134,7 +146,9 @@ fn is_passed_over(
     request: &RestoreVolume,
     volume: &Volume,
 ) -> bool {
-    is_related(opened, stored, volume) || request.keep_deleted.contains(&volume.id.to_string())
+    is_related(opened, stored, volume)
+        || request.name.as_deref() == Some(volume.name.as_str())
+        || request.keep_deleted.contains(&volume.id.to_string())
 }
 
 /// Whether a volume in the trash is the source of `stored`, or has its name.

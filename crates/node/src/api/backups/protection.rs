@@ -4,7 +4,7 @@ use super::{failed, open, stored, transfers};
 use crate::{
     api::{errors, preconditions, snapshots::latest},
     context::NodeContext,
-    controllers::backups::{detached, settings::note_unprotected},
+    controllers::backups::{detached, settings::note_protection},
     peer::{BackupQuery, TransferRole},
 };
 use holdfast_api::types::{
@@ -48,11 +48,18 @@ pub(super) async fn protect(
     };
     let is_abandoned = |old: &&TargetName| protection.as_ref().is_none_or(|(new, _)| new != *old);
     let old_target = volume.backups.protection.as_ref().map(|it| &it.target).filter(is_abandoned);
+    let is_new = old_target.is_some() || volume.backups.protection.is_none();
+    let begun = protection.clone().filter(|_| is_new && volume.inflow().is_none());
     let command = Command::Backup(BackupChange::Protect { volume: volume.id, protection });
     preconditions::propose(&context.cluster, &volume, expect, command).await?;
     if let Some(target) = old_target {
         // If this fails, the leader stores the settings when the target is back.
-        let _ = timeout(READ_MAX / 2, note_unprotected(&context.backups, &volume, target)).await;
+        let _ =
+            timeout(READ_MAX / 2, note_protection(&context.backups, &volume, target, None)).await;
+    }
+    if let Some((target, keep_s)) = begun {
+        let note = note_protection(&context.backups, &volume, &target, Some(keep_s));
+        let _ = timeout(READ_MAX / 2, note).await;
     }
     event
         .into_iter()

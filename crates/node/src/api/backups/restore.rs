@@ -159,7 +159,9 @@ async fn run(
             let mut spared = BTreeSet::new();
             if is_dry_run || cost::may_be_refused(opened, &stored, &request) {
                 let new = (new.clone(), source.clone(), inherited.clone());
-                let cost = Cost::of(opened, (&stored, &point), &request, new).await?;
+                let is_reserved = settings.reserve && name == settings.name && !standby;
+                let cost =
+                    Cost::of(opened, (&stored, &point), (&request, is_reserved), new).await?;
                 spared = cost.accept(&context.cluster.catalogue(), &request)?;
                 outcome.displaced = cost.displaced;
             }

@@ -5,7 +5,10 @@ use super::{Backups, Stamp, settings, witness::writer_of};
 use holdfast_backup::Result;
 use holdfast_meta::{FeatureLevel, TargetName, Volume};
 use holdfast_types::VolumeId;
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 use tokio::time::sleep;
 
 /// The pause after each stored volume, which bounds the number of requests.
@@ -13,13 +16,16 @@ const TICK: Duration = Duration::from_secs(1);
 /// The pause between two rounds. It is short if all targets are directories, whose listings cost nothing.
 const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long the name of a stored volume in a bucket is remembered. An undelete can change it.
+const NAMES_MAX: Duration = Duration::from_secs(3600);
+
 /// The name that each stored volume without a writer had when it was last read. It is `None` for
 /// those of other clusters.
 type Names = BTreeMap<(TargetName, VolumeId), Option<String>>;
 
 /// On the leader, visits the stored volumes that no volume writes to, until it is dropped.
 pub(super) async fn run(backups: &Backups) {
-    let (cluster, mut names) = (&backups.cluster, Names::new());
+    let (cluster, mut names, mut since) = (&backups.cluster, Names::new(), Instant::now());
     loop {
         let catalogue = cluster.catalogue();
         let is_free = catalogue.backup_targets().all(|(_, it)| it.url.starts_with("file://"));
@@ -31,6 +37,10 @@ pub(super) async fn run(backups: &Backups) {
         let is_active = cluster.meta.status().leader == Some(cluster.me.id)
             && catalogue.feature_level() >= FeatureLevel::V9;
         drop(catalogue);
+        if is_free || since.elapsed() >= NAMES_MAX {
+            names.retain(|_, name| name.is_none());
+            since = Instant::now();
+        }
         names.retain(|(target, _), _| is_active && targets.contains(target));
         for target in targets.iter().filter(|_| is_active) {
             // The checks report damage, and the probe of the target reports any other failure.

@@ -240,22 +240,29 @@ pub(super) fn update(
     }
 }
 
-/// Clears the protection in `target`, so that standbys no longer assume that the shipped log
-/// contains all of the volume's writes.
-pub(crate) async fn note_unprotected(
+/// Stores at once that the protection in `target` has ended, or has begun with the retention `keep_s`.
+/// Standbys must no longer assume that an ended log has all writes, and the leader misses an end that is
+/// undone between two of its checks.
+pub(crate) async fn note_protection(
     backups: &Backups,
     volume: &Volume,
     target: &TargetName,
+    keep_s: Option<u64>,
 ) -> Result<()> {
     let repository = backups.targets.open(target).await?.repository(volume.repository(target));
+    if keep_s.is_some() && may_be_of_a_copy(backups, volume, &repository).await? {
+        return Ok(());
+    }
     let now = Stamp::now(backups);
-    let clear = |stored: &mut serde_json::Value| {
-        let was_protected = stored.get_mut(PROTECTION).is_some_and(|it| !it.take().is_null());
-        if was_protected && stored[Stamp::KEY].is_object() {
-            stored[Stamp::KEY] = serde_json::json!(now.amending(Stamp::of(stored)));
+    let change = |stored: &mut serde_json::Value| {
+        if stored.is_object() && stored[PROTECTION].is_null() != keep_s.is_none() {
+            stored[PROTECTION] = keep_s.into();
+            if stored[Stamp::KEY].is_object() {
+                stored[Stamp::KEY] = serde_json::json!(now.amending(Stamp::of(stored)));
+            }
         }
     };
-    repository.update_settings(backups.owner(volume.id), clear).await
+    repository.update_settings(backups.owner(volume.id), change).await
 }
 
 /// Records that a restore has given `name` back to the data of a repository, because the restored

@@ -24,11 +24,13 @@ impl Stamp {
     pub(crate) fn now(backups: &Backups) -> Self {
         let status = backups.cluster.meta.status();
         let cluster = status.cluster.map(|id| id.to_string()).unwrap_or_default();
+        let written_ms = Some(steady_ms(backups));
         let position = CataloguePosition {
             sequence: format!("{cluster}/{}", backups.cluster.last_gap().0),
             index: status.last_applied,
             since: Some(status.last_applied),
-            written_ms: Some(steady_ms(backups)),
+            since_ms: written_ms,
+            written_ms,
             writer_started_ms: Some(backups.targets.process().started_ms),
         };
         Self { position, trash_version: 0 }
@@ -49,7 +51,8 @@ impl Stamp {
             stored.filter(|it| self.shares_sequence(it) && it.trash_version == trash_version);
         let first = unbroken.map(|it| it.position.since.unwrap_or(it.position.index));
         let since = first.into_iter().chain(self.position.since).min();
-        let position = CataloguePosition { since, ..self.position.clone() };
+        let since_ms = unbroken.and_then(|it| it.position.since_ms).or(self.position.since_ms);
+        let position = CataloguePosition { since, since_ms, ..self.position.clone() };
         Self { position, trash_version }
     }
 
@@ -82,7 +85,9 @@ impl Stamp {
 
     /// Whether the process that wrote `other` started later than the one that wrote this stamp.
     pub(super) fn has_older_writer_than(&self, other: &Self) -> bool {
-        self.position.writer_started_ms < other.position.writer_started_ms
+        let (own, its) = (&self.position, other.position.writer_started_ms);
+        // A start in the future comes from a wrong clock.
+        own.writer_started_ms < its && its <= own.written_ms
     }
 }
 
