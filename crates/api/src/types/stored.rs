@@ -270,6 +270,9 @@ pub struct CataloguePosition {
     /// When `since` was stored, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
+    /// When the first position was stored, which a restore or an undelete does not change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_ms: Option<u64>,
     /// When the position was stored. Releases before 0.9 did not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_ms: Option<u64>,
@@ -295,7 +298,7 @@ impl CataloguePosition {
         };
         // A copy starts after the volume in its image was stored, so other dates come from a wrong clock.
         let imaged = if self.encloses(earlier) { self } else { earlier };
-        let is_plausible = imaged.since_ms <= self.writer_started_ms;
+        let is_plausible = imaged.first_ms <= self.writer_started_ms;
         self.written_ms.is_some() && has_two_writers && is_later && is_plausible
     }
 
@@ -339,6 +342,7 @@ mod tests {
             index: last.0,
             since: Some(first.0),
             since_ms: Some(first.1 * 1000),
+            first_ms: Some(first.1 * 1000),
             written_ms: Some(last.1 * 1000),
             writer_started_ms: Some(started_s * 1000),
         };

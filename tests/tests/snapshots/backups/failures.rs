@@ -169,7 +169,9 @@ fn an_interrupted_command_leaves_the_backup_running_and_a_deletion_cancels_it() 
     // The second command waits for the same backup.
     let waiting = rig.spawn("backup create demo --name one");
     kill_process(Pid::from_child(&interrupted), Signal::INT).unwrap();
-    finish(interrupted).exits(1, "backup delete demo@one");
+    let id = rig.show("volume show demo")["id"].take();
+    let cancel = format!("backup delete {}@one --from vault --if-running", id.as_str().unwrap());
+    finish(interrupted).exits(1, &cancel);
     has(&rig.run("backup show demo@one"), &["uploading"]);
     has(&rig.run("backup status"), &["backup one", "node1", "of 8MiB"]);
     WAIT.until("the second command", || {

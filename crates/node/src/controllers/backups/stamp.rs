@@ -30,6 +30,7 @@ impl Stamp {
             index: status.last_applied,
             since: Some(status.last_applied),
             since_ms: written_ms,
+            first_ms: written_ms,
             written_ms,
             writer_started_ms: Some(backups.targets.process().started_ms),
         };
@@ -52,13 +53,16 @@ impl Stamp {
         let first = unbroken.map(|it| it.position.since.unwrap_or(it.position.index));
         let since = first.into_iter().chain(self.position.since).min();
         let since_ms = unbroken.and_then(|it| it.position.since_ms).or(self.position.since_ms);
-        let position = CataloguePosition { since, since_ms, ..self.position.clone() };
+        let first_ms = stored.and_then(|it| it.position.first_ms).or(self.position.first_ms);
+        let position = CataloguePosition { since, since_ms, first_ms, ..self.position.clone() };
         Self { position, trash_version }
     }
 
     /// This stamp for the data with the stamp `stored`, which has just got its name back.
     pub(super) fn renewing(&self, stored: &Self) -> Self {
-        self.following(None, stored.trash_version)
+        let first_ms = stored.position.first_ms.or(self.position.first_ms);
+        let position = CataloguePosition { first_ms, ..self.position.clone() };
+        Self { position, trash_version: stored.trash_version }
     }
 
     /// The stamp `stored`, after this stamp's writer has changed a setting that has no position.
