@@ -180,7 +180,7 @@ fn an_accepted_mix_is_the_one_that_the_report_has_described() {
     let mix = "stripe 1 keeps the history on node3, and stripe 0 keeps the other history";
     assert!(replica["loss"].to_string().contains(mix), "{replica:#}");
     let [diverged, _] = offered(cluster);
-    assert!(diverged.ends_with("--accept-mixed-stripes 0"), "{diverged}");
+    assert!(diverged.contains("--accept-mixed-stripes 0 --if-id"), "{diverged}");
     cluster.ask(0, &diverged).exits(0, mix);
     assert_eq!(contents(cluster, 0), [SINCE, BEFORE]);
 }
