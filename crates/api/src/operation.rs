@@ -4,6 +4,7 @@
 mod gathered;
 mod input;
 mod paging;
+mod promise;
 mod reply;
 mod route;
 
@@ -11,6 +12,7 @@ pub use gathered::Gathered;
 pub(crate) use input::encode_query;
 pub use input::{Call, Force, Input, Query, Since};
 pub use paging::{PageKey, Pages};
+pub use promise::{Dependency, Promise};
 pub use reply::{Empty, Json, List, Null, Reply, Text};
 pub use route::{Method, Needs, Route};
 
@@ -40,6 +42,8 @@ pub struct Operation {
     pub id: &'static str,
     /// The method, the path and the access rules.
     pub route: Route,
+    /// The deadline and the dependencies.
+    pub promise: Promise,
     #[cfg(test)]
     pub(crate) documentation: crate::document::Documentation,
     pub(crate) invoke: for<'a> fn(&'a dyn Service, &'a Call<'a>) -> ServiceFuture<'a, Response>,
@@ -65,7 +69,8 @@ macro_rules! operations {
                 $(context $context:ident: $Context:ident $(,)?)*
                 $(query $query:ident: $Query:ident $(,)?)?
                 $(body $body:ident: $Body:ident)?
-            ) -> $Reply:ty = $route:expr;
+            ) -> $Reply:ty = $route:expr,
+            within $deadline_s:literal s, depends on [$($dependency:ident),*];
         )+
     ) => {
         $(#[doc = $about])+
@@ -115,6 +120,11 @@ macro_rules! operations {
             $crate::operation::Operation {
                 id: $route.id_or(stringify!($name)),
                 route: $route,
+                promise: $crate::operation::Promise::new(
+                    $route,
+                    $deadline_s,
+                    &[$($crate::operation::Dependency::$dependency),*],
+                ),
                 #[cfg(test)]
                 documentation: $crate::document::Documentation {
                     tag: $tag,

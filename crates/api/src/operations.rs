@@ -3,7 +3,8 @@
 //! ```text
 //! /// Grows a volume.
 //! fn resize_volume(path name, context expect: Expect, body resize: ResizeVolume) -> Json<Changed>
-//!     = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]);
+//!     = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]),
+//!     within 90 s, depends on [Metadata, Space];
 //! ```
 //!
 //! The doc comment becomes the OpenAPI summary. Arguments come in this order, and all are optional:
@@ -16,7 +17,8 @@
 //! | `body x: T` | the JSON body | `&T` | `T` |
 //!
 //! The return type is a [`Reply`](crate::operation::Reply), and the [`Route`](crate::operation::Route)
-//! holds the access rules. A type that belongs to one operation is defined beside its declaration.
+//! holds the access rules. The last line is the [`Promise`](crate::operation::Promise).
+//! A type that belongs to one operation is defined beside its declaration.
 //! Volumes are addressed by name, nodes by name or id, and disks by id.
 
 pub mod backups;

@@ -17,44 +17,54 @@ operations! {
 
     /// Returns this node's program and protocol versions.
     fn version() -> Json<Version>
-        = Route::get("/v1/version").without_cluster().roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/version").without_cluster().roles(&[User, Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Returns the name and role of the caller, and the name of this node.
     fn caller(context caller: Caller) -> Json<CallerStatus>
-        = Route::get("/v1/caller").diagnostic().id("show_caller").roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/caller").diagnostic().id("show_caller").roles(&[User, Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Returns the cluster, nodes, disks and volumes as this node sees them. A `user` token sees
     /// the nodes and its own volume.
     fn status(context caller: Caller) -> Json<Status>
-        = Route::get("/v1/status").diagnostic().roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/status").diagnostic().roles(&[User, Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Lists events, oldest first, with at most 1000 from each node.
     fn events(query since_ms: Since) -> Pages<Event>
-        = Route::get("/v1/events").diagnostic().roles(&[Viewer, Operator]);
+        = Route::get("/v1/events").diagnostic().roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Exports the catalogue as a file from which a lost metadata group can be recovered.
     fn export_cluster() -> Json<ClusterExport>
-        = Route::get("/v1/cluster/export").audited();
+        = Route::get("/v1/cluster/export").audited(),
+        within 10 s, depends on [];
 
     /// Rebalances disk usage by moving a few replicas at a time, or previews the moves.
     fn rebalance(body rebalance: RebalanceCluster) -> Json<MovePlan>
-        = Route::post("/v1/cluster/rebalance").roles(&[Operator]);
+        = Route::post("/v1/cluster/rebalance").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Raises the feature level as far as all nodes support, which rules out a downgrade.
     fn raise_level(body raise: RaiseLevel) -> Json<FeatureLevelStatus>
-        = Route::post("/v1/cluster/raise-level");
+        = Route::post("/v1/cluster/raise-level"),
+        within 30 s, depends on [Metadata, AllNodes];
 
     /// Lists the wrapping keys that volumes and backup targets use, and tests each on this node.
     fn wrapping_keys() -> Json<WrappingKeys>
-        = Route::get("/v1/wrapping-keys").diagnostic().id("test_wrapping_keys");
+        = Route::get("/v1/wrapping-keys").diagnostic().id("test_wrapping_keys"),
+        within 10 s, depends on [];
 
     /// Returns the defaults for creating and deleting volumes.
     fn defaults() -> Json<VolumeDefaults>
-        = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]);
+        = Route::get("/v1/cluster/defaults").id("show_defaults").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Sets the defaults for creating and deleting volumes. Existing volumes do not change.
     fn set_defaults(body defaults: SetDefaults) -> Json<VolumeDefaults>
-        = Route::post("/v1/cluster/defaults");
+        = Route::post("/v1/cluster/defaults"),
+        within 30 s, depends on [Metadata];
 }
 
 /// The settings that apply where the creation or the deletion of a volume leaves them out.

@@ -17,22 +17,26 @@ operations! {
     /// Returns the current I/O rates of the busiest volumes, and the load of every node and disk.
     /// It may be polled every second: callers share one sample, and idle volumes are not measured.
     fn activity(query filter: ActivityFilter) -> Json<Activity>
-        = Route::get("/v1/activity").diagnostic().roles(&[Viewer, Operator]);
+        = Route::get("/v1/activity").diagnostic().roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Lists the conditions of the cluster, and counts the volumes in each state of health. It
     /// may be polled every second, and is up to five seconds old.
     fn health_summary() -> Json<HealthSummary>
-        = Route::get("/v1/health").diagnostic().roles(&[Viewer, Operator]);
+        = Route::get("/v1/health").diagnostic().roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Measures the cluster for about two seconds, and explains what is slow, degraded or
     /// unavailable.
     fn explain_cluster() -> Json<Explanation>
-        = Route::get("/v1/explain").diagnostic().roles(&[Viewer, Operator]);
+        = Route::get("/v1/explain").diagnostic().roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Measures a volume for about two seconds, and explains why it is slow, degraded or cannot be
     /// attached.
     fn explain_volume(path name) -> Json<Explanation>
-        = Route::get("/v1/volumes/{name}/explain").roles(&[Viewer, Operator]);
+        = Route::get("/v1/volumes/{name}/explain").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 }
 
 /// Selects the volumes that `GET /v1/activity` lists. Nodes and disks are always listed.

@@ -16,36 +16,44 @@ operations! {
 
     /// Lists all disks.
     fn disks() -> Pages<DiskStatus>
-        = Route::get("/v1/disks").diagnostic().id("list_disks").roles(&[Viewer, Operator]);
+        = Route::get("/v1/disks").diagnostic().id("list_disks").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Adds a disk to a node, and formats it if it is blank.
     fn add_disk(body add: AddDisk) -> Json<DiskStatus>
-        = Route::post("/v1/disks");
+        = Route::post("/v1/disks"),
+        within 90 s, depends on [Metadata, Node];
 
     /// Adds and removes tags of a disk.
     fn tag_disk(path disk, body change: ChangeTags) -> Json<DiskStatus>
-        = Route::post("/v1/disks/{disk}/tags").roles(&[Operator]);
+        = Route::post("/v1/disks/{disk}/tags").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Sets the usage thresholds at which a disk stops accepting new replicas and at which its
     /// replicas move away.
     fn set_disk_limits(path disk, body set: SetDiskLimits) -> Json<DiskStatus>
-        = Route::post("/v1/disks/{disk}/limits").roles(&[Operator]);
+        = Route::post("/v1/disks/{disk}/limits").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Lists the moves that a drain of the disk would make, or still has to make.
     fn preview_disk_drain(path disk) -> Json<MovePlan>
-        = Route::get("/v1/disks/{disk}/drain").roles(&[Viewer, Operator]);
+        = Route::get("/v1/disks/{disk}/drain").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Starts to move a disk's replicas to other disks. The disk is empty when its `replicas` is 0.
     fn drain_disk(path disk) -> Json<DiskStatus>
-        = Route::post("/v1/disks/{disk}/drain").roles(&[Operator]);
+        = Route::post("/v1/disks/{disk}/drain").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Cancels a drain. The disk keeps the replicas that have not moved yet, and accepts new ones.
     fn cancel_disk_drain(path disk) -> Json<DiskStatus>
-        = Route::delete("/v1/disks/{disk}/drain").roles(&[Operator]);
+        = Route::delete("/v1/disks/{disk}/drain").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Removes a disk that holds no replicas.
     fn remove_disk(path disk) -> Null
-        = Route::delete("/v1/disks/{disk}");
+        = Route::delete("/v1/disks/{disk}"),
+        within 60 s, depends on [Metadata, Disk];
 }
 
 impl PageKey for DiskStatus {

@@ -24,19 +24,23 @@ operations! {
     /// Deletes a volume, and keeps it in the trash. Its name is free at once. Refused while it is
     /// attached or has deletion protection. A volume in the trash, named by its id, gets a new term.
     fn trash_volume(path name, context expect: Expect, body trash: TrashVolume) -> Null
-        = Route::post("/v1/volumes/{name}/trash").roles(&[Operator]);
+        = Route::post("/v1/volumes/{name}/trash").roles(&[Operator]),
+        within 60 s, depends on [Metadata];
 
     /// Lists the volumes in the trash, oldest first.
     fn deleted_volumes() -> Pages<DeletedVolume>
-        = Route::get("/v1/trash").id("list_deleted_volumes").roles(&[Viewer, Operator]);
+        = Route::get("/v1/trash").id("list_deleted_volumes").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Takes a volume out of the trash, by its id or by a name that only one volume there has.
     fn undelete_volume(path volume, body undelete: UndeleteVolume) -> Json<Changed>
-        = Route::post("/v1/trash/{volume}/undelete").roles(&[Operator]);
+        = Route::post("/v1/trash/{volume}/undelete").roles(&[Operator]),
+        within 60 s, depends on [Metadata];
 
     /// Deletes a volume in the trash for good. Its snapshots and clones stay.
     fn purge_deleted_volume(path volume, query purge: PurgeVolume) -> Null
-        = Route::delete("/v1/trash/{volume}").roles(&[Operator]);
+        = Route::delete("/v1/trash/{volume}").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 }
 
 impl Client {

@@ -16,7 +16,8 @@ operations! {
 
     /// Converts typed text into the fields that other operations take, or explains why it is invalid.
     fn parse_values(query typed: TypedValues) -> Json<ParsedValues>
-        = Route::get("/v1/values").without_cluster().roles(&[Viewer, Operator]);
+        = Route::get("/v1/values").without_cluster().roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 }
 
 /// At most one text of each kind.

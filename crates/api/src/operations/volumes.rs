@@ -17,111 +17,134 @@ operations! {
 
     /// Lists all volumes.
     fn volumes() -> Pages<VolumeStatus>
-        = Route::get("/v1/volumes").id("list_volumes").roles(&[Viewer, Operator]);
+        = Route::get("/v1/volumes").id("list_volumes").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Returns one page of the volumes whose name or labels contain a text, by name. Unlike the
     /// list of all volumes, it asks the nodes only about that page.
     fn search_volumes(query search: VolumeSearch) -> Json<VolumePage>
-        = Route::get("/v1/search/volumes").roles(&[Viewer, Operator]);
+        = Route::get("/v1/search/volumes").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Creates an empty volume or a clone. Returns when a quorum of its replicas is ready.
     fn create_volume(body create: CreateVolume) -> Json<Changed>
-        = Route::post("/v1/volumes").roles(&[Operator]).awaits_apply();
+        = Route::post("/v1/volumes").roles(&[Operator]).awaits_apply(),
+        within 90 s, depends on [Metadata, Space, Engine, Quorum, Key];
 
     /// Returns one volume.
     fn volume(path name) -> Json<VolumeStatus>
-        = Route::get("/v1/volumes/{name}").id("show_volume").roles(&[User, Viewer, Operator]);
+        = Route::get("/v1/volumes/{name}").id("show_volume").roles(&[User, Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Deletes a volume. Its snapshots and clones stay. Refused while it is attached or has
     /// deletion protection. It goes to the trash if the cluster's defaults have a `trash_s`.
     fn delete_volume(path name, context expect: Expect) -> Null
-        = Route::delete("/v1/volumes/{name}").roles(&[Operator]);
+        = Route::delete("/v1/volumes/{name}").roles(&[Operator]),
+        within 60 s, depends on [Metadata];
 
     /// Turns a volume's deletion protection on or off.
     fn set_deletion_protection(path name, context expect: Expect, body set: SetDeletionProtection)
-        -> Json<Changed> = Route::post("/v1/volumes/{name}/deletion-protection").roles(&[Operator]);
+        -> Json<Changed> = Route::post("/v1/volumes/{name}/deletion-protection").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Grows a volume. Clients see the new size when they reconnect.
     fn resize_volume(path name, context expect: Expect, body resize: ResizeVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]);
+        = Route::post("/v1/volumes/{name}/resize").roles(&[Operator]),
+        within 90 s, depends on [Metadata, Space];
 
     /// Attaches a volume to a node, taking it from another node if necessary. Returns when it is
     /// served.
     fn attach_volume(path name, context expect: Expect, body attach: AttachVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/attach").roles(&[User, Operator]);
+        = Route::post("/v1/volumes/{name}/attach").roles(&[User, Operator]),
+        within 90 s, depends on [Metadata, Node, Quorum, Key];
 
     /// Detaches a volume. Returns when its engine has stopped.
     fn detach_volume(path name, context expect: Expect) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/detach").roles(&[User, Operator]);
+        = Route::post("/v1/volumes/{name}/detach").roles(&[User, Operator]),
+        within 60 s, depends on [Metadata];
 
     /// Attaches a volume to a node in shared mode, alongside other nodes. Returns when it is
     /// served.
     fn share_volume(path name, context expect: Expect, body with: AttachVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/share").roles(&[User, Operator]);
+        = Route::post("/v1/volumes/{name}/share").roles(&[User, Operator]),
+        within 90 s, depends on [Metadata, Node, Engine, Quorum, Key];
 
     /// Releases a volume from one node, if that node has it. Releasing the last node detaches the
     /// volume. Does not wait for an unreachable node.
     fn release(path name, context expect: Expect, body from: ReleaseVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/release").id("release_volume").roles(&[User, Operator]);
+        = Route::post("/v1/volumes/{name}/release").id("release_volume").roles(&[User, Operator]),
+        within 60 s, depends on [Metadata, Engine];
 
     /// Moves a volume's engine to another node while clients stay connected. Returns when it is
     /// serving there.
     fn move_volume(path name, context expect: Expect, body wanted: MoveVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/move").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/volumes/{name}/move").roles(&[Operator]).conditional_since(7),
+        within 60 s, depends on [Metadata, Node, Engine, Quorum, Key];
 
     /// Starts or stops relaying, in which an additional node serves an attached volume by
     /// forwarding I/O to its engine.
     fn relay_volume(path name, context expect: Expect, body wanted: RelayVolume) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/volumes/{name}/relay").roles(&[Operator]).conditional_since(7),
+        within 30 s, depends on [Metadata];
 
     /// Sets a volume's replica count. Replicas are added and removed online.
     fn set_replicas(path name, context expect: Expect, body set: SetReplicas) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/replicas").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/volumes/{name}/replicas").roles(&[Operator]).conditional_since(7),
+        within 30 s, depends on [Metadata, Space];
 
     /// Sets a volume's placement rules. Replicas that violate them are moved online.
     fn set_placement(path name, context expect: Expect, body set: SetPlacement) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/volumes/{name}/placement").roles(&[Operator]).conditional_since(7),
+        within 90 s, depends on [Metadata, Space];
 
     /// Changes a volume's limits and weight. The change applies to connected clients at once.
     fn set_qos(path name, context expect: Expect, body set: SetQos) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/qos").roles(&[Operator]);
+        = Route::post("/v1/volumes/{name}/qos").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Sets and removes labels of a volume.
     fn label_volume(path name, context expect: Expect, body change: ChangeLabels) -> Null
-        = Route::post("/v1/volumes/{name}/labels").roles(&[Operator]);
+        = Route::post("/v1/volumes/{name}/labels").roles(&[Operator]),
+        within 30 s, depends on [Metadata];
 
     /// Shows the state of each replica of a volume, and what recovering from that replica alone
     /// would lose.
     fn recovery(path name) -> Json<Recovery>
-        = Route::get("/v1/volumes/{name}/recover").id("show_recovery").roles(&[Viewer, Operator]);
+        = Route::get("/v1/volumes/{name}/recover").id("show_recovery").roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Recovers a volume from one replica after a majority is permanently lost. Writes that only
     /// the other replicas held are lost, and those replicas never rejoin. Refused while no recovery
     /// is needed.
     fn recover_volume(path name, context expect: Expect, body recover: RecoverVolume)
         -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/recover").conditional_since(7);
+        = Route::post("/v1/volumes/{name}/recover").conditional_since(7),
+        within 90 s, depends on [Metadata, Replica];
 
     /// Lists orphaned volumes, which have replicas on disks but are missing from the recovered
     /// catalogue.
     fn orphans() -> Pages<StrayVolume>
         = Route::get("/v1/strays").id("list_strays").alias("/v1/orphans", "list_orphans")
-            .roles(&[Viewer, Operator]);
+            .roles(&[Viewer, Operator]),
+        within 10 s, depends on [];
 
     /// Adopts an orphaned volume by id or name. It can be attached once a majority of its replicas
     /// is available.
     fn adopt_volume(path volume) -> Json<Changed>
-        = Route::post("/v1/strays/{volume}").alias("/v1/orphans/{volume}", "adopt_orphan");
+        = Route::post("/v1/strays/{volume}").alias("/v1/orphans/{volume}", "adopt_orphan"),
+        within 30 s, depends on [Metadata, Replica];
 
     /// Schedules a background scrub that reads and compares a volume's replicas, and repairs bad
     /// blocks.
     fn scrub_volume(path name, context expect: Expect) -> Json<Changed>
-        = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]).conditional_since(7);
+        = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]).conditional_since(7),
+        within 30 s, depends on [Engine, Replica];
 
     /// Compares the block presence and checksums of all replicas of a volume at one LSN. Returns
     /// when they have been read completely.
     fn verify_volume(path name) -> Json<VerifyReport>
-        = Route::post("/v1/volumes/{name}/verify").roles(&[Operator]).long_running().cancellable();
+        = Route::post("/v1/volumes/{name}/verify").roles(&[Operator]).long_running().cancellable(),
+        within 90 s, depends on [Replica];
 }
 
 impl PageKey for VolumeStatus {

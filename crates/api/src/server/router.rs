@@ -4,7 +4,7 @@
 use super::{ConnectionContext, HEADER_BYTES_MAX, browser, console};
 use crate::{
     AuditEvent, Caller, Service,
-    operation::{Call, Method, Operation, Route},
+    operation::{Call, Method, Operation, Promise, Route},
     operations,
     types::{ErrorBody, ErrorCode, Reason, Role},
 };
@@ -33,6 +33,7 @@ const URI_CHARS_MAX: usize = 250;
 static DOCUMENT: Operation = Operation {
     id: "",
     route: Route::get("/openapi.json").public(),
+    promise: Promise { deadline: Duration::from_secs(10), dependencies: &[] },
     #[cfg(test)]
     documentation: crate::document::Documentation { tag: "", summary: "", describe: |_| {} },
     invoke: |_, _| {
