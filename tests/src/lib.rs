@@ -27,6 +27,7 @@ pub mod proxy;
 mod released;
 pub mod s3;
 pub mod seaweedfs;
+pub mod simulation;
 pub mod small_disk;
 pub mod tools;
 pub mod vault;

@@ -1,8 +1,10 @@
 //! Network namespaces: one for each node, joined by a bridge in a namespace of
 //! the test's own, with packet filters that cut nodes off from each other.
 //!
-//! They are created with ip(8) and nft(8), and removed when the [`Network`] is dropped.
+//! They are created with ip(8) and nft(8), and removed when the [`Network`] is dropped. In the
+//! simulation, each is a simulated machine.
 
+use crate::simulation::{control, is_simulated};
 use crate::{Error, Result, command, tools};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::collections::BTreeMap;
@@ -39,6 +41,16 @@ impl Network {
         );
         let network = Network { prefix, nodes, cuts: Mutex::default() };
         let hub = network.hub();
+        if is_simulated() {
+            for index in 0..nodes {
+                control(&format!(
+                    "machine {} {hub} {}",
+                    network.space(index),
+                    network.address(index)
+                ))?;
+            }
+            return Ok(network);
+        }
         ip(&["netns", "add", &hub])?;
         ip(&["-n", &hub, "link", "add", "hub", "type", "bridge"])?;
         ip(&["-n", &hub, "link", "set", "hub", "up"])?;
@@ -66,7 +78,7 @@ impl Network {
         format!("{}-hub", self.prefix)
     }
 
-    fn space(&self, index: usize) -> String {
+    pub(crate) fn space(&self, index: usize) -> String {
         format!("{}-{index}", self.prefix)
     }
 
@@ -157,7 +169,18 @@ impl Network {
     /// # Errors
     /// When nft fails.
     pub fn drop_at(&self, node: usize, packets: &str) -> Result<()> {
+        if is_simulated() {
+            return control(&format!("drop {} {packets}", self.space(node)));
+        }
         self.nft(node, &format!("add rule inet cut in iifname eth0 {packets} drop"))
+    }
+
+    /// Sets the bandwidth and the delay of all that a simulated node sends.
+    ///
+    /// # Errors
+    /// The network is real.
+    pub fn limit(&self, node: usize, bytes_per_s: u64, delay_us: u64) -> Result<()> {
+        control(&format!("link {} {bytes_per_s} {delay_us}", self.space(node)))
     }
 
     /// Sets the MTU of a node's interface, and that of its port on the bridge.
@@ -185,11 +208,14 @@ impl Network {
     ) -> Result<()> {
         let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut cuts);
-        let mut rules = "flush chain inet cut in".to_owned();
-        for ((from, _), _) in cuts.iter().filter(|((_, at), count)| *at == to && **count > 0) {
-            rules += &format!("; add rule inet cut in ip saddr {} drop", self.address(*from));
+        let active = cuts.iter().filter(|((_, at), count)| *at == to && **count > 0);
+        let mut dropped = active.map(|((from, _), _)| format!("ip saddr {}", self.address(*from)));
+        if is_simulated() {
+            control(&format!("pass {}", self.space(to)))?;
+            return dropped.try_for_each(|packets| self.drop_at(to, &packets));
         }
-        self.nft(to, &rules)
+        let rules: String = dropped.map(|it| format!("; add rule inet cut in {it} drop")).collect();
+        self.nft(to, &format!("flush chain inet cut in{rules}"))
     }
 
     fn nft(&self, index: usize, rule: &str) -> Result<()> {
@@ -199,6 +225,9 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
+        if is_simulated() {
+            return;
+        }
         for index in 0..self.nodes {
             // This fails only if the namespace was never created.
             let _ = ip(&["netns", "delete", &self.space(index)]);

@@ -2,7 +2,9 @@
 //!
 //! Each is an image file, ext4 by default, that is mounted through a loop device. A ballast file in
 //! it stands for the space that other users take. This needs root and permission for loop mounts.
+//! In the simulation, each is a simulated drive.
 
+use crate::simulation::{control, is_simulated};
 use crate::{Error, Result, command, tools};
 use rustix::fs::{FallocateFlags, fallocate, ftruncate, statvfs};
 use std::fs::{File, OpenOptions};
@@ -42,9 +44,13 @@ impl SmallDisk {
         let image = dir.join(format!("{name}.image"));
         let mount = dir.join(name);
         std::fs::create_dir(&mount).map_err(Error::io("make a mount point"))?;
-        tools::succeed(&mut command!("truncate", "--size", bytes.to_string(), &image))?;
-        tools::succeed(command!(mkfs[0]).args(&mkfs[1..]).arg(&image))?;
-        tools::succeed(&mut command!("mount", "-o", "loop", &image, &mount))?;
+        if is_simulated() {
+            control(&format!("mount {} {bytes}", mount.display()))?;
+        } else {
+            tools::succeed(&mut command!("truncate", "--size", bytes.to_string(), &image))?;
+            tools::succeed(command!(mkfs[0]).args(&mkfs[1..]).arg(&image))?;
+            tools::succeed(&mut command!("mount", "-o", "loop", &image, &mount))?;
+        }
         let path = mount.join("ballast");
         let ballast = OpenOptions::new().create_new(true).write(true).open(&path);
         let ballast = ballast.map_err(Error::io("make a ballast"));
@@ -109,6 +115,56 @@ impl SmallDisk {
         self.resize(self.base)
     }
 
+    /// Makes every change of the file system wait, until [`Self::thaw`].
+    ///
+    /// # Errors
+    /// The file system is frozen already.
+    pub fn freeze(&self) -> Result<()> {
+        if is_simulated() {
+            return self.control("drive", "frozen");
+        }
+        tools::succeed(&mut command!("fsfreeze", "--freeze", &self.mount)).map(drop)
+    }
+
+    /// Undoes [`Self::freeze`], [`Self::hang`] and [`Self::fail`]. This is idempotent.
+    ///
+    /// # Errors
+    /// fsfreeze(8) is missing.
+    pub fn thaw(&self) -> Result<()> {
+        if is_simulated() {
+            return self.control("drive", "working");
+        }
+        tools::run(&mut command!("fsfreeze", "--unfreeze", &self.mount)).map(drop)
+    }
+
+    /// Makes a simulated drive hold all reads and writes.
+    ///
+    /// # Errors
+    /// The drive is real.
+    pub fn hang(&self) -> Result<()> {
+        self.control("drive", "hung")
+    }
+
+    /// Makes a simulated drive fail all reads and writes.
+    ///
+    /// # Errors
+    /// The drive is real.
+    pub fn fail(&self) -> Result<()> {
+        self.control("drive", "failed")
+    }
+
+    /// Limits what a simulated drive does in a second.
+    ///
+    /// # Errors
+    /// The drive is real.
+    pub fn cap(&self, requests: u64, bytes: u64) -> Result<()> {
+        self.control("cap", &format!("{requests} {bytes}"))
+    }
+
+    fn control(&self, verb: &str, values: &str) -> Result<()> {
+        control(&format!("{verb} {} {values}", self.mount.display()))
+    }
+
     /// Sets the ballast's length, and allocates all of it.
     fn resize(&self, bytes: u64) -> Result<()> {
         let failed = |error: rustix::io::Errno| Error::io("set the ballast")(error.into());
@@ -162,6 +218,9 @@ fn free(mount: &Path) -> Result<u64> {
 }
 
 pub(crate) fn unmount(mount: &Path) -> Result<()> {
+    if is_simulated() {
+        return control(&format!("unmount {}", mount.display()));
+    }
     let mut tried = tools::succeed(&mut command!("umount", mount));
     for _ in 1..UNMOUNT_TRIES {
         if tried.is_ok() {

@@ -1,6 +1,7 @@
-//! Nodes whose wall clocks a test can set, through libfaketime.
+//! Nodes whose wall clocks a test can set, through libfaketime or the simulation.
 
 use super::Cluster;
+use crate::simulation::{control, is_simulated};
 use crate::{Error, Result};
 use std::fs;
 use std::path::PathBuf;
@@ -16,6 +17,9 @@ impl Cluster {
     }
 
     pub(super) fn clock_env(&self, index: usize, command: &mut Command) -> Result<()> {
+        if is_simulated() {
+            return Ok(());
+        }
         command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
         command.env("FAKETIME_TIMESTAMP_FILE", self.clock_file(index));
         command.envs([("FAKETIME_CACHE_DURATION", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
@@ -42,6 +46,9 @@ impl Cluster {
     /// # Errors
     /// The node runs without libfaketime, or the offset cannot be written.
     pub fn set_clock(&self, index: usize, offset_s: i64) -> Result<()> {
+        if is_simulated() {
+            return control(&format!("clock {} {offset_s}", self.network().space(index)));
+        }
         let id = self.with_daemon(index, |daemon| Ok(daemon.id()))?;
         if !fs::read_to_string(format!("/proc/{id}/maps")).is_ok_and(|it| it.contains("faketime")) {
             let cause = "a clock can jump only with libfaketime and a dynamically linked program";

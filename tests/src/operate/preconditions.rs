@@ -28,6 +28,9 @@ const OF_FILE_SYSTEMS: [(&str, &str); 4] = [
 /// # Errors
 /// It is not root, or a program is missing. The error names all that are.
 pub fn check(scenarios: &[Scenario]) -> Result<()> {
+    if crate::simulation::is_simulated() {
+        return Ok(());
+    }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut missing: Vec<_> = scenarios.iter().flat_map(|it| missing(it, &path)).collect();
     missing.sort();

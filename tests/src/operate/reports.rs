@@ -71,6 +71,10 @@ impl World<'_> {
                         "a condition remains: {it}"
                     );
                 }
+                // Prometheus runs only on a real machine.
+                if crate::simulation::is_simulated() {
+                    return Ok(());
+                }
                 Ok(blocking(&site.injector, move |it| it.cluster.check_alerts(&status, expected))
                     .await?)
             })
