@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Run a program and its children on a simulated Linux, which a seed makes repeatable.
 ///
 /// The programs get simulated time, threads, sockets and files. Of this machine, they can read only
-/// /usr, the libraries and the CA certificates. The exit code is the program's, or 125 if the
+/// /usr and the libraries. The exit code is the program's, or 125 if the
 /// simulation fails.
 #[derive(Parser)]
 struct Args {

@@ -12,8 +12,9 @@ use rustix::io::Result;
 use std::collections::BTreeMap;
 
 /// What guests can read of the real machine.
-const OF_HOST: [&str; 6] =
-    ["/bin", "/lib", "/lib64", "/usr", "/etc/ld.so.cache", "/etc/ssl/certs/ca-certificates.crt"];
+const OF_HOST: [&str; 5] = ["/bin", "/lib", "/lib64", "/usr", "/etc/ld.so.cache"];
+/// An HTTP client needs at least one authority. Nobody has the key of this one.
+const AUTHORITY: &str = include_str!("authority.pem");
 
 impl Kernel {
     pub(crate) fn new(seed: u64) -> Result<Kernel> {
@@ -32,6 +33,7 @@ impl Kernel {
         for (path, text) in [
             // Where this device exists, AWS-LC takes its entropy from the kernel and not from the CPU's jitter.
             ("/dev/sysgenid", "\0\0\0\0"),
+            ("/etc/ssl/certs/ca-certificates.crt", AUTHORITY),
             ("/etc/hosts", "127.0.0.1 localhost\n"),
             ("/etc/passwd", "root:x:0:0::/:/bin/false\n"),
             ("/etc/group", "root:x:0:\n"),
