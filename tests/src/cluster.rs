@@ -9,6 +9,7 @@ mod alerts;
 pub mod api;
 pub(crate) mod clocks;
 mod commands;
+mod guests;
 pub mod image;
 mod nvme;
 mod script;
@@ -49,6 +50,8 @@ pub const VOLUME: &str = "demo";
 pub struct Setup {
     /// The number of nodes.
     pub nodes: usize,
+    /// The cluster has room for a compute node and, if it is secure, for a restricted node.
+    pub guests: bool,
     /// Further arguments of every node.
     pub args: Vec<OsString>,
     /// A network namespace for each node.
@@ -83,6 +86,7 @@ impl Setup {
     pub fn with_defaults() -> Setup {
         Setup {
             nodes: 3,
+            guests: false,
             args: Vec::new(),
             in_namespaces: false,
             first_address: 0,
@@ -191,8 +195,9 @@ impl Cluster {
     /// # Errors
     /// When namespaces cannot be made.
     pub fn prepare(dir: &Path, setup: Setup) -> Result<Cluster> {
-        let network = setup.in_namespaces.then(|| Network::new(setup.nodes)).transpose()?;
-        let nodes = (0..setup.nodes).map(|index| Node {
+        let count = setup.nodes + if setup.guests { 1 + usize::from(setup.secure) } else { 0 };
+        let network = setup.in_namespaces.then(|| Network::new(count)).transpose()?;
+        let nodes = (0..count).map(|index| Node {
             name: format!("node{}", index + 1),
             dir: dir.join(format!("node{}", index + 1)),
             address: Mutex::new(match &network {
@@ -207,7 +212,7 @@ impl Cluster {
         let host = |node: &Node| {
             setup.machine.map(|it| Host::new(it, &node.dir.with_extension("machine")))
         };
-        let hosts = nodes.iter().filter_map(host).collect::<Result<Vec<_>>>()?;
+        let hosts = nodes[..setup.nodes].iter().filter_map(host).collect::<Result<Vec<_>>>()?;
         Ok(Cluster {
             _released: FileReleaseGuard(root.clone()),
             root,
@@ -254,7 +259,7 @@ impl Cluster {
     /// Returns the number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.nodes.len()
+        self.setup.nodes
     }
 
     /// Returns whether the cluster has no nodes.
@@ -324,9 +329,22 @@ impl Cluster {
         command.arg("node").arg("--data-dir").arg(dir);
         command.args(["--name", &node.name]);
         let at = |port: u16| format!("{address}:{port}");
-        command.args(["--listen", &at(PEER_PORT), "--api", &at(API_PORT), "--nbd", &at(NBD_PORT)]);
-        for seed in &self.nodes {
+        if !self.is_restricted(index) {
+            command.args([
+                "--listen",
+                &at(PEER_PORT),
+                "--api",
+                &at(API_PORT),
+                "--nbd",
+                &at(NBD_PORT),
+            ]);
+        }
+        for seed in &self.nodes[..self.len()] {
             command.args(["--seed", &format!("{}:{PEER_PORT}", seed.address())]);
+        }
+        if self.guests().contains(&index) {
+            self.guest_args(index, &mut command);
+            return Ok(command);
         }
         for disk in self.drives(index) {
             command.arg("--disk").arg(disk);
@@ -473,6 +491,12 @@ impl Cluster {
         (0..self.len()).map(|at| self.with_daemon(at, |daemon| Ok(daemon.id()))).collect()
     }
 
+    /// The anonymous memory of a running node.
+    pub(crate) fn memory_kib(&self, index: usize) -> Result<u64> {
+        let pid = self.with_daemon(index, |daemon| Ok(daemon.id()))?;
+        crate::calm::memory_kib(pid).map_err(Error::io("read a process's status"))
+    }
+
     /// Sends a node a signal.
     ///
     /// # Errors
@@ -552,7 +576,7 @@ impl Cluster {
     /// # Errors
     /// The wait times out.
     pub fn wait_formed(&self) -> Result<()> {
-        let all = self.nodes.len();
+        let all = self.len();
         let voters = all.min(self.voters());
         let drives: usize = (0..all).map(|node| self.drives(node).len().max(1)).sum();
         let formed = |status: &Value| {
@@ -560,7 +584,9 @@ impl Cluster {
                 status["nodes"].as_array().map_or(0, |n| n.iter().filter(|node| test(node)).count())
             };
             let votes = |node: &Value| matches!(node["role"].as_str(), Some("voter" | "leader"));
-            let formed = count(&|node| node["online"] == true) == all && count(&votes) == voters;
+            let is_guest = |node: &Value| self.setup.guests && node["compute"] == true;
+            let formed = count(&|node| node["online"] == true && !is_guest(node)) == all
+                && count(&votes) == voters;
             formed
                 && status["disks"]
                     .as_array()
@@ -575,7 +601,7 @@ impl Cluster {
     /// Returns the configured number of voters, which may exceed the number of nodes.
     fn voters(&self) -> usize {
         // The daemon's default.
-        let default = if self.nodes.len() < 5 { 3 } else { 5 };
+        let default = if self.len() < 5 { 3 } else { 5 };
         let mut args = self.setup.args.iter().skip_while(|arg| *arg != "--voters").skip(1);
         args.next().and_then(|count| count.to_str()?.parse().ok()).unwrap_or(default)
     }

@@ -30,6 +30,8 @@ const HOLD_POLL: Duration = Duration::from_millis(10);
 pub struct Faults {
     /// Closes every connection without an answer.
     pub outage: bool,
+    /// Leaves every request unanswered until its client gives up.
+    pub hung: bool,
     /// Answers with 503 SlowDown.
     pub slow_down_every: u64,
     /// Closes the connection in the middle of the body of any successful answer.
@@ -198,6 +200,9 @@ impl S3Server {
         let mut reader = BufReader::new(stream);
         loop {
             let request = Request::read(&mut reader)?;
+            if self.lock().faults.hung {
+                return std::io::copy(&mut reader, &mut std::io::sink()).ok().map(drop);
+            }
             let stream = reader.get_mut();
             self.hold(&request);
             let (response, is_cut, delay) = self.answer(&request)?;

@@ -119,9 +119,12 @@ struct Args {
     /// With --operate: the events of the phases, instead of what the seed says.
     #[arg(long, requires = "operate", value_delimiter = ',')]
     events: Vec<operate::Event>,
-    /// With --operate: the parts that fall sick, instead of what the seed says. The list may be empty.
+    /// With --operate: the lasting faults, instead of what the seed says. The list may be empty.
     #[arg(long, requires = "operate", value_delimiter = ',', num_args = 0..)]
     sick: Option<Vec<operate::Sickness>>,
+    /// With --operate: end with a line for each pair of factors that can meet under lasting faults.
+    #[arg(long, requires = "operate")]
+    pairs: bool,
     /// Send no discards.
     #[arg(long)]
     no_discard: bool,
@@ -313,6 +316,9 @@ fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
         }
         number += 1;
     }
+    if args.pairs {
+        totals.pairs.lines().for_each(|line| println!("{line}"));
+    }
     if !failed.is_empty() {
         return Err(format!("campaigns {failed:?} of seed {} failed", args.seed));
     }
@@ -333,9 +339,11 @@ impl Args {
             scenario.campaign.phases = self.events.len() as u64;
             scenario.events.clone_from(&self.events);
         }
-        scenario.sicknesses = self.sick.clone().unwrap_or(scenario.sicknesses);
-        if scenario.campaign.nodes < 3 {
-            scenario.sicknesses.clear();
+        if self.operate {
+            let has_phase = scenario.events.contains(&operate::Event::Lasting);
+            let sick = self.sick.clone().or_else(|| has_phase.then(|| scenario.sicknesses.clone()));
+            let sick = sick.filter(|_| scenario.campaign.nodes >= 3);
+            scenario = scenario.holding(sick.unwrap_or_default());
         }
         scenario.machine = self.machine;
         scenario.keep_going = self.keep_going;

@@ -74,16 +74,18 @@ impl Growth {
     }
 }
 
-fn usage(pid: u32, data_dir: &Path) -> io::Result<[(Resource, u64); 3]> {
+pub(crate) fn memory_kib(pid: u32) -> io::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     // Unlike `VmRSS`, this leaves out the pages of the program, which the kernel loads and evicts.
     let memory = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
-    let memory_kib =
-        memory.and_then(|it| it.parse::<u64>().ok()).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(memory.and_then(|it| it.parse().ok()).ok_or(io::ErrorKind::InvalidData)?)
+}
+
+fn usage(pid: u32, data_dir: &Path) -> io::Result<[(Resource, u64); 3]> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64;
     // The file's length grows in large steps, so its allocated 512-byte blocks are counted.
     let store_kib = fs::metadata(data_dir.join("meta/meta.redb"))?.blocks() / 2;
-    Ok([(MEMORY, memory_kib), (DESCRIPTORS, descriptors), (STORE, store_kib)])
+    Ok([(MEMORY, memory_kib(pid)?), (DESCRIPTORS, descriptors), (STORE, store_kib)])
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod growth;
 mod load;
 mod watch;
 
+pub(crate) use growth::memory_kib;
 pub use watch::Watch;
 
 use crate::cluster::{COME_UP_MAX, Cluster, Setup, wrapping_key};

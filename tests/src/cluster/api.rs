@@ -25,6 +25,11 @@ impl ApiError {
         self.body["message"].as_str().unwrap_or_default()
     }
 
+    /// The cause and the remedy.
+    pub(crate) fn explanation(&self) -> String {
+        format!("{}; {}", self.message(), self.body["remedy"].as_str().unwrap_or_default())
+    }
+
     /// Whether the response has this machine-readable reason.
     pub fn is(&self, reason: &str) -> bool {
         self.body["reason"] == reason

@@ -30,7 +30,7 @@ impl Cluster {
     /// When a file cannot be written.
     pub fn give_wrapping_keys(&self, keys: &[&str]) -> Result<()> {
         let give = |index| std::fs::write(self.wrapping_keys(index), keys.join("\n"));
-        (0..self.len()).try_for_each(give).map_err(Error::io("write wrapping keys"))
+        (0..self.nodes.len()).try_for_each(give).map_err(Error::io("write wrapping keys"))
     }
 
     /// Starts the first node with `start`, and creates the join token for the others.

@@ -120,7 +120,7 @@ impl Cluster {
         let replicas = report["replicas"].as_array().map_or(0, Vec::len);
         if code != 0
             || report["verdict"] != "identical"
-            || replicas != self.nodes.len().min(3) * self.setup.stripes.unwrap_or(1)
+            || replicas != self.len().min(3) * self.setup.stripes.unwrap_or(1)
         {
             return Err(Error::Server(format!("exit code {code}\n{report:#}\n{}", self.logs())));
         }

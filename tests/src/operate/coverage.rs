@@ -43,7 +43,9 @@ mod tests {
     #[test]
     fn every_api_operation_is_exercised_or_exempt() {
         let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/operate")).unwrap();
-        let files = files.map(|it| it.unwrap().path()).filter(|it| !it.ends_with("coverage.rs"));
+        let files = files
+            .map(|it| it.unwrap().path())
+            .filter(|it| it.is_file() && !it.ends_with("coverage.rs"));
         let steps: String = files.map(|it| std::fs::read_to_string(it).unwrap()).collect();
         let is_generated =
             |it: &Operation| is_routine_read(it) || steps.contains(&format!("\"{}\",", it.id));

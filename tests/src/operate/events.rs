@@ -18,6 +18,7 @@ impl World<'_> {
         println!("  event: {event:?}");
         match event {
             Event::Nothing => Ok(()),
+            Event::Lasting => Box::pin(self.hold_faults(tenants)).await,
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,
             Event::RecoverWest => self.recover(&self.sites[1], tenants).await,
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,

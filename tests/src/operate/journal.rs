@@ -2,9 +2,9 @@
 
 use super::failure::Failure;
 use super::scenario::EVENT_TENANT;
-use super::{DAY_S, Scenario, coverage};
+use super::{DAY_S, Pairs, Scenario, coverage};
 use crate::{Error, Result};
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::File;
@@ -29,11 +29,14 @@ pub struct Totals {
     pub faults: u64,
     /// The simulated days.
     pub days: u64,
+    /// What has met under lasting faults.
+    pub pairs: Pairs,
 }
 
 impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Totals { operations, checks, faults, days } = self;
+        let Totals { operations, checks, faults, days, pairs } = self;
+        write!(f, "{pairs}")?;
         let (count, kinds) = (operations.values().sum::<u64>(), operations.len());
         let changes =
             operations.iter().filter(|(id, _)| !coverage::is_read(coverage::operation(id)));
@@ -122,6 +125,10 @@ impl Journal {
 
     pub(super) fn count_operation(&self, id: &'static str) {
         *self.totals.borrow_mut().operations.entry(id).or_default() += 1;
+    }
+
+    pub(super) fn pairs(&self) -> RefMut<'_, Pairs> {
+        RefMut::map(self.totals.borrow_mut(), |it| &mut it.pairs)
     }
 
     /// Prints a failure, with the commands of the tenant (by number and volume) that found it.

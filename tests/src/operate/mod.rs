@@ -18,6 +18,7 @@ mod file_systems;
 mod images;
 mod journal;
 mod large_backup;
+mod lasting;
 mod layout;
 mod model;
 mod multipath;
@@ -28,7 +29,6 @@ mod refusals;
 mod reports;
 mod rollback;
 mod scenario;
-mod sick_parts;
 mod sickness;
 mod site;
 mod snapshots;
@@ -40,6 +40,7 @@ mod world;
 
 pub(crate) use file_systems::file_system_volume;
 pub use journal::Totals;
+pub use lasting::Pairs;
 pub use scenario::{Event, Scenario};
 pub use sickness::Sickness;
 
@@ -82,7 +83,8 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
             (None, false) => divided(Setup::three()),
         };
         let jumping_clocks = scenario.events.contains(&Event::ClockJumps);
-        let setup = Setup { nvme: true, jumping_clocks, ..setup };
+        let guests = *name == SITES[0] && scenario.events.contains(&Event::Lasting);
+        let setup = Setup { nvme: true, guests, jumping_clocks, ..setup };
         let injector = chaos::prepare(&dir.join(name), &campaign, setup)?;
         (0..campaign.nodes)
             .for_each(|node| injector.cluster.set_program(node, scenario.previous.clone()));
@@ -148,16 +150,17 @@ async fn phases(
             )
             .map(drop)
         };
-        world.operate_during(&mut tenants, scenario.steps_min, faults).await?;
+        if event == Event::Lasting {
+            drop(faults);
+        } else {
+            world.operate_during(&mut tenants, scenario.steps_min, faults).await?;
+        }
         world.wait_healthy().await?;
         stress.client.pause().await;
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
         if phase.number == scenario.campaign.phases {
             Box::pin(world.limit_overcommitment()).await?;
-            for kind in &scenario.sicknesses {
-                Box::pin(world.sicken(*kind)).await?;
-            }
         }
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;
         world.wait_quiet(reports::OF_BACKUPS).await?;

@@ -15,7 +15,7 @@ const TENANTS: u64 = 4;
 pub(super) const EVENT_TENANT: u64 = 0;
 /// Enough steps for a promotion in most phases.
 const STEPS_MIN: u64 = 14;
-/// The sick parts of a campaign. Each waits for real timers.
+/// The lasting faults of a campaign. Each takes about five minutes.
 const SICKNESSES: usize = 2;
 
 /// Work on a whole cluster, which follows the faults of a phase.
@@ -23,6 +23,8 @@ const SICKNESSES: usize = 2;
 pub enum Event {
     /// The audit follows at once.
     Nothing,
+    /// Faults last for minutes, and each request is judged meanwhile. The phase has no other faults.
+    Lasting,
     /// The first cluster loses its metadata, and is recovered from an export made during the phase.
     RecoverEast,
     /// The same happens to the second cluster.
@@ -71,7 +73,7 @@ pub struct Scenario {
     pub steps_min: u64,
     /// The event of each phase.
     pub events: Vec<Event>,
-    /// The parts that fall sick after the last event, one at a time. They need three nodes.
+    /// The faults that [`Event::Lasting`] holds, one at a time. They need three nodes.
     pub sicknesses: Vec<Sickness>,
     /// The program that the nodes run in the first phase, whose event is then the upgrade.
     pub previous: Option<PathBuf>,
@@ -128,7 +130,20 @@ impl Scenario {
         let turns: Vec<_> =
             <Sickness as clap::ValueEnum>::value_variants().chunks(SICKNESSES).collect();
         let sicknesses = turns[seed.wrapping_add(number) as usize % turns.len()].to_vec();
-        Scenario { campaign, tenants: (1..=TENANTS).collect(), events, sicknesses, ..chaos }
+        Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }.holding(sicknesses)
+    }
+
+    /// Sets the lasting faults, and adds or removes their phase as needed.
+    #[must_use]
+    pub fn holding(mut self, sicknesses: Vec<Sickness>) -> Scenario {
+        if sicknesses.is_empty() {
+            self.events.retain(|it| *it != Event::Lasting);
+        } else if !self.events.contains(&Event::Lasting) {
+            self.events.push(Event::Lasting);
+        }
+        self.campaign.phases = self.events.len() as u64;
+        self.campaign.secure |= sicknesses.contains(&Sickness::MissingKeys);
+        Scenario { sicknesses, ..self }
     }
 
     pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {
@@ -171,6 +186,11 @@ pub(super) enum Stream {
 pub(super) struct Random(RefCell<ChaCha8Rng>);
 
 impl Random {
+    /// A stream for a further task.
+    pub(super) fn fork(&self) -> Random {
+        Random(ChaCha8Rng::seed_from_u64(self.within(0..u64::MAX)).into())
+    }
+
     pub(super) fn within(&self, range: Range<u64>) -> u64 {
         // Every choice takes one number, so that the size of a list does not shift later choices.
         range.start + self.0.borrow_mut().random::<u64>() % (range.end - range.start)

@@ -1,33 +1,21 @@
-//! The faults in which a part fails halfway, and the conditions that may name each.
+//! The faults that last for minutes, and how each is injected and repaired.
 
-use super::site::text;
 use crate::chaos::FaultKind;
 use crate::chaos::injector::{FaultEdge, FaultInjector};
 use crate::cluster::{Cluster, PEER_PORT};
-use crate::device::Thaw;
 use crate::netns::LARGE_PACKETS;
+use crate::s3::{Faults, S3Server};
 use crate::small_disk::SmallDisk;
 use crate::{Error, Result, command, tools};
-use serde_json::Value;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 /// A disk falls sick after this many writes, which suffice for its node to start.
 pub(super) const HEALTHY_WRITES: usize = 1000;
 const METADATA_DISK_BYTES: u64 = 128 << 20;
-/// The causes that call a part sick. The others describe consequences, such as a rebuild.
-const BLAMES: [&str; 8] = [
-    "node-down",
-    "network-partition",
-    "slow-network",
-    "disk-failed",
-    "slow-disk",
-    "replica-behind",
-    "dependency",
-    "metadata-quorum",
-];
 
-/// A fault of one part. Campaigns take them in pairs, so slow and quick ones alternate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+/// A fault of one part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Sickness {
     /// A disk completes no more writes.
     HungDisk,
@@ -49,24 +37,51 @@ pub enum Sickness {
     StalledLog,
     /// The link from the engine to a follower drops large packets.
     LargePackets,
+    /// A node that does not lead the metadata group is killed.
+    DeadNode,
+    /// The bucket closes every connection.
+    GoneBucket,
+    /// The leader of the metadata group is killed.
+    DeadLeader,
+    /// A disk has no free space.
+    FullDisk,
+    /// A majority of the storage nodes is killed.
+    LostMetadataQuorum,
+    /// A node's file of wrapping keys is missing. The cluster is secure.
+    MissingKeys,
+    /// A node exchanges no packets with any other.
+    IsolatedNode,
+    /// Every write to a disk fails.
+    FailedDisk,
+    /// The file system of a node's data directory has no free space.
+    FullDataDirectory,
+    /// The bucket accepts requests, and answers none.
+    HungBucket,
 }
 
 impl Sickness {
+    /// Whether the fault begins after [`HEALTHY_WRITES`], and ends only with its node's process.
+    pub(super) fn follows_writes(self) -> bool {
+        matches!(self, Self::HungDisk | Self::SlowDisk | Self::FailedDisk)
+    }
+
     pub(super) fn is_of_disk(self) -> bool {
-        matches!(self, Self::HungDisk | Self::SlowDisk)
+        self.follows_writes() || self == Self::FullDisk
     }
 
     pub(super) fn is_of_link(self) -> bool {
         matches!(self, Self::HungLink | Self::OneWayLink | Self::LargePackets)
     }
-}
 
-/// Whether a condition calls a part of some node sick.
-pub(super) fn is_blame(condition: &Value) -> bool {
-    BLAMES.contains(&text(&condition["cause"]))
-        && condition["severity"] != "info"
-        && condition["symptom"] != true
-        && condition["node"].is_string()
+    pub(super) fn is_of_bucket(self) -> bool {
+        matches!(self, Self::GoneBucket | Self::HungBucket)
+    }
+
+    /// Whether the sick nodes do not run.
+    pub(super) fn is_of_process(self) -> bool {
+        use Sickness::{CleanStop, DeadLeader, DeadNode, FrozenFollower, LostMetadataQuorum};
+        matches!(self, CleanStop | FrozenFollower | DeadNode | DeadLeader | LostMetadataQuorum)
+    }
 }
 
 /// A sickness and its place. The methods that take the injector block.
@@ -74,114 +89,129 @@ pub(super) fn is_blame(condition: &Value) -> bool {
 pub(super) struct SickPart {
     pub(super) kind: Sickness,
     pub(super) node: usize,
-    /// The node that serves the client.
+    /// The node that serves the canary, and the other end of a sick link.
     pub(super) engine: usize,
+    /// The number of storage nodes.
+    pub(super) nodes: usize,
 }
 
 impl SickPart {
-    /// Whether a condition names this part. Either end stands for a link.
-    pub(super) fn is_named_by(self, cluster: &Cluster, condition: &Value) -> bool {
-        let (cause, summary) = (text(&condition["cause"]), text(&condition["summary"]));
-        let is_at = |node: usize| condition["node"] == cluster.name(node);
-        let fits = match self.kind {
-            Sickness::HungDisk | Sickness::SlowDisk => cause == "slow-disk",
-            Sickness::CleanStop | Sickness::FrozenFollower => cause == "node-down",
-            Sickness::HungMetadata => cause == "dependency" && summary.contains("metadata store"),
-            Sickness::StalledLog => cause == "dependency" && summary.contains("log reader"),
-            Sickness::HungLink
-            | Sickness::OneWayLink
-            | Sickness::LargePackets
-            | Sickness::LostQuorum => cause == "network-partition",
+    pub(super) fn sick_nodes(self) -> impl Iterator<Item = usize> {
+        let count = match self.kind {
+            Sickness::LostMetadataQuorum => self.nodes / 2 + 1,
+            kind => usize::from(!kind.is_of_bucket()),
         };
-        fits && (is_at(self.node) || (self.kind.is_of_link() && is_at(self.engine)))
+        (0..count).map(move |at| (self.node + at) % self.nodes)
     }
 
-    /// Whether a condition blames a healthy part. The sick node's replicas may well fall behind.
-    pub(super) fn is_mistaken_by(self, cluster: &Cluster, condition: &Value) -> bool {
-        let is_effect =
-            condition["cause"] == "replica-behind" && condition["node"] == cluster.name(self.node);
-        is_blame(condition) && !is_effect && !self.is_named_by(cluster, condition)
+    /// The directory that needs a file system of its own.
+    fn moved_dir(self, cluster: &Cluster) -> Option<PathBuf> {
+        match self.kind {
+            Sickness::HungMetadata => Some(cluster.dir(self.node).join("meta")),
+            Sickness::FullDataDirectory => Some(cluster.dir(self.node).to_owned()),
+            _ => None,
+        }
     }
 
-    fn metadata_dir(self, cluster: &Cluster) -> PathBuf {
-        cluster.dir(self.node).join("meta")
+    /// The usual path of the node's wrapping keys, and their path while they are missing.
+    fn key_files(self, cluster: &Cluster) -> (PathBuf, PathBuf) {
+        let usual = cluster.wrapping_keys(self.node);
+        (usual.clone(), usual.with_extension("hidden"))
     }
 
-    /// Restarts the node if the fault needs that. Returns the file system to which its metadata has
+    /// Restarts the node if the fault needs that. Returns the file system to which its files have
     /// moved, if any.
     pub(super) fn prepare(self, injector: &FaultInjector) -> Result<Option<SmallDisk>> {
-        let cluster = &injector.cluster;
-        let slow =
-            |hold_ms: u32| format!("slow-write={HEALTHY_WRITES}..{},hold={hold_ms}", u32::MAX);
-        let (faults, disk) = match self.kind {
-            Sickness::HungDisk => (Some(slow(100_000_000)), None),
-            Sickness::SlowDisk => (Some(slow(1000)), None),
-            Sickness::HungMetadata => {
-                let name = format!("metadata{}", super::volume::serial());
-                (None, Some(SmallDisk::new(cluster.root(), &name, METADATA_DISK_BYTES)?))
-            }
+        let (cluster, later) = (&injector.cluster, format!("{HEALTHY_WRITES}..{}", u32::MAX));
+        let faults = match self.kind {
+            Sickness::HungDisk => Some(format!("slow-write={later},hold=100000000")),
+            Sickness::SlowDisk => Some(format!("slow-write={later},hold=1000")),
+            Sickness::FailedDisk => Some(format!("eio-write={later}")),
+            Sickness::HungMetadata | Sickness::FullDataDirectory => None,
             _ => return Ok(None),
         };
         injector.stop(self.node)?;
-        if let Some(disk) = &disk {
-            let dir = self.metadata_dir(cluster);
+        let disk = self.moved_dir(cluster).map(|dir| -> Result<_> {
+            let name = format!("metadata{}", super::volume::serial());
+            let disk = SmallDisk::new(cluster.root(), &name, METADATA_DISK_BYTES)?;
             move_dir(&dir, &disk.disk())?;
             std::os::unix::fs::symlink(disk.disk(), dir).map_err(Error::io("link the metadata"))?;
-        }
+            Ok(disk)
+        });
+        let disk = disk.transpose()?;
         injector.start(self.node, faults.as_deref())?;
         Ok(disk)
     }
 
-    pub(super) fn begin(self, injector: &FaultInjector) -> Result<()> {
+    /// `disk` is the result of [`Self::prepare`].
+    pub(super) fn begin(
+        self,
+        injector: &FaultInjector,
+        bucket: &S3Server,
+        disk: Option<&SmallDisk>,
+    ) -> Result<()> {
         let (cluster, network) = (&injector.cluster, injector.cluster.network());
         let drop_at = |node: usize, packets: &str| {
             network.drop_at(node, &format!("ip saddr {} {packets}", network.address(self.engine)))
         };
+        let mut others = (0..cluster.guests().end).filter(|it| *it != self.node);
+        let inject = |fault| injector.apply_edge(&fault, FaultEdge::Begins);
         match self.kind {
-            // The client's writes bring these about.
-            Sickness::HungDisk | Sickness::SlowDisk => Ok(()),
+            Sickness::HungDisk | Sickness::SlowDisk | Sickness::FailedDisk => Ok(()),
+            Sickness::FullDisk => inject(FaultKind::Full(self.node)),
             Sickness::HungLink => network.cut(self.engine, self.node),
             Sickness::OneWayLink => drop_at(self.node, &format!("tcp dport {PEER_PORT}")),
             Sickness::LargePackets => drop_at(self.node, LARGE_PACKETS),
-            Sickness::LostQuorum => {
-                (0..cluster.len()).try_for_each(|it| drop_at(it, LARGE_PACKETS))
-            }
+            Sickness::LostQuorum => others.try_for_each(|it| drop_at(it, LARGE_PACKETS)),
+            Sickness::IsolatedNode => others.try_for_each(|it| network.cut(self.node, it)),
             Sickness::CleanStop => injector.stop(self.node),
-            Sickness::FrozenFollower => {
-                injector.apply_edge(&FaultKind::Pause(self.node), FaultEdge::Begins)
+            Sickness::FrozenFollower => inject(FaultKind::Pause(self.node)),
+            Sickness::DeadNode | Sickness::DeadLeader | Sickness::LostMetadataQuorum => {
+                self.sick_nodes().try_for_each(|it| injector.kill(it))
             }
             Sickness::StalledLog => cluster.stall_log(self.node),
-            Sickness::HungMetadata => {
-                // Without the link, this would freeze the file system of the machine.
-                let moved = self
-                    .metadata_dir(cluster)
-                    .read_link()
-                    .map_err(Error::io("find the metadata"))?;
-                tools::succeed(&mut command!("fsfreeze", "--freeze", moved)).map(drop)
+            Sickness::HungMetadata => disk.map_or(Ok(()), SmallDisk::freeze),
+            Sickness::FullDataDirectory => disk.map_or(Ok(()), |it| it.fill(0)),
+            Sickness::MissingKeys => {
+                let (usual, hidden) = self.key_files(cluster);
+                fs::rename(usual, hidden).map_err(Error::io("hide the wrapping keys"))
+            }
+            Sickness::GoneBucket | Sickness::HungBucket => {
+                let hung = self.kind == Sickness::HungBucket;
+                bucket.set(|it| *it = Faults { hung, outage: !hung, ..Faults::default() });
+                Ok(())
             }
         }
     }
 
-    /// Ends the fault, unless it is that of a disk. This is idempotent.
-    pub(super) fn repair(self, injector: &FaultInjector) -> Result<()> {
-        if self.kind == Sickness::HungMetadata {
-            drop(Thaw(&self.metadata_dir(&injector.cluster)));
+    /// Undoes [`Self::begin`].
+    pub(super) fn repair(
+        self,
+        injector: &FaultInjector,
+        bucket: &S3Server,
+        disk: Option<&SmallDisk>,
+    ) -> Result<()> {
+        match (self.kind, disk) {
+            (Sickness::HungMetadata, Some(disk)) => disk.thaw()?,
+            (Sickness::FullDataDirectory, Some(disk)) => disk.undo_fill()?,
+            (Sickness::MissingKeys, _) => {
+                let (usual, hidden) = self.key_files(&injector.cluster);
+                fs::rename(hidden, usual).map_err(Error::io("return the wrapping keys"))?;
+            }
+            (kind, _) if kind.follows_writes() => injector.kill(self.node)?,
+            _ => {}
         }
+        bucket.set(|it| *it = Faults::default());
         injector.cluster.resume_log(self.node);
         injector.heal()
     }
 
-    /// Undoes [`Self::prepare`], which returned `disk`.
-    pub(super) fn restore(self, injector: &FaultInjector, disk: Option<SmallDisk>) -> Result<()> {
-        self.repair(injector)?;
-        if self.kind.is_of_disk() || disk.is_some() {
-            injector.kill(self.node)?;
-        }
-        if let Some(disk) = disk {
-            let dir = self.metadata_dir(&injector.cluster);
-            std::fs::remove_file(&dir).map_err(Error::io("unlink the metadata"))?;
-            move_dir(&disk.disk(), &dir)?;
-        }
+    /// Returns the files that [`Self::prepare`] has moved to `disk`.
+    pub(super) fn restore(self, injector: &FaultInjector, disk: Option<&SmallDisk>) -> Result<()> {
+        let Some((disk, dir)) = disk.zip(self.moved_dir(&injector.cluster)) else { return Ok(()) };
+        injector.kill(self.node)?;
+        fs::remove_file(&dir).map_err(Error::io("unlink the metadata"))?;
+        move_dir(&disk.disk(), &dir)?;
         injector.start(self.node, None)
     }
 }

@@ -73,8 +73,18 @@ impl Site {
         args: &[&str],
         body: Value,
     ) -> Result<Value, ApiError> {
-        let (operation, node, mut args) =
-            (coverage::operation(id), self.node(), args.iter().copied());
+        self.call_at(self.node(), id, args, body).await
+    }
+
+    /// Like [`Self::call`], but to that node, which may be a guest.
+    pub(super) async fn call_at(
+        &self,
+        node: usize,
+        id: &'static str,
+        args: &[&str],
+        body: Value,
+    ) -> Result<Value, ApiError> {
+        let (operation, mut args) = (coverage::operation(id), args.iter().copied());
         let segments = operation.route.path.split('/');
         let segments =
             segments.map(|it| if it.starts_with('{') { args.next().unwrap_or(it) } else { it });

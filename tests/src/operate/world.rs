@@ -53,7 +53,7 @@ impl<'a> World<'a> {
     ) -> Result<Self> {
         let (bucket, mut listeners) = (S3Server::start()?, Vec::new());
         for cluster in injectors.map(|it| &it.cluster) {
-            for node in 0..cluster.len() {
+            for node in 0..cluster.guests().end {
                 let listener = cluster
                     .network()
                     .listen(node, bucket.endpoint.trim_start_matches("http://"))?;

@@ -69,14 +69,12 @@ fn two_clusters_and_a_bucket_match_the_model() {
         campaign: on_five(),
         events,
         tenants: vec![1, 3],
-        sicknesses: vec![Sickness::LostQuorum],
+        sicknesses: Vec::new(),
         steps_min: 7,
         ..Scenario::draw(52, 1)
     });
     println!("{totals}");
-    for check in
-        ["volumes compared", "backups compared", "recoveries from an export", "long waits reported"]
-    {
+    for check in ["volumes compared", "backups compared", "recoveries from an export"] {
         assert!(totals.checks.contains_key(check), "no {check}");
     }
 }
@@ -91,8 +89,8 @@ fn the_two_campaigns_have_every_kind_of_fault() {
 }
 
 #[test]
-fn five_campaigns_in_a_row_have_every_sick_part() {
-    let drawn: Vec<_> = (3..8).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
+fn ten_campaigns_in_a_row_have_every_lasting_fault() {
+    let drawn: Vec<_> = (3..13).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
     for kind in <Sickness as clap::ValueEnum>::value_variants() {
         assert!(drawn.contains(kind), "{kind:?}");
     }

@@ -1,0 +1,38 @@
+//! A compute node and a restricted node, which join a cluster for a while. Their indices follow those
+//! of the storage nodes, and [`Cluster::len`] does not count them.
+
+use super::Cluster;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::Command;
+
+impl Cluster {
+    /// The compute node and, in a secure cluster, the restricted node.
+    pub(crate) fn guests(&self) -> Range<usize> {
+        self.len()..self.nodes.len()
+    }
+
+    pub(crate) fn is_restricted(&self, index: usize) -> bool {
+        index > self.len()
+    }
+
+    /// The file with the token that a guest of a secure cluster joins with.
+    pub(crate) fn guest_token(&self, index: usize) -> PathBuf {
+        self.dir(index).with_extension("token")
+    }
+
+    pub(super) fn guest_args(&self, index: usize, command: &mut Command) {
+        let is_restricted = self.is_restricted(index);
+        command.args(["--role", if is_restricted { "restricted" } else { "compute" }]);
+        if !is_restricted {
+            command.args(&self.setup.args);
+        }
+        if self.setup.secure {
+            command.arg("--join-token-file").arg(self.guest_token(index));
+        }
+        if self.setup.secure && !is_restricted {
+            let keys = format!("file:{}", self.wrapping_keys(index).display());
+            command.args(["--wrapping-key", &keys]);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Lets a compute node and a restricted node join the cluster for the lasting faults, and leave.
+
+use crate::Error;
+use crate::chaos::injector::blocking;
+use crate::operate::failure::{Checked, eventually};
+use crate::operate::site::{NONE, Site, text};
+use serde_json::json;
+
+pub(super) async fn join(site: &Site) -> Checked {
+    let cluster = &site.injector.cluster;
+    for guest in cluster.guests() {
+        if site.injector.campaign.secure {
+            let create = match cluster.is_restricted(guest) {
+                true => json!({"role": "restricted", "node": cluster.name(guest)}),
+                false => json!({"role": "join"}),
+            };
+            let created = site.must("create_token", &[], create).await?;
+            std::fs::write(cluster.guest_token(guest), text(&created["token"]))
+                .map_err(Error::io("write a token"))?;
+        }
+        blocking(&site.injector, move |it| it.cluster.start(guest)).await?;
+        eventually(async || Ok(site.call_at(guest, "readyz", &[], NONE).await?)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn leave(site: &Site) -> Checked {
+    let cluster = &site.injector.cluster;
+    for guest in cluster.guests() {
+        blocking(&site.injector, move |it| it.cluster.stop(guest)).await?;
+        cluster.keep_log(guest)?;
+        std::fs::remove_dir_all(cluster.dir(guest)).map_err(Error::io("erase a guest"))?;
+    }
+    for guest in cluster.guests() {
+        site.remove("forget_node", &[cluster.name(guest)]).await?;
+    }
+    Ok(())
+}

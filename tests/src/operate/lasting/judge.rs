@@ -1,0 +1,288 @@
+//! Judges answers and reports by the fault that was injected. This does no I/O.
+
+use super::truth::{Involved, Placement, node_index, node_name};
+use crate::operate::sickness::{SickPart, Sickness};
+use crate::operate::site::{items, text};
+use crate::operate::world::TARGET;
+use holdfast_api::operation::Promise;
+use serde_json::Value;
+use std::time::Duration;
+
+/// The nodes may take this long to detect a fault. Until then, any request may fail for any reason.
+pub(super) const DETECTION_MAX: Duration = Duration::from_secs(20);
+/// A report may be wrong for this long, because a starved node can miss a query.
+const MISTAKE_MAX: Duration = Duration::from_secs(10);
+/// A report may miss the fault for this long. The manual promises half as much on an idle machine.
+const NAMING_MAX: Duration = Duration::from_secs(60);
+/// The leader tries a target once a minute, and an attempt has its own timeout.
+const TARGET_NAMING_MAX: Duration = Duration::from_secs(130);
+/// The causes that call a part sick. The others describe consequences, such as a rebuild.
+const BLAMES: [&str; 9] = [
+    "node-down",
+    "network-partition",
+    "slow-network",
+    "disk-failed",
+    "slow-disk",
+    "replica-behind",
+    "dependency",
+    "metadata-quorum",
+    "key-unavailable",
+];
+
+/// A broken promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    /// No answer has arrived within the deadline.
+    Late,
+    /// A request has failed although its dependencies are healthy.
+    NeedlessFailure,
+    /// An error does not name the fault.
+    UnnamedFault,
+    /// A refused request has changed something.
+    RefusalChanged,
+    /// A report lacks the fault, and does not say that it may be stale.
+    Unreported,
+    /// A report blames a healthy part.
+    WrongBlame,
+    /// A volume that has lost a replica, or cannot be attached or served, is called healthy.
+    FalseHealth,
+    /// A healthy replica, engine or leader has been replaced.
+    NeedlessRepair,
+    /// A node exceeds its memory budget.
+    OverBudget,
+}
+
+impl Verdict {
+    /// How long a report may deserve this verdict.
+    pub(super) fn tolerance(self, kind: Sickness) -> Duration {
+        match self {
+            Self::Unreported if kind.is_of_bucket() => TARGET_NAMING_MAX,
+            Self::Unreported | Self::FalseHealth => NAMING_MAX,
+            _ => MISTAKE_MAX,
+        }
+    }
+}
+
+/// What became of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Answer<'a> {
+    /// The age of the fault when the request was sent.
+    pub(super) sent: Duration,
+    pub(super) took: Duration,
+    /// The message and the remedy, if the request has failed.
+    pub(super) error: Option<&'a str>,
+    /// Whether it was refused for an earlier change, which the fault keeps from finishing.
+    pub(super) is_blocked: bool,
+}
+
+pub(super) fn answer(
+    part: SickPart,
+    promise: Promise,
+    involved: &Involved,
+    answer: Answer<'_>,
+) -> Option<Verdict> {
+    if answer.took >= promise.deadline {
+        return Some(Verdict::Late);
+    }
+    let error = answer.error.filter(|_| answer.sent >= DETECTION_MAX && !answer.is_blocked)?;
+    if !promise.dependencies.iter().any(|it| part.breaks(*it, involved)) {
+        return Some(Verdict::NeedlessFailure);
+    }
+    (!names_fault(part, involved.asked, error)).then_some(Verdict::UnnamedFault)
+}
+
+/// Whether an error says where the fault is, and which kind of part has it.
+fn names_fault(part: SickPart, asked: usize, error: &str) -> bool {
+    const SILENT: &[&str] =
+        &["down", "answer", "respond", "reach", "connect", "offline", "unavailable", "network"];
+    let error = error.to_lowercase();
+    let has_any = |words: &[&str]| words.iter().any(|it| error.contains(it));
+    let has_place = part.is_sick(asked)
+        || (0..part.nodes).any(|it| part.touches(it) && error.contains(&node_name(it)));
+    match part.kind {
+        Sickness::GoneBucket | Sickness::HungBucket => has_any(&["target", TARGET]),
+        Sickness::MissingKeys => has_place && has_any(&["key"]),
+        Sickness::HungMetadata => has_place && has_any(&["metadata store"]),
+        Sickness::FullDataDirectory | Sickness::FullDisk => {
+            has_place && has_any(&["space", "full"])
+        }
+        kind if kind.is_of_disk() => has_place && has_any(&["disk"]),
+        _ if !part.has_metadata(asked) && has_any(&["metadata group"]) => true,
+        _ => has_place && has_any(SILENT),
+    }
+}
+
+/// Whether a condition calls a part of some node sick.
+pub(super) fn is_blame(condition: &Value) -> bool {
+    BLAMES.contains(&text(&condition["cause"]))
+        && condition["severity"] != "info"
+        && condition["symptom"] != true
+        && condition["node"].is_string()
+}
+
+fn is_at_fault(part: SickPart, condition: &Value) -> bool {
+    node_index(text(&condition["node"])).is_some_and(|it| part.touches(it))
+}
+
+/// Whether a condition names the sick part. Either end stands for a link.
+fn is_named_by(part: SickPart, condition: &Value) -> bool {
+    let (cause, summary) = (text(&condition["cause"]), text(&condition["summary"]));
+    let fits = match part.kind {
+        Sickness::GoneBucket | Sickness::HungBucket => return cause == "backup-target",
+        Sickness::HungDisk | Sickness::SlowDisk => cause == "slow-disk",
+        Sickness::FailedDisk => cause == "disk-failed",
+        Sickness::FullDisk => cause == "disk-full",
+        Sickness::FullDataDirectory => cause == "metadata-quorum",
+        Sickness::MissingKeys => cause == "key-unavailable",
+        Sickness::HungMetadata => cause == "dependency" && summary.contains("metadata store"),
+        Sickness::StalledLog => cause == "dependency" && summary.contains("log reader"),
+        Sickness::IsolatedNode => matches!(cause, "node-down" | "network-partition"),
+        kind if kind.is_of_process() => cause == "node-down",
+        _ => cause == "network-partition",
+    };
+    fits && is_at_fault(part, condition)
+}
+
+/// Judges the conditions of `status`, or the findings of `explain`.
+pub(super) fn conditions(part: SickPart, all: &[Value]) -> Vec<(Verdict, String)> {
+    let describe = |it: &Value| format!("{}: {}", text(&it["cause"]), text(&it["summary"]));
+    // The sick node's replicas may well fall behind.
+    let is_effect = |it: &Value| it["cause"] == "replica-behind" && is_at_fault(part, it);
+    let mistakes = all.iter().filter(|it| is_blame(it) && !is_effect(it) && !is_named_by(part, it));
+    let mut found: Vec<_> = mistakes.map(|it| (Verdict::WrongBlame, describe(it))).collect();
+    // A node needs no wrapping key until it has to serve an encrypted volume.
+    if part.kind != Sickness::MissingKeys && !all.iter().any(|it| is_named_by(part, it)) {
+        let causes = all.iter().filter(|it| it["subject"]["kind"] != "volume").map(describe);
+        found.push((Verdict::Unreported, format!("it has only {:?}", Vec::from_iter(causes))));
+    }
+    found
+}
+
+/// Whether a node rightly says that it does not know. It cannot tell its own isolation from the
+/// loss of all others.
+pub(super) fn admits_ignorance(part: SickPart, asked: usize, status: &Value) -> bool {
+    part.kind == Sickness::IsolatedNode
+        && part.is_sick(asked)
+        && status["cluster"]["stale"].is_string()
+}
+
+/// Judges the status of a storage node or a compute node.
+pub(super) fn status(part: SickPart, asked: usize, status: &Value) -> Vec<(Verdict, String)> {
+    if admits_ignorance(part, asked, status) {
+        return Vec::new();
+    }
+    let mut found = conditions(part, items(&status["conditions"]));
+    match status["cluster"]["stale"].as_str() {
+        Some(reason) if part.has_metadata(asked) => {
+            found.push((Verdict::WrongBlame, format!("it calls itself stale: {reason}")));
+        }
+        None if part.kind == Sickness::LostMetadataQuorum => {
+            found.push((Verdict::Unreported, "it does not call itself stale".to_owned()));
+        }
+        _ => {}
+    }
+    found.extend(volumes(part, status));
+    found
+}
+
+/// Finds the volumes that are called healthy although their engine or one of their voters is lost.
+pub(super) fn volumes(part: SickPart, status: &Value) -> Vec<(Verdict, String)> {
+    let is_lost =
+        |node| !part.runs(node) || (part.kind == Sickness::IsolatedNode && part.is_sick(node));
+    let healthy = items(&status["volumes"]).iter().filter(|it| it["health"]["state"] == "healthy");
+    let wrong =
+        healthy.filter(|it| it["phase"] == "active" && Placement::of(it).nodes().any(is_lost));
+    wrong.map(|it| (Verdict::FalseHealth, format!("{} has lost a node", it["name"]))).collect()
+}
+
+/// Compares two states of a volume that no request has changed.
+pub(super) fn needless_repair(part: SickPart, before: &Value, now: &Value) -> Option<String> {
+    let (old, new) = (Placement::of(before), Placement::of(now));
+    let stripes = old.voters.iter().zip(&new.voters);
+    let mut dropped = stripes.flat_map(|(old, new)| old.iter().filter(|it| !new.contains(it)));
+    if let Some(node) = dropped.find(|it| !part.harms_replicas(**it)) {
+        return Some(format!("its replica on {} no longer votes", node_name(*node)));
+    }
+    let is_unharmed = old.engine.is_some_and(|it| part.has_quorum(&old, it));
+    (is_unharmed && before["epoch"] != now["epoch"]).then(|| "its engine has restarted".to_owned())
+}
+
+/// Compares the part `cluster` of two statuses.
+pub(super) fn needless_election(part: SickPart, before: &Value, now: &Value) -> Option<String> {
+    let leader = node_index(text(&before["leader"]))?;
+    let has_cause = !part.has_metadata(leader) || (part.kind.is_of_link() && part.touches(leader));
+    (!has_cause && before["term"] != now["term"]).then(|| format!("{before} has become {now}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operate::coverage::operation;
+    use serde_json::json;
+
+    fn at_node2(kind: Sickness) -> SickPart {
+        SickPart { kind, node: 1, engine: 0, nodes: 3 }
+    }
+
+    fn volume(voters: &[usize]) -> Value {
+        let replicas = voters.iter().map(|it| json!({"node": node_name(*it), "voter": true}));
+        json!({
+            "attached": {"node": "node1"}, "replicas": Vec::from_iter(replicas),
+            "phase": "active", "health": {"state": "healthy"},
+        })
+    }
+
+    #[test]
+    fn only_a_broken_dependency_excuses_a_failure_and_nothing_excuses_a_delay() {
+        let snapshot = |voters: &[usize], took_s, error| {
+            let involved =
+                Involved { volume: Placement::of(&volume(voters)), ..Default::default() };
+            let took = Duration::from_secs(took_s);
+            let seen = Answer { sent: DETECTION_MAX, took, error, is_blocked: false };
+            answer(
+                at_node2(Sickness::HungDisk),
+                operation("create_snapshot").promise,
+                &involved,
+                seen,
+            )
+        };
+        let named = Some("the disk of node2 hangs");
+        assert_eq!(snapshot(&[0, 1, 2], 1, None), None);
+        assert_eq!(snapshot(&[0, 1, 2], 1, named), Some(Verdict::NeedlessFailure));
+        assert_eq!(snapshot(&[1], 1, named), None);
+        assert_eq!(snapshot(&[1], 100, named), Some(Verdict::Late));
+        for vague in ["node2 is late", "the disk of node3 hangs"] {
+            assert_eq!(snapshot(&[1], 1, Some(vague)), Some(Verdict::UnnamedFault));
+        }
+    }
+
+    #[test]
+    fn a_status_names_the_fault_or_admits_that_it_does_not_know() {
+        let verdicts = |asked, down: &str, stale: Option<&str>, voters: &[usize]| {
+            let report = json!({
+                "conditions": [{"cause": "node-down", "node": down}],
+                "cluster": {"stale": stale}, "volumes": [volume(voters)],
+            });
+            let found = status(at_node2(Sickness::IsolatedNode), asked, &report);
+            Vec::from_iter(found.into_iter().map(|it| it.0))
+        };
+        assert_eq!(verdicts(0, "node2", None, &[0]), []);
+        assert_eq!(verdicts(0, "node2", None, &[0, 1]), [Verdict::FalseHealth]);
+        assert_eq!(verdicts(0, "node2", Some("no leader"), &[0]), [Verdict::WrongBlame]);
+        assert_eq!(verdicts(1, "node1", Some("no leader"), &[0]), []);
+        assert_eq!(verdicts(1, "node1", None, &[0]), [Verdict::WrongBlame, Verdict::Unreported]);
+    }
+
+    #[test]
+    fn only_the_sick_part_may_be_replaced() {
+        let is_needless = |kind, left: &[usize]| {
+            needless_repair(at_node2(kind), &volume(&[0, 1, 2]), &volume(left)).is_some()
+        };
+        assert!(!is_needless(Sickness::DeadNode, &[0, 2]));
+        assert!(is_needless(Sickness::DeadNode, &[0, 1]));
+        assert!(is_needless(Sickness::StalledLog, &[0, 2]));
+        let [before, now] = [1, 2].map(|term| json!({"leader": "node2", "term": term}));
+        assert!(needless_election(at_node2(Sickness::DeadLeader), &before, &now).is_none());
+        assert!(needless_election(at_node2(Sickness::HungDisk), &before, &now).is_some());
+    }
+}

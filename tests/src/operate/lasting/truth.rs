@@ -1,0 +1,164 @@
+//! What a fault breaks and what it leaves healthy, according to the manual. This does no I/O.
+
+use crate::operate::sickness::{SickPart, Sickness};
+use crate::operate::site::{items, number, text};
+use holdfast_api::operation::Dependency;
+use serde_json::Value;
+
+pub(super) fn node_name(node: usize) -> String {
+    format!("node{}", node + 1)
+}
+
+pub(super) fn node_index(name: &str) -> Option<usize> {
+    name.strip_prefix("node")?.parse::<usize>().ok()?.checked_sub(1)
+}
+
+/// Where the catalogue has a volume's engine and voting replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Placement {
+    pub(super) engine: Option<usize>,
+    /// The nodes of each stripe's voters.
+    pub(super) voters: Vec<Vec<usize>>,
+    pub(super) min_replicas: usize,
+}
+
+impl Placement {
+    pub(super) fn of(volume: &Value) -> Placement {
+        let voters = |stripe| {
+            let replicas = items(&volume["replicas"]).iter();
+            let own = replicas.filter(|it| it["voter"] == true && number(&it["stripe"]) == stripe);
+            own.filter_map(|it| node_index(text(&it["node"]))).collect()
+        };
+        Placement {
+            engine: node_index(text(&volume["attached"]["node"])),
+            voters: (0..number(&volume["stripes"]).max(1)).map(voters).collect(),
+            min_replicas: number(&volume["min_replicas"]) as usize,
+        }
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = usize> {
+        self.voters.iter().flatten().copied().chain(self.engine)
+    }
+}
+
+/// The parts for which the dependencies of one request stand.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Involved {
+    pub(super) asked: usize,
+    /// The node that the request names.
+    pub(super) named: Option<usize>,
+    /// The volume that the request uses. This is empty if there is none.
+    pub(super) volume: Placement,
+    pub(super) is_encrypted: bool,
+    /// The number of nodes that must be able to take a replica.
+    pub(super) new_replicas: usize,
+    /// Whether the request reserves space on the volume's disks.
+    pub(super) reserves: bool,
+}
+
+impl SickPart {
+    pub(super) fn is_sick(self, node: usize) -> bool {
+        self.sick_nodes().any(|it| it == node)
+    }
+
+    /// Whether the node is sick, or is the other end of a sick link.
+    pub(super) fn touches(self, node: usize) -> bool {
+        self.is_sick(node) || (self.kind.is_of_link() && node == self.engine)
+    }
+
+    pub(super) fn runs(self, node: usize) -> bool {
+        !(self.kind.is_of_process() && self.is_sick(node))
+    }
+
+    /// Whether the node can talk to the others, if only on a detour.
+    pub(super) fn is_connected(self, node: usize) -> bool {
+        let cuts_off = matches!(self.kind, Sickness::IsolatedNode | Sickness::LostQuorum);
+        self.runs(node) && !(cuts_off && self.is_sick(node))
+    }
+
+    pub(super) fn has_metadata(self, node: usize) -> bool {
+        match self.kind {
+            Sickness::LostMetadataQuorum => false,
+            Sickness::HungMetadata | Sickness::FullDataDirectory => !self.is_sick(node),
+            _ => self.is_connected(node),
+        }
+    }
+
+    /// Whether the fault is a reason to avoid the node's replicas, or to replace them.
+    pub(super) fn harms_replicas(self, node: usize) -> bool {
+        self.touches(node) && !matches!(self.kind, Sickness::StalledLog | Sickness::MissingKeys)
+    }
+
+    pub(super) fn lacks_key(self, node: usize) -> bool {
+        self.kind == Sickness::MissingKeys && self.is_sick(node)
+    }
+
+    pub(super) fn reaches(self, from: usize, to: usize) -> bool {
+        if from == to { self.runs(to) } else { self.is_connected(from) && self.is_connected(to) }
+    }
+
+    fn has_disk(self, node: usize) -> bool {
+        !(self.kind.is_of_disk() && self.is_sick(node))
+    }
+
+    /// Whether an engine on that node can commit writes. Replication takes no detour.
+    pub(super) fn has_quorum(self, volume: &Placement, engine: usize) -> bool {
+        let stores = |node: &&usize| {
+            let is_cut = self.kind.is_of_link()
+                && **node != engine
+                && self.touches(**node)
+                && self.touches(engine);
+            !is_cut && self.reaches(engine, **node) && self.has_disk(**node)
+        };
+        volume.voters.iter().all(|all| {
+            all.iter().filter(stores).count() >= volume.min_replicas.max(all.len() / 2 + 1)
+        })
+    }
+
+    pub(super) fn breaks(self, dependency: Dependency, involved: &Involved) -> bool {
+        let Involved { asked, named, volume, .. } = involved;
+        let is_unfit = |node: usize| !self.has_metadata(node) || !self.reaches(*asked, node);
+        let mut actors = named.iter().chain(&volume.engine).chain([asked]).copied();
+        match dependency {
+            Dependency::Metadata => !self.has_metadata(*asked),
+            Dependency::Engine => volume.engine.is_some_and(|it| {
+                is_unfit(it) || (named.is_some() && !self.has_quorum(volume, it))
+            }),
+            Dependency::Node => named.is_some_and(is_unfit),
+            Dependency::Disk => named.is_some_and(|it| is_unfit(it) || !self.has_disk(it)),
+            Dependency::AllNodes => (0..self.nodes).any(is_unfit),
+            Dependency::Quorum => {
+                // A replica learns of a new engine, snapshot or clone from its node's catalogue.
+                let is_behind = |all: &Vec<usize>| {
+                    2 * all.iter().filter(|it| !self.has_metadata(**it)).count() >= all.len()
+                };
+                let lacks_quorum = match named.or(volume.engine) {
+                    Some(engine) => !self.has_quorum(volume, engine),
+                    None => !(0..self.nodes).any(|it| self.has_quorum(volume, it)),
+                };
+                lacks_quorum || volume.voters.iter().any(is_behind)
+            }
+            Dependency::Replica => volume
+                .voters
+                .iter()
+                .any(|all| !all.iter().any(|it| self.reaches(*asked, *it) && self.has_disk(*it))),
+            Dependency::Space => {
+                let fit = (0..self.nodes).filter(|it| !self.harms_replicas(*it)).count();
+                let mut holders = volume.voters.iter().flatten();
+                fit < involved.new_replicas
+                    || (involved.reserves && holders.any(|it| self.harms_replicas(*it)))
+            }
+            Dependency::Key => involved.is_encrypted && actors.any(|it| self.lacks_key(it)),
+            Dependency::Target => self.kind.is_of_bucket() || actors.any(|it| self.lacks_key(it)),
+        }
+    }
+}
+
+impl std::fmt::Display for Placement {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let names =
+            |all: &Vec<usize>| Vec::from_iter(all.iter().map(|it| node_name(*it))).join(" ");
+        let voters = Vec::from_iter(self.voters.iter().map(names)).join(", ");
+        write!(f, "engine [{}], voters [{voters}]", self.engine.map(node_name).unwrap_or_default())
+    }
+}
