@@ -475,6 +475,11 @@ impl Cluster {
         self.with_daemon(index, Daemon::kill)
     }
 
+    /// Cuts the power of a simulated node.
+    pub(crate) fn cut_power(&self, index: usize) -> Result<()> {
+        self.with_daemon(index, Daemon::cut_power)
+    }
+
     /// Stops a node cleanly with SIGTERM.
     ///
     /// # Errors

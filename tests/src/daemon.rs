@@ -38,12 +38,13 @@ pub fn binary() -> Result<&'static Path> {
     static BINARY: OnceLock<std::result::Result<PathBuf, String>> = OnceLock::new();
     let binary = BINARY.get_or_init(|| match std::env::var_os("HOLDFAST_BIN") {
         Some(path) => Ok(path.into()),
-        None => build().map_err(|error| error.to_string()),
+        None => build("holdfast").map_err(|error| error.to_string()),
     });
     binary.as_deref().map_err(|error| Error::Server(error.clone()))
 }
 
-fn build() -> Result<PathBuf> {
+/// Builds the program of the package with the same name.
+pub(crate) fn build(name: &str) -> Result<PathBuf> {
     let here = std::env::current_exe().map_err(Error::io("find this executable"))?;
     // target/PROFILE/deps/TEST, or target/PROFILE/BIN.
     let profile_dir =
@@ -52,7 +53,7 @@ fn build() -> Result<PathBuf> {
         })?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo"));
     let mut command = Command::new(cargo);
-    command.args(["build", "--quiet", "--package", "holdfast", "--bin", "holdfast"]);
+    command.args(["build", "--quiet", "--package", name, "--bin", name]);
     command.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"));
     if let Some(profile) = profile_dir.file_name().filter(|name| *name != "debug") {
         command.arg("--profile").arg(profile);
@@ -61,7 +62,7 @@ fn build() -> Result<PathBuf> {
         command.arg("--target-dir").arg(target_dir);
     }
     crate::tools::succeed(&mut command)?;
-    Ok(profile_dir.join("holdfast"))
+    Ok(profile_dir.join(name))
 }
 
 /// What the daemon runs.
@@ -335,12 +336,21 @@ impl Daemon {
     /// # Errors
     /// The daemon had already exited.
     pub fn kill(&mut self) -> Result<()> {
+        self.end(|child| child.kill().map_err(Error::io("kill the daemon")))
+    }
+
+    /// Like [`Self::kill`], but a simulated daemon also loses its unflushed writes, and its peers get no reset.
+    pub(crate) fn cut_power(&mut self) -> Result<()> {
+        self.end(|child| crate::simulation::control(&format!("power-cut {}", child.id())))
+    }
+
+    fn end(&mut self, kill: fn(&mut Child) -> Result<()>) -> Result<()> {
         let ended = self.child.try_wait().map_err(Error::io("poll the daemon"))?;
         if let Some(status) = ended {
             self.ended = Some(status);
             return Err(Error::Server(format!("the daemon had exited: {status}\n{}", self.log())));
         }
-        self.child.kill().map_err(Error::io("kill the daemon"))?;
+        kill(&mut self.child)?;
         self.ended = Some(self.child.wait().map_err(Error::io("wait for the daemon"))?);
         Ok(())
     }

@@ -2,6 +2,13 @@
 //!
 //! Only the code that builds machines and injects faults asks in which world it runs.
 
+mod run;
+mod search;
+mod shrink;
+
+pub use run::{Run, Simulator};
+pub use search::Search;
+
 use crate::{Error, Result};
 use std::path::Path;
 use std::sync::LazyLock;

@@ -8,6 +8,7 @@ use holdfast_tests::daemon::{DaemonServer, Options};
 use holdfast_tests::janitor::{self, Janitor};
 use holdfast_tests::machine::Machine;
 use holdfast_tests::operate::{self, Scenario, Totals};
+use holdfast_tests::simulation::{Search, Simulator};
 use holdfast_tests::verify::faults::{self, Fault};
 use holdfast_tests::verify::{self, Load, Plan, Report};
 use rand::SeedableRng;
@@ -75,6 +76,16 @@ struct Args {
     /// load, and the faults of nodes, disks and the network.
     #[arg(long, group = "campaigns")]
     chaos: bool,
+    /// With --operate or --chaos: run each campaign on a simulated Linux, where it repeats exactly and
+    /// waits take no time. Needs no root.
+    #[arg(long, requires = "campaigns", conflicts_with = "machine")]
+    simulate: bool,
+    /// With --simulate: run each campaign twice, and fail if any system call differs.
+    #[arg(long, requires = "simulate")]
+    replay: bool,
+    /// With --simulate: the most runs that are spent on finding a smaller campaign with the same failure.
+    #[arg(long, requires = "simulate", value_name = "RUNS", default_value_t = 8)]
+    shrink: usize,
     /// With --operate: the previous release's program. Campaigns with odd numbers start on it, and
     /// upgrade.
     #[arg(long, value_name = "PROGRAM", requires = "operate", conflicts_with = "chaos")]
@@ -174,6 +185,12 @@ fn run(args: &Args) -> Result<(), String> {
         let run = run.parse().map_err(|error| format!("--janitor: {error}"))?;
         return janitor::watch(run, Path::new(dir)).map_err(|error| error.to_string());
     }
+    if let Some(program) = args.previous.as_ref().filter(|it| !it.is_file()) {
+        return Err(format!("--previous: {} is not a file", program.display()));
+    }
+    if args.simulate {
+        return search(args).map_err(|error| error.to_string());
+    }
     let dir = tempfile::Builder::new()
         .prefix("holdfast-verify-")
         .tempdir()
@@ -233,6 +250,22 @@ fn run(args: &Args) -> Result<(), String> {
     })
 }
 
+fn search(args: &Args) -> holdfast_tests::Result<()> {
+    // This path stays valid if a build replaces the program.
+    let harness = format!("/proc/{}/exe", std::process::id());
+    let search = Search {
+        simulator: Simulator::new(harness.as_ref())?,
+        duration: Duration::from_secs(60 * args.minutes),
+        keep_going: args.keep_going,
+        replays: args.replay,
+        shrink_attempts: args.shrink,
+    };
+    let mut pairs = operate::Pairs::default();
+    let outcome = search.run((args.campaign..).map(|it| args.scenario(it)), &mut pairs);
+    pairs.lines().filter(|_| args.pairs).for_each(|line| println!("{line}"));
+    outcome
+}
+
 fn run_calm(args: &Args, dir: TempDir) -> Result<(), String> {
     let duration = Duration::from_secs(60 * args.minutes);
     if duration < calm::DURATION_MIN {
@@ -284,9 +317,6 @@ fn run_upkeep(args: &Args, upkeep: Upkeep, load: Load, dir: TempDir) -> Result<(
 }
 
 fn run_campaigns(args: &Args, mut dir: TempDir) -> Result<(), String> {
-    if let Some(program) = args.previous.as_ref().filter(|it| !it.is_file()) {
-        return Err(format!("--previous: {} is not a file", program.display()));
-    }
     // Any campaign may be reached, so the first hundred stand for all.
     let upcoming = if args.minutes == 0 { 1 } else { 100 };
     let upcoming: Vec<_> = (args.campaign..).take(upcoming).map(|it| args.scenario(it)).collect();

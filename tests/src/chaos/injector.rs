@@ -3,6 +3,7 @@
 use super::plan::{Campaign, FaultKind, Phase};
 use super::{TIGHT_FREE_BYTES, TIGHT_STEP_BYTES};
 use crate::cluster::{Cluster, VOLUME};
+use crate::simulation::is_simulated;
 use crate::small_disk::SmallDisk;
 pub(crate) use crate::tools::blocking;
 use crate::verify::client::Client;
@@ -82,7 +83,8 @@ impl FaultInjector {
             return Ok(());
         }
         let mut all = Vec::new();
-        if self.campaign.withhold {
+        // A simulated drive loses unflushed writes by itself.
+        if self.campaign.withhold && !is_simulated() {
             let mut starts = lock(&self.starts);
             *starts += 1;
             all.push(format!("seed={},withhold,delay=4", *starts));
@@ -103,7 +105,10 @@ impl FaultInjector {
         if !condition.running {
             return Ok(());
         }
-        let killed = self.cluster.kill(index);
+        let killed = match self.campaign.withhold && is_simulated() {
+            true => self.cluster.cut_power(index),
+            false => self.cluster.kill(index),
+        };
         if condition.failing && self.cluster.has_ended(index)? {
             // A node with a failing disk is allowed to have exited.
             return Ok(());

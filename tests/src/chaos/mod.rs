@@ -52,6 +52,10 @@ const SNAPSHOT_BYTES: u64 = (SNAPSHOTS_MAX as u64 + 3) * VOLUME_BYTES;
 const TIGHT_FREE_BYTES: u64 = (32 + 56) << 20;
 /// The space that a tight disk gains in each quiescence. It fills up again early in the next phase.
 const TIGHT_STEP_BYTES: u64 = 12 << 20;
+/// What a cloud's disks and links do in a second, and the delay between its zones.
+const CAPPED_REQUESTS: u64 = 3000;
+const CAPPED_BYTES: u64 = 125_000_000;
+const CAPPED_DELAY_US: u64 = 500;
 /// An operation that waits this long is an error. The limit is well above the length of a phase.
 const HANG: Duration = Duration::from_secs(120);
 
@@ -146,6 +150,10 @@ pub(crate) fn prepare(dir: &Path, campaign: &Campaign, setup: Setup) -> Result<F
                 cluster.exchange_disk(index, disk.disk());
                 if let Some(host) = cluster.hosts.get(index) {
                     host.cap(disk.path())?;
+                }
+                if crate::simulation::is_simulated() && campaign.capped {
+                    disk.cap(CAPPED_REQUESTS, CAPPED_BYTES)?;
+                    cluster.network().limit(index, CAPPED_BYTES, CAPPED_DELAY_US)?;
                 }
                 disks.push(Some(Mutex::new(disk)));
             }

@@ -47,6 +47,8 @@ pub struct Campaign {
     pub snapshots: bool,
     /// The volume is small and its client is paced, which leaves the machine to other work.
     pub paced: bool,
+    /// In the simulation, disks and links are as slow as those of a cloud.
+    pub capped: bool,
 }
 
 impl Campaign {
@@ -67,6 +69,7 @@ impl Campaign {
             secure: false,
             snapshots: true,
             paced: false,
+            capped: rng.random_ratio(1, 2),
         }
     }
 

@@ -3,6 +3,7 @@
 use super::failure::Failure;
 use super::scenario::EVENT_TENANT;
 use super::{DAY_S, Pairs, Scenario, coverage};
+use crate::simulation::is_simulated;
 use crate::{Error, Result};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,8 @@ use std::time::Instant;
 
 /// A failure prints at most this many commands. The file has all of them.
 const COMMANDS_SHOWN: usize = 50;
+/// A failure without a tenant prints this many faults, and this many commands.
+const STORY_LINES: usize = 8;
 /// The shell functions that the commands use.
 const FUNCTIONS: &str = r#"api() { curl --unix-socket "$1/api.sock" -X "$2" "http://localhost$3" --json "${4-}"; }
 io() { qemu-io -f raw "nbd+unix:///$2?socket=$1/nbd.sock" "${@:3}"; }"#;
@@ -52,6 +55,24 @@ impl fmt::Display for Totals {
     }
 }
 
+/// The last faults, and the last commands whose path has a name that `failure` mentions.
+fn story(lines: &[(Option<String>, String)], failure: &str) -> String {
+    let words: BTreeSet<&str> =
+        failure.split(|it: char| !it.is_alphanumeric() && it != '-').collect();
+    // The fourth word of a request is `/v1/KIND/NAME...`.
+    let is_related = |line: &str| {
+        line.split(' ')
+            .nth(3)
+            .and_then(|path| path.split(['/', '@', '?']).nth(3))
+            .is_some_and(|it| words.contains(it))
+    };
+    let last = |is_chosen: &dyn Fn(&str) -> bool| -> BTreeSet<usize> {
+        (0..lines.len()).rev().filter(|at| is_chosen(&lines[*at].1)).take(STORY_LINES).collect()
+    };
+    let chosen = &last(&|it| it.starts_with("# fault")) | &last(&is_related);
+    chosen.into_iter().flat_map(|at| [&lines[at].1, "\n"]).collect()
+}
+
 pub(super) struct Journal {
     file: File,
     began: Instant,
@@ -66,26 +87,8 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn new(dir: &Path, scenario: &Scenario, totals: Totals) -> Result<Journal> {
-        let Scenario { campaign, tenants, previous, .. } = scenario;
-        let mode = if tenants.is_empty() { "chaos" } else { "operate" };
-        let mut rerun = format!(
-            "holdfast-verify --{mode} --minutes 0 --seed {} --campaign {} --nodes {}",
-            campaign.seed, campaign.number, campaign.nodes
-        );
-        let machine = scenario.machine.as_ref().and_then(clap::ValueEnum::to_possible_value);
-        rerun.extend(machine.map(|it| format!(" --machine {}", it.get_name())));
-        rerun.extend(campaign.secure.then_some(" --secure"));
-        rerun.extend((!campaign.snapshots).then_some(" --no-snapshots"));
-        if scenario.events != Scenario::draw(campaign.seed, campaign.number).events {
-            let names = scenario.events.iter().filter_map(clap::ValueEnum::to_possible_value);
-            rerun.extend(names.map(|it| format!(" --events {}", it.get_name())));
-        }
-        if !tenants.is_empty() {
-            let names = scenario.sicknesses.iter().filter_map(clap::ValueEnum::to_possible_value);
-            rerun.push_str(" --sick");
-            rerun.extend(names.map(|it| format!(" {}", it.get_name())));
-        }
-        rerun.extend(previous.iter().map(|it| format!(" --previous {}", it.display())));
+        let world = if is_simulated() { " --simulate" } else { "" };
+        let rerun = format!("holdfast-verify{world} {}", scenario.arguments().join(" "));
         let file =
             File::create(dir.join("commands.log")).map_err(Error::io("create the journal"))?;
         let (lines, failures, unshown) = Default::default();
@@ -136,7 +139,9 @@ impl Journal {
         let (lines, volume) = (self.lines.borrow(), tenant.map(|it| it.1));
         let summary = format!("{}: {failure}", volume.unwrap_or("campaign"));
         self.trace(volume, &format!("FAILED {summary}"));
-        let only = tenant.filter(|it| it.0 != EVENT_TENANT);
+        // A simulated run repeats exactly only with all its tenants.
+        let has_others = !is_simulated() && !self.rerun.contains("--tenant");
+        let only = tenant.filter(|it| it.0 != EVENT_TENANT && has_others);
         let only = only.map(|it| format!(" --tenant {}", it.0)).unwrap_or_default();
         eprintln!("FAILED {summary}\nrepeat it with: {}{only}", self.rerun);
         self.failures.borrow_mut().push(summary);
@@ -149,6 +154,8 @@ impl Journal {
                 "{FUNCTIONS}\n# {omitted} earlier lines are only in commands.log\n{}\n",
                 own[omitted..].join("\n")
             );
+        } else {
+            eprintln!("{}", story(&lines, &failure.to_string()));
         }
     }
 

@@ -146,6 +146,34 @@ impl Scenario {
         Scenario { sicknesses, ..self }
     }
 
+    /// The arguments with which `holdfast-verify` runs this campaign alone.
+    #[must_use]
+    pub fn arguments(&self) -> Vec<String> {
+        fn list<T: clap::ValueEnum>(all: &[T]) -> String {
+            let names =
+                all.iter().filter_map(T::to_possible_value).map(|it| it.get_name().to_owned());
+            names.collect::<Vec<_>>().join(",")
+        }
+        let Campaign { seed, number, nodes, secure, snapshots, .. } = self.campaign;
+        let mut line = match self.tenants[..] {
+            [] => "--chaos".to_owned(),
+            [only] => format!("--operate --tenant {only}"),
+            _ => "--operate".to_owned(),
+        };
+        line += &format!(" --minutes 0 --seed {seed} --campaign {number} --nodes {nodes}");
+        line.extend(secure.then_some(" --secure"));
+        line.extend((!snapshots).then_some(" --no-snapshots"));
+        for (flag, names) in [
+            ("machine", list(self.machine.as_slice())),
+            ("events", list(&self.events)),
+            ("sick", list(&self.sicknesses)),
+        ] {
+            line.extend((!names.is_empty()).then(|| format!(" --{flag} {names}")));
+        }
+        let previous = self.previous.iter().map(|it| format!("--previous={}", it.display()));
+        line.split(' ').map(str::to_owned).chain(previous).collect()
+    }
+
     pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {
         let second = Campaign { nodes: 1, secure: false, ..self.campaign.clone() };
         [self.campaign.clone()].into_iter().chain((!self.tenants.is_empty()).then_some(second))
@@ -157,6 +185,8 @@ impl Scenario {
             // Recover the unencrypted cluster instead. An old export lacks the keys of newer
             // encrypted volumes, which is a documented loss.
             Event::RecoverEast if self.campaign.secure => Event::RecoverWest,
+            // The simulation has no block devices to mount.
+            Event::FileSystems if crate::simulation::is_simulated() => Event::Nothing,
             event => event,
         }
     }

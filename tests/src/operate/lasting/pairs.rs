@@ -127,6 +127,17 @@ impl Pairs {
         pairs(&Factor::all()).filter(can_meet).map(count).collect()
     }
 
+    /// Adds the [`Self::lines`] in the output of another run of this program.
+    pub(crate) fn add_lines(&mut self, output: &str) {
+        let counts = output
+            .lines()
+            .filter_map(|it| it.strip_prefix("pair ")?.rsplit(' ').next()?.parse::<u64>().ok());
+        for ((a, b, earlier), count) in self.counts().into_iter().zip(counts).filter(|it| it.1 > 0)
+        {
+            self.0.insert((a, b), earlier + count);
+        }
+    }
+
     /// The line `pair DIMENSION=VALUE DIMENSION=VALUE COUNT` for each pair that can meet.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.counts().into_iter().map(|(a, b, count)| {

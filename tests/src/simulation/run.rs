@@ -1,0 +1,142 @@
+//! Runs one campaign in the simulation, and reads its output.
+
+use crate::daemon::{binary, build};
+use crate::operate::Scenario;
+use crate::{Error, Result};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tempfile::TempDir;
+
+/// A failure's first words tell its kind. Later ones quote volumes, times and answers.
+const KIND_WORDS: usize = 5;
+
+/// The programs of a simulation.
+#[derive(Debug)]
+pub struct Simulator {
+    simos: PathBuf,
+    harness: PathBuf,
+    daemon: PathBuf,
+}
+
+/// A finished campaign.
+#[derive(Debug)]
+pub struct Run {
+    /// What it did.
+    pub scenario: Scenario,
+    /// Its output and, after a failure, its journal and the nodes' logs and metadata.
+    pub files: TempDir,
+    /// What the harness and the simulation printed.
+    pub output: String,
+    /// Whether every check held.
+    pub has_passed: bool,
+}
+
+impl Simulator {
+    /// `harness` is `holdfast-verify`. The other programs are built, unless `$HOLDFAST_BIN` and
+    /// `$HOLDFAST_SIMOS` name them.
+    ///
+    /// # Errors
+    /// A build fails.
+    pub fn new(harness: &Path) -> Result<Simulator> {
+        let simos = std::env::var_os("HOLDFAST_SIMOS")
+            .map_or_else(|| build("holdfast-simos"), |it| Ok(it.into()))?;
+        Ok(Simulator { simos, harness: harness.to_owned(), daemon: binary()?.to_owned() })
+    }
+
+    /// Runs a campaign. The same scenario and the same programs give the same run.
+    ///
+    /// # Errors
+    /// The simulation cannot be started.
+    pub fn run(&self, scenario: &Scenario) -> Result<Run> {
+        let files = TempDir::with_prefix("holdfast-simulation-")
+            .map_err(Error::io("create a directory"))?;
+        let mut command = Command::new(&self.simos);
+        let seed = scenario.campaign.seed.rotate_left(32) ^ scenario.campaign.number;
+        command.arg(format!("--seed={seed}")).arg("--keep").arg(files.path());
+        command.arg(format!("--provide=holdfast={}", self.daemon.display()));
+        command.args(
+            scenario.previous.iter().map(|it| format!("--provide=previous={}", it.display())),
+        );
+        command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
+        command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
+        let inside = Scenario {
+            previous: scenario.previous.as_ref().map(|_| "/opt/previous".into()),
+            ..scenario.clone()
+        };
+        command.arg(&self.harness).args(inside.arguments());
+        command.args((!scenario.tenants.is_empty()).then_some("--pairs"));
+
+        let path = files.path().join("output.log");
+        let mut run = || {
+            let log = File::create(&path)?;
+            let status = command.stdout(log.try_clone()?).stderr(log).status()?;
+            Ok((status.success(), String::from_utf8_lossy(&fs::read(&path)?).into_owned()))
+        };
+        let (has_passed, output) = run().map_err(Error::io("run holdfast-simos"))?;
+        Ok(Run { scenario: scenario.clone(), files, output, has_passed })
+    }
+}
+
+impl Run {
+    fn figure(&self, name: &str) -> Option<&str> {
+        let summary = self.output.lines().rfind(|it| it.starts_with("simulated_s="))?;
+        summary.split(' ').find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    /// A hash of every system call of every process.
+    #[must_use]
+    pub fn digest(&self) -> Option<&str> {
+        self.figure("digest")
+    }
+
+    /// The simulated seconds, and the CPU seconds that they took.
+    #[must_use]
+    pub fn seconds(&self) -> [f64; 2] {
+        ["simulated_s", "cpu_s"]
+            .map(|name| self.figure(name).and_then(|it| it.parse().ok()).unwrap_or_default())
+    }
+
+    /// The checks that have failed, in order.
+    pub fn failures(&self) -> impl Iterator<Item = &str> {
+        self.output
+            .lines()
+            .filter_map(|it| it.strip_prefix("FAILED ").or(it.strip_prefix("holdfast-simos: ")))
+    }
+
+    /// The first failure of this kind, with the steps that the harness has printed for it.
+    #[must_use]
+    pub fn story(&self, wanted: &str) -> Option<&str> {
+        let failure = self.failures().find(|it| kind(it) == wanted)?;
+        self.output[self.output.find(failure)?..].split("\n\n").next()
+    }
+
+    /// The command that repeats this run.
+    #[must_use]
+    pub fn command(&self) -> String {
+        format!("holdfast-verify --simulate {}", self.scenario.arguments().join(" "))
+    }
+}
+
+/// What two failures of the same check have in common.
+pub(super) fn kind(failure: &str) -> String {
+    let words = failure.split(' ').skip(1).take(KIND_WORDS);
+    words.filter(|it| !it.contains(|it: char| it.is_ascii_digit())).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::kind;
+
+    #[test]
+    fn the_kind_of_a_failure_ignores_its_tenant_and_its_numbers() {
+        assert_eq!(
+            kind("t1v2: Bytes: block 7 of t1v2 is old"),
+            kind("t3v1: Bytes: block 90 of t3v1 is zero")
+        );
+        assert_ne!(
+            kind("campaign: Progress: Late of status"),
+            kind("campaign: Progress: Late of events")
+        );
+    }
+}
