@@ -16,7 +16,7 @@ pub struct ApiError {
     request: String,
     /// The HTTP status, or 0 without a response.
     pub status: u16,
-    body: Value,
+    pub(crate) body: Value,
 }
 
 impl ApiError {

@@ -35,7 +35,7 @@ impl Image {
     }
 }
 
-fn copy(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     tools::succeed(Command::new("cp").arg("-aT").args([from, to])).map(drop)
 }
 

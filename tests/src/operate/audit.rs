@@ -7,7 +7,7 @@ use super::layout::{MIB, regions};
 use super::model::{self, History, Image, now_ms, time};
 use super::site::{NONE, items, text};
 use super::tenant::Tenant;
-use super::world::{CREDENTIAL, TARGET, URL};
+use super::world::{CREDENTIAL, TARGET, URL, World};
 use crate::{Error, daemon};
 use holdfast_api::types::ProtectionStatus;
 use serde_json::Value;
@@ -203,22 +203,33 @@ impl Tenant<'_> {
         Ok(())
     }
 
-    /// Reads a point from the bucket alone. The inner error is the message of `backup export`.
+    /// Reads a point with [`World::download`].
     async fn download(&self, stored: &Value, point: &Point) -> Checked<Result<Image, String>> {
-        let (world, id) = (self.world, text(&stored["id"]));
+        let id = text(&stored["id"]);
         let source = match point {
             Point::Newest => id.to_owned(),
             Point::Backup(name) => format!("{id}@{name}"),
             Point::Time(ms) => format!("{id} --at {}", time(*ms)),
         };
+        self.world.download(&self.name, &source).await
+    }
+}
+
+impl World<'_> {
+    /// Reads `source` from the bucket alone. The inner error is the message of `backup export`.
+    pub(super) async fn download(
+        &self,
+        user: &str,
+        source: &str,
+    ) -> Checked<Result<Image, String>> {
         let line = format!(
             "backup export {source} --url {URL} --endpoint {} --region us-east-1",
-            world.bucket.endpoint
+            self.bucket.endpoint
         );
-        world.journal.trace(Some(&self.name), &format!("holdfast {line}"));
-        let image = world.dir.join(&self.name);
+        self.journal.trace(Some(user), &format!("holdfast {line}"));
+        let image = self.dir.join(user);
         let mut command = tokio::process::Command::new(daemon::binary()?);
-        command.args(line.split(' ')).arg(&image).arg("--key-file").arg(world.key_file());
+        command.args(line.split(' ')).arg(&image).arg("--key-file").arg(self.key_file());
         command
             .env_clear()
             .env("AWS_ACCESS_KEY_ID", CREDENTIAL)
@@ -230,7 +241,7 @@ impl Tenant<'_> {
         }
         let data = read_regions(&image).map_err(Error::io("read an export"))?;
         std::fs::remove_file(&image).map_err(Error::io("delete an export"))?;
-        model::decode(&point.to_string(), &data).map(Ok)
+        model::decode(source, &data).map(Ok)
     }
 }
 

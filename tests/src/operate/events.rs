@@ -4,7 +4,7 @@ use super::availability::check_sharing;
 use super::failure::{Checked, eventually, require};
 use super::recovery::while_detaching_stranded;
 use super::scenario::Event;
-use super::site::{NONE, items, text};
+use super::site::{NONE, Site, items, text};
 use super::tenant::Tenant;
 use super::world::World;
 use crate::Error;
@@ -17,8 +17,8 @@ impl World<'_> {
     pub(super) async fn run_event(&self, event: Event, tenants: &mut [Tenant<'_>]) -> Checked {
         println!("  event: {event:?}");
         match event {
-            Event::Nothing => Ok(()),
             Event::Lasting => Box::pin(self.hold_faults(tenants)).await,
+            Event::Nothing | Event::Scarcity | Event::BootedImage => Ok(()),
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,
             Event::RecoverWest => self.recover(&self.sites[1], tenants).await,
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,
@@ -136,19 +136,25 @@ impl World<'_> {
                 })
                 .await?;
             }
-            eventually(async || {
-                let level = site.call("raise_level", &[], NONE).await?;
-                require!(
-                    level["current"] == level["newest"],
-                    Progress,
-                    "the feature level does not rise: {level}"
-                );
-                Ok(())
-            })
-            .await?;
+            site.raise_level().await?;
         }
         self.is_upgraded.set(true);
         self.journal.count("upgrades");
         Ok(())
+    }
+}
+
+impl Site {
+    pub(super) async fn raise_level(&self) -> Checked {
+        eventually(async || {
+            let level = self.call("raise_level", &[], NONE).await?;
+            require!(
+                level["current"] == level["newest"],
+                Progress,
+                "the feature level does not rise: {level}"
+            );
+            Ok(())
+        })
+        .await
     }
 }

@@ -83,6 +83,7 @@ pub(super) struct Journal {
     totals: RefCell<Totals>,
     /// The requests whose refusal had a name that could not be shown, each with that name.
     pub(super) unshown: RefCell<BTreeSet<(String, String)>>,
+    pub(super) advice: RefCell<Vec<super::advice::Advice>>,
 }
 
 impl Journal {
@@ -99,6 +100,7 @@ impl Journal {
             lines,
             failures,
             unshown,
+            advice: RefCell::default(),
             totals: totals.into(),
         })
     }

@@ -4,9 +4,11 @@
 //! their volumes concurrently among the faults of [`chaos`] and of the bucket. An [`Event`]
 //! follows, and then an audit that compares everything with the model.
 
+mod advice;
 mod audit;
 mod availability;
 mod backups;
+mod booted_images;
 mod chores;
 mod clocks;
 mod coverage;
@@ -16,6 +18,7 @@ mod failure;
 mod faults;
 mod file_systems;
 mod images;
+mod inventory;
 mod journal;
 mod large_backup;
 mod lasting;
@@ -28,7 +31,9 @@ mod recovery;
 mod refusals;
 mod reports;
 mod rollback;
+mod scarcity;
 mod scenario;
+mod separate;
 mod sickness;
 mod site;
 mod snapshots;
@@ -104,7 +109,8 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
         }
     }
     let mut failures = journal.failures();
-    failures.extend((outcome.events["panics"] > 0).then(|| "a node panicked".to_owned()));
+    failures
+        .extend((outcome.events.get("panics") > Some(&0)).then(|| "a node panicked".to_owned()));
     match failures.is_empty() {
         true => Ok(outcome),
         false => Err(Error::Tool(format!("{}\n{}", scenario.campaign, failures.join("\n")))),
@@ -118,6 +124,12 @@ async fn phases(
     journal: &Rc<Journal>,
 ) -> Checked<CampaignOutcome> {
     let phases = (1..=scenario.campaign.phases).map(|number| scenario.campaign.phase(number));
+    for phase in (1..=scenario.campaign.phases).filter(|it| scenario.is_separate(*it)) {
+        separate::run(dir, scenario, journal, phase).await?;
+    }
+    if injectors.is_empty() {
+        return Ok(CampaignOutcome::default());
+    }
     let [east, west] = injectors else {
         let mut stress = Stress::start(&injectors[0]).await?;
         for phase in phases {
@@ -159,6 +171,7 @@ async fn phases(
         stress.client.pause().await;
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
+        Box::pin(world.follow_late_advice()).await?;
         if phase.number == scenario.campaign.phases {
             Box::pin(world.limit_overcommitment()).await?;
         }

@@ -57,6 +57,10 @@ pub enum Event {
     ClockJumps,
     /// A cluster loses power during a backup of several full packs.
     LargeBackup,
+    /// A separate cluster with small disks deletes, undeletes and restores volumes, and follows advice.
+    Scarcity,
+    /// An image of a separate cluster of one node boots, and shares the bucket with its original.
+    BootedImage,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -124,6 +128,8 @@ impl Scenario {
             (1, Event::Balance),
             (3, Event::ClockJumps),
             (1, Event::LargeBackup),
+            (3, Event::Scarcity),
+            (1, Event::BootedImage),
         ];
         let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
         // They take turns, so that a few consecutive campaigns or seeds have them all.
@@ -176,7 +182,15 @@ impl Scenario {
 
     pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {
         let second = Campaign { nodes: 1, secure: false, ..self.campaign.clone() };
-        [self.campaign.clone()].into_iter().chain((!self.tenants.is_empty()).then_some(second))
+        let are_needed = !self.sicknesses.is_empty()
+            || !(1..=self.campaign.phases).all(|it| self.is_separate(it));
+        let second = (!self.tenants.is_empty()).then_some(second);
+        [self.campaign.clone()].into_iter().chain(second).filter(move |_| are_needed)
+    }
+
+    /// Whether the event of `phase` has clusters of its own, and runs before the others start.
+    pub(super) fn is_separate(&self, phase: u64) -> bool {
+        !self.events.is_empty() && matches!(self.event(phase), Event::Scarcity | Event::BootedImage)
     }
 
     pub(super) fn event(&self, phase: u64) -> Event {
@@ -196,6 +210,7 @@ impl Scenario {
             Stream::Scenario => (0, 0),
             Stream::Faults(phase) => (1, phase),
             Stream::Chores(phase) => (2, phase),
+            Stream::Separate(phase) => (3, phase),
             Stream::Events => (3, 0),
             Stream::Tenant { number, generation } => (4, number << 32 | generation),
         };
@@ -209,6 +224,7 @@ pub(super) enum Stream {
     Scenario,
     Faults(u64),
     Chores(u64),
+    Separate(u64),
     Events,
     Tenant { number: u64, generation: u64 },
 }

@@ -94,6 +94,7 @@ impl Site {
         let answer = Box::pin(self.injector.cluster.request(node, method, &path, &body)).await;
         let body = if body.is_null() { String::new() } else { format!(" '{body}'") };
         let line = format!("api {} {method} {path}{body}", self.path(node));
+        self.note_advice(node, &answer);
         match &answer {
             Ok(_) => {
                 self.journal.count_operation(id);

@@ -1,0 +1,64 @@
+//! Runs the events that need clusters and a bucket of their own, because they leave them unusable.
+
+use super::failure::{Checked, require};
+use super::journal::Journal;
+use super::scenario::{EVENT_TENANT, Event, Scenario, Stream};
+use super::world::{TARGET, World};
+use super::{PACED_NODE, SITES, scarcity};
+use crate::chaos::injector::FaultInjector;
+use crate::chaos::{self, Campaign};
+use crate::cluster::{Cluster, Setup};
+use crate::{Error, Result};
+use serde_json::Value;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Runs the event of `phase` in a directory of its own below `dir`.
+pub(super) async fn run(
+    dir: &Path,
+    scenario: &Scenario,
+    journal: &Rc<Journal>,
+    phase: u64,
+) -> Checked {
+    let (event, name) = (scenario.event(phase), format!("phase{phase}"));
+    let (dir, is_scarce) = (dir.join(&name), event == Event::Scarcity);
+    let east = prepare(&dir.join(SITES[0]), scenario, if is_scarce { scarcity::NODES } else { 1 })?;
+    let west = prepare(&dir.join(SITES[1]), scenario, 1)?;
+    let mut world = World::new(&dir, scenario, [&east, &west], journal)?;
+    world.random = scenario.random(Stream::Separate(phase));
+    world.sites.iter_mut().for_each(|it| it.user.clone_from(&name));
+    world.sites[0].record(&format!("cd {name}"));
+    let outcome = match is_scarce {
+        true => Box::pin(scarcity::run(&world)).await,
+        false => Box::pin(world.boot_image()).await,
+    };
+    if let Err(failure) = outcome {
+        journal.fail(Some((EVENT_TENANT, &name)), &failure);
+    }
+    for injector in [&east, &west].into_iter().filter(|it| it.cluster.pids().is_ok()) {
+        require!(chaos::events(&injector.cluster)?["panics"] == 0, Truth, "a node panicked");
+    }
+    Ok(())
+}
+
+fn prepare(dir: &Path, scenario: &Scenario, nodes: usize) -> Result<Arc<FaultInjector>> {
+    std::fs::create_dir_all(dir).map_err(Error::io("create a cluster's directory"))?;
+    let campaign = Campaign { nodes, secure: false, ..scenario.campaign.clone() };
+    let setup = Setup { nodes, disk_shards: Some(1), ..Setup::with_defaults() };
+    let setup = setup.with(PACED_NODE.split(' ')).with(["--backend", campaign.backend]);
+    let cluster = Cluster::prepare(dir, setup.in_namespaces())?;
+    Ok(Arc::new(FaultInjector::new(cluster, campaign, Vec::new())))
+}
+
+impl World<'_> {
+    /// Brings the first cluster to the newest feature level, and gives it a target without a rate limit.
+    pub(super) async fn set_up_first_cluster(&self) -> Checked {
+        let (site, mut target) = (&self.sites[0], self.target(TARGET));
+        let key = super::site::text(&target["key"]);
+        std::fs::write(self.key_file(), key).map_err(Error::io("write a key"))?;
+        target["rate_bytes"] = Value::Null;
+        site.raise_level().await?;
+        site.must("add_backup_target", &[], target).await.map(drop)
+    }
+}
