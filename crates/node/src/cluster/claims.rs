@@ -124,6 +124,19 @@ impl Cluster {
         Ok(claims)
     }
 
+    /// Whether the claim of a new volume would succeed once the trash has given way. Only the drives
+    /// know what they can promise, so this makes the claim and releases it.
+    pub(crate) async fn could_claim(&self, volume: &Volume) -> bool {
+        if !volume.has_reserved_space() {
+            return true;
+        }
+        let claims = Claims::of(volume, ClaimPurpose::Size);
+        let states = claims.send(self, ReservedQuery::Claim).await;
+        claims.release(self).await;
+        is_confirmed(volume, &states)
+            && self.trash_covers(&shortages(&states), &volume.backups.spared).await
+    }
+
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {
         let (began, mut short_since, mut awaits_trash) = (Instant::now(), None, false);
         loop {

@@ -1,6 +1,8 @@
 //! Lets the trash give way to a new volume.
 
-use crate::{context::NodeContext, controllers::repair::RepairController, peer::Room};
+use crate::{
+    cluster::Cluster, context::NodeContext, controllers::repair::RepairController, peer::Room,
+};
 use holdfast_meta::{
     Catalogue, Command, Creation, Fullness, InitialSetting, MEMBERS_MAX, PartRef, VolumeName,
     placement::{self, PlacementRequest},
@@ -9,7 +11,7 @@ use holdfast_meta::{
         trash::{Estimate, emptied},
     },
 };
-use holdfast_types::{DiskId, DriveId};
+use holdfast_types::DiskId;
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -43,16 +45,13 @@ pub(in crate::api) struct Opening {
 
 impl Opening {
     /// Whether the drives would have the space that `new` reserves.
-    pub(in crate::api) fn covers(&self, new: &Creation) -> bool {
-        let bytes = new.volume.size_bytes.div_ceil(new.further.len() as u64 + 1);
-        let mut needed = BTreeMap::<DriveId, u64>::new();
-        for copy in new.volume.members.iter().chain(new.further.iter().flatten()) {
-            *needed.entry(copy.disk.drive()).or_default() += bytes;
+    pub(in crate::api) async fn covers(&self, cluster: &Cluster, new: &Creation) -> bool {
+        let mut after = self.catalogue.clone();
+        let applied = after.apply(&Command::CreateVolume(Box::new(new.clone())));
+        match applied.ok().and(after.volume(new.volume.id)) {
+            Some(volume) => cluster.could_claim(volume).await,
+            None => false,
         }
-        let fits = |(drive, bytes): (DriveId, u64)| {
-            drive.parts().filter_map(|it| self.spaces.get(&it)).any(|it| it.free_bytes >= bytes)
-        };
-        !new.settings.contains(&InitialSetting::Reserve) || needed.into_iter().all(fits)
     }
 
     /// Waits while the trash gives way, and returns the catalogue in which to place the replicas. The

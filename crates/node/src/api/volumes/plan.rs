@@ -80,7 +80,9 @@ impl Request {
         let wanted = Wanted { request: self.placement(wanted), fewest };
         let Some(opening) = room::opening(context, wanted).await else { return Ok(None) };
         match self.rehearse(context, &opening.catalogue).await {
-            Ok(plan) if opening.covers(&plan.new) => Ok(Some((opening, plan))),
+            Ok(plan) if opening.covers(&context.cluster, &plan.new).await => {
+                Ok(Some((opening, plan)))
+            }
             Err(error) if error.reason != Reason::NoPlace => Err(error),
             _ => Ok(None),
         }
