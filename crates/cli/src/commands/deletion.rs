@@ -34,6 +34,9 @@ pub(crate) enum DeletionCommand {
         /// [default: as in `holdfast cluster defaults`, and otherwise none]
         #[arg(long, value_name = "TIME", value_parser = trash_time)]
         trash: Option<u64>,
+        /// Require this stay in the trash of the volume with this id, which rules out an undelete since
+        #[arg(long, value_name = "N", requires = "trash")]
+        if_stay: Option<u32>,
         /// Has no effect. Release 0.6 asked for confirmation on a terminal without it.
         #[arg(short, long, hide = true)]
         yes: bool,
@@ -84,7 +87,10 @@ pub(crate) struct LockArgs {
 
 pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
     match command {
-        DeletionCommand::Delete { name, trash, yes: _, expect, api } => {
+        DeletionCommand::Delete { name, trash, if_stay, yes: _, expect, api } => {
+            if let Some(stay) = if_stay {
+                require_stay(name.as_str(), *stay, api).await?;
+            }
             delete(name.as_str(), *trash, expect.expect(), api).await
         }
         DeletionCommand::Undelete { name, new_name, call } => {
@@ -111,6 +117,18 @@ pub(super) async fn run(command: &DeletionCommand) -> Result<(), Failure> {
             )
         }
     }
+}
+
+async fn require_stay(id: &str, stay: u32, api: &ApiArgs) -> Result<(), Failure> {
+    let trash = api.client().await?.trash().await?;
+    if trash.iter().any(|it| it.id == id && it.stay == Some(stay)) {
+        return Ok(());
+    }
+    Err(format!(
+        "precondition failed: the volume with the id {id} has left the trash since, or got a new \
+         time; see `holdfast volume list --deleted`"
+    )
+    .into())
 }
 
 async fn delete(
@@ -162,7 +180,8 @@ async fn delete(
         for DeletedVolume { id, stay, .. } in trashed.iter().filter(|it| it.name == name) {
             remark(&format!(
                 "a volume {name} is in the trash, and is left as it is; to change that, run \
-                 `{purge}` or `{set_trash_time}`",
+                 `{purge}` or `{set_trash_time}{if_stay}`",
+                if_stay = advice::Argument::<advice::Stay>::quoted(stay),
                 set_trash_time = advice::set_trash_time(&id),
                 purge = advice::purge(&id, stay)
             ));
