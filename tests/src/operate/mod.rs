@@ -123,8 +123,10 @@ async fn phases(
     injectors: &[Arc<FaultInjector>],
     journal: &Rc<Journal>,
 ) -> Checked<CampaignOutcome> {
-    let phases = (1..=scenario.campaign.phases).map(|number| scenario.campaign.phase(number));
-    for phase in (1..=scenario.campaign.phases).filter(|it| scenario.is_separate(*it)) {
+    let (separate, shared): (Vec<_>, Vec<_>) =
+        (1..=scenario.campaign.phases).partition(|it| scenario.is_separate(*it));
+    let phases = shared.iter().map(|number| scenario.campaign.phase(*number));
+    for phase in separate {
         separate::run(dir, scenario, journal, phase).await?;
     }
     if injectors.is_empty() {
@@ -172,7 +174,7 @@ async fn phases(
         world.run_event(event, &mut tenants).await?;
         world.wait_healthy().await?;
         Box::pin(world.follow_late_advice()).await?;
-        if phase.number == scenario.campaign.phases {
+        if Some(&phase.number) == shared.last() {
             Box::pin(world.limit_overcommitment()).await?;
         }
         tokio::try_join!(async { Ok(stress.check(&phase).await?) }, world.audit(&mut tenants))?;

@@ -182,8 +182,7 @@ impl Scenario {
 
     pub(super) fn clusters(&self) -> impl Iterator<Item = Campaign> {
         let second = Campaign { nodes: 1, secure: false, ..self.campaign.clone() };
-        let are_needed = !self.sicknesses.is_empty()
-            || !(1..=self.campaign.phases).all(|it| self.is_separate(it));
+        let are_needed = !(1..=self.campaign.phases).all(|it| self.is_separate(it));
         let second = (!self.tenants.is_empty()).then_some(second);
         [self.campaign.clone()].into_iter().chain(second).filter(move |_| are_needed)
     }

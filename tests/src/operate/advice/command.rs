@@ -82,7 +82,10 @@ impl Command {
     /// Whether someone has decided otherwise since the volume was `seen`. This does not rely on the
     /// command's preconditions, which are under test.
     pub(super) fn is_outdated(&self, seen: &Value, now: &Value) -> bool {
-        now.is_null() || self.overwrites.is_some_and(|it| field(seen, it) != field(now, it))
+        // An attachment that has ended has no client left to harm.
+        let stands = |it: &&str| *it != "/attachment" || !now["attached"].is_null();
+        now.is_null()
+            || self.overwrites.filter(stands).is_some_and(|it| field(seen, it) != field(now, it))
     }
 
     /// Says what the command has done wrong. `seen` is its volume at the time of the advice.
@@ -107,7 +110,11 @@ impl Command {
         }
         let has_helped = match self.verb {
             "volume attach" => new["attached"]["node"].as_str() == self.option("--node"),
-            "volume detach" => new["attached"].is_null() || self.option("--node").is_some(),
+            "volume detach" => {
+                new["attached"].is_null()
+                    || new["attachment"] != old["attachment"]
+                    || self.option("--node").is_some()
+            }
             "volume replicas" => {
                 self.option("--min-replicas") == Some(&new["min_replicas"].to_string())
             }
@@ -137,7 +144,7 @@ mod tests {
     #[test]
     fn advice_may_end_only_the_attachment_that_it_has_seen() {
         let detach = &Command::all_in("`holdfast volume detach db`")[0];
-        let volume = |id, number| json!({"id": id, "attachment": number});
+        let volume = |id, number| json!({"id": id, "attachment": number, "attached": {}});
         let [before, after] = [2, 3].map(|it| Inventory([("a".into(), volume("a", it))].into()));
         let judge = |seen, has_succeeded| detach.judge(&seen, (&before, &after), has_succeeded);
         assert_eq!(judge(volume("a", 2), true), None);

@@ -37,14 +37,14 @@ impl Scarcity<'_> {
             self.site.record(&format!("# {line}"));
             let Some(at) = self.kept.iter().position(|it| line.contains(&it.id)) else { continue };
             let kept = &mut self.kept[at];
-            kept.copies.remove(&loss.node);
+            kept.copies = kept.copies.saturating_sub(1);
             kept.is_reduced = true;
             // A running backup's snapshot outlives the trash, and keeps the minimum of replicas.
             let is_read = kept.needs.iter().any(|it| it.0 == Need::Snapshot)
                 || self.backups.iter().any(|it| it.source["id"] == kept.id && !it.is_complete);
             let facts = Facts {
                 id: &kept.id,
-                other_copies: kept.copies.len().saturating_sub(usize::from(is_read)),
+                other_copies: kept.copies.saturating_sub(usize::from(is_read)),
                 wanted_percent: wanted[loss.node],
                 demands: &demands,
             };
@@ -68,8 +68,8 @@ impl Scarcity<'_> {
                 require!(has_expired, Bytes, "volume {} is gone without a cause", kept.id);
                 self.kept.remove(at);
             } else if is_in_trash(status) {
-                let (left, copies) = (number(&status["replicas"]) as usize, &kept.copies);
-                require!(left >= copies.len(), Bytes, "the nodes {copies:?} should hold {status}");
+                let (left, copies) = (number(&status["replicas"]) as usize, kept.copies);
+                require!(left >= copies, Bytes, "{copies} copies should be left of {status}");
             } else {
                 self.kept[at].is_reduced &= !self.is_whole(status);
                 self.kept[at].expires = None;

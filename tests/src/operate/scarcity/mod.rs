@@ -36,8 +36,8 @@ struct Kept {
     contents: Contents,
     /// The earliest time at which it may expire.
     expires: Option<Instant>,
-    /// The nodes that had all of its data when it was deleted, and have not given way since.
-    copies: BTreeSet<usize>,
+    /// The whole copies that it had when it was deleted, less the replicas that have given way since.
+    copies: usize,
     /// It has given up a replica in the trash, and has not had all of its replicas since.
     is_reduced: bool,
     /// The volumes with later changes that were in the trash when it was restored.

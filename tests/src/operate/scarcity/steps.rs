@@ -12,7 +12,6 @@ use crate::operate::site::{NONE, items, number, text};
 use crate::operate::volume::serial;
 use crate::operate::world::TARGET;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -222,7 +221,7 @@ impl Scarcity<'_> {
         let shown = site.get("show_volume", &[name]).await?;
         // A restore goes on writing, and an absent replica may have a longer log.
         let is_known = !is_restoring(&shown) && self.away.is_none();
-        self.kept[at].copies = if is_known { self.whole_copies(&shown) } else { BTreeSet::new() };
+        self.kept[at].copies = if is_known { self.whole_copies(&shown).len() } else { 0 };
         // The nodes count whole seconds.
         self.kept[at].expires =
             is_short.then(|| Instant::now() + SHORT_TERM - Duration::from_secs(1));
