@@ -145,6 +145,11 @@ impl FaultInjector {
         Ok(())
     }
 
+    /// Acts on the file system of a node's disk, if it has its own.
+    pub(crate) fn with_disk(&self, index: usize, act: fn(&SmallDisk) -> Result<()>) -> Result<()> {
+        self.disks[index].as_ref().map_or(Ok(()), |disk| act(&lock(disk)))
+    }
+
     /// Ends all faults.
     pub(crate) fn heal(&self) -> Result<()> {
         self.cluster.network().heal()?;

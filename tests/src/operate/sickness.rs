@@ -5,6 +5,7 @@ use crate::chaos::injector::{FaultEdge, FaultInjector};
 use crate::cluster::{Cluster, PEER_PORT};
 use crate::netns::LARGE_PACKETS;
 use crate::s3::{Faults, S3Server};
+use crate::simulation::is_simulated;
 use crate::small_disk::SmallDisk;
 use crate::{Error, Result, command, tools};
 use std::fs;
@@ -61,12 +62,14 @@ pub enum Sickness {
 
 impl Sickness {
     /// Whether the fault begins after [`HEALTHY_WRITES`], and ends only with its node's process.
+    /// A simulated drive hangs or fails at once instead, and for reads too.
     pub(super) fn follows_writes(self) -> bool {
-        matches!(self, Self::HungDisk | Self::SlowDisk | Self::FailedDisk)
+        self == Self::SlowDisk
+            || (matches!(self, Self::HungDisk | Self::FailedDisk) && !is_simulated())
     }
 
     pub(super) fn is_of_disk(self) -> bool {
-        self.follows_writes() || self == Self::FullDisk
+        matches!(self, Self::HungDisk | Self::SlowDisk | Self::FailedDisk | Self::FullDisk)
     }
 
     pub(super) fn is_of_link(self) -> bool {
@@ -124,6 +127,7 @@ impl SickPart {
     pub(super) fn prepare(self, injector: &FaultInjector) -> Result<Option<SmallDisk>> {
         let (cluster, later) = (&injector.cluster, format!("{HEALTHY_WRITES}..{}", u32::MAX));
         let faults = match self.kind {
+            Sickness::HungDisk | Sickness::FailedDisk if is_simulated() => return Ok(None),
             Sickness::HungDisk => Some(format!("slow-write={later},hold=100000000")),
             Sickness::SlowDisk => Some(format!("slow-write={later},hold=1000")),
             Sickness::FailedDisk => Some(format!("eio-write={later}")),
@@ -157,6 +161,10 @@ impl SickPart {
         let mut others = (0..cluster.guests().end).filter(|it| *it != self.node);
         let inject = |fault| injector.apply_edge(&fault, FaultEdge::Begins);
         match self.kind {
+            Sickness::HungDisk if is_simulated() => injector.with_disk(self.node, SmallDisk::hang),
+            Sickness::FailedDisk if is_simulated() => {
+                injector.with_disk(self.node, SmallDisk::fail)
+            }
             Sickness::HungDisk | Sickness::SlowDisk | Sickness::FailedDisk => Ok(()),
             Sickness::FullDisk => inject(FaultKind::Full(self.node)),
             Sickness::HungLink => network.cut(self.engine, self.node),
@@ -199,6 +207,11 @@ impl SickPart {
                 fs::rename(hidden, usual).map_err(Error::io("return the wrapping keys"))?;
             }
             (kind, _) if kind.follows_writes() => injector.kill(self.node)?,
+            (Sickness::HungDisk, _) => injector.with_disk(self.node, SmallDisk::thaw)?,
+            (Sickness::FailedDisk, _) => {
+                injector.kill(self.node)?;
+                injector.with_disk(self.node, SmallDisk::thaw)?;
+            }
             _ => {}
         }
         bucket.set(|it| *it = Faults::default());

@@ -10,10 +10,14 @@ pub enum Dependency {
     Metadata,
     /// The node that runs the volume's engine, if the volume is attached.
     Engine,
+    /// The other nodes that use or relay the volume, of which one must take its engine over.
+    Successor,
     /// Enough of the volume's replicas to commit a write.
     Quorum,
     /// One replica of the volume that can be read.
     Replica,
+    /// The nodes of all of the volume's replicas.
+    AllReplicas,
     /// Enough nodes with working disks and free space for the replicas or the space that the
     /// request adds.
     Space,

@@ -40,7 +40,7 @@ operations! {
     fn stored_volumes(path target, query filter: VolumeFilter) -> List<StoredVolume>
         = Route::get("/v1/backup-targets/{target}/volumes").id("list_stored_volumes")
             .roles(&[Viewer, Operator]).long_running(),
-        within 90 s, depends on [Target];
+        within 90 s, depends on [Metadata, Target];
 
     /// Deletes all backups and restorable times of a stored volume, such as one of a lost cluster,
     /// and returns what it held. Its space is reclaimed after the target's grace period.
@@ -60,7 +60,7 @@ operations! {
     fn backup(path target, path backup) -> Json<BackupStatus>
         = Route::get("/v1/backup-targets/{target}/backups/{backup}").id("show_backup")
             .roles(&[Viewer, Operator]).long_running(),
-        within 90 s, depends on [Target];
+        within 90 s, depends on [Metadata, Target];
 
     /// Deletes a backup, or cancels a running one. Other backups stay complete. Its space is
     /// reclaimed after the target's grace period.

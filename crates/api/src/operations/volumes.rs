@@ -73,7 +73,7 @@ operations! {
     /// volume. Does not wait for an unreachable node.
     fn release(path name, context expect: Expect, body from: ReleaseVolume) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/release").id("release_volume").roles(&[User, Operator]),
-        within 60 s, depends on [Metadata, Engine];
+        within 60 s, depends on [Metadata, Engine, Successor];
 
     /// Moves a volume's engine to another node while clients stay connected. Returns when it is
     /// serving there.
@@ -138,7 +138,7 @@ operations! {
     /// blocks.
     fn scrub_volume(path name, context expect: Expect) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/scrub").roles(&[Operator]).conditional_since(7),
-        within 30 s, depends on [Engine, Replica];
+        within 30 s, depends on [Engine, AllReplicas];
 
     /// Compares the block presence and checksums of all replicas of a volume at one LSN. Returns
     /// when they have been read completely.

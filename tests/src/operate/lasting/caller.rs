@@ -22,6 +22,8 @@ use tokio::time::sleep;
 const VOLUME_PAUSE: Duration = Duration::from_secs(4);
 /// The cluster has more operations, and only one caller.
 const CLUSTER_PAUSE: Duration = Duration::from_millis(1500);
+/// The time for a backup or a restore of a few blocks, which allows for a failover of its engine.
+const TRANSFER_MAX: Duration = Duration::from_secs(60);
 /// The objects that a caller creates before the fault, so that their removal can meet it.
 const FIRST_OBJECTS: usize = 3;
 /// The fields of a volume, a node or a disk that only a request changes.
@@ -224,10 +226,37 @@ impl<'a> Caller<'a> {
                     trial.require_unhealthy(&now, &error.to_string());
                 }
             }
+            None if sent >= DETECTION_MAX
+                && !promise.dependencies.iter().any(|it| trial.part.breaks(*it, involved)) =>
+            {
+                self.await_transfer(&request).await?
+            }
             _ => {}
         }
         self.update_model(&request, shown, error.as_ref());
         Ok(())
+    }
+
+    /// A backup and a restore continue after their request, and must not wait for the repair either.
+    async fn await_transfer(&self, request: &Request) -> Checked {
+        let (field, name) = match (request.id, &request.creates) {
+            ("create_backup", Some((_, name))) => ("backup", name),
+            ("restore_volume", Some((_, name))) => ("volume", name),
+            _ => return Ok(()),
+        };
+        let began = Instant::now();
+        loop {
+            sleep(VOLUME_PAUSE).await;
+            let all = self.trial.observe("list_transfers", &[]).await?;
+            let Some(transfer) = items(&all).iter().find(|it| it[field] == *name) else {
+                return Ok(());
+            };
+            if began.elapsed() >= TRANSFER_MAX {
+                let detail = format!("{transfer} does not end, given {}", request.involved.volume);
+                self.trial.convict(Verdict::Late, request.id, &detail);
+                return Ok(());
+            }
+        }
     }
 
     fn update_model(&mut self, request: &Request, before: &Value, error: Option<&ApiError>) {

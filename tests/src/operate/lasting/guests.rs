@@ -32,7 +32,9 @@ pub(super) async fn leave(site: &Site) -> Checked {
         std::fs::remove_dir_all(cluster.dir(guest)).map_err(Error::io("erase a guest"))?;
     }
     for guest in cluster.guests() {
-        site.remove("forget_node", &[cluster.name(guest)]).await?;
+        // The removal of a compute node would revoke the join tokens.
+        let id = if cluster.is_restricted(guest) { "remove_node" } else { "forget_node" };
+        site.remove(id, &[cluster.name(guest)]).await?;
     }
     Ok(())
 }

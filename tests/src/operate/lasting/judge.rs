@@ -85,6 +85,9 @@ pub(super) fn answer(
         return Some(Verdict::Late);
     }
     let error = answer.error.filter(|_| answer.sent >= DETECTION_MAX && !answer.is_blocked)?;
+    if !part.has_metadata(involved.asked) && error.contains("may be out of date") {
+        return None;
+    }
     if !promise.dependencies.iter().any(|it| part.breaks(*it, involved)) {
         return Some(Verdict::NeedlessFailure);
     }
@@ -132,7 +135,9 @@ fn is_named_by(part: SickPart, condition: &Value) -> bool {
         Sickness::HungDisk | Sickness::SlowDisk => cause == "slow-disk",
         Sickness::FailedDisk => cause == "disk-failed",
         Sickness::FullDisk => cause == "disk-full",
-        Sickness::FullDataDirectory => cause == "metadata-quorum",
+        Sickness::FullDataDirectory => {
+            cause == "metadata-quorum" || (cause == "dependency" && summary.contains("full"))
+        }
         Sickness::MissingKeys => cause == "key-unavailable",
         Sickness::HungMetadata => cause == "dependency" && summary.contains("metadata store"),
         Sickness::StalledLog => cause == "dependency" && summary.contains("log reader"),

@@ -152,7 +152,7 @@ impl<'a> Trial<'a> {
         for kind in Kind::value_variants().iter().filter(|it| is_secure || **it != Kind::Encrypted)
         {
             all.push(
-                Subject::create(self.site, &name(kind), *kind, self.draw_node(), &origin).await?,
+                Subject::create(self.site, &name(kind), *kind, self.part.node, &origin).await?,
             );
         }
         Ok(all)

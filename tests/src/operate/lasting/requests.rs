@@ -1,8 +1,8 @@
 //! Lists the requests that are valid in a state, so that only a fault can make one fail. This does
 //! no I/O.
 
-use super::subject::{BASE, Kind};
-use super::truth::{Involved, Placement, node_name};
+use super::subject::{BASE, Kind, users};
+use super::truth::{Involved, Placement, node_index, node_name};
 use crate::operate::coverage;
 use crate::operate::layout::MIB;
 use crate::operate::site::{NONE, items, number, text};
@@ -159,7 +159,11 @@ impl Menu<'_> {
         if let Some(user) = attached["users"].as_object().and_then(|it| it.keys().next()) {
             all.extend([
                 self.change("detach_volume", NONE),
-                self.change("release_volume", json!({"node": user})),
+                self.change("release_volume", json!({"node": user})).with(|it| {
+                    let relays =
+                        items(&self.shown["relays"]).iter().filter_map(|it| node_index(text(it)));
+                    it.successors = relays.chain(users(self.shown)).collect();
+                }),
                 at("move_volume", self.node % self.nodes),
                 at("relay_volume", self.node.min(self.nodes)),
             ]);

@@ -49,6 +49,8 @@ pub(super) struct Involved {
     pub(super) named: Option<usize>,
     /// The volume that the request uses. This is empty if there is none.
     pub(super) volume: Placement,
+    /// The nodes to which the request may pass the engine.
+    pub(super) successors: Vec<usize>,
     pub(super) is_encrypted: bool,
     /// The number of nodes that must be able to take a replica.
     pub(super) new_replicas: usize,
@@ -124,6 +126,12 @@ impl SickPart {
             Dependency::Engine => volume.engine.is_some_and(|it| {
                 is_unfit(it) || (named.is_some() && !self.has_quorum(volume, it))
             }),
+            Dependency::Successor => involved.successors.iter().any(|it| {
+                is_unfit(*it)
+                    || !self.has_quorum(volume, *it)
+                    || (involved.is_encrypted && self.lacks_key(*it))
+            }),
+            Dependency::AllReplicas => volume.nodes().any(|it| !self.reaches(*asked, it)),
             Dependency::Node => named.is_some_and(is_unfit),
             Dependency::Disk => named.is_some_and(|it| is_unfit(it) || !self.has_disk(it)),
             Dependency::AllNodes => (0..self.nodes).any(is_unfit),
