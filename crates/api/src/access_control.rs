@@ -1,7 +1,7 @@
 //! The authentication and audit hooks that the server needs from a node.
 
 use crate::{
-    operation::{Needs, ServiceFuture},
+    operation::{Dependency, Needs, ServiceFuture},
     types::{AuditEntry, ErrorBody, Role},
 };
 use rustls::ServerConfig;
@@ -65,7 +65,7 @@ pub struct AuditEvent {
     pub what: String,
 }
 
-/// An infallible future, returned by the audit hooks.
+/// An infallible future, returned by the hooks.
 pub type GuardFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The two kinds of grants.
@@ -101,6 +101,16 @@ pub trait AccessControl: Send + Sync + 'static {
     /// what the node is waiting for.
     fn wait_for_start(&self, _needs: Needs) -> ServiceFuture<'_, ()> {
         Box::pin(async { Ok(()) })
+    }
+
+    /// Adds to an operation's error the faults of its dependencies that this role may see.
+    fn name_faults(
+        &self,
+        error: ErrorBody,
+        _dependencies: &'static [Dependency],
+        _role: Role,
+    ) -> GuardFuture<'_, ErrorBody> {
+        Box::pin(async { error })
     }
 
     /// Records a refused request.

@@ -13,6 +13,7 @@ mod diagnostics;
 mod disk_takeover;
 mod errors;
 mod events;
+mod faults;
 mod feature_level;
 mod formation;
 mod from_peer;

@@ -102,7 +102,12 @@ impl Target {
             Self::Operation(operation) => {
                 service.offers(operation.id)?;
                 service.wait_for_start(call.route.needs).await?;
-                (operation.invoke)(service, call).await
+                match ((operation.invoke)(service, call).await, call.caller) {
+                    (Err(error), Some(caller)) => Err(service
+                        .name_faults(error, operation.promise.dependencies, caller.role)
+                        .await),
+                    (outcome, _) => outcome,
+                }
             }
             Self::UnknownMethod => {
                 let message = "the path does not support this method";

@@ -1,8 +1,7 @@
 //! The cluster and its nodes.
 
 use super::{
-    Cause, Condition, DiskStatus, FeatureLevelStatus, Role, SecurityStatus, VolumePhase,
-    VolumeStatus,
+    Condition, DiskStatus, FeatureLevelStatus, Role, SecurityStatus, VolumePhase, VolumeStatus,
 };
 use crate::Caller;
 use serde::{Deserialize, Serialize};
@@ -59,8 +58,7 @@ impl Status {
             self.internal_volumes.clear();
             self.disks.clear();
             if let Some(conditions) = &mut self.conditions {
-                let of_nodes = [Cause::NodeDown, Cause::NetworkPartition, Cause::MetadataQuorum];
-                conditions.retain(|it| of_nodes.contains(&it.cause));
+                conditions.retain(|it| it.cause.is_shown_to_users());
                 conditions.iter_mut().for_each(|it| it.volumes.clear());
                 conditions.extend(self.volumes.iter().flat_map(|it| it.conditions.clone()));
             }

@@ -248,6 +248,14 @@ pub enum Cause {
     Other,
 }
 
+impl Cause {
+    /// Whether a `user` token sees such conditions, besides those of its own volume.
+    #[must_use]
+    pub fn is_shown_to_users(self) -> bool {
+        matches!(self, Self::NodeDown | Self::NetworkPartition | Self::MetadataQuorum)
+    }
+}
+
 macro_rules! display_as_in_json {
     ($($Type:ty),+) => {$(
         impl std::fmt::Display for $Type {

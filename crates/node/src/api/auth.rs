@@ -11,7 +11,7 @@ use crate::{
 use holdfast_api::{
     AccessControl, AuditEvent, Caller, GrantKind, GuardFuture, RequestOrigin, SecurityApi,
     ServerConfig, ServiceFuture,
-    operation::{Gathered, Needs},
+    operation::{Dependency, Gathered, Needs},
     types::{
         AuditEntry, CreateClient, CreateToken, ErrorBody, ErrorCode, GrantStatus, NewClient,
         NewToken, Rewrapped, Role, Secured, SecurityStatus,
@@ -73,6 +73,15 @@ impl AccessControl for ApiService {
 
     fn wait_for_start(&self, needs: Needs) -> ServiceFuture<'_, ()> {
         Box::pin(self.readiness.wait(needs))
+    }
+
+    fn name_faults(
+        &self,
+        error: ErrorBody,
+        dependencies: &'static [Dependency],
+        role: Role,
+    ) -> GuardFuture<'_, ErrorBody> {
+        Box::pin(self.with_faults(error, dependencies, role))
     }
 
     fn audit_refusal(&self, event: AuditEvent, why: &str) {

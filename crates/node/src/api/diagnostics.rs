@@ -44,7 +44,7 @@ impl ApiService {
         self.diagnostics.load.get(LOAD_AGE_MAX, ClusterLoad::collect(&self.context.cluster)).await
     }
 
-    async fn cluster_health(&self) -> Arc<ClusterHealth> {
+    pub(super) async fn cluster_health(&self) -> Arc<ClusterHealth> {
         let age = HEALTH_AGE_PER_VOLUME * self.context.cluster.catalogue().volume_count() as u32;
         let collect =
             async { ClusterHealth::new(ClusterView::of_health(&self.context, &[]).await) };

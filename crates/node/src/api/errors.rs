@@ -17,6 +17,11 @@ pub(super) fn refused(cluster: &Cluster, error: ProposeError) -> ErrorBody {
     match error {
         ProposeError::Rejected(rejected) => rejection(cluster, rejected),
         ProposeError::Level(blocked) => level_blocked(&blocked),
+        ProposeError::Unavailable(cause) if cluster.is_store_hung() => ErrorBody::new(
+            ErrorCode::Unavailable,
+            format!("this node cannot write its metadata store: {cause}"),
+            "nothing was changed; send the request to another node",
+        ),
         ProposeError::Unavailable(cause) => ErrorBody::new(
             ErrorCode::Unavailable,
             format!("the metadata group cannot commit changes now: {cause}"),

@@ -37,7 +37,10 @@ impl From<SecurityError> for NodeError {
 
 /// A node that cannot serve an encrypted volume.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("node {node} cannot unwrap the volume's key: {cause}")]
+#[error("node {node} {}: {cause}", match cause {
+    QueryError::Failed(_) => "cannot unwrap the volume's key",
+    _ => "does not answer whether it has the volume's key",
+})]
 pub(crate) struct KeyUnavailable {
     /// The node's name.
     pub(crate) node: String,

@@ -12,9 +12,9 @@ use holdfast_types::VolumeId;
 const UNHEALTHY_MAX: usize = 100;
 
 /// The health of the cluster at one moment.
-pub(super) struct ClusterHealth {
+pub(in crate::api) struct ClusterHealth {
     pub(super) summary: HealthSummary,
-    pub(super) conditions: Conditions,
+    pub(in crate::api) conditions: Conditions,
     /// The volumes of [`HealthSummary::unhealthy`].
     pub(super) worst: Vec<VolumeId>,
     /// The volumes that pad an activity list when too few are active.

@@ -17,6 +17,7 @@ pub(super) fn nodes(report: &mut Report<'_>) {
             let (part, remedy) = describe(wait.dependency);
             let state = match wait.dependency {
                 Dependency::NameServer => "hangs or is very slow, or answers with errors",
+                Dependency::DataDirectory => "hangs or is very slow, or is full or read-only",
                 _ => "hangs or is very slow",
             };
             let summary = format!("The {part} of node {} {state}.", node.name);
