@@ -429,11 +429,14 @@ impl StripePlanner<'_> {
         // The stripes share one node for their engines, so a replica of any stripe shows that it works.
         let voters = || self.stripe.volume.voters().filter(|copy| self.is_readable(copy));
         let held_by = |node| voters().filter(|copy| copy.node == node).count();
-        if maintenance_node.is_some_and(|node| held_by(node) > 0) {
+        let is_unfit = |node| self.observed.keyless.contains(&(self.stripe.volume.id, node));
+        let has_better = |node| is_unfit(node) && voters().any(|copy| !is_unfit(copy.node));
+        if maintenance_node.is_some_and(|node| held_by(node) > 0 && !has_better(node)) {
             return None;
         }
         let best = voters().min_by_key(|it| {
             (
+                is_unfit(it.node),
                 self.observed.is_missing(it),
                 self.is_outdated(it),
                 self.is_leaving(it),

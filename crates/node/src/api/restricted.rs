@@ -37,8 +37,15 @@ pub(super) async fn engine_node(
     let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
     let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
     let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
+    let mut unfit = BTreeSet::new();
+    for &node in &nodes {
+        if !Box::pin(cluster.can_start_engine(volume.id, node)).await {
+            unfit.insert(node);
+        }
+    }
     nodes.sort_by_key(|&node| {
         (
+            unfit.contains(&node),
             catalogue.scheduling_state(node) == SchedulingState::Draining,
             volume.attached.is_none_or(|at| at.node != node),
             Reverse(volume.voters().filter(|copy| copy.node == node).count()),

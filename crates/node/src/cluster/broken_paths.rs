@@ -51,6 +51,13 @@ impl Cluster {
         self.paths_with(nodes, |_| true).await
     }
 
+    /// Whether `node` answers, applies changes of the catalogue, and has paths to a quorum of the volume.
+    pub(crate) async fn can_start_engine(&self, volume: VolumeId, node: NodeId) -> bool {
+        let (vitals, paths) = tokio::join!(self.vitals(vec![node]), self.broken_paths(vec![node]));
+        vitals.get(&node).is_some_and(|it| !it.is_store_hung())
+            && !paths.cut_off(&self.catalogue(), (volume, node), |_| true)
+    }
+
     async fn paths_with(&self, nodes: Vec<NodeId>, counts: fn(Symptom) -> bool) -> BrokenPaths {
         let mut broken = BTreeSet::new();
         for (from, faults) in self.path_faults(nodes).await {

@@ -17,16 +17,18 @@ pub(crate) async fn propose(cluster: &Cluster, change: SnapshotChange) -> Result
 }
 
 /// The node that runs the volume's engine, or else a good one for a maintenance engine: a node with
-/// a voting replica that is not silent, and this node if possible.
+/// a voting replica that can start one, and this node if possible.
 pub(crate) async fn engine_node(cluster: &Cluster, volume: &Volume) -> NodeId {
     let me = cluster.me.id;
     if let Some(node) = cluster.catalogue().engine_node(volume) {
         return node;
     }
     let mut nodes: Vec<_> = volume.voters().map(|member| member.node).collect();
-    nodes.sort_by_key(|node| *node != me);
+    nodes.sort_by_key(|node| (*node != me, *node));
+    nodes.dedup();
     for node in nodes {
-        if node == me || cluster.silent_ms(node).await.is_none() {
+        let answers = node == me || cluster.silent_ms(node).await.is_none();
+        if answers && Box::pin(cluster.can_start_engine(volume.id, node)).await {
             return node;
         }
     }
