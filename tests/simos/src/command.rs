@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Run a program and its children on a simulated Linux, which a seed makes repeatable.
 ///
 /// The programs get simulated time, threads, sockets and files. Of this machine, they can read only
-/// /usr and the libraries. The exit code is the program's, or 125 if the
+/// the libraries and a few tools. The exit code is the program's, or 125 if the
 /// simulation fails.
 #[derive(Parser)]
 struct Args {
@@ -61,7 +61,7 @@ pub(crate) fn run() -> Result<u8, Box<dyn Error>> {
         provided.push(file);
     }
     kernel.trace_from = args.trace_from.map_or(kernel.trace_from, |it| u64::from(it) * SECOND);
-    args.env.push("PATH=/usr/bin:/bin".to_owned());
+    args.env.push("PATH=/usr/bin".to_owned());
     kernel
         .start(args.command, args.env)
         .map_err(|error| format!("cannot start {program}: {error}"))?;

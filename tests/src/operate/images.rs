@@ -20,9 +20,8 @@ impl World<'_> {
         let source = Volume::create(site, "exported", MIB, site.replicas()).await?;
         source.change(wire::CMD_WRITE, 0..MIB / BLOCK_BYTES).await?;
         source.write(&self.random).await?;
-        // The first format needs qemu-img, which runs only on a real machine.
-        let formats = &EXTENSIONS[crate::simulation::is_simulated().into()..];
-        let path = self.dir.join(format!("image.{}", formats[self.random.index(formats.len())]));
+        let path =
+            self.dir.join(format!("image.{}", EXTENSIONS[self.random.index(EXTENSIONS.len())]));
         let run = async |verb: &'static str, name: &'static str| {
             let (node, path) = (site.node(), path.display().to_string());
             site.record(&format!(

@@ -198,8 +198,10 @@ impl Scenario {
             // Recover the unencrypted cluster instead. An old export lacks the keys of newer
             // encrypted volumes, which is a documented loss.
             Event::RecoverEast if self.campaign.secure => Event::RecoverWest,
-            // The simulation has no block devices to mount.
-            Event::FileSystems if crate::simulation::is_simulated() => Event::Nothing,
+            // The simulation has neither block devices nor qemu-img.
+            Event::FileSystems | Event::Images if crate::simulation::is_simulated() => {
+                Event::Nothing
+            }
             event => event,
         }
     }

@@ -12,15 +12,20 @@ use rustix::io::Result;
 use std::collections::BTreeMap;
 
 /// What guests can read of the real machine.
-const OF_HOST: [&str; 5] = ["/bin", "/lib", "/lib64", "/usr", "/etc/ld.so.cache"];
+const OF_HOST: [&str; 5] =
+    ["/lib", "/lib64", "/usr/lib", "/usr/share/zoneinfo", "/etc/ld.so.cache"];
+/// Its programs that guests can start. Whatever else is installed must not change a run.
+const TOOLS: [&str; 6] = ["cat", "cp", "date", "find", "mv", "nsenter"];
 /// An HTTP client needs at least one authority. Nobody has the key of this one.
 const AUTHORITY: &str = include_str!("authority.pem");
 
 impl Kernel {
     pub(crate) fn new(seed: u64) -> Result<Kernel> {
         let mut tree = FileSystem::new();
-        for path in OF_HOST {
-            tree.install(path, Node::Host(path.into()))?;
+        for path in
+            OF_HOST.map(str::to_owned).into_iter().chain(TOOLS.map(|it| format!("/usr/bin/{it}")))
+        {
+            tree.install(&path, Node::Host(path.as_str().into()))?;
         }
         for (name, device) in [
             ("null", Device::Null),
