@@ -7,7 +7,7 @@ use holdfast_meta::{
     Catalogue, Command, Creation, Fullness, InitialSetting, MEMBERS_MAX, PartRef, VolumeName,
     placement::{self, PlacementRequest},
     repair_controller::{
-        DiskUtilization,
+        DiskUtilization, shortfall_bytes,
         trash::{Estimate, emptied},
     },
 };
@@ -114,7 +114,12 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
         let opened = |estimate| {
             let (after, emptied) = emptied(&catalogue, &observed, context.rules, estimate);
             let opens = |disk: &PartRef<'_>| {
+                // The drive's node gives nothing up unless that ends this shortfall.
+                let limits =
+                    catalogue.fill_limits(disk.id.drive()).unwrap_or(context.rules.fill_limits);
+                let is_enough = |it: &DiskUtilization| shortfall_bytes(*it, limits, 0) == 0;
                 !is_open(*disk)
+                    && emptied.spaces.get(&disk.id).is_some_and(is_enough)
                     && after.part(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
             };
             (
