@@ -89,7 +89,8 @@ impl RoomForRebuilds {
             }
             self.0.insert(stripe, (disk, Instant::now()));
             if let Some(volume) = cluster.volume(stripe.volume()).filter(|_| asked.insert(disk)) {
-                cluster.request_room(disk, Room::Replica(bytes), &volume.name).await;
+                // Zero bytes stand for a volume that does not exist yet.
+                cluster.request_room(disk, Room::Replica(bytes.max(1)), &volume.name).await;
             }
         }
     }

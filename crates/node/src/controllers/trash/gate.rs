@@ -233,6 +233,7 @@ pub(super) fn demands(
         });
     }
     let asked = drive.parts().filter_map(|part| requests.get(&part));
+    let asked = asked.filter(|(room, name, _)| !is_abandoned(catalogue, room, name));
     found.extend(asked.filter(|_| measured.is_timely).map(|(room, name, _)| {
         let is_full = space.percent() >= measured.limits.full.min(FULL_PERCENT_MAX);
         let replica = |bytes| {
@@ -257,6 +258,19 @@ pub(super) fn demands(
         found.push(Demand { who: None, drive, bytes: 0, spared: Spared::NONE });
     }
     found
+}
+
+/// Whether the volume that has asked for `room` has been deleted since. A request lasts for seconds,
+/// and would no longer spare what that volume had to spare.
+fn is_abandoned(catalogue: &Catalogue, room: &Room, name: &VolumeName) -> bool {
+    match room {
+        // These can come from a volume that does not exist yet.
+        Room::Replica(0) | Room::Restore(_) | Room::Reservation(_) => false,
+        Room::Replica(_) | Room::Snapshot(_) => {
+            let is_kept = |it: &Volume| it.name == *name && it.keeps_only_snapshots();
+            catalogue.by_name(name).is_none() && !catalogue.volumes().any(is_kept)
+        }
+    }
 }
 
 /// The data that the drive's replica of `stripe` lacks, if it is listed and a source has answered.
