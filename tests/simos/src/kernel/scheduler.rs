@@ -14,6 +14,16 @@ const PREEMPTION_ODDS: u64 = 16;
 /// packet or disk request could overtake a thread.
 const STALL_ODDS: u64 = 500;
 const STALL_MAX: Nanos = 4 * MILLISECOND;
+/// These calls depend on the layout of a program, and so on how and where it was built. They take no
+/// time and no random number, so that another build of the same sources gives the same run.
+const MEMORY_CALLS: [i64; 6] = [
+    libc::SYS_brk,
+    libc::SYS_mmap,
+    libc::SYS_munmap,
+    libc::SYS_mremap,
+    libc::SYS_mprotect,
+    libc::SYS_madvise,
+];
 
 impl Kernel {
     /// Runs until the first process ends, and returns its status in the form of wait(2).
@@ -78,10 +88,12 @@ impl Kernel {
                 self.end_process(self.threads[self.current].process, libc::SIGSEGV as u32);
                 return Ok(());
             }
-            if !self.attempt_call()? {
+            let (call, _) = self.thread().context.registers.call();
+            let is_noticed = !MEMORY_CALLS.contains(&call);
+            if !self.attempt_call(is_noticed)? {
                 return Ok(());
             }
-            if self.rng.one_in(PREEMPTION_ODDS) {
+            if is_noticed && self.rng.one_in(PREEMPTION_ODDS) {
                 self.make_ready(self.current);
                 return Ok(());
             }
@@ -89,8 +101,8 @@ impl Kernel {
     }
 
     /// Returns whether the thread can continue.
-    fn attempt_call(&mut self) -> Result<bool, String> {
-        clock::advance_to(clock::now() + CALL_TIME);
+    fn attempt_call(&mut self, is_noticed: bool) -> Result<bool, String> {
+        clock::advance_to(clock::now() + if is_noticed { CALL_TIME } else { 0 });
         self.network.advance_to(clock::now());
         let (process, thread) = (self.process().number, self.thread().number);
         let (call, arguments) = self.thread().context.registers.call();
@@ -117,10 +129,12 @@ impl Kernel {
                 ));
             }
         };
-        self.calls += 1;
-        [thread.into(), call as u64, result, clock::now()]
-            .into_iter()
-            .for_each(|it| self.observe(it));
+        if is_noticed {
+            self.calls += 1;
+            [thread.into(), call as u64, result, clock::now()]
+                .into_iter()
+                .for_each(|it| self.observe(it));
+        }
         let context = &mut self.thread().context;
         context.call = None;
         context.registers.set(libc::REG_RAX, result);
