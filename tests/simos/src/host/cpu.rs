@@ -18,6 +18,7 @@ const SIGNAL_STACK_BYTES: usize = 64 << 10;
 /// The selector that the real kernel reads: 1 while a guest runs, and 0 otherwise.
 static IN_GUEST: AtomicU8 = AtomicU8::new(0);
 static HOST_STACK: AtomicU64 = AtomicU64::new(0);
+static GUEST_REGISTERS: AtomicU64 = AtomicU64::new(0);
 static HOST_TLS: AtomicU64 = AtomicU64::new(0);
 
 /// The state of a thread at a system call. Wider vector registers are not kept, because code that
@@ -53,6 +54,8 @@ impl Registers {
 #[derive(PartialEq, Eq)]
 pub(crate) enum Trap {
     SystemCall,
+    /// A system call that needed no signal.
+    Shortcut,
     SegmentationFault,
 }
 
@@ -94,6 +97,9 @@ impl Cpu {
         // ours. The context stays on the signal stack until the next guest runs.
         let (signal, general, xmm) = unsafe {
             let Signalled { signal, context } = enter_guest(registers);
+            if signal == 0 {
+                return Trap::Shortcut;
+            }
             let machine = &(*context).uc_mcontext;
             (signal, &machine.gregs, &(*machine.fpregs)._xmm)
         };
@@ -105,10 +111,10 @@ impl Cpu {
 
 /// Loads all registers except RCX and R11, which every system call overwrites.
 #[unsafe(naked)]
-unsafe extern "sysv64" fn enter_guest(registers: &Registers) -> Signalled {
+unsafe extern "sysv64" fn enter_guest(registers: &mut Registers) -> Signalled {
     naked_asm!(
         "push rbx; push rbp; push r12; push r13; push r14; push r15",
-        "mov [rip + {stack}], rsp",
+        "mov [rip + {stack}], rsp; mov [rip + {registers}], rdi",
         "rdfsbase rax; mov [rip + {host_tls}], rax",
         "mov rax, [rdi + {tls}]; wrfsbase rax",
         ".irp n, 0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15",
@@ -124,7 +130,30 @@ unsafe extern "sysv64" fn enter_guest(registers: &Registers) -> Signalled {
         stack = sym HOST_STACK,
         host_tls = sym HOST_TLS,
         in_guest = sym IN_GUEST,
+        registers = sym GUEST_REGISTERS,
         tls = const offset_of!(Registers, tls),
+        xmm = const offset_of!(Registers, xmm),
+    )
+}
+
+/// Takes the place of a `syscall` that returns to RCX. It saves the registers, and leaves with signal 0.
+#[unsafe(naked)]
+pub(super) unsafe extern "sysv64" fn call_directly() {
+    naked_asm!(
+        "mov r11, [rip + {registers}]",
+        "mov [r11], r8; mov [r11 + 8], r9; mov [r11 + 16], r10; mov [r11 + 64], rdi",
+        "mov [r11 + 32], r12; mov [r11 + 40], r13; mov [r11 + 48], r14; mov [r11 + 56], r15",
+        "mov [r11 + 72], rsi; mov [r11 + 80], rbp; mov [r11 + 88], rbx; mov [r11 + 96], rdx",
+        "mov [r11 + 104], rax; mov [r11 + 120], rsp; mov [r11 + 128], rcx",
+        "mov rsp, [rip + {stack}]; pushfq; pop qword ptr [r11 + 136]",
+        ".irp n, 0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15",
+        "movups [r11 + {xmm} + 16 * \\n], xmm\\n",
+        ".endr",
+        "xor edi, edi",
+        "jmp {leave}",
+        registers = sym GUEST_REGISTERS,
+        stack = sym HOST_STACK,
+        leave = sym leave_guest,
         xmm = const offset_of!(Registers, xmm),
     )
 }

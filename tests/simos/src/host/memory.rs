@@ -12,8 +12,12 @@ use std::os::fd::AsRawFd as _;
 /// Linux puts nothing here: a process's own program, heap and mappings lie higher.
 const GUESTS: Range<u64> = 0x0100_0000_0000..0x1100_0000_0000;
 const SPACE_BYTES: u64 = 64 << 30;
-/// The start of each range is for brk(2).
+/// The start of each range is for brk(2). Files and then anonymous memory follow at these offsets.
 const HEAP_BYTES: u64 = 8 << 30;
+const FILES_OFFSET: u64 = 12 << 30;
+const ANONYMOUS_OFFSET: u64 = 24 << 30;
+/// Files lie this far apart, which leaves room for [`super::shortcuts`].
+const FILE_GAP_BYTES: u64 = 128 << 20;
 /// The most programs that run at once.
 pub(crate) const SPACES_MAX: u64 = (GUESTS.end - GUESTS.start) / SPACE_BYTES;
 
@@ -107,7 +111,10 @@ impl AddressSpace {
         file: Option<(&File, u64)>,
     ) -> Result<u64> {
         let len = len.next_multiple_of(PAGE_BYTES);
-        let start = at.unwrap_or_else(|| self.first_gap(len));
+        let start = at.unwrap_or_else(|| match file {
+            Some(_) => self.first_gap(FILES_OFFSET, len + 2 * FILE_GAP_BYTES) + FILE_GAP_BYTES,
+            None => self.first_gap(ANONYMOUS_OFFSET, len),
+        });
         let address = pointer(&self.range, start, len).map_err(|_| Errno::NOMEM)?;
         let (kind, fd, offset) = file
             .map_or((MAP_ANONYMOUS, -1, 0), |(file, offset)| (0, file.as_raw_fd(), offset as i64));
@@ -128,13 +135,17 @@ impl AddressSpace {
         self.protect(start, bytes.len() as u64, protection).map(|()| start)
     }
 
-    fn first_gap(&self, len: u64) -> u64 {
-        let mut free = self.range.start + HEAP_BYTES;
-        for (start, mapping) in self.mappings.range(free..) {
-            if start - free >= len {
+    pub(super) fn is_mapped(&self, address: u64) -> bool {
+        self.mappings.range(..=address).next_back().is_some_and(|it| address < it.1.end)
+    }
+
+    fn first_gap(&self, offset: u64, len: u64) -> u64 {
+        let mut free = self.range.start + offset;
+        for (start, mapping) in self.mappings.range(self.range.start + HEAP_BYTES..) {
+            if *start >= free + len {
                 break;
             }
-            free = mapping.end;
+            free = free.max(mapping.end);
         }
         free
     }

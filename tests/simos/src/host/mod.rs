@@ -8,4 +8,5 @@ pub(crate) mod clock;
 pub(crate) mod cpu;
 pub(crate) mod loader;
 pub(crate) mod memory;
+pub(crate) mod shortcuts;
 mod vdso;

@@ -7,6 +7,7 @@ use super::{Channel, Context, Halt, Kernel, Outcome, ProcessId, Thread, ThreadId
 use crate::fs::Place;
 use crate::host::loader;
 use crate::host::memory::{self, AddressSpace};
+use crate::host::shortcuts::Shortcuts;
 use crate::net::READABLE;
 use rustix::io::{Errno, Result};
 
@@ -34,6 +35,7 @@ pub(crate) struct Process {
     pub(crate) signals: Signals,
     /// Until it starts a program, a process borrows its parent's memory.
     pub(crate) memory: Option<AddressSpace>,
+    pub(crate) shortcuts: Shortcuts,
     pub(crate) program: String,
     pub(crate) arguments: Vec<String>,
     pub(crate) auxiliary: Vec<u8>,
@@ -138,6 +140,7 @@ impl Kernel {
         let process = self.process();
         process.signals = process.signals.inherited();
         (process.memory, process.auxiliary) = (Some(space), loaded.auxiliary);
+        process.shortcuts = Shortcuts::default();
         (process.program, process.arguments) = (program, arguments);
         let context = &mut self.thread().context;
         (context.registers, context.call) = (loaded.registers, None);

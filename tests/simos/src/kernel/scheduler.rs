@@ -82,8 +82,8 @@ impl Kernel {
             let machine = self.thread().machine;
             clock::set_wall_offset(self.network.machines[machine].clock_offset_ns);
             self.enter_signal_handler();
-            let context = &mut self.thread().context;
-            if context.call.is_none() && cpu.run(&mut context.registers) == Trap::SegmentationFault
+            if self.thread().context.call.is_none()
+                && self.run_guest(cpu) == Trap::SegmentationFault
             {
                 self.end_process(self.threads[self.current].process, libc::SIGSEGV as u32);
                 return Ok(());
@@ -98,6 +98,16 @@ impl Kernel {
                 return Ok(());
             }
         }
+    }
+
+    fn run_guest(&mut self, cpu: &mut Cpu) -> Trap {
+        let registers = &mut self.thread().context.registers;
+        let (trap, next) = (cpu.run(registers), registers.get(libc::REG_RIP));
+        let process = self.process();
+        if let (Trap::SystemCall, Some(space)) = (&trap, &mut process.memory) {
+            process.shortcuts.note(space, next);
+        }
+        trap
     }
 
     /// Returns whether the thread can continue.
