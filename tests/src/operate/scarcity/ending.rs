@@ -111,8 +111,15 @@ impl Scarcity<'_> {
         }
         sleep(SETTLE).await;
         let name = text(&site.inventory().await?.get(id)["name"]).to_owned();
-        if site.call("show_recovery", &[&name], NONE).await?["needed"] == true {
-            let choice = json!({"accept_data_loss": true, "from": site.node_name(witness)});
+        let recovery = site.call("show_recovery", &[&name], NONE).await?;
+        if recovery["needed"] == true {
+            site.record(&format!("# {recovery}"));
+            // The old catalogue may also list a replica that the witness no longer has.
+            let own = items(&recovery["replicas"])
+                .iter()
+                .filter(|it| it["node"] == site.node_name(witness));
+            let newest = own.max_by_key(|it| it["last_lsn"].as_u64()).map(|it| &it["id"]);
+            let choice = json!({"accept_data_loss": true, "from": newest});
             site.call("recover_volume", &[&name], choice).await?;
         }
         Ok(name)
