@@ -28,6 +28,7 @@ use tempfile::TempDir;
 #[derive(Debug, Parser)]
 #[command(group = ArgGroup::new("campaigns").conflicts_with_all(["cluster", "rounds", "backend", "fault", "disk", "block_size"]))]
 #[command(group = ArgGroup::new("on_machines").args(["operate", "calm"]))]
+#[command(group = ArgGroup::new("simulated").args(["operate", "chaos", "calm"]))]
 struct Args {
     /// Rounds, each of which ends the daemon's process.
     #[arg(long, default_value_t = 100)]
@@ -76,12 +77,12 @@ struct Args {
     /// load, and the faults of nodes, disks and the network.
     #[arg(long, group = "campaigns")]
     chaos: bool,
-    /// With --operate or --chaos: run each campaign on a simulated Linux, where it repeats exactly and
+    /// With --operate, --chaos or --calm: run on a simulated Linux, where a seed repeats exactly and
     /// waits take no time. Needs no root.
-    #[arg(long, requires = "campaigns", conflicts_with = "machine")]
+    #[arg(long, requires = "simulated", conflicts_with_all = ["machine", "daemon_args"])]
     simulate: bool,
     /// With --simulate: run each campaign twice, and fail if any system call differs.
-    #[arg(long, requires = "simulate")]
+    #[arg(long, requires = "simulate", conflicts_with = "calm")]
     replay: bool,
     /// With --simulate: the most runs that are spent on finding a smaller campaign with the same failure.
     #[arg(long, requires = "simulate", value_name = "RUNS", default_value_t = 8)]
@@ -253,8 +254,20 @@ fn run(args: &Args) -> Result<(), String> {
 fn search(args: &Args) -> holdfast_tests::Result<()> {
     // This path stays valid if a build replaces the program.
     let harness = format!("/proc/{}/exe", std::process::id());
+    let simulator = Simulator::new(harness.as_ref())?;
+    if args.calm {
+        let run = simulator.run_calm(args.seed, args.minutes)?;
+        print!("{}", run.output);
+        let failure = || {
+            holdfast_tests::Error::Tool(format!(
+                "the simulated /tmp is in {}",
+                run.files.keep().display()
+            ))
+        };
+        return run.has_passed.then_some(()).ok_or_else(failure);
+    }
     let search = Search {
-        simulator: Simulator::new(harness.as_ref())?,
+        simulator,
         duration: Duration::from_secs(60 * args.minutes),
         keep_going: args.keep_going,
         replays: args.replay,

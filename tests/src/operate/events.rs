@@ -17,6 +17,7 @@ impl World<'_> {
     pub(super) async fn run_event(&self, event: Event, tenants: &mut [Tenant<'_>]) -> Checked {
         println!("  event: {event:?}");
         match event {
+            Event::Overlap => Box::pin(self.overlap_faults()).await,
             Event::Lasting => Box::pin(self.hold_faults(tenants)).await,
             Event::Nothing | Event::Scarcity | Event::BootedImage => Ok(()),
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,

@@ -25,6 +25,7 @@ mod lasting;
 mod layout;
 mod model;
 mod multipath;
+mod overlap;
 pub mod preconditions;
 mod provisioning;
 mod recovery;
@@ -164,7 +165,7 @@ async fn phases(
             )
             .map(drop)
         };
-        if event == Event::Lasting {
+        if matches!(event, Event::Lasting | Event::Overlap) {
             drop(faults);
         } else {
             world.operate_during(&mut tenants, scenario.steps_min, faults).await?;

@@ -25,6 +25,8 @@ pub enum Event {
     Nothing,
     /// Faults last for minutes, and each request is judged meanwhile. The phase has no other faults.
     Lasting,
+    /// Two lasting faults overlap, and a node restarts meanwhile. The phase has no other faults.
+    Overlap,
     /// The first cluster loses its metadata, and is recovered from an export made during the phase.
     RecoverEast,
     /// The same happens to the second cluster.
@@ -114,6 +116,7 @@ impl Scenario {
         let weights = [
             (3, Event::RecoverEast),
             (3, Event::RecoverWest),
+            (3, Event::Overlap),
             (2, Event::Upkeep),
             (1, Event::BorrowDisk),
             (1, Event::LoseQuorum),

@@ -17,13 +17,13 @@ pub struct Simulator {
     simos: PathBuf,
     harness: PathBuf,
     daemon: PathBuf,
+    /// The deliberate bug of `crates/node/src/mutant.rs` that all nodes have.
+    pub mutant: Option<&'static str>,
 }
 
 /// A finished campaign.
 #[derive(Debug)]
 pub struct Run {
-    /// What it did.
-    pub scenario: Scenario,
     /// Its output and, after a failure, its journal and the nodes' logs and metadata.
     pub files: TempDir,
     /// What the harness and the simulation printed.
@@ -41,7 +41,12 @@ impl Simulator {
     pub fn new(harness: &Path) -> Result<Simulator> {
         let simos = std::env::var_os("HOLDFAST_SIMOS")
             .map_or_else(|| build("holdfast-simos"), |it| Ok(it.into()))?;
-        Ok(Simulator { simos, harness: harness.to_owned(), daemon: binary()?.to_owned() })
+        Ok(Simulator {
+            simos,
+            harness: harness.to_owned(),
+            daemon: binary()?.to_owned(),
+            mutant: None,
+        })
     }
 
     /// Runs a campaign. The same scenario and the same programs give the same run.
@@ -49,23 +54,37 @@ impl Simulator {
     /// # Errors
     /// The simulation cannot be started.
     pub fn run(&self, scenario: &Scenario) -> Result<Run> {
-        let files = TempDir::with_prefix("holdfast-simulation-")
-            .map_err(Error::io("create a directory"))?;
-        let mut command = Command::new(&self.simos);
-        let seed = scenario.campaign.seed.rotate_left(32) ^ scenario.campaign.number;
-        command.arg(format!("--seed={seed}")).arg("--keep").arg(files.path());
-        command.arg(format!("--provide=holdfast={}", self.daemon.display()));
-        command.args(
-            scenario.previous.iter().map(|it| format!("--provide=previous={}", it.display())),
-        );
-        command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
-        command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
         let inside = Scenario {
             previous: scenario.previous.as_ref().map(|_| "/opt/previous".into()),
             ..scenario.clone()
         };
-        command.arg(&self.harness).args(inside.arguments());
-        command.args((!scenario.tenants.is_empty()).then_some("--pairs"));
+        let mut arguments = inside.arguments();
+        arguments.extend((!scenario.tenants.is_empty()).then(|| "--pairs".to_owned()));
+        let seed = scenario.campaign.seed.rotate_left(32) ^ scenario.campaign.number;
+        self.simulate(seed, scenario.previous.as_deref(), &arguments)
+    }
+
+    /// Runs the test without faults for a number of simulated minutes.
+    ///
+    /// # Errors
+    /// The simulation cannot be started.
+    pub fn run_calm(&self, seed: u64, minutes: u64) -> Result<Run> {
+        // The nodes would rightly warn that io_uring is missing.
+        let line = format!("--calm --seed {seed} --minutes {minutes} -- --backend threads");
+        self.simulate(seed, None, &Vec::from_iter(line.split(' ').map(str::to_owned)))
+    }
+
+    fn simulate(&self, seed: u64, previous: Option<&Path>, arguments: &[String]) -> Result<Run> {
+        let files = TempDir::with_prefix("holdfast-simulation-")
+            .map_err(Error::io("create a directory"))?;
+        let mut command = Command::new(&self.simos);
+        command.arg(format!("--seed={seed}")).arg("--keep").arg(files.path());
+        command.arg(format!("--provide=holdfast={}", self.daemon.display()));
+        command.args(previous.map(|it| format!("--provide=previous={}", it.display())));
+        command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
+        command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
+        command.args(self.mutant.map(|it| format!("--env=NODE_MUTANT={it}")));
+        command.arg(&self.harness).args(arguments);
 
         let path = files.path().join("output.log");
         let mut run = || {
@@ -74,7 +93,7 @@ impl Simulator {
             Ok((status.success(), String::from_utf8_lossy(&fs::read(&path)?).into_owned()))
         };
         let (has_passed, output) = run().map_err(Error::io("run holdfast-simos"))?;
-        Ok(Run { scenario: scenario.clone(), files, output, has_passed })
+        Ok(Run { files, output, has_passed })
     }
 }
 
@@ -109,12 +128,6 @@ impl Run {
     pub fn story(&self, wanted: &str) -> Option<&str> {
         let failure = self.failures().find(|it| kind(it) == wanted)?;
         self.output[self.output.find(failure)?..].split("\n\n").next()
-    }
-
-    /// The command that repeats this run.
-    #[must_use]
-    pub fn command(&self) -> String {
-        format!("holdfast-verify --simulate {}", self.scenario.arguments().join(" "))
     }
 }
 

@@ -47,16 +47,16 @@ impl Search {
             if self.replays && self.simulator.run(&scenario)?.digest() != run.digest() {
                 return Err(Error::Tool(format!(
                     "a second run differs from the first: {}",
-                    run.command()
+                    command(&scenario)
                 )));
             }
             if !run.has_passed {
                 failed.push(number);
                 run.failures().for_each(|it| println!("  {it:.SUMMARY_CHARS$}"));
-                keep(&mut run);
+                keep(&scenario, &mut run);
                 let untold = run.failures().next().map(kind).filter(|it| told.insert(it.clone()));
                 if let Some(kind) = untold {
-                    self.tell(run, &kind);
+                    self.tell(&scenario, run, &kind);
                 }
             }
             if began.elapsed() >= self.duration || !(failed.is_empty() || self.keep_going) {
@@ -71,25 +71,29 @@ impl Search {
         }
     }
 
-    fn tell(&self, run: Run, kind: &str) {
+    fn tell(&self, scenario: &Scenario, mut run: Run, kind: &str) {
         let mut smallest = None;
-        shrink(&run.scenario, self.shrink_attempts, |scenario| {
-            let failing = self.simulator.run(scenario).ok().filter(|it| it.story(kind).is_some());
-            failing.map(|it| smallest = Some(it)).is_some()
+        shrink(scenario, self.shrink_attempts, |smaller| {
+            let failing = self.simulator.run(smaller).ok().filter(|it| it.story(kind).is_some());
+            failing.map(|it| (run, smallest) = (it, Some(smaller.clone()))).is_some()
         });
-        if let Some(smallest) = &mut smallest {
+        if let Some(smallest) = smallest {
             println!("a smaller campaign fails in the same way");
-            keep(smallest);
+            keep(&smallest, &mut run);
         }
-        println!("\n{}\n", smallest.unwrap_or(run).story(kind).unwrap_or_default());
+        println!("\n{}\n", run.story(kind).unwrap_or_default());
     }
 }
 
-fn keep(run: &mut Run) {
+fn command(scenario: &Scenario) -> String {
+    format!("holdfast-verify --simulate {}", scenario.arguments().join(" "))
+}
+
+fn keep(scenario: &Scenario, run: &mut Run) {
     run.files.disable_cleanup(true);
     println!(
         "  repeat it with: {}\n  its logs are in {}",
-        run.command(),
+        command(scenario),
         run.files.path().display()
     );
 }
