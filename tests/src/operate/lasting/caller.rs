@@ -251,6 +251,10 @@ impl<'a> Caller<'a> {
             let Some(transfer) = items(&all).iter().find(|it| it[field] == *name) else {
                 return Ok(());
             };
+            if judge::excuses_transfer(self.trial.part, self.trial.witness, transfer, items(&all)) {
+                self.trial.site.journal.count("waiting transfers explained");
+                return Ok(());
+            }
             if began.elapsed() >= TRANSFER_MAX {
                 let detail = format!("{transfer} does not end, given {}", request.involved.volume);
                 self.trial.convict(Verdict::Late, request.id, &detail);

@@ -115,6 +115,19 @@ fn names_fault(part: SickPart, asked: usize, error: &str) -> bool {
     }
 }
 
+/// Whether a transfer may wait. Any node may run it, so it needs the key on all of them. It, or
+/// one of its volume before it, must then name the fault.
+pub(super) fn excuses_transfer(
+    part: SickPart,
+    asked: usize,
+    transfer: &Value,
+    all: &[Value],
+) -> bool {
+    let mut queue = all.iter().filter(|it| it["volume"] == transfer["volume"]);
+    part.kind == Sickness::MissingKeys
+        && queue.any(|it| names_fault(part, asked, text(&it["error"])))
+}
+
 /// Whether a condition calls a part of some node sick.
 pub(super) fn is_blame(condition: &Value) -> bool {
     BLAMES.contains(&text(&condition["cause"]))

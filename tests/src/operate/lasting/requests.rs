@@ -304,7 +304,9 @@ impl Menu<'_> {
             self.request("rebalance", &[], json!({"preview": true})),
             self.request("raise_level", &[], NONE),
             self.request("collect_garbage", &[TARGET], NONE),
-            self.request("add_backup_target", &[], target).creating(Object::Target, fresh),
+            self.request("add_backup_target", &[], target)
+                .creating(Object::Target, fresh)
+                .with(|it| it.probes_target = true),
         ];
         all.extend(reads);
         if is_secure {

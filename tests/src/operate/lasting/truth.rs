@@ -56,6 +56,8 @@ pub(super) struct Involved {
     pub(super) new_replicas: usize,
     /// Whether the request reserves space on the volume's disks.
     pub(super) reserves: bool,
+    /// Whether every running node must open the target.
+    pub(super) probes_target: bool,
 }
 
 impl SickPart {
@@ -157,6 +159,9 @@ impl SickPart {
                     || (involved.reserves && holders.any(|it| self.harms_replicas(*it)))
             }
             Dependency::Key => involved.is_encrypted && actors.any(|it| self.lacks_key(it)),
+            Dependency::Target if involved.probes_target && self.kind == Sickness::MissingKeys => {
+                true
+            }
             Dependency::Target => self.kind.is_of_bucket() || actors.any(|it| self.lacks_key(it)),
         }
     }

@@ -4,12 +4,21 @@ use crate::{
     api::snapshots::latest,
     cluster::{Cluster, REPORT_MAX, name_of},
     context::NodeContext,
-    peer::{BackupQuery, PeerQuery, PeerResponse, TransferReport, TransferRole},
+    peer::{BackupQuery, PeerQuery, PeerResponse, QueryError, TransferReport, TransferRole},
+    security::volume_keys,
 };
 use holdfast_api::types::{Transfer, TransferKind, VolumeBackups};
 use holdfast_meta::{Catalogue, InflowStage, TargetName, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// The timeout for a check of a key. A key server that hangs has its own condition.
+const KEY_CHECK_MAX: Duration = Duration::from_millis(500);
+/// The most keys that one request checks, because each check may involve a key server.
+const KEY_CHECKS_MAX: usize = 8;
 
 /// What the catalogue records about a volume's backups.
 pub(in crate::api) fn summary(catalogue: &Catalogue, volume: &Volume) -> VolumeBackups {
@@ -128,7 +137,16 @@ pub(in crate::api) async fn of_volumes(
     for (node, answer) in futures_util::future::join_all(nodes.into_iter().map(ask_node)).await {
         reports.extend(answer.into_iter().map(|it| ((Some(node), (it.volume, it.role)), it)));
     }
-    let mut complete = |node, key, transfer: Transfer| match reports.remove(&(node, key)) {
+    let unstarted = wanted.iter().filter(|(node, key, ..)| {
+        key.1 != TransferRole::Shipper
+            && !reports.contains_key(&(*node, *key))
+            && catalogue.wrapped_key(key.0).is_some()
+    });
+    let unstarted = unstarted.filter_map(|(node, key, ..)| Some((key.0, (*node)?))).collect();
+    let missing_keys = missing_keys(cluster, unstarted).await;
+    let mut complete = |node, key: (VolumeId, _), transfer: Transfer| match reports
+        .remove(&(node, key))
+    {
         Some(TransferReport { done_bytes, total_bytes, lag_ms, until_ms, error, .. }) => Transfer {
             done_bytes: done_bytes.max(transfer.done_bytes),
             total_bytes,
@@ -137,11 +155,25 @@ pub(in crate::api) async fn of_volumes(
             error,
             ..transfer
         },
-        None => transfer,
+        None => Transfer { error: missing_keys.get(&key.0).cloned(), ..transfer },
     };
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for (node, key, transfer, id) in wanted {
         all.entry(id).or_default().push(complete(node, key, transfer));
     }
     all
+}
+
+/// The errors of those `engines` whose node lacks the key. Their transfers cannot start, and so
+/// cannot report that themselves.
+async fn missing_keys(
+    cluster: &Cluster,
+    engines: BTreeMap<VolumeId, NodeId>,
+) -> BTreeMap<VolumeId, String> {
+    let checks = engines.into_iter().take(KEY_CHECKS_MAX).map(|(volume, node)| async move {
+        let check = volume_keys::can_serve(cluster, node, volume);
+        let error = tokio::time::timeout(KEY_CHECK_MAX, check).await.ok()?.err()?;
+        matches!(error.cause, QueryError::Failed(_)).then(|| (volume, error.to_string()))
+    });
+    futures_util::future::join_all(checks).await.into_iter().flatten().collect()
 }
