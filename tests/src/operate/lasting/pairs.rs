@@ -119,7 +119,8 @@ impl Pairs {
             ((Factor::Fault(_), Factor::Operation(_)), None) => 100_000,
             (_, count) => 1000 / (1 + count.unwrap_or(&0)),
         });
-        scores.sum()
+        // A sum would always favour the node with the most roles.
+        scores.sum::<u64>() / pairs(factors).count().max(1) as u64
     }
 
     fn counts(&self) -> Vec<(Factor, Factor, u64)> {
