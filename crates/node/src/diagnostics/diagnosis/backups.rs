@@ -6,6 +6,7 @@ use super::{
 use crate::peer::{Subject, TaskKind};
 use holdfast_api::types::{Cause, ProtectionStatus, Severity, SubjectKind, Transfer, TransferKind};
 use holdfast_types::advice;
+use std::collections::BTreeMap;
 
 const FOLLOW_ERROR: &str =
     "Do what the error says. `holdfast backup status` shows the cluster's retries.";
@@ -37,7 +38,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
              its stored volume, and then delete that; see `holdfast backup purge --help`.",
         ));
     }
-    for (target, error) in &backups.errors {
+    // The catalogue lacks the error of a backup that could not start.
+    let running = transfers.iter().filter(|it| it.kind == TransferKind::Backup);
+    let running = running.filter_map(|it| Some((&it.target, it.error.as_ref()?)));
+    for (target, error) in running.chain(&backups.errors).collect::<BTreeMap<_, _>>() {
         let summary = format!("The backups of volume {name} to target {target} fail.");
         let draft = warning(Cause::BackupTransfer, "volumes whose backups fail", summary);
         let is_retried = |it: &Transfer| it.kind == TransferKind::Backup && it.target == *target;
@@ -113,7 +117,7 @@ fn transfer(evidence: &Evidence, transfer: &Transfer, copies_snapshot: bool) -> 
     let cannot_copy =
         || format!("Volume {volume} cannot copy its data from backup target {target}.");
     let (category, summary) = match kind {
-        // The catalogue records this error too, so it is reported from there.
+        // This error is reported together with those that the catalogue records.
         TransferKind::Backup => return None,
         TransferKind::Protection => (
             "volumes whose protection is behind",
