@@ -101,6 +101,14 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
             return None;
         }
         let observed = RepairController::observe_cluster(cluster, context.rules, &catalogue).await;
+        let limits = |disk: PartRef<'_>| {
+            catalogue.fill_limits(disk.id.drive()).unwrap_or(context.rules.fill_limits)
+        };
+        // The catalogue learns only seconds later that a disk has become nearly full.
+        let is_open = |disk: PartRef<'_>| {
+            let (space, limit) = (observed.spaces.get(&disk.id), limits(disk).nearly_full);
+            is_open(disk) && space.is_none_or(|it| limit >= 100 || it.percent() < limit)
+        };
         let most_with = |disks: &[DiskId]| {
             let works = |disk: PartRef<'_>| {
                 observed.disks.contains_key(&disk.id) && (is_open(disk) || disks.contains(&disk.id))
@@ -115,9 +123,7 @@ pub(in crate::api) async fn opening(context: &NodeContext, wanted: Wanted<'_>) -
             let (after, emptied) = emptied(&catalogue, &observed, context.rules, estimate);
             let opens = |disk: &PartRef<'_>| {
                 // The drive's node gives nothing up unless that ends this shortfall.
-                let limits =
-                    catalogue.fill_limits(disk.id.drive()).unwrap_or(context.rules.fill_limits);
-                let is_enough = |it: &DiskUtilization| shortfall_bytes(*it, limits, 0) == 0;
+                let is_enough = |it: &DiskUtilization| shortfall_bytes(*it, limits(*disk), 0) == 0;
                 !is_open(*disk)
                     && emptied.spaces.get(&disk.id).is_some_and(is_enough)
                     && after.part(disk.id).is_some_and(|it| placement::accepts(&after, it, false))
