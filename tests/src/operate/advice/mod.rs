@@ -115,7 +115,9 @@ impl Site {
         let arguments = command.arguments.iter().map(String::as_str);
         let words: Vec<_> = command.verb.split(' ').chain(arguments).collect();
         let (before, disks) = (self.inventory().await?, self.disk_count().await?);
-        let has_succeeded = self.run_command(&words).await?.code == 0;
+        let output = self.run_command(&words).await?;
+        // An attach that times out is not refused, and says that the attachment stands.
+        let has_succeeded = output.code == 0 || output.err.contains("but not served yet");
         let (after, line) = (self.inventory().await?, words.join(" "));
         if let Some(wrong) = command.judge(&seen, (&before, &after), has_succeeded) {
             return Err(Failure::Truth(format!("the advised `holdfast {line}` {wrong}")));
