@@ -54,7 +54,7 @@ operations! {
         -> List<BackupStatus>
         = Route::post("/v1/backup-targets/{target}/backups").roles(&[Operator])
             .conditional_since(7),
-        within 90 s, depends on [Metadata, Engine, Quorum, Key, Target];
+        within 90 s, depends on [Metadata, Space, Engine, Quorum, Key, Target];
 
     /// Returns one backup, complete or running.
     fn backup(path target, path backup) -> Json<BackupStatus>

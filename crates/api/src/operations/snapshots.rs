@@ -24,7 +24,7 @@ operations! {
     fn create_snapshot(path name, context expect: Expect, body create: CreateSnapshot)
         -> Json<SnapshotStatus>
         = Route::post("/v1/volumes/{name}/snapshots").roles(&[User, Operator]),
-        within 90 s, depends on [Metadata, Engine, Quorum];
+        within 90 s, depends on [Metadata, Space, Engine, Quorum];
 
     /// Lists the snapshots of an existing volume, oldest first.
     fn volume_snapshots(path name) -> List<SnapshotStatus>
@@ -86,7 +86,7 @@ operations! {
     fn create_snapshot_group(context expect: Expect, body create: CreateSnapshotGroup)
         -> Json<SnapshotGroupStatus>
         = Route::post("/v1/snapshot-groups").roles(&[Operator]).conditional_since(7),
-        within 90 s, depends on [Metadata, Engine, Quorum];
+        within 90 s, depends on [Metadata, Space, Engine, Quorum];
 
     /// Lists all snapshot groups.
     fn snapshot_groups() -> Pages<SnapshotGroupStatus>

@@ -11,7 +11,8 @@ use crate::operate::coverage;
 use crate::operate::failure::Checked;
 use crate::operate::model::History;
 use crate::operate::scenario::Random;
-use crate::operate::site::{NONE, items};
+use crate::operate::sickness::Sickness;
+use crate::operate::site::{NONE, items, text};
 use crate::operate::volume::serial;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -196,6 +197,11 @@ impl<'a> Caller<'a> {
         let (sent, began) = (trial.age(), Instant::now());
         let error = self.send(&request).await.err();
         let (took, explanation) = (began.elapsed(), error.as_ref().map(ApiError::explanation));
+        if error.as_ref().is_some_and(|it| it.status == 404) && self.has_given_way(&request).await?
+        {
+            self.objects.remove(&Object::Trashed);
+            return Ok(());
+        }
         let is_blocked = self.is_in_doubt && error.as_ref().is_some_and(|it| it.is("in-progress"));
         let answer = Answer { sent, took, error: explanation.as_deref(), is_blocked };
         let promise = coverage::operation(id).promise;
@@ -235,6 +241,20 @@ impl<'a> Caller<'a> {
         }
         self.update_model(&request, shown, error.as_ref());
         Ok(())
+    }
+
+    /// Whether the request's volume has left the trash, because writes waited for the space of its only
+    /// replica.
+    async fn has_given_way(&self, request: &Request) -> Checked<bool> {
+        let may_give_way = self.trial.part.kind == Sickness::FullDisk
+            && request.removes == Some(Object::Trashed)
+            && self.subject.is_some_and(|it| it.kind.replicas() == 1);
+        let is_purge =
+            |what: &str| what.contains("from the trash early") && what.contains(&request.args[0]);
+        Ok(may_give_way
+            && items(&self.trial.observe("events", &[]).await?)
+                .iter()
+                .any(|it| is_purge(text(&it["what"]))))
     }
 
     /// A backup and a restore continue after their request, and must not wait for the repair either.

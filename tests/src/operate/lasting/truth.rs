@@ -20,6 +20,7 @@ pub(super) struct Placement {
     /// The nodes of each stripe's voters.
     pub(super) voters: Vec<Vec<usize>>,
     pub(super) min_replicas: usize,
+    pub(super) is_reserved: bool,
 }
 
 impl Placement {
@@ -33,6 +34,7 @@ impl Placement {
             engine: node_index(text(&volume["attached"]["node"])),
             voters: (0..number(&volume["stripes"]).max(1)).map(voters).collect(),
             min_replicas: number(&volume["min_replicas"]) as usize,
+            is_reserved: volume["placement"]["reserve"] == true,
         }
     }
 
@@ -155,8 +157,11 @@ impl SickPart {
             Dependency::Space => {
                 let fit = (0..self.nodes).filter(|it| !self.harms_replicas(*it)).count();
                 let mut holders = volume.voters.iter().flatten();
+                // A snapshot of a reserved volume needs space on each disk that answers.
+                let lacks_space = volume.is_reserved && self.kind == Sickness::FullDisk;
                 fit < involved.new_replicas
-                    || (involved.reserves && holders.any(|it| self.harms_replicas(*it)))
+                    || ((involved.reserves || lacks_space)
+                        && holders.any(|it| self.harms_replicas(*it)))
             }
             Dependency::Key => involved.is_encrypted && actors.any(|it| self.lacks_key(it)),
             Dependency::Target if involved.probes_target && self.kind == Sickness::MissingKeys => {
