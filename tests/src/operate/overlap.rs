@@ -113,6 +113,8 @@ impl World<'_> {
         let held = Box::pin(held).await;
         drop(connection);
         // The repairs follow a failure too, because a node on a frozen file system cannot be killed.
+        // Each repair touches all disks, so a sick disk comes first.
+        prepared.sort_by_key(|it| !it.0.kind.is_of_disk());
         for (part, disk) in prepared.clone() {
             let bucket = self.bucket.clone();
             blocking(&site.injector, move |it| part.repair(it, &bucket, Option::as_ref(&disk)))

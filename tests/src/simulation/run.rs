@@ -11,6 +11,9 @@ use tempfile::TempDir;
 /// A failure's first words tell its kind. Later ones quote volumes, times and answers.
 const KIND_WORDS: usize = 5;
 
+/// A run that exceeds its plan by this many simulated seconds hangs. A campaign takes a fraction of that.
+const HANG_S: u64 = 7200;
+
 /// The programs of a simulation.
 #[derive(Debug)]
 pub struct Simulator {
@@ -61,7 +64,7 @@ impl Simulator {
         let mut arguments = inside.arguments();
         arguments.extend((!scenario.tenants.is_empty()).then(|| "--pairs".to_owned()));
         let seed = scenario.campaign.seed.rotate_left(32) ^ scenario.campaign.number;
-        self.simulate(seed, scenario.previous.as_deref(), &arguments)
+        self.simulate(seed, HANG_S, scenario.previous.as_deref(), &arguments)
     }
 
     /// Runs the test without faults for a number of simulated minutes.
@@ -71,16 +74,28 @@ impl Simulator {
     pub fn run_calm(&self, seed: u64, minutes: u64) -> Result<Run> {
         // The nodes would rightly warn that io_uring is missing.
         let line = format!("--calm --seed {seed} --minutes {minutes} -- --backend threads");
-        self.simulate(seed, None, &Vec::from_iter(line.split(' ').map(str::to_owned)))
+        self.simulate(
+            seed,
+            60 * minutes + HANG_S,
+            None,
+            &Vec::from_iter(line.split(' ').map(str::to_owned)),
+        )
     }
 
-    fn simulate(&self, seed: u64, previous: Option<&Path>, arguments: &[String]) -> Result<Run> {
+    fn simulate(
+        &self,
+        seed: u64,
+        limit_s: u64,
+        previous: Option<&Path>,
+        arguments: &[String],
+    ) -> Result<Run> {
         let files = TempDir::with_prefix("holdfast-simulation-")
             .map_err(Error::io("create a directory"))?;
         let mut command = Command::new(&self.simos);
         command.arg(format!("--seed={seed}")).arg("--keep").arg(files.path());
         command.arg(format!("--provide=holdfast={}", self.daemon.display()));
         command.args(previous.map(|it| format!("--provide=previous={}", it.display())));
+        command.arg(format!("--limit={limit_s}"));
         command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
         command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
         command.args(self.mutant.map(|it| format!("--env=NODE_MUTANT={it}")));
@@ -114,6 +129,12 @@ impl Run {
     pub fn seconds(&self) -> [f64; 2] {
         ["simulated_s", "cpu_s"]
             .map(|name| self.figure(name).and_then(|it| it.parse().ok()).unwrap_or_default())
+    }
+
+    /// The output without the table of pairs.
+    #[must_use]
+    pub fn report(&self) -> String {
+        self.output.split_inclusive('\n').filter(|it| !it.starts_with("pair ")).collect()
     }
 
     /// The checks that have failed, in order.

@@ -35,7 +35,7 @@ impl ApiService {
         {
             let faults = health.conditions.iter().filter(|it| is_named(it, dependencies, role));
             let faults: Vec<_> = faults.take(NAMED_MAX).map(describe).collect();
-            if !faults.is_empty() {
+            if !faults.is_empty() && !crate::mutant::NodeMutant::FaultUnnamed.is_active() {
                 error.message += &format!(" (possible cause: {})", faults.join(". "));
             }
         }

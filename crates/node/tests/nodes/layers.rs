@@ -4,7 +4,8 @@ use holdfast_testkit::layers::upward_imports;
 use std::path::Path;
 
 /// From the lowest layer to the highest.
-const LAYERS: [&str; 19] = [
+const LAYERS: [&str; 20] = [
+    "mutant",
     "clock",
     "config",
     "error",

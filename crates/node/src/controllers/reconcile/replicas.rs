@@ -96,7 +96,7 @@ impl Reconciler {
                     Err(Refusal::Propose(_)) => return false,
                     Err(Refusal::Replica(ReplicaError::Attached(_))) => {
                         let since = self.in_use.entry(replica).or_insert_with(Instant::now);
-                        if since.elapsed() > ENGINE_STOP_MAX {
+                        if since.elapsed() > ENGINE_STOP_MAX || crate::mutant::NodeMutant::DeletionWarns.is_active() {
                             tracing::warn!(volume = %id, %name, "cannot delete a replica yet, because its engine has not stopped");
                         }
                     }

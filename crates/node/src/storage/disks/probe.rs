@@ -55,6 +55,9 @@ pub(super) fn silent_among(
     while let Ok(path) = answers.recv_timeout(ANSWER_MAX.saturating_sub(began.elapsed())) {
         paths.remove(&path);
     }
+    if crate::mutant::NodeMutant::HungDiskOpened.is_active() {
+        paths.clear();
+    }
     Ok(paths)
 }
 

@@ -1,0 +1,95 @@
+//! Fixed seeds of the simulation of whole nodes (`docs/development/simulation.md`).
+#![cfg(target_arch = "x86_64")]
+#![allow(clippy::unwrap_used)]
+
+use holdfast_tests::operate::{Event, Scenario, Sickness};
+use holdfast_tests::simulation::{Run, Simulator};
+
+fn simulator(mutant: Option<&'static str>) -> Simulator {
+    let mut simulator = Simulator::new(env!("CARGO_BIN_EXE_holdfast-verify").as_ref()).unwrap();
+    simulator.mutant = mutant;
+    simulator
+}
+
+/// A campaign of three nodes and one tenant.
+fn scenario(seed: u64, event: Event, sicknesses: &[Sickness]) -> Scenario {
+    let mut scenario =
+        Scenario { events: vec![event], tenants: vec![1], ..Scenario::draw(seed, 1) };
+    (scenario.campaign.nodes, scenario.campaign.snapshots) = (3, false);
+    scenario.holding(sicknesses.to_vec())
+}
+
+/// `evidence` is a part of the output which shows that the checks have run.
+#[track_caller]
+fn assert_passes(run: &Run, evidence: &str) {
+    assert!(run.has_passed && run.output.contains(evidence), "{}", run.report());
+}
+
+/// A change to the product moves the seeds that catch a mutant, so several get their turn.
+#[track_caller]
+fn assert_caught(mutant: &'static str, verdict: &str, run: impl Fn(&Simulator, u64) -> Run) {
+    // A build without mutants fails here too.
+    let simulator = simulator(Some(mutant));
+    let catches = |run: Run| !run.has_passed && run.output.contains(verdict);
+    assert!((1..=6).map(|seed| run(&simulator, seed)).any(catches), "{mutant} survived");
+}
+
+#[test]
+fn a_secure_campaign_among_faults_repeats_exactly() {
+    let mut scenario = scenario(1, Event::Nothing, &[]);
+    scenario.campaign.secure = true;
+    let [first, second] = [(); 2].map(|()| simulator(None).run(&scenario).unwrap());
+    assert_passes(&first, "volumes compared");
+    assert_eq!(first.digest().unwrap(), second.digest().unwrap());
+}
+
+#[test]
+fn operations_keep_their_promises_while_a_metadata_store_hangs() {
+    let scenario = scenario(1, Event::Lasting, &[Sickness::HungMetadata]);
+    assert_passes(&simulator(None).run(&scenario).unwrap(), "reports judged");
+}
+
+#[test]
+fn a_volume_survives_overlapping_faults() {
+    assert_passes(
+        &simulator(None).run(&scenario(1, Event::Overlap, &[])).unwrap(),
+        "3 overlapping faults",
+    );
+}
+
+#[test]
+fn the_trash_and_the_bucket_keep_what_the_model_expects() {
+    for event in [Event::Scarcity, Event::BootedImage] {
+        assert_passes(&simulator(None).run(&scenario(1, event, &[])).unwrap(), "compared");
+    }
+}
+
+#[test]
+fn a_start_that_waits_for_a_hung_disk_is_caught() {
+    assert_caught("HungDiskOpened", "a node does not start", |it, seed| {
+        it.run(&scenario(seed, Event::Overlap, &[])).unwrap()
+    });
+}
+
+#[test]
+fn a_warning_without_a_fault_is_caught() {
+    assert_caught("DeletionWarns", "cannot delete a replica yet", |it, seed| {
+        it.run_calm(seed, 5).unwrap()
+    });
+}
+
+#[test]
+fn an_error_that_names_no_fault_is_caught() {
+    assert_caught("FaultUnnamed", "UnnamedFault", |it, seed| {
+        it.run(&scenario(seed, Event::Lasting, &[Sickness::HungMetadata])).unwrap()
+    });
+}
+
+mod proofs {
+    use super::{assert_passes, simulator};
+
+    #[test]
+    fn a_cluster_without_faults_stays_quiet_and_leaks_nothing() {
+        assert_passes(&simulator(None).run_calm(1, 20).unwrap(), "stayed quiet");
+    }
+}
