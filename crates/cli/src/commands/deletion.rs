@@ -125,8 +125,8 @@ async fn require_stay(id: &str, stay: u32, api: &ApiArgs) -> Result<(), Failure>
         return Ok(());
     }
     Err(format!(
-        "precondition failed: the volume with the id {id} has left the trash since, or got a new \
-         time; see `holdfast volume list --deleted`"
+        "precondition failed: {id} is not the id of a volume in the trash, or that volume has \
+         been deleted again or got a new time; see `holdfast volume list --deleted`"
     )
     .into())
 }

@@ -34,7 +34,7 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(4);
 #[derive(Default)]
 pub(super) struct SharedResults {
     load: Shared<ClusterLoad>,
-    health: Shared<ClusterHealth>,
+    health: Arc<Shared<ClusterHealth>>,
     /// Only callers that ask at the same time share the explanation of the cluster.
     explanation: Shared<Explanation>,
 }
@@ -44,11 +44,13 @@ impl ApiService {
         self.diagnostics.load.get(LOAD_AGE_MAX, ClusterLoad::collect(&self.context.cluster)).await
     }
 
-    pub(super) async fn cluster_health(&self) -> Arc<ClusterHealth> {
+    pub(super) fn cluster_health(&self) -> holdfast_meta::BoxFuture<'static, Arc<ClusterHealth>> {
         let age = HEALTH_AGE_PER_VOLUME * self.context.cluster.catalogue().volume_count() as u32;
-        let collect =
-            async { ClusterHealth::new(ClusterView::of_health(&self.context, &[]).await) };
-        self.diagnostics.health.get(age.clamp(HEALTH_AGE_MIN, HEALTH_AGE_MAX), collect).await
+        let (context, shared) = (self.context.clone(), self.diagnostics.health.clone());
+        Box::pin(async move {
+            let collect = async { ClusterHealth::new(ClusterView::of_health(&context, &[]).await) };
+            shared.get(age.clamp(HEALTH_AGE_MIN, HEALTH_AGE_MAX), collect).await
+        })
     }
 }
 

@@ -29,9 +29,11 @@ impl ApiService {
         {
             error.message += " (this node's catalogue may be out of date)";
         }
+        // Other callers share the survey, so it has a task that the timeout does not cancel.
         if !dependencies.is_empty()
             && may_follow_from_fault(&error)
-            && let Ok(health) = timeout(DIAGNOSIS_MAX, self.cluster_health()).await
+            && let Ok(Ok(health)) =
+                timeout(DIAGNOSIS_MAX, tokio::spawn(self.cluster_health())).await
         {
             let faults = health.conditions.iter().filter(|it| is_named(it, dependencies, role));
             let faults: Vec<_> = faults.take(NAMED_MAX).map(describe).collect();

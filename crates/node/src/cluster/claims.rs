@@ -130,11 +130,19 @@ impl Cluster {
         if !volume.has_reserved_space() {
             return true;
         }
-        let claims = Claims::of(volume, ClaimPurpose::Size);
-        let states = claims.send(self, ReservedQuery::Claim).await;
-        claims.release(self).await;
-        is_confirmed(volume, &states)
-            && self.trash_covers(&shortages(&states), &volume.backups.spared).await
+        let began = Instant::now();
+        loop {
+            let claims = Claims::of(volume, ClaimPurpose::Size);
+            let states = claims.send(self, ReservedQuery::Claim).await;
+            claims.release(self).await;
+            let fits = is_confirmed(volume, &states)
+                && self.trash_covers(&shortages(&states), &volume.backups.spared).await;
+            // A drive may be short only until it has applied its log.
+            if fits || began.elapsed() >= SHORT_MAX {
+                return fits;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn await_claims(&self, volume: &Volume, claims: &Claims) -> Result<(), String> {

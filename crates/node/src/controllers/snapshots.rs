@@ -24,13 +24,17 @@ pub(crate) async fn engine_node(cluster: &Cluster, volume: &Volume) -> NodeId {
         return node;
     }
     let mut nodes: Vec<_> = volume.voters().map(|member| member.node).collect();
-    nodes.sort_by_key(|node| (*node != me, *node));
-    nodes.dedup();
+    // Each volume keeps the order of its own voters, which spreads the engines over the nodes.
+    nodes.sort_by_key(|node| *node != me);
+    let (mut asked, mut running) = (std::collections::BTreeSet::new(), None);
     for node in nodes {
-        let answers = node == me || cluster.silent_ms(node).await.is_none();
-        if answers && Box::pin(cluster.can_start_engine(volume.id, node)).await {
-            return node;
+        if asked.insert(node) && (node == me || cluster.silent_ms(node).await.is_none()) {
+            if Box::pin(cluster.can_start_engine(volume.id, node)).await {
+                return node;
+            }
+            running.get_or_insert(node);
         }
     }
-    me
+    // A running node that has failed the check may only be busy.
+    running.unwrap_or(me)
 }

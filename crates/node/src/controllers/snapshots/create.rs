@@ -167,8 +167,9 @@ async fn begin(
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, ProposeError> {
     let mut parts = Vec::new();
-    for volume in volumes {
-        let engine = engine_node(cluster, volume).await;
+    let engines =
+        futures_util::future::join_all(volumes.iter().map(|it| engine_node(cluster, it))).await;
+    for (volume, engine) in volumes.iter().zip(engines) {
         parts.push(SnapshotPart {
             id: SnapshotId::random().on(volume.id.first_stripe().place()),
             volume: volume.id,
