@@ -137,7 +137,7 @@ impl SmallDisk {
         tools::run(&mut command!("fsfreeze", "--unfreeze", &self.mount)).map(drop)
     }
 
-    /// Makes a simulated drive hold all reads and writes.
+    /// Makes a simulated drive hold all changes and direct reads.
     ///
     /// # Errors
     /// The drive is real.
@@ -145,7 +145,7 @@ impl SmallDisk {
         self.control("drive", "hung")
     }
 
-    /// Makes a simulated drive fail all reads and writes.
+    /// Makes a simulated drive fail all changes and direct reads.
     ///
     /// # Errors
     /// The drive is real.

@@ -252,9 +252,7 @@ fn run(args: &Args) -> Result<(), String> {
 }
 
 fn search(args: &Args) -> holdfast_tests::Result<()> {
-    // This path stays valid if a build replaces the program.
-    let harness = format!("/proc/{}/exe", std::process::id());
-    let simulator = Simulator::new(harness.as_ref())?;
+    let simulator = Simulator::new("/proc/self/exe".as_ref())?;
     if args.calm {
         let run = simulator.run_calm(args.seed, args.minutes)?;
         print!("{}", run.output);

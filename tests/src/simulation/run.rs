@@ -4,7 +4,8 @@ use crate::daemon::{binary, build};
 use crate::operate::Scenario;
 use crate::{Error, Result};
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 
@@ -14,12 +15,26 @@ const KIND_WORDS: usize = 5;
 /// A run that exceeds its plan by this many simulated seconds hangs. A campaign takes a fraction of that.
 const HANG_S: u64 = 7200;
 
+/// A program that is kept open, so that a build during a search does not replace it.
+#[derive(Debug)]
+struct Program(File);
+
+impl Program {
+    fn open(path: &Path) -> Result<Program> {
+        File::open(path).map(Program).map_err(Error::io(format!("open {}", path.display())))
+    }
+
+    fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
+}
+
 /// The programs of a simulation.
 #[derive(Debug)]
 pub struct Simulator {
-    simos: PathBuf,
-    harness: PathBuf,
-    daemon: PathBuf,
+    simos: Program,
+    harness: Program,
+    daemon: Program,
     /// The deliberate bug of `crates/node/src/mutant.rs` that all nodes have.
     pub mutant: Option<&'static str>,
 }
@@ -45,9 +60,9 @@ impl Simulator {
         let simos = std::env::var_os("HOLDFAST_SIMOS")
             .map_or_else(|| build("holdfast-simos"), |it| Ok(it.into()))?;
         Ok(Simulator {
-            simos,
-            harness: harness.to_owned(),
-            daemon: binary()?.to_owned(),
+            simos: Program::open(&simos)?,
+            harness: Program::open(harness)?,
+            daemon: Program::open(binary()?)?,
             mutant: None,
         })
     }
@@ -91,15 +106,15 @@ impl Simulator {
     ) -> Result<Run> {
         let files = TempDir::with_prefix("holdfast-simulation-")
             .map_err(Error::io("create a directory"))?;
-        let mut command = Command::new(&self.simos);
+        let mut command = Command::new(self.simos.path());
         command.arg(format!("--seed={seed}")).arg("--keep").arg(files.path());
-        command.arg(format!("--provide=holdfast={}", self.daemon.display()));
+        command.arg(format!("--provide=holdfast={}", self.daemon.path()));
         command.args(previous.map(|it| format!("--provide=previous={}", it.display())));
         command.arg(format!("--limit={limit_s}"));
         command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
         command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
         command.args(self.mutant.map(|it| format!("--env=NODE_MUTANT={it}")));
-        command.arg(&self.harness).args(arguments);
+        command.arg(self.harness.path()).args(arguments);
 
         let path = files.path().join("output.log");
         let mut run = || {

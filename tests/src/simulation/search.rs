@@ -53,6 +53,10 @@ impl Search {
             if !run.has_passed {
                 failed.push(number);
                 run.failures().for_each(|it| println!("  {it:.SUMMARY_CHARS$}"));
+                if run.failures().next().is_none() {
+                    // A program has panicked, or the clusters could not be set up.
+                    print!("{}", run.report());
+                }
                 keep(&scenario, &mut run);
                 let untold = run.failures().next().map(kind).filter(|it| told.insert(it.clone()));
                 if let Some(kind) = untold {

@@ -17,8 +17,10 @@ type Block = Option<Box<[u8]>>;
 pub(crate) struct Contents {
     len: u64,
     blocks: BTreeMap<u64, Block>,
-    /// The durable version of each block that was written since the last flush.
-    unflushed: BTreeMap<u64, Block>,
+    /// The durable version of each block that was written since the last flush, and the number of
+    /// the write that replaced it.
+    unflushed: BTreeMap<u64, (Block, u64)>,
+    writes: u64,
     /// The length without the writes since the last flush.
     durable_len: u64,
 }
@@ -67,6 +69,7 @@ impl Contents {
         is_durable: bool,
         free: &mut u64,
     ) -> Result<u64> {
+        self.writes += 1;
         let (bytes, mut written) = (offset..offset + data.len() as u64, 0);
         for number in covering(&bytes) {
             if !self.blocks.contains_key(&number) {
@@ -77,7 +80,7 @@ impl Contents {
             if is_durable {
                 self.unflushed.remove(&number);
             } else {
-                self.unflushed.entry(number).or_insert_with(|| block.clone());
+                self.unflushed.entry(number).or_insert_with(|| (block.clone(), self.writes));
             }
             let [inside, part] = overlap(number, &bytes);
             let part = &data[part];
@@ -122,7 +125,9 @@ impl Contents {
             }
             is_whole
         };
-        self.unflushed.extract_if(covering(&bytes), clear).for_each(drop);
+        self.unflushed
+            .extract_if(covering(&bytes), |number, it| clear(number, &mut it.0))
+            .for_each(drop);
         *free += self.blocks.extract_if(covering(&bytes), clear).count() as u64;
     }
 
@@ -134,14 +139,27 @@ impl Contents {
     }
 
     pub(crate) fn flush(&mut self) {
-        self.unflushed.clear();
+        self.flush_first(self.writes);
+    }
+
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// Flushes the blocks that the first `writes` have changed.
+    pub(crate) fn flush_first(&mut self, writes: u64) {
+        self.unflushed.retain(|_, it| it.1 > writes);
         self.durable_len = self.len;
     }
 
     /// Each unflushed block, and the length, keeps either its old or its new value.
     pub(crate) fn lose_power(&mut self, rng: &mut Rng, free: &mut u64) {
-        self.blocks
-            .extend(std::mem::take(&mut self.unflushed).into_iter().filter(|_| rng.one_in(2)));
+        self.blocks.extend(
+            std::mem::take(&mut self.unflushed)
+                .into_iter()
+                .filter(|_| rng.one_in(2))
+                .map(|(number, it)| (number, it.0)),
+        );
         if self.durable_len < self.len && rng.one_in(2) {
             self.truncate(self.durable_len, free);
         }
@@ -178,6 +196,8 @@ mod tests {
             file.write(0, &[1; 4 * BLOCK], false, &mut free).unwrap();
             file.flush();
             file.write(0, &[2; 3 * BLOCK], false, &mut free).unwrap();
+            // This flush began before that write.
+            file.flush_first(1);
             file.write(2 * PAGE_BYTES, &[3; BLOCK], true, &mut free).unwrap();
             file.lose_power(&mut Rng(seed), &mut free);
             [0, 1, 2, 3].map(|block| file.read(block * PAGE_BYTES, 1)[0])

@@ -164,10 +164,12 @@ impl FileSystem {
             let name = left.pop().unwrap_or(".");
             let inode = match (self.entries(directory)?, name) {
                 (_, ".") => Some(directory),
+                (_, "..") if self.inodes[directory].links == 0 => None,
                 (_, "..") => Some(self.inodes[directory].parent),
                 (entries, name) => entries.get(name).copied(),
             };
             match inode.map(|it| &self.inodes[it].node) {
+                Some(Node::Host(_)) if left.contains(&"..") => return Err(Errno::NOENT),
                 Some(Node::Host(root)) => {
                     return Ok(Place::Host(
                         left.iter().rfold(root.clone(), |path, it| path.join(it)),

@@ -121,7 +121,8 @@ impl AddressSpace {
         let flags = kind | MAP_PRIVATE | MAP_FIXED | MAP_NORESERVE;
         // SAFETY: the mapping replaces only memory of this guest.
         if unsafe { libc::mmap(address, len as usize, protection, flags, fd, offset) } != address {
-            return Err(Errno::NOMEM);
+            // The guest must not see this, or a limit of the real machine would look like its fault.
+            panic!("this machine refuses to map {len} bytes: {}", std::io::Error::last_os_error());
         }
         self.forget(start..start + len);
         self.mappings.insert(start, Mapping { end: start + len, is_anonymous: file.is_none() });

@@ -1,4 +1,4 @@
-//! The calls on regular files. Direct and durable I/O waits for the drive, and takes effect when it completes.
+//! The calls on regular files. Direct and durable I/O waits for the drive.
 
 use super::transfer::Transfer;
 use super::{Channel, FileId, Halt, Kernel, Outcome, has};
@@ -63,8 +63,23 @@ impl Kernel {
         self.modify(inode)?;
         let is_durable = transfer.is_durable || has(flags, libc::O_DSYNC);
         if is_durable || has(flags, libc::O_DIRECT) {
+            if transfer.offset.is_some() && self.progress().deadline.is_none() {
+                // A power cut can now leave any of the blocks. The completion reports an error.
+                let _ = self.store(file, inode, transfer, false);
+            }
             self.await_request(inode, transfer.len())?;
         }
+        self.store(file, inode, transfer, is_durable)
+    }
+
+    fn store(
+        &mut self,
+        file: FileId,
+        inode: InodeId,
+        transfer: &Transfer,
+        is_durable: bool,
+    ) -> Outcome {
+        let flags = self.files[file].flags;
         let (data, writer) = (self.gather(transfer, usize::MAX)?, self.process().number);
         let earlier_writer = std::mem::replace(&mut self.tree.inodes[inode].writer, writer);
         let (contents, free) = self.tree.contents(inode)?;
@@ -88,10 +103,12 @@ impl Kernel {
     pub(super) fn flush(&mut self, fd: u64) -> Outcome {
         let inode = self.inode(fd)?;
         let bytes = self.tree.contents(inode).map_or(0, |it| it.0.unflushed_bytes());
+        let writes = self.tree.contents(inode).map_or(0, |it| it.0.writes());
+        let covered = *self.progress().covered_writes.get_or_insert(writes);
         // Direct writes have had their time already.
         let is_direct = self.file(fd).is_ok_and(|it| has(self.files[it].flags, libc::O_DIRECT));
         self.await_request(inode, if is_direct { 0 } else { bytes })?;
-        self.tree.contents(inode).into_iter().for_each(|it| it.0.flush());
+        self.tree.contents(inode).into_iter().for_each(|it| it.0.flush_first(covered));
         Ok(0)
     }
 

@@ -79,6 +79,8 @@ struct Progress {
     deadline: Option<Nanos>,
     /// The process that vfork(2) has created.
     child: Option<u32>,
+    /// How many writes its file had had when a flush began.
+    covered_writes: Option<u64>,
 }
 
 /// Where a thread stands.

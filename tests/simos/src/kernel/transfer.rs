@@ -56,6 +56,13 @@ impl Transfer {
         self.buffers.iter().map(|it| it[1]).sum()
     }
 
+    /// Direct I/O needs whole sectors.
+    fn check_alignment(&self, file_flags: u64) -> Result<()> {
+        let is_aligned =
+            self.buffers.iter().flatten().chain(&self.offset).all(|it| it.is_multiple_of(512));
+        if is_aligned || !has(file_flags, libc::O_DIRECT) { Ok(()) } else { Err(Errno::INVAL) }
+    }
+
     fn scatter(&self, mut data: &[u8]) -> Result<()> {
         for [address, len] in &self.buffers {
             let (part, rest) = data.split_at(data.len().min(*len as usize));
@@ -110,6 +117,7 @@ impl Kernel {
         let (file, len) = (self.file(fd)?, transfer.len());
         let (original, offset) =
             (self.original(file), transfer.offset.unwrap_or(self.files[file].position));
+        transfer.check_alignment(self.files[file].flags)?;
         let count = |count: u64| {
             if count == 0 { Err(Errno::AGAIN) } else { Ok(count.to_le_bytes().to_vec()) }
         };
@@ -148,6 +156,7 @@ impl Kernel {
 
     pub(super) fn write(&mut self, fd: u64, transfer: &Transfer) -> Outcome {
         let file = self.file(fd)?;
+        transfer.check_alignment(self.files[file].flags)?;
         let original = self.original(file);
         if let Object::Inode(inode) = self.files[original].object {
             return match self.tree.inodes[inode].node {

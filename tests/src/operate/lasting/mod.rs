@@ -67,7 +67,6 @@ struct Trial<'a> {
     leader: Cell<Option<usize>>,
     began: Cell<Instant>,
     repaired: Cell<Option<Instant>>,
-    peak_kib: Cell<u64>,
     /// The verdicts so far, each with the operation or object that it concerns.
     verdicts: RefCell<BTreeSet<(Verdict, String)>>,
 }
@@ -93,7 +92,6 @@ impl<'a> Trial<'a> {
             leader: leader.into(),
             began: Instant::now().into(),
             repaired: None.into(),
-            peak_kib: 0.into(),
             verdicts: RefCell::default(),
         })
     }
@@ -207,11 +205,8 @@ impl<'a> Trial<'a> {
             held
         };
         let (held, longest) = tokio::join!(fault_and_repair, self.load(canary, &connection));
-        let (longest, peak_mib) = (held.and(longest)?, self.peak_kib.get() >> 10);
-        println!(
-            "    held for {:.0?}, longest write {longest:.1?}, largest node {peak_mib} MiB",
-            self.age()
-        );
+        let longest = held.and(longest)?;
+        println!("    held for {:.0?}, longest write {longest:.1?}", self.age());
         Ok(())
     }
 

@@ -98,7 +98,6 @@ impl Trial<'_> {
     fn check_memory(&self, node: usize) {
         // A node that has exited fails its next report.
         let used_kib = self.site.injector.cluster.memory_kib(node).unwrap_or(0);
-        self.peak_kib.set(self.peak_kib.get().max(used_kib));
         if used_kib > BUDGET_KIB {
             let detail = format!("it uses {} MiB", used_kib >> 10);
             self.convict(Verdict::OverBudget, &node_name(node), &detail);

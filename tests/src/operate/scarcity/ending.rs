@@ -110,9 +110,14 @@ impl Scarcity<'_> {
                 .await?;
         }
         sleep(SETTLE).await;
-        let name = text(&site.inventory().await?.get(id)["name"]).to_owned();
-        let recovery = site.call("show_recovery", &[&name], NONE).await?;
-        if recovery["needed"] == true {
+        let volume = site.inventory().await?.get(id).clone();
+        let name = text(&volume["name"]).to_owned();
+        // A recovery from a replica's id concerns one stripe.
+        for _ in 0..volume["stripes"].as_u64().unwrap_or(1) {
+            let recovery = site.call("show_recovery", &[&name], NONE).await?;
+            if recovery["needed"] != true {
+                break;
+            }
             site.record(&format!("# {recovery}"));
             // The old catalogue may also list a replica that the witness no longer has.
             let own = items(&recovery["replicas"])
