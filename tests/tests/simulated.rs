@@ -71,22 +71,22 @@ fn a_start_that_waits_for_a_hung_disk_is_caught() {
     });
 }
 
-#[test]
-fn a_warning_without_a_fault_is_caught() {
-    assert_caught("DeletionWarns", "cannot delete a replica yet", |it, seed| {
-        it.run_calm(seed, 5).unwrap()
-    });
-}
-
-#[test]
-fn an_error_that_names_no_fault_is_caught() {
-    assert_caught("FaultUnnamed", "UnnamedFault", |it, seed| {
-        it.run(&scenario(seed, Event::Lasting, &[Sickness::HungMetadata])).unwrap()
-    });
-}
-
 mod proofs {
-    use super::{assert_passes, simulator};
+    use super::{Event, Sickness, assert_caught, assert_passes, scenario, simulator};
+
+    #[test]
+    fn a_warning_without_a_fault_is_caught() {
+        assert_caught("DeletionWarns", "cannot delete a replica yet", |it, seed| {
+            it.run_calm(seed, 5).unwrap()
+        });
+    }
+
+    #[test]
+    fn an_error_that_names_no_fault_is_caught() {
+        assert_caught("FaultUnnamed", "UnnamedFault", |it, seed| {
+            it.run(&scenario(seed, Event::Lasting, &[Sickness::HungMetadata])).unwrap()
+        });
+    }
 
     #[test]
     fn a_cluster_without_faults_stays_quiet_and_leaks_nothing() {
