@@ -17,7 +17,7 @@
 //! ```
 //!
 //! The modules are layers, and each imports only from those before it (`tests/nodes/layers.rs`):
-//! `mutant`, `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
+//! `clock`, `config`, `error`, `uri`, `storage`, `peer`, `cluster`, `security`, `frontends`,
 //! `controllers`, `diagnostics`, `context`, `metrics`, `api`, `peer_service`, `recover`, `startup`,
 //! `agent`, `successor`.
 
@@ -41,7 +41,6 @@ mod diagnostics;
 mod error;
 mod frontends;
 mod metrics;
-mod mutant;
 mod peer;
 mod peer_service;
 pub mod recover;

@@ -212,10 +212,29 @@ mutants! {
     RecordedCommitIgnored,
     /// An acknowledgement is timed at the engine's next tick, which may follow a long rest.
     RestCountsAsLag,
+    /// A deletion that overtakes the stop of an engine causes a warning.
+    DeletionWarns,
+    /// An error lacks the faults of its operation's dependencies.
+    FaultUnnamed,
+    /// A start opens a disk that has not answered its probe.
+    HungDiskOpened,
 }
 
 /// Whether this build supports mutants. Released binaries assert at compile time that it does not.
 pub const COMPILED_IN: bool = cfg!(feature = "mutants");
+
+/// The environment variable that names the mutant for [`active_in_process`].
+pub const VARIABLE: &str = "NODE_MUTANT";
+
+/// Whether `mutant` is switched on for all threads, as the simulation of whole nodes does.
+#[must_use]
+pub fn active_in_process(mutant: Mutant) -> bool {
+    static NAMED: std::sync::LazyLock<Option<Mutant>> = std::sync::LazyLock::new(|| {
+        let name = std::env::var(VARIABLE).ok()?;
+        Mutant::ALL.iter().copied().find(|it| format!("{it:?}") == name)
+    });
+    COMPILED_IN && *NAMED == Some(mutant)
+}
 
 /// Whether `mutant` is switched on in this thread.
 #[cfg(not(feature = "mutants"))]

@@ -6,6 +6,7 @@ use holdfast_api::{
     operation::Dependency,
     types::{Cause, Condition, ErrorBody, ErrorCode, Reason, Role},
 };
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -37,7 +38,7 @@ impl ApiService {
         {
             let faults = health.conditions.iter().filter(|it| is_named(it, dependencies, role));
             let faults: Vec<_> = faults.take(NAMED_MAX).map(describe).collect();
-            if !faults.is_empty() && !crate::mutant::NodeMutant::FaultUnnamed.is_active() {
+            if !faults.is_empty() && !active_in_process(Mutant::FaultUnnamed) {
                 error.message += &format!(" (possible cause: {})", faults.join(". "));
             }
         }

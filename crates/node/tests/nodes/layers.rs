@@ -4,8 +4,7 @@ use holdfast_testkit::layers::upward_imports;
 use std::path::Path;
 
 /// From the lowest layer to the highest.
-const LAYERS: [&str; 20] = [
-    "mutant",
+const LAYERS: [&str; 19] = [
     "clock",
     "config",
     "error",

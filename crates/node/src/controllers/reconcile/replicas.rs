@@ -14,6 +14,7 @@ use holdfast_reconcile::{
     LocalDisk, ReplicaAction, ReplicaFault, may_reset, replica_action, replica_fault,
 };
 use holdfast_replica::VolumeReport;
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::time::{Duration, Instant};
 use tokio::{sync::oneshot, time::timeout};
 
@@ -96,7 +97,7 @@ impl Reconciler {
                     Err(Refusal::Propose(_)) => return false,
                     Err(Refusal::Replica(ReplicaError::Attached(_))) => {
                         let since = self.in_use.entry(replica).or_insert_with(Instant::now);
-                        if since.elapsed() > ENGINE_STOP_MAX || crate::mutant::NodeMutant::DeletionWarns.is_active() {
+                        if since.elapsed() > ENGINE_STOP_MAX || active_in_process(Mutant::DeletionWarns) {
                             tracing::warn!(volume = %id, %name, "cannot delete a replica yet, because its engine has not stopped");
                         }
                     }

@@ -2,6 +2,7 @@
 
 use crate::{NodeError, StoreConfig};
 use holdfast_replica::disk_ids_at;
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::{
     collections::BTreeSet,
     fs::File,
@@ -55,7 +56,7 @@ pub(super) fn silent_among(
     while let Ok(path) = answers.recv_timeout(ANSWER_MAX.saturating_sub(began.elapsed())) {
         paths.remove(&path);
     }
-    if crate::mutant::NodeMutant::HungDiskOpened.is_active() {
+    if active_in_process(Mutant::HungDiskOpened) {
         paths.clear();
     }
     Ok(paths)
