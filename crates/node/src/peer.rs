@@ -37,7 +37,7 @@ pub(crate) use health_query::{DiskPace, HealthHistory, Onset, Subject, Task, Tas
 pub(crate) use listener::{PeerHandler, PeerListener, RelayOrigin, until_stopped};
 pub(crate) use paths::{PathFault, Symptom};
 pub(crate) use pool::PeerPool;
-pub(crate) use prober::{fails_test, probe_paths};
+pub(crate) use prober::{fails_test, probe_paths, suspect_paths};
 pub(crate) use query::{PeerQuery, PeerResponse};
 pub(crate) use records::{AuditRecord, IoCounters, RecoveryReport};
 pub(crate) use reports::{

@@ -3,6 +3,7 @@
 use super::{Cluster, REPORT_MAX};
 use crate::peer::{
     DiagnosticsQuery, DiagnosticsResponse, PathFault, PeerQuery, PeerResponse, Router, Symptom,
+    suspect_paths,
 };
 use holdfast_types::NodeId;
 use std::{collections::BTreeMap, time::Duration};
@@ -52,6 +53,9 @@ impl Cluster {
     /// Looks for detours to `nodes`, which have not answered. Returns whether it has found any.
     pub(crate) async fn find_detours(&self, nodes: Vec<NodeId>) -> bool {
         let mut searches = JoinSet::new();
+        if !nodes.is_empty() {
+            suspect_paths(&self.links, &self.meta);
+        }
         for node in nodes {
             let links = self.links.clone();
             searches.spawn(async move { links.find_detour(node).await });

@@ -28,6 +28,8 @@ const THOROUGH_EVERY: usize = 2;
 const ANNOUNCED_ROUNDS: usize = 4;
 /// A late control plane excuses the failures of the current round and of the next.
 const LATE_ROUNDS: usize = 2;
+/// A suspicion lasts for long enough that regular rounds can find a fault.
+const SUSPECT_ROUNDS: usize = 4;
 
 /// How a node that answers a probe reaches the sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +124,8 @@ pub(super) struct PathTable {
     announced: BTreeMap<NodeId, (usize, Vec<PathFault>)>,
     /// The nodes whose control planes run late, with the round in which that last showed.
     late: BTreeMap<NodeId, usize>,
+    /// An idle compute node probes until this round, even if it knows of no fault.
+    suspect_until: usize,
     round: usize,
 }
 
@@ -130,16 +134,31 @@ impl PathTable {
         Self { me, ..Self::default() }
     }
 
+    fn follow(&mut self, peers: BTreeMap<NodeId, String>) {
+        self.paths.retain(|node, path| peers.get(node) == Some(&path.address));
+        for (node, address) in peers {
+            self.paths.entry(node).or_insert_with(|| Path { address, ..Path::default() });
+        }
+    }
+
+    /// Records a sign that a path fails, and takes up the paths to `peers` at once.
+    pub(super) fn suspect(&mut self, peers: BTreeMap<NodeId, String>) {
+        self.follow(peers);
+        self.suspect_until = self.round + SUSPECT_ROUNDS;
+    }
+
+    /// Whether a path fails, or has recently seemed to.
+    pub(super) fn has_suspicion(&self) -> bool {
+        self.round < self.suspect_until || !self.faults().is_empty()
+    }
+
     /// Follows the cluster's membership, and returns the probes that are due.
     pub(super) fn begin_round(
         &mut self,
         peers: BTreeMap<NodeId, String>,
         voters: Vec<NodeId>,
     ) -> Vec<Probe> {
-        self.paths.retain(|node, path| peers.get(node) == Some(&path.address));
-        for (node, address) in peers {
-            self.paths.entry(node).or_insert_with(|| Path { address, ..Path::default() });
-        }
+        self.follow(peers);
         self.voters = voters;
         self.round += 1;
         self.announced.retain(|_, (round, _)| self.round - *round < ANNOUNCED_ROUNDS);

@@ -43,11 +43,10 @@ async fn watch_lateness(links: &PeerPool) {
 }
 
 async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
-    let (mut round, mut suspect_until) = (0_usize, 0_usize);
-    loop {
-        round += 1;
+    for round in 1_usize.. {
         let (next_round, status) = (sleep(ROUND), meta.status());
-        let peers = peers(links, meta, status.leader.is_some() && round > suspect_until);
+        let needs_paths = status.leader.is_none() || links.paths.lock().has_suspicion();
+        let peers = peers(links, meta, needs_paths);
         let is_check_due = peers.is_empty() && round.is_multiple_of(IDLE_CHECK_ROUNDS);
         announce_faults(links, meta, &peers);
         run_round(links, peers, status.voters).await;
@@ -57,10 +56,16 @@ async fn run_rounds(links: &PeerPool, meta: &MetaGroup) {
             && let Some(leader) = leader_of_idle_node(links, meta)
             && Box::pin(loses_large_packets(links, &leader)).await
         {
-            suspect_until = round + TEST_ROUNDS;
+            suspect_paths(links, meta);
         }
         next_round.await;
     }
+}
+
+/// Makes an idle compute node probe its paths for a while, like any other node.
+pub(crate) fn suspect_paths(links: &PeerPool, meta: &MetaGroup) {
+    let peers = peers(links, meta, true);
+    links.paths.lock().suspect(peers);
 }
 
 /// The leader, if this is an idle compute node that may send probes.
@@ -84,12 +89,11 @@ async fn loses_large_packets(links: &PeerPool, to: &Endpoint) -> bool {
     !large_passes && echo(&small, to, 0).await.is_some() && !is_either_late(links, to.0)
 }
 
-/// The nodes to probe. An idle compute node probes only while one of its paths is suspect.
-fn peers(links: &PeerPool, meta: &MetaGroup, reaches_leader: bool) -> BTreeMap<NodeId, String> {
+/// The nodes to probe. An idle compute node probes only while it `needs_paths`.
+fn peers(links: &PeerPool, meta: &MetaGroup, needs_paths: bool) -> BTreeMap<NodeId, String> {
     let catalogue = meta.catalogue().borrow().clone();
     let Some(me) = catalogue.node(links.identity.node) else { return BTreeMap::new() };
-    let needs_no_paths = catalogue.is_idle(me) && reaches_leader && links.path_faults().is_empty();
-    if needs_no_paths || catalogue.feature_level() < FeatureLevel::V8 {
+    if (catalogue.is_idle(me) && !needs_paths) || catalogue.feature_level() < FeatureLevel::V8 {
         return BTreeMap::new();
     }
     // Two compute nodes exchange data only if one relays to the other.

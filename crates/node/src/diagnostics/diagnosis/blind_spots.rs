@@ -2,6 +2,7 @@
 
 use super::{Component, Evidence, Report, StripeEvidence};
 use holdfast_api::types::Cause;
+use holdfast_types::NodeId;
 
 /// Why the catalogue of a node with a hung store may be out of date.
 pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
@@ -19,10 +20,12 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
         return None;
     }
     if is_served {
-        let engine = volume.engine.filter(|node| evidence.unknown_waits.contains(node))?;
-        return report
-            .blames(Component::Node(engine), &[Cause::NetworkPartition])
-            .then_some(WAITS_UNKNOWN);
+        let mut serving = volume.engine.iter().chain(&volume.relays);
+        let hides_waits = |node: &NodeId| {
+            evidence.unknown_waits.contains(node)
+                && report.blames(Component::Node(*node), &[Cause::NetworkPartition])
+        };
+        return serving.any(hides_waits).then_some(WAITS_UNKNOWN);
     }
     if evidence.is_store_hung {
         return Some(STORE_HANGS);

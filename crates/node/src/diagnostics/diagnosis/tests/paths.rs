@@ -81,6 +81,15 @@ fn a_partitioned_engine_whose_waits_are_unknown_is_not_healthy() {
 }
 
 #[test]
+fn a_partitioned_relay_whose_waits_are_unknown_is_not_healthy() {
+    let mut evidence = Evidence { me: node(2), unknown_waits: vec![node(3)], ..unprobed() };
+    (1..=2).for_each(|to| fail(&mut evidence, 3, to, true).is_lasting = true);
+    assert_eq!(Conditions::of(&evidence).unhealthy().count(), 0);
+    evidence.volumes[0].relays.push(node(3));
+    assert_eq!(Conditions::of(&evidence).unhealthy().count(), 1);
+}
+
+#[test]
 fn an_engine_behind_a_firewall_may_still_be_serving() {
     let mut evidence = Evidence { me: node(2), ..unprobed() };
     (2..=3).for_each(|from| fail(&mut evidence, from, 1, false).is_lasting = true);
