@@ -126,7 +126,7 @@ impl SmallDisk {
         tools::succeed(&mut command!("fsfreeze", "--freeze", &self.mount)).map(drop)
     }
 
-    /// Undoes [`Self::freeze`], [`Self::hang`] and [`Self::fail`]. This is idempotent.
+    /// Undoes [`Self::freeze`], [`Self::hang`], [`Self::slow_down`] and [`Self::fail`]. This is idempotent.
     ///
     /// # Errors
     /// fsfreeze(8) is missing.
@@ -143,6 +143,14 @@ impl SmallDisk {
     /// The drive is real.
     pub fn hang(&self) -> Result<()> {
         self.control("drive", "hung")
+    }
+
+    /// Makes a simulated drive take half a second for each request.
+    ///
+    /// # Errors
+    /// The drive is real.
+    pub fn slow_down(&self) -> Result<()> {
+        self.control("drive", "slow")
     }
 
     /// Makes a simulated drive fail all changes and direct reads.

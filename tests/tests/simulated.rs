@@ -4,8 +4,9 @@
 
 use holdfast_tests::operate::{Event, Scenario, Sickness};
 use holdfast_tests::simulation::{Run, Simulator};
+use holdfast_types::mutant::Mutant;
 
-fn simulator(mutant: Option<&'static str>) -> Simulator {
+fn simulator(mutant: Option<Mutant>) -> Simulator {
     let mut simulator = Simulator::new(env!("CARGO_BIN_EXE_holdfast-verify").as_ref()).unwrap();
     simulator.mutant = mutant;
     simulator
@@ -27,11 +28,11 @@ fn assert_passes(run: &Run, evidence: &str) {
 
 /// A change to the product moves the seeds that catch a mutant, so several get their turn.
 #[track_caller]
-fn assert_caught(mutant: &'static str, verdict: &str, run: impl Fn(&Simulator, u64) -> Run) {
+fn assert_caught(mutant: Mutant, verdict: &str, run: impl Fn(&Simulator, u64) -> Run) {
     // A build without mutants fails here too.
     let simulator = simulator(Some(mutant));
     let catches = |run: Run| !run.has_passed && run.output.contains(verdict);
-    assert!((1..=6).map(|seed| run(&simulator, seed)).any(catches), "{mutant} survived");
+    assert!((1..=6).map(|seed| run(&simulator, seed)).any(catches), "{mutant:?} survived");
 }
 
 #[test]
@@ -66,24 +67,24 @@ fn the_trash_and_the_bucket_keep_what_the_model_expects() {
 
 #[test]
 fn a_start_that_waits_for_a_hung_disk_is_caught() {
-    assert_caught("HungDiskOpened", "a node does not start", |it, seed| {
+    assert_caught(Mutant::HungDiskOpened, "a node does not start", |it, seed| {
         it.run(&scenario(seed, Event::Overlap, &[])).unwrap()
     });
 }
 
 mod proofs {
-    use super::{Event, Sickness, assert_caught, assert_passes, scenario, simulator};
+    use super::{Event, Mutant, Sickness, assert_caught, assert_passes, scenario, simulator};
 
     #[test]
     fn a_warning_without_a_fault_is_caught() {
-        assert_caught("DeletionWarns", "cannot delete a replica yet", |it, seed| {
+        assert_caught(Mutant::DeletionWarns, "cannot delete a replica yet", |it, seed| {
             it.run_calm(seed, 5).unwrap()
         });
     }
 
     #[test]
     fn an_error_that_names_no_fault_is_caught() {
-        assert_caught("FaultUnnamed", "UnnamedFault", |it, seed| {
+        assert_caught(Mutant::FaultUnnamed, "UnnamedFault", |it, seed| {
             it.run(&scenario(seed, Event::Lasting, &[Sickness::HungMetadata])).unwrap()
         });
     }

@@ -66,7 +66,7 @@ impl FaultInjector {
         campaign: Campaign,
         disks: Vec<Option<Mutex<SmallDisk>>>,
     ) -> FaultInjector {
-        let conditions = Mutex::new(vec![NodeCondition::default(); cluster.len()]);
+        let conditions = Mutex::new(vec![NodeCondition::default(); cluster.guests().end]);
         FaultInjector {
             cluster,
             campaign,
@@ -84,7 +84,7 @@ impl FaultInjector {
         }
         let mut all = Vec::new();
         // A simulated drive loses unflushed writes by itself.
-        if self.campaign.withhold && !is_simulated() {
+        if self.campaign.withhold && !is_simulated() && index < self.cluster.len() {
             let mut starts = lock(&self.starts);
             *starts += 1;
             all.push(format!("seed={},withhold,delay=4", *starts));
@@ -138,7 +138,7 @@ impl FaultInjector {
         Ok(())
     }
 
-    fn thaw(&self, index: usize) -> Result<()> {
+    pub(crate) fn thaw(&self, index: usize) -> Result<()> {
         if std::mem::take(&mut lock(&self.conditions)[index].frozen) {
             self.cluster.signal(index, Signal::CONT)?;
         }
@@ -254,7 +254,7 @@ impl FaultInjector {
     pub(crate) fn responsive_nodes(&self) -> Vec<usize> {
         let conditions = lock(&self.conditions);
         let awake = |index: &usize| conditions[*index].running && !conditions[*index].frozen;
-        (0..conditions.len()).filter(awake).collect()
+        (0..self.cluster.len()).filter(awake).collect()
     }
 
     /// Requests that the volume, or only its engine, move to a node. Returns whether the request

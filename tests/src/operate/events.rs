@@ -19,7 +19,10 @@ impl World<'_> {
         match event {
             Event::Overlap => Box::pin(self.overlap_faults()).await,
             Event::Lasting => Box::pin(self.hold_faults(tenants)).await,
-            Event::Nothing | Event::Scarcity | Event::BootedImage => Ok(()),
+            Event::Nothing => Ok(()),
+            Event::Scarcity | Event::BootedImage | Event::QuietFaults | Event::RestoredImages => {
+                unreachable!("{event:?} has clusters of its own")
+            }
             Event::RecoverEast => self.recover(&self.sites[0], tenants).await,
             Event::RecoverWest => self.recover(&self.sites[1], tenants).await,
             Event::Upkeep => self.operate_during(tenants, 0, self.upkeep()).await,

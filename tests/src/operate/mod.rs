@@ -17,6 +17,7 @@ mod expiry;
 mod failure;
 mod faults;
 mod file_systems;
+mod guests;
 mod images;
 mod inventory;
 mod journal;
@@ -31,6 +32,7 @@ mod provisioning;
 mod recovery;
 mod refusals;
 mod reports;
+mod restored_images;
 mod rollback;
 mod scarcity;
 mod scenario;
@@ -67,10 +69,14 @@ const SITES: [&str; 2] = ["east", "west"];
 /// The length of a simulated day, so an hour simulates about a year. Schedules run daily.
 const DAY_S: u64 = 10;
 /// Settings with which several campaigns fit on a small machine.
-const PACED_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0 \
-    --heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
+const SMALL_NODE: &str = "--wal-segment-mib 2 --wal-segments 8 --unapplied-mib 8 --poll-us 0";
+const PACED_RAFT: &str = "--heartbeat-ms 300 --election-min-ms 1200 --election-max-ms 2400";
 /// Events wait for lost nodes to be replaced.
 const REPLACE_SOON: [&str; 2] = ["--replace-after", "10s"];
+
+fn small_node() -> Setup {
+    Setup::with_defaults().with(SMALL_NODE.split(' '))
+}
 
 /// Runs a campaign with its data below `dir`, prints what it does, and adds that to `totals`.
 ///
@@ -83,9 +89,7 @@ pub fn run(dir: &Path, scenario: &Scenario, totals: &mut Totals) -> Result<Campa
         let divided = |setup: Setup| Setup { disk_shards: Some(2), ..setup };
         let setup = match (scenario.machine, campaign.paced) {
             (Some(machine), _) => Setup::on(machine).with(REPLACE_SOON),
-            (None, true) => {
-                divided(Setup::with_defaults().with(PACED_NODE.split(' ')).with(REPLACE_SOON))
-            }
+            (None, true) => divided(small_node().with(PACED_RAFT.split(' ')).with(REPLACE_SOON)),
             (None, false) => divided(Setup::three()),
         };
         let jumping_clocks = scenario.events.contains(&Event::ClockJumps);

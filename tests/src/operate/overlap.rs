@@ -149,7 +149,7 @@ async fn keep_writing(connection: &Connection, what: &str) -> Checked {
 }
 
 /// The node must return to the cluster, and never deny meanwhile that `volume` exists.
-async fn restart(site: &Site, node: usize, volume: &str, what: &str) -> Checked {
+pub(super) async fn restart(site: &Site, node: usize, volume: &str, what: &str) -> Checked {
     let (began, path) = (Instant::now(), site.path(node));
     site.journal.fault(None, &format!("{path} restarts"));
     blocking(&site.injector, move |it| it.kill(node).and_then(|()| it.start(node, None))).await?;

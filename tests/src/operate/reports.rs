@@ -32,6 +32,34 @@ fn causes(conditions: &Value) -> BTreeSet<String> {
 }
 
 impl Site {
+    /// Waits until every node is online, and every volume has its replicas and serves if attached.
+    pub(super) async fn wait_healthy(&self) -> Checked {
+        eventually(async || {
+            let status = self.call("status", &[], NONE).await?;
+            require!(
+                status["cluster"]["stale"].is_null(),
+                Progress,
+                "there is no quorum: {}",
+                status["cluster"]
+            );
+            for node in items(&status["nodes"]) {
+                require!(node["online"] == true, Progress, "a node stays offline: {node}");
+            }
+            for it in items(&status["volumes"]).iter().filter(|it| !text(&it["name"]).contains('@'))
+            {
+                let is_healthy = it["health"]["state"] == "healthy"
+                    && it["replicas_wanted"]
+                        .as_u64()
+                        .map(|count| count * it["stripes"].as_u64().unwrap_or(1))
+                        == Some(items(&it["replicas"]).len() as u64);
+                let serves = it["attached"].is_null() || it["state"] == "serving";
+                require!(is_healthy && serves, Progress, "a volume does not recover: {it}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits until `status`, the console's summary and `explain` agree, and report `cause` exactly
     /// if `is_expected`. Release 0.5 has no conditions, so it reports none.
     pub(super) async fn audit_reports(&self, cause: &str, is_expected: bool) -> Checked {

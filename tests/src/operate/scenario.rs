@@ -63,6 +63,10 @@ pub enum Event {
     Scarcity,
     /// An image of a separate cluster of one node boots, and shares the bucket with its original.
     BootedImage,
+    /// A separate cluster with default timers meets lasting faults, and then gets upkeep meanwhile.
+    QuietFaults,
+    /// Nodes or disks of a separate cluster return to older images, and may continue from them.
+    RestoredImages,
     /// One node after the other restarts with the program under test.
     #[value(skip)]
     Upgrade,
@@ -133,8 +137,11 @@ impl Scenario {
             (1, Event::LargeBackup),
             (3, Event::Scarcity),
             (1, Event::BootedImage),
+            (8, Event::QuietFaults),
+            (3, Event::RestoredImages),
         ];
-        let events = (0..campaign.phases).map(|_| random.weighted(&weights)).collect();
+        let events = (0..campaign.phases).map(|_| random.weighted(&weights));
+        let events = events.chain([Event::Lasting]).collect();
         // They take turns, so that a few consecutive campaigns or seeds have them all.
         let turns: Vec<_> =
             <Sickness as clap::ValueEnum>::value_variants().chunks(SICKNESSES).collect();
@@ -142,12 +149,13 @@ impl Scenario {
         Scenario { campaign, tenants: (1..=TENANTS).collect(), events, ..chaos }.holding(sicknesses)
     }
 
-    /// Sets the lasting faults, and adds or removes their phase as needed.
+    /// Sets the lasting faults, and adds or removes their phase as needed. Without that phase,
+    /// [`Event::QuietFaults`] holds them instead of drawing its own.
     #[must_use]
     pub fn holding(mut self, sicknesses: Vec<Sickness>) -> Scenario {
         if sicknesses.is_empty() {
             self.events.retain(|it| *it != Event::Lasting);
-        } else if !self.events.contains(&Event::Lasting) {
+        } else if !self.events.iter().any(|it| matches!(it, Event::Lasting | Event::QuietFaults)) {
             self.events.push(Event::Lasting);
         }
         self.campaign.phases = self.events.len() as u64;
@@ -192,7 +200,9 @@ impl Scenario {
 
     /// Whether the event of `phase` has clusters of its own, and runs before the others start.
     pub(super) fn is_separate(&self, phase: u64) -> bool {
-        !self.events.is_empty() && matches!(self.event(phase), Event::Scarcity | Event::BootedImage)
+        use Event::{BootedImage, QuietFaults, RestoredImages, Scarcity};
+        !self.events.is_empty()
+            && matches!(self.event(phase), Scarcity | BootedImage | QuietFaults | RestoredImages)
     }
 
     pub(super) fn event(&self, phase: u64) -> Event {
@@ -214,7 +224,12 @@ impl Scenario {
             Stream::Scenario => (0, 0),
             Stream::Faults(phase) => (1, phase),
             Stream::Chores(phase) => (2, phase),
-            Stream::Separate(phase) => (3, phase),
+            // The choices stay the same in a smaller campaign without the other events.
+            Stream::Separate(phase) => {
+                let event = self.events[phase as usize - 1];
+                let count = self.events[..phase as usize].iter().filter(|it| **it == event).count();
+                (3, (event as u64) << 32 | count as u64)
+            }
             Stream::Events => (3, 0),
             Stream::Tenant { number, generation } => (4, number << 32 | generation),
         };

@@ -22,7 +22,7 @@ pub enum Sickness {
     HungDisk,
     /// The link between the engine and a follower drops all packets.
     HungLink,
-    /// A disk takes half a second for a write, on average.
+    /// A disk takes half a second for a request, on average.
     SlowDisk,
     /// A follower stops cleanly.
     CleanStop,
@@ -58,14 +58,21 @@ pub enum Sickness {
     FullDataDirectory,
     /// The bucket accepts requests, and answers none.
     HungBucket,
+    /// A firewall on the link from the engine to a follower passes only established connections.
+    NewConnections,
 }
 
 impl Sickness {
     /// Whether the fault begins after [`HEALTHY_WRITES`], and ends only with its node's process.
-    /// A simulated drive hangs or fails at once instead, and for reads too.
+    /// A simulated drive falls sick at once instead, and for reads too.
     pub(super) fn follows_writes(self) -> bool {
-        self == Self::SlowDisk
-            || (matches!(self, Self::HungDisk | Self::FailedDisk) && !is_simulated())
+        matches!(self, Self::HungDisk | Self::SlowDisk | Self::FailedDisk) && !is_simulated()
+    }
+
+    /// Whether a compute node or a restricted node can have this fault.
+    pub(super) fn can_hit_guest(self) -> bool {
+        use Sickness::{DeadNode, FrozenFollower, IsolatedNode};
+        self.is_of_link() || matches!(self, DeadNode | FrozenFollower | IsolatedNode)
     }
 
     pub(super) fn is_of_disk(self) -> bool {
@@ -73,7 +80,10 @@ impl Sickness {
     }
 
     pub(super) fn is_of_link(self) -> bool {
-        matches!(self, Self::HungLink | Self::OneWayLink | Self::LargePackets)
+        matches!(
+            self,
+            Self::HungLink | Self::OneWayLink | Self::LargePackets | Self::NewConnections
+        )
     }
 
     pub(super) fn is_of_bucket(self) -> bool {
@@ -91,8 +101,9 @@ impl Sickness {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SickPart {
     pub(super) kind: Sickness,
+    /// A storage node or a guest.
     pub(super) node: usize,
-    /// The node that serves the canary, and the other end of a sick link.
+    /// The storage node that serves the canary, and the other end of a sick link.
     pub(super) engine: usize,
     /// The number of storage nodes.
     pub(super) nodes: usize,
@@ -104,7 +115,15 @@ impl SickPart {
             Sickness::LostMetadataQuorum => self.nodes / 2 + 1,
             kind => usize::from(!kind.is_of_bucket()),
         };
-        (0..count).map(move |at| (self.node + at) % self.nodes)
+        (0..count).map(move |at| if at == 0 { self.node } else { (self.node + at) % self.nodes })
+    }
+
+    pub(super) fn is_of_guest(self) -> bool {
+        self.node >= self.nodes
+    }
+
+    pub(super) fn is_of_restricted(self) -> bool {
+        self.node > self.nodes
     }
 
     /// The directory that needs a file system of its own.
@@ -127,7 +146,7 @@ impl SickPart {
     pub(super) fn prepare(self, injector: &FaultInjector) -> Result<Option<SmallDisk>> {
         let (cluster, later) = (&injector.cluster, format!("{HEALTHY_WRITES}..{}", u32::MAX));
         let faults = match self.kind {
-            Sickness::HungDisk | Sickness::FailedDisk if is_simulated() => return Ok(None),
+            kind if kind.is_of_disk() && is_simulated() => return Ok(None),
             Sickness::HungDisk => Some(format!("slow-write={later},hold=100000000")),
             Sickness::SlowDisk => Some(format!("slow-write={later},hold=1000")),
             Sickness::FailedDisk => Some(format!("eio-write={later}")),
@@ -155,22 +174,33 @@ impl SickPart {
         disk: Option<&SmallDisk>,
     ) -> Result<()> {
         let (cluster, network) = (&injector.cluster, injector.cluster.network());
-        let drop_at = |node: usize, packets: &str| {
-            network.drop_at(node, &format!("ip saddr {} {packets}", network.address(self.engine)))
+        let drop_between = |from: usize, to: usize, packets: &str| {
+            network.drop_at(to, &format!("ip saddr {} {packets}", network.address(from)))
+        };
+        // A guest opens most of its connections itself.
+        let drop_on_link = |packets: &str| match self.is_of_guest() {
+            true => drop_between(self.node, self.engine, packets),
+            false => drop_between(self.engine, self.node, packets),
         };
         let mut others = (0..cluster.guests().end).filter(|it| *it != self.node);
         let inject = |fault| injector.apply_edge(&fault, FaultEdge::Begins);
         match self.kind {
             Sickness::HungDisk if is_simulated() => injector.with_disk(self.node, SmallDisk::hang),
+            Sickness::SlowDisk if is_simulated() => {
+                injector.with_disk(self.node, SmallDisk::slow_down)
+            }
             Sickness::FailedDisk if is_simulated() => {
                 injector.with_disk(self.node, SmallDisk::fail)
             }
             Sickness::HungDisk | Sickness::SlowDisk | Sickness::FailedDisk => Ok(()),
             Sickness::FullDisk => inject(FaultKind::Full(self.node)),
             Sickness::HungLink => network.cut(self.engine, self.node),
-            Sickness::OneWayLink => drop_at(self.node, &format!("tcp dport {PEER_PORT}")),
-            Sickness::LargePackets => drop_at(self.node, LARGE_PACKETS),
-            Sickness::LostQuorum => others.try_for_each(|it| drop_at(it, LARGE_PACKETS)),
+            Sickness::OneWayLink => drop_on_link(&format!("tcp dport {PEER_PORT}")),
+            Sickness::LargePackets => drop_on_link(LARGE_PACKETS),
+            Sickness::NewConnections => drop_on_link("tcp flags == syn"),
+            Sickness::LostQuorum => {
+                others.try_for_each(|it| drop_between(self.node, it, LARGE_PACKETS))
+            }
             Sickness::IsolatedNode => others.try_for_each(|it| network.cut(self.node, it)),
             Sickness::CleanStop => injector.stop(self.node),
             Sickness::FrozenFollower => inject(FaultKind::Pause(self.node)),
@@ -207,7 +237,9 @@ impl SickPart {
                 fs::rename(hidden, usual).map_err(Error::io("return the wrapping keys"))?;
             }
             (kind, _) if kind.follows_writes() => injector.kill(self.node)?,
-            (Sickness::HungDisk, _) => injector.with_disk(self.node, SmallDisk::thaw)?,
+            (Sickness::HungDisk | Sickness::SlowDisk, _) => {
+                injector.with_disk(self.node, SmallDisk::thaw)?
+            }
             (Sickness::FailedDisk, _) => {
                 injector.kill(self.node)?;
                 injector.with_disk(self.node, SmallDisk::thaw)?;
@@ -216,7 +248,9 @@ impl SickPart {
         }
         bucket.set(|it| *it = Faults::default());
         injector.cluster.resume_log(self.node);
-        injector.heal()
+        injector.heal()?;
+        // A guest is not among the nodes that healing restarts.
+        injector.thaw(self.node).and_then(|()| injector.start(self.node, None))
     }
 
     /// Returns the files that [`Self::prepare`] has moved to `disk`.

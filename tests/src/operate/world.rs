@@ -164,36 +164,9 @@ impl<'a> World<'a> {
         tokio::try_join!(steps, async { work.await.map(|()| has_ended.set(true)) }).map(drop)
     }
 
-    /// Waits until every node is online, and every volume has its replicas and serves if attached.
     pub(super) async fn wait_healthy(&self) -> Checked {
-        for site in &self.sites {
-            eventually(async || {
-                let status = site.call("status", &[], NONE).await?;
-                require!(
-                    status["cluster"]["stale"].is_null(),
-                    Progress,
-                    "there is no quorum: {}",
-                    status["cluster"]
-                );
-                for node in items(&status["nodes"]) {
-                    require!(node["online"] == true, Progress, "a node stays offline: {node}");
-                }
-                for it in
-                    items(&status["volumes"]).iter().filter(|it| !text(&it["name"]).contains('@'))
-                {
-                    let is_healthy = it["health"]["state"] == "healthy"
-                        && it["replicas_wanted"]
-                            .as_u64()
-                            .map(|count| count * it["stripes"].as_u64().unwrap_or(1))
-                            == Some(items(&it["replicas"]).len() as u64);
-                    let serves = it["attached"].is_null() || it["state"] == "serving";
-                    require!(is_healthy && serves, Progress, "a volume does not recover: {it}");
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
+        self.sites[0].wait_healthy().await?;
+        self.sites[1].wait_healthy().await
     }
 
     pub(super) async fn wait_restored(&self, tenants: &mut [Tenant<'_>]) -> Checked {

@@ -3,6 +3,7 @@
 use crate::daemon::{binary, build};
 use crate::operate::Scenario;
 use crate::{Error, Result};
+use holdfast_types::mutant::{self, Mutant};
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::path::Path;
@@ -35,8 +36,8 @@ pub struct Simulator {
     simos: Program,
     harness: Program,
     daemon: Program,
-    /// The deliberate bug of `crates/node/src/mutant.rs` that all nodes have.
-    pub mutant: Option<&'static str>,
+    /// The deliberate bug that all nodes have.
+    pub mutant: Option<Mutant>,
 }
 
 /// A finished campaign.
@@ -113,7 +114,9 @@ impl Simulator {
         command.arg(format!("--limit={limit_s}"));
         command.arg("--env=HOLDFAST_BIN=/opt/holdfast");
         command.args(std::env::var("HOLDFAST_LOG").map(|it| format!("--env=HOLDFAST_LOG={it}")));
-        command.args(self.mutant.map(|it| format!("--env=NODE_MUTANT={it}")));
+        let mutant =
+            self.mutant.map(|it| format!("{it:?}")).or(std::env::var(mutant::VARIABLE).ok());
+        command.args(mutant.map(|it| format!("--env={}={it}", mutant::VARIABLE)));
         command.arg(self.harness.path()).args(arguments);
 
         let path = files.path().join("output.log");

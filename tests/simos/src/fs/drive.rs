@@ -5,10 +5,14 @@ use holdfast_types::Rng;
 
 /// The shortest time that a request takes once it has its turn. It may take twice as long.
 const LATENCY: Nanos = 100 * MICROSECOND;
+/// A slow drive takes about half a second for a request.
+const SLOWDOWN: u64 = 3000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
     Working,
+    /// Each request takes [`SLOWDOWN`] times as long.
+    Slow,
     /// Changes wait, as after fsfreeze(8).
     Frozen,
     /// Changes and direct reads wait.
@@ -55,7 +59,8 @@ impl Drive {
         let turn =
             (SECOND / self.caps.requests).max(bytes.saturating_mul(SECOND) / self.caps.bytes);
         self.busy_until = self.busy_until.max(now) + turn;
-        self.busy_until + LATENCY + rng.below(LATENCY)
+        let factor = if self.health == Health::Slow { SLOWDOWN } else { 1 };
+        self.busy_until + factor * (LATENCY + rng.below(LATENCY))
     }
 }
 
@@ -71,5 +76,7 @@ mod tests {
             |now: Nanos, bytes: u64| drive.enqueue(now, bytes, &mut Rng(1)) / MILLISECOND;
         assert_eq!([done_ms(0, 4096), done_ms(0, 4096), done_ms(0, 1 << 20)], [10, 20, 120]);
         assert_eq!(done_ms(SECOND, 4096), 1010);
+        drive.health = Health::Slow;
+        assert!(drive.enqueue(SECOND, 4096, &mut Rng(1)) > SECOND + 300 * MILLISECOND);
     }
 }

@@ -8,7 +8,7 @@
 //! | `clock NAME OFFSET_S` | Sets the error of its wall clock. |
 //! | `mount PATH BYTES`, `unmount PATH` | Adds or discards a drive. |
 //! | `cap PATH REQUESTS_PER_S BYTES_PER_S` | Limits the drive that holds the path. |
-//! | `drive PATH working\|frozen\|hung\|failed` | Sets that drive's health. |
+//! | `drive PATH working\|slow\|frozen\|hung\|failed` | Sets that drive's health. |
 //! | `power-cut PID` | Kills a process, which loses unflushed writes and closes no TCP connection. |
 
 use super::descriptors::Object;
@@ -71,6 +71,7 @@ impl Kernel {
                 let drive = self.drive(path)?;
                 self.tree.drives[drive].health = match health {
                     "working" => Health::Working,
+                    "slow" => Health::Slow,
                     "frozen" => Health::Frozen,
                     "hung" => Health::Hung,
                     "failed" => Health::Failed,

@@ -12,7 +12,7 @@ impl Kernel {
     fn await_health(&mut self, inode: InodeId, changes: bool) -> Outcome<()> {
         let drive = self.tree.inodes[inode].drive;
         match (self.tree.drives[drive].health, changes) {
-            (Health::Working, _) | (Health::Frozen, false) => Ok(()),
+            (Health::Working | Health::Slow, _) | (Health::Frozen, false) => Ok(()),
             (Health::Failed, _) => Err(Errno::IO.into()),
             (Health::Frozen | Health::Hung, _) => {
                 self.progress().deadline = None;

@@ -1,6 +1,7 @@
 //! Rules that drop packets, in the part of the syntax of nft(8) that the tests use on real machines.
 
 use super::Packet;
+use super::tcp::Segment;
 use std::net::Ipv4Addr;
 
 enum Match {
@@ -8,6 +9,7 @@ enum Match {
     SourcePort(u16),
     DestinationPort(u16),
     LongerThan(u32),
+    OpensConnection,
 }
 
 /// Drops the packets that satisfy all of its matches.
@@ -26,6 +28,7 @@ impl Rule {
                 ["meta", "length", ">", bytes, rest @ ..] => {
                     (Match::LongerThan(bytes.parse().ok()?), rest)
                 }
+                ["tcp", "flags", "==", "syn", rest @ ..] => (Match::OpensConnection, rest),
                 _ => return None,
             };
             matches.push(found);
@@ -40,6 +43,7 @@ impl Rule {
             Match::SourcePort(port) => packet.flow.remote.port() == *port,
             Match::DestinationPort(port) => packet.flow.local.port() == *port,
             Match::LongerThan(bytes) => packet.largest_bytes > *bytes,
+            Match::OpensConnection => matches!(packet.segment, Segment::Syn { .. }),
         })
     }
 }

@@ -92,6 +92,16 @@ fn a_partition_ends_connections_after_the_timeouts_of_linux() {
 }
 
 #[test]
+fn a_firewall_can_spare_established_connections() {
+    simulated(|| {
+        let pair = connected();
+        control("drop b tcp flags == syn");
+        assert_eq!(TcpStream::connect("10.0.0.2:80").unwrap_err().kind(), ErrorKind::TimedOut);
+        assert_eq!(transfer(pair, Duration::from_secs(1)), 1);
+    });
+}
+
+#[test]
 fn a_drive_hangs_fails_and_fills() {
     simulated(|| {
         fs::create_dir("/tmp/drive").unwrap();

@@ -1,18 +1,17 @@
 //! Sends one request after the other about one volume or about the cluster, and has each judged.
 
 use super::Trial;
-use super::judge::{self, Answer, DETECTION_MAX, Verdict};
+use super::judge::{self, DETECTION_MAX, Verdict};
 use super::pairs::{Factor, OF_RESTRICTED, Role};
 use super::requests::{Menu, Object, Request};
 use super::subject::{Attachment, PREFIX, Subject, users};
-use super::truth::{Placement, node_name};
+use super::truth::Placement;
 use crate::cluster::api::ApiError;
 use crate::operate::coverage;
 use crate::operate::failure::Checked;
 use crate::operate::model::History;
 use crate::operate::scenario::Random;
-use crate::operate::sickness::Sickness;
-use crate::operate::site::{NONE, items, text};
+use crate::operate::site::{NONE, items};
 use crate::operate::volume::serial;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -194,29 +193,13 @@ impl<'a> Caller<'a> {
     async fn step(&mut self, shown: &Value) -> Checked {
         let Some(request) = self.choose(shown) else { return Ok(()) };
         let (trial, Request { id, involved, .. }) = (self.trial, &request);
-        let (sent, began) = (trial.age(), Instant::now());
-        let error = self.send(&request).await.err();
-        let (took, explanation) = (began.elapsed(), error.as_ref().map(ApiError::explanation));
-        if error.as_ref().is_some_and(|it| it.status == 404) && self.has_given_way(&request).await?
-        {
-            self.objects.remove(&Object::Trashed);
-            return Ok(());
-        }
-        let is_blocked = self.is_in_doubt && error.as_ref().is_some_and(|it| it.is("in-progress"));
-        let answer = Answer { sent, took, error: explanation.as_deref(), is_blocked };
-        let promise = coverage::operation(id).promise;
-        if let Some(verdict) = judge::answer(trial.part, promise, involved, answer) {
-            let outcome =
-                error.as_ref().map_or_else(|| request.args.join(" "), ToString::to_string);
-            let (asked, body, volume) =
-                (node_name(involved.asked), &request.body, &involved.volume);
-            let detail =
-                format!("{asked} took {took:.1?} for {outcome}, given {body} and {volume}");
-            trial.convict(verdict, id, &detail);
-        }
-        trial.site.journal.count("requests judged");
+        let (sent, promise) = (trial.age(), coverage::operation(id).promise);
+        let error = trial.request(&request, self.is_in_doubt).await.err();
         match &error {
-            Some(error) if is_refusal(error) && error.status != 404 => {
+            Some(error) if error.status == 404 => {
+                self.objects.retain(|object, _| request.removes != Some(*object));
+            }
+            Some(error) if is_refusal(error) => {
                 if let Some((object, name)) =
                     request.removes.and_then(|it| self.objects.get_key_value(&it))
                 {
@@ -241,20 +224,6 @@ impl<'a> Caller<'a> {
         }
         self.update_model(&request, shown, error.as_ref());
         Ok(())
-    }
-
-    /// Whether the request's volume has left the trash, because writes waited for the space of its only
-    /// replica.
-    async fn has_given_way(&self, request: &Request) -> Checked<bool> {
-        let may_give_way = self.trial.part.kind == Sickness::FullDisk
-            && request.removes == Some(Object::Trashed)
-            && self.subject.is_some_and(|it| it.kind.replicas() == 1);
-        let is_purge =
-            |what: &str| what.contains("from the trash early") && what.contains(&request.args[0]);
-        Ok(may_give_way
-            && items(&self.trial.observe("events", &[]).await?)
-                .iter()
-                .any(|it| is_purge(text(&it["what"]))))
     }
 
     /// A backup and a restore continue after their request, and must not wait for the repair either.

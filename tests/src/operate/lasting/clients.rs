@@ -24,7 +24,7 @@ const CANARY_PAUSE: Duration = Duration::from_millis(200);
 const FILLER_BYTES: usize = 256 * MIB;
 
 /// Writes a block, and reads it back.
-async fn write_block(connection: &Connection, write: u32, block: usize) -> Checked {
+pub(super) async fn write_block(connection: &Connection, write: u32, block: usize) -> Checked {
     let (offset, data) = (block * BLOCK_BYTES, model::encode(write, block..block + 1));
     connection.call(write_at(offset, &data)).await?;
     let found = connection.read(offset as u64, BLOCK_BYTES as u32).await?;

@@ -1,5 +1,6 @@
 //! Judges answers and reports by the fault that was injected. This does no I/O.
 
+use super::subject::users;
 use super::truth::{Involved, Placement, node_index, node_name};
 use crate::operate::sickness::{SickPart, Sickness};
 use crate::operate::site::{items, text};
@@ -46,8 +47,12 @@ pub(super) enum Verdict {
     WrongBlame,
     /// A volume that has lost a replica, or cannot be attached or served, is called healthy.
     FalseHealth,
+    /// A volume that is being served is called unavailable.
+    FalseAlarm,
     /// A healthy replica, engine or leader has been replaced.
     NeedlessRepair,
+    /// Upkeep neither ends nor says what it waits for.
+    Stuck,
     /// A node exceeds its memory budget.
     OverBudget,
 }
@@ -57,7 +62,7 @@ impl Verdict {
     pub(super) fn tolerance(self, kind: Sickness) -> Duration {
         match self {
             Self::Unreported if kind.is_of_bucket() => TARGET_NAMING_MAX,
-            Self::Unreported | Self::FalseHealth => NAMING_MAX,
+            Self::Unreported | Self::FalseHealth | Self::FalseAlarm => NAMING_MAX,
             _ => MISTAKE_MAX,
         }
     }
@@ -100,8 +105,7 @@ fn names_fault(part: SickPart, asked: usize, error: &str) -> bool {
         &["down", "answer", "respond", "reach", "connect", "offline", "unavailable", "network"];
     let error = error.to_lowercase();
     let has_any = |words: &[&str]| words.iter().any(|it| error.contains(it));
-    let has_place = part.is_sick(asked)
-        || (0..part.nodes).any(|it| part.touches(it) && error.contains(&node_name(it)));
+    let has_place = part.is_sick(asked) || part.touched().any(|it| error.contains(&node_name(it)));
     match part.kind {
         Sickness::GoneBucket | Sickness::HungBucket => has_any(&["target", TARGET]),
         Sickness::MissingKeys => has_place && has_any(&["key"]),
@@ -161,15 +165,39 @@ fn is_named_by(part: SickPart, condition: &Value) -> bool {
     fits && is_at_fault(part, condition)
 }
 
+/// Whether the manual promises a report of the fault. `status` is that of a healthy node.
+pub(super) fn must_report(part: SickPart, has_writes: bool, status: &Value) -> bool {
+    let is_in_use = items(&status["volumes"])
+        .iter()
+        .any(|it| users(it).contains(&part.node) || Placement::of(it).engine == Some(part.node));
+    let leader = node_index(text(&status["cluster"]["leader"]));
+    match part.kind {
+        // A node needs no wrapping key until it has to serve an encrypted volume.
+        Sickness::MissingKeys => false,
+        Sickness::SlowDisk => has_writes,
+        // A restricted node only logs its detours, and an idle compute node talks only to the leader.
+        kind if kind.is_of_link() && part.is_of_restricted() => false,
+        Sickness::HungLink | Sickness::OneWayLink | Sickness::LargePackets
+            if leader == Some(part.engine) =>
+        {
+            true
+        }
+        _ => !part.is_of_guest() || is_in_use,
+    }
+}
+
 /// Judges the conditions of `status`, or the findings of `explain`.
-pub(super) fn conditions(part: SickPart, all: &[Value]) -> Vec<(Verdict, String)> {
+pub(super) fn conditions(
+    part: SickPart,
+    must_report: bool,
+    all: &[Value],
+) -> Vec<(Verdict, String)> {
     let describe = |it: &Value| format!("{}: {}", text(&it["cause"]), text(&it["summary"]));
     // The sick node's replicas may well fall behind.
     let is_effect = |it: &Value| it["cause"] == "replica-behind" && is_at_fault(part, it);
     let mistakes = all.iter().filter(|it| is_blame(it) && !is_effect(it) && !is_named_by(part, it));
     let mut found: Vec<_> = mistakes.map(|it| (Verdict::WrongBlame, describe(it))).collect();
-    // A node needs no wrapping key until it has to serve an encrypted volume.
-    if part.kind != Sickness::MissingKeys && !all.iter().any(|it| is_named_by(part, it)) {
+    if must_report && !all.iter().any(|it| is_named_by(part, it)) {
         let causes = all.iter().filter(|it| it["subject"]["kind"] != "volume").map(describe);
         found.push((Verdict::Unreported, format!("it has only {:?}", Vec::from_iter(causes))));
     }
@@ -185,11 +213,16 @@ pub(super) fn admits_ignorance(part: SickPart, asked: usize, status: &Value) -> 
 }
 
 /// Judges the status of a storage node or a compute node.
-pub(super) fn status(part: SickPart, asked: usize, status: &Value) -> Vec<(Verdict, String)> {
+pub(super) fn status(
+    part: SickPart,
+    must_report: bool,
+    asked: usize,
+    status: &Value,
+) -> Vec<(Verdict, String)> {
     if admits_ignorance(part, asked, status) {
         return Vec::new();
     }
-    let mut found = conditions(part, items(&status["conditions"]));
+    let mut found = conditions(part, must_report, items(&status["conditions"]));
     match status["cluster"]["stale"].as_str() {
         Some(reason) if part.has_metadata(asked) => {
             found.push((Verdict::WrongBlame, format!("it calls itself stale: {reason}")));
@@ -213,12 +246,66 @@ pub(super) fn volumes(part: SickPart, status: &Value) -> Vec<(Verdict, String)> 
     wrong.map(|it| (Verdict::FalseHealth, format!("{} has lost a node", it["name"]))).collect()
 }
 
+/// Finds the volumes on whose health a node contradicts the witness, instead of calling it unknown.
+pub(super) fn contradictions(listed: &[Value], witnessed: &[Value]) -> Vec<(Verdict, String)> {
+    let contradiction = |it: &Value| {
+        let other = witnessed.iter().find(|other| other["id"] == it["id"])?;
+        let verdict = match [it, other].map(|it| text(&it["health"]["state"])) {
+            ["healthy", "in-danger"] => Verdict::FalseHealth,
+            ["in-danger", "healthy"] => Verdict::FalseAlarm,
+            _ => return None,
+        };
+        Some((
+            verdict,
+            format!(
+                "{} is {}, but a healthy node says {}",
+                it["name"], it["health"], other["health"]
+            ),
+        ))
+    };
+    listed.iter().filter_map(contradiction).collect()
+}
+
+/// Compares the status of the node `asked` with what a client of the volume `name` experiences at `user`.
+pub(super) fn experience(
+    part: SickPart,
+    asked: usize,
+    status: &Value,
+    name: &str,
+    user: usize,
+    is_served: bool,
+) -> Option<(Verdict, String)> {
+    let volume = items(&status["volumes"]).iter().find(|it| it["name"] == name)?;
+    let health = &volume["health"];
+    if health["state"] == "unknown" || admits_ignorance(part, asked, status) {
+        return None;
+    }
+    if is_served {
+        let alarm = items(&volume["conditions"]).iter().find(|it| it["cause"] == "not-serving");
+        let alarm = alarm.filter(|_| part.has_metadata(asked))?;
+        return Some((Verdict::FalseAlarm, format!("it says {}", alarm["summary"])));
+    }
+    // A restricted node shows no conditions of the cluster, and nothing of other users.
+    let is_restricted = asked > part.nodes;
+    if health["state"] == "healthy" {
+        return (!is_restricted || asked == user)
+            .then(|| (Verdict::FalseHealth, format!("{name} is healthy")));
+    }
+    let is_critical = items(&status["conditions"])
+        .iter()
+        .any(|it| it["severity"] == "critical" && it["symptom"] != true);
+    (!is_restricted && !is_critical)
+        .then(|| (Verdict::Unreported, "no cause is critical".to_owned()))
+}
+
 /// Compares two states of a volume that no request has changed.
 pub(super) fn needless_repair(part: SickPart, before: &Value, now: &Value) -> Option<String> {
     let (old, new) = (Placement::of(before), Placement::of(now));
     let stripes = old.voters.iter().zip(&new.voters);
     let mut dropped = stripes.flat_map(|(old, new)| old.iter().filter(|it| !new.contains(it)));
-    if let Some(node) = dropped.find(|it| !part.harms_replicas(**it)) {
+    // An engine without large packets has a reason to drop every other replica.
+    let reaches_none = part.kind == Sickness::LostQuorum && old.engine == Some(part.node);
+    if let Some(node) = dropped.find(|it| !part.harms_replicas(**it) && !reaches_none) {
         return Some(format!("its replica on {} no longer votes", node_name(*node)));
     }
     let is_unharmed = old.engine.is_some_and(|it| part.has_quorum(&old, it));
@@ -281,7 +368,7 @@ mod tests {
                 "conditions": [{"cause": "node-down", "node": down}],
                 "cluster": {"stale": stale}, "volumes": [volume(voters)],
             });
-            let found = status(at_node2(Sickness::IsolatedNode), asked, &report);
+            let found = status(at_node2(Sickness::IsolatedNode), true, asked, &report);
             Vec::from_iter(found.into_iter().map(|it| it.0))
         };
         assert_eq!(verdicts(0, "node2", None, &[0]), []);

@@ -3,17 +3,21 @@
 
 mod caller;
 mod clients;
-mod guests;
 mod judge;
 mod pairs;
+mod quiet;
 mod requests;
 mod subject;
 mod truth;
+mod upkeep;
+mod users;
 mod watch;
 
 pub use pairs::Pairs;
 
+use super::coverage;
 use super::failure::{Checked, Failure, eventually, require, without_deadlines};
+use super::guests;
 use super::layout::MIB;
 use super::sickness::{SickPart, Sickness};
 use super::site::{NONE, Site, items, text};
@@ -21,13 +25,14 @@ use super::tenant::Tenant;
 use super::volume::{Volume, serial};
 use super::world::World;
 use crate::chaos::injector::blocking;
-use crate::cluster::VOLUME;
+use crate::cluster::{VOLUME, api::ApiError};
 use crate::small_disk::SmallDisk;
 use caller::Caller;
 use clap::ValueEnum as _;
 use futures_util::future::{join_all, try_join_all};
-use judge::Verdict;
+use judge::{Answer, Verdict};
 use pairs::spelling;
+use requests::{Object, Request};
 use serde_json::{Value, json};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -51,11 +56,14 @@ impl World<'_> {
         guests::join(site).await?;
         self.each(tenants, async |it| it.step().await).await?;
         for kind in &self.scenario.sicknesses {
-            Box::pin(Trial::plan(self, site, *kind).await?.run(tenants)).await?;
+            Box::pin(Trial::plan(self, site, *kind, HOLD).await?.run(tenants)).await?;
         }
         guests::leave(site).await
     }
 }
+
+/// The file system to which a node's files have moved for its fault, if any.
+type MovedFiles = Arc<Option<SmallDisk>>;
 
 /// One fault, from its preparation to the audit after its repair.
 struct Trial<'a> {
@@ -65,6 +73,12 @@ struct Trial<'a> {
     /// A healthy storage node, from which the test learns the state of the catalogue.
     witness: usize,
     leader: Cell<Option<usize>>,
+    /// The witness's latest status.
+    witnessed: RefCell<Value>,
+    /// Whether clients write, which a slow disk needs to show.
+    has_writes: bool,
+    /// The time for which requests start and reports are judged.
+    hold: Duration,
     began: Cell<Instant>,
     repaired: Cell<Option<Instant>>,
     /// The verdicts so far, each with the operation or object that it concerns.
@@ -72,17 +86,33 @@ struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    async fn plan(world: &'a World<'a>, site: &'a Site, kind: Sickness) -> Checked<Self> {
+    async fn plan(
+        world: &'a World<'a>,
+        site: &'a Site,
+        kind: Sickness,
+        hold: Duration,
+    ) -> Checked<Self> {
         let (nodes, random) = (site.nodes(), &world.random);
         let leader = node_index(text(&site.get("status", &[]).await?["cluster"]["leader"]));
+        let guests = site.injector.cluster.guests();
         let node = match (kind, leader) {
+            _ if kind.can_hit_guest() && random.one_in(3) => {
+                guests.start + random.index(guests.len())
+            }
             (Sickness::DeadLeader, Some(leader)) => leader,
             (Sickness::DeadNode, Some(leader)) => (leader + 1 + random.index(nodes - 1)) % nodes,
+            (_, Some(leader)) if random.one_in(3) => leader,
             _ => random.index(nodes),
         };
         let may_serve = !kind.is_of_process() && !kind.is_of_link();
-        let is_local = kind == Sickness::LostQuorum || (may_serve && random.one_in(2));
-        let engine = if is_local { node } else { (node + nodes - 1) % nodes };
+        let engine = match kind {
+            _ if node >= nodes => {
+                leader.filter(|_| random.one_in(2)).unwrap_or(random.index(nodes))
+            }
+            Sickness::LostQuorum => node,
+            _ if may_serve && random.one_in(2) => node,
+            _ => (node + nodes - 1) % nodes,
+        };
         let part = SickPart { kind, node, engine, nodes };
         Ok(Trial {
             world,
@@ -90,6 +120,9 @@ impl<'a> Trial<'a> {
             part,
             witness: (0..nodes).find(|it| !part.touches(*it)).unwrap_or(engine),
             leader: leader.into(),
+            witnessed: RefCell::default(),
+            has_writes: true,
+            hold,
             began: Instant::now().into(),
             repaired: None.into(),
             verdicts: RefCell::default(),
@@ -101,14 +134,12 @@ impl<'a> Trial<'a> {
         println!("  lasting fault: {self}, with the canary on {}", node_name(part.engine));
         // With a replica on every node, no replacement takes the load off the sick part.
         let canary = Volume::create(site, &format!("{PREFIX}-canary"), MIB, part.nodes).await?;
-        let subjects = self.create_subjects().await?;
+        let subjects = self.create_subjects(Kind::value_variants()).await?;
         let mut callers = Vec::new();
         for subject in subjects.iter().map(Some).chain([None]) {
             callers.push(Caller::new(self, subject).await?);
         }
-        let disk = Arc::new(blocking(&site.injector, move |it| part.prepare(it)).await?);
-        // The node that has restarted must be back, or its absence would be the fault.
-        blocking(&site.injector, |it| it.cluster.wait_formed()).await?;
+        let disk = self.prepare().await?;
         canary.must("attach_volume", json!({"node": node_name(part.engine)})).await?;
         let attachments = Attachment::value_variants().iter().cycle();
         let attachments = attachments.skip(world.random.index(Attachment::value_variants().len()));
@@ -143,23 +174,54 @@ impl<'a> Trial<'a> {
         world.wait_healthy().await
     }
 
-    async fn create_subjects(&self) -> Checked<Vec<Subject>> {
+    async fn create_subjects(&self, kinds: &[Kind]) -> Checked<Vec<Subject>> {
         let (number, is_secure) = (serial(), self.site.injector.campaign.secure);
         let name = |kind: &Kind| format!("{PREFIX}{number}-{}", spelling(kind));
         let (origin, mut all) = (name(&Kind::ThreeReplicas), Vec::new());
-        for kind in Kind::value_variants().iter().filter(|it| is_secure || **it != Kind::Encrypted)
-        {
+        for kind in kinds.iter().filter(|it| is_secure || **it != Kind::Encrypted) {
             all.push(
-                Subject::create(self.site, &name(kind), *kind, self.part.node, &origin).await?,
+                Subject::create(self.site, &name(kind), *kind, self.nearest(), &origin).await?,
             );
         }
         Ok(all)
     }
 
-    /// Draws a storage node, and favours the sick one.
+    /// The storage node that is closest to the fault.
+    fn nearest(&self) -> usize {
+        if self.part.is_of_guest() { self.part.engine } else { self.part.node }
+    }
+
+    /// Draws a storage node, and favours those that the fault touches.
     fn draw_node(&self) -> usize {
         let random = &self.world.random;
-        if random.one_in(4) { self.part.node } else { random.index(self.part.nodes) }
+        random.weighted(&[
+            (2, self.nearest()),
+            (1, self.part.engine),
+            (3, random.index(self.part.nodes)),
+        ])
+    }
+
+    async fn prepare(&self) -> Checked<MovedFiles> {
+        let (part, injector) = (self.part, &self.site.injector);
+        let disk = Arc::new(blocking(injector, move |it| part.prepare(it)).await?);
+        // The node that has restarted must be back, or its absence would be the fault.
+        blocking(injector, |it| it.cluster.wait_formed()).await?;
+        Ok(disk)
+    }
+
+    async fn begin(&self, disk: &MovedFiles) -> Checked {
+        let (part, bucket, disk) = (self.part, self.world.bucket.clone(), disk.clone());
+        self.began.set(Instant::now());
+        Ok(blocking(&self.site.injector, move |it| part.begin(it, &bucket, Option::as_ref(&disk)))
+            .await?)
+    }
+
+    async fn repair(&self, disk: &MovedFiles) -> Checked {
+        let (part, bucket, disk) = (self.part, self.world.bucket.clone(), disk.clone());
+        self.site.journal.record(None, &format!("# east: {self} ends"));
+        self.repaired.set(Some(Instant::now()));
+        Ok(blocking(&self.site.injector, move |it| part.repair(it, &bucket, Option::as_ref(&disk)))
+            .await?)
     }
 
     /// Injects the fault, runs the callers and the watchers, and repairs the fault.
@@ -167,9 +229,9 @@ impl<'a> Trial<'a> {
         &self,
         canary: &Volume,
         callers: &mut [Caller<'_>],
-        disk: &Arc<Option<SmallDisk>>,
+        disk: &MovedFiles,
     ) -> Checked {
-        let Trial { world, site, part, .. } = *self;
+        let Trial { site, part, .. } = *self;
         let connection = eventually(async || self.connect(part.engine, &canary.name).await).await?;
         let filler = match part.kind {
             Sickness::FullDisk => Some(self.create_filler().await?),
@@ -182,9 +244,7 @@ impl<'a> Trial<'a> {
         }
         self.began.set(Instant::now());
         let fault = async {
-            let (bucket, moved) = (world.bucket.clone(), disk.clone());
-            blocking(&site.injector, move |it| part.begin(it, &bucket, Option::as_ref(&moved)))
-                .await?;
+            self.begin(disk).await?;
             if let Some(filler) = &filler {
                 self.fill(filler).await;
             }
@@ -197,11 +257,7 @@ impl<'a> Trial<'a> {
         };
         let fault_and_repair = async {
             let held = without_deadlines(fault).await;
-            site.journal.record(None, &format!("# east: {self} ends"));
-            self.repaired.set(Some(Instant::now()));
-            let (bucket, moved) = (world.bucket.clone(), disk.clone());
-            blocking(&site.injector, move |it| part.repair(it, &bucket, Option::as_ref(&moved)))
-                .await?;
+            self.repair(disk).await?;
             held
         };
         let (held, longest) = tokio::join!(fault_and_repair, self.load(canary, &connection));
@@ -225,7 +281,7 @@ impl<'a> Trial<'a> {
     }
 
     fn lasts(&self) -> bool {
-        self.age() < HOLD
+        self.age() < self.hold
     }
 
     fn running_nodes(&self) -> Vec<usize> {
@@ -235,6 +291,48 @@ impl<'a> Trial<'a> {
     /// Sends the witness a read that has no dependencies.
     async fn observe(&self, id: &'static str, args: &[&str]) -> Checked<Value> {
         Ok(self.site.call_at(self.witness, id, args, NONE).await?)
+    }
+
+    /// Sends a request once, and judges its answer. `is_in_doubt` says that an earlier change of its
+    /// volume may still be running.
+    async fn request(&self, request: &Request, is_in_doubt: bool) -> Result<Value, ApiError> {
+        let (Request { id, involved, body, .. }, sent) = (request, self.age());
+        let args: Vec<_> = request.args.iter().map(String::as_str).collect();
+        let outcome = self.site.call_at(involved.asked, id, &args, body.clone()).await;
+        let (took, error) = (self.age().saturating_sub(sent), outcome.as_ref().err());
+        let explanation = error.map(ApiError::explanation);
+        let is_blocked = match error {
+            Some(it) if it.status == 404 => self.has_given_way(request).await,
+            Some(it) => is_in_doubt && it.is("in-progress"),
+            None => false,
+        };
+        let answer = Answer { sent, took, error: explanation.as_deref(), is_blocked };
+        if let Some(verdict) =
+            judge::answer(self.part, coverage::operation(id).promise, involved, answer)
+        {
+            let what = error.map_or_else(|| args.join(" "), ToString::to_string);
+            let (asked, volume) = (node_name(involved.asked), &involved.volume);
+            self.convict(
+                verdict,
+                id,
+                &format!("{asked} took {took:.1?} for {what}, given {body} and {volume}"),
+            );
+        }
+        self.site.journal.count("requests judged");
+        outcome
+    }
+
+    /// Whether the request's volume has left the trash, because writes waited for the space of its only
+    /// replica.
+    async fn has_given_way(&self, request: &Request) -> bool {
+        let is_purge = |it: &Value| {
+            text(&it["what"]).contains("from the trash early")
+                && text(&it["what"]).contains(&request.args[0])
+        };
+        self.part.kind == Sickness::FullDisk
+            && request.removes == Some(Object::Trashed)
+            && request.involved.volume.voters.iter().all(|it| it.len() == 1)
+            && self.observe("events", &[]).await.is_ok_and(|it| items(&it).iter().any(is_purge))
     }
 
     /// Fails the campaign without ending it. A repetition goes only to the journal's file.
@@ -253,7 +351,7 @@ impl<'a> Trial<'a> {
 
 impl fmt::Display for Trial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes = (0..self.part.nodes).filter(|it| self.part.touches(*it));
+        let nodes = self.part.touched();
         let nodes = Vec::from_iter(nodes.map(node_name)).join(" and ");
         write!(
             f,

@@ -60,6 +60,11 @@ pub(super) struct Request {
 }
 
 impl Request {
+    pub(super) fn new(id: &'static str, args: &[&str], body: Value, involved: Involved) -> Self {
+        let args = args.iter().map(|it| (*it).to_owned()).collect();
+        Request { id, args, body, involved, creates: None, removes: None }
+    }
+
     fn creating(self, object: Object, name: &str) -> Self {
         Self { creates: Some((object, name.to_owned())), ..self }
     }
@@ -94,8 +99,7 @@ impl Menu<'_> {
         let is_encrypted = self.shown["wrapped_by"].is_string();
         let involved =
             Involved { volume: volume.unwrap_or_default(), is_encrypted, ..Involved::default() };
-        let args = args.iter().map(|it| (*it).to_owned()).collect();
-        Request { id, args, body, involved, creates: None, removes: None }
+        Request::new(id, args, body, involved)
     }
 
     fn name(&self) -> &str {

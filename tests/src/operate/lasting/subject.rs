@@ -24,6 +24,8 @@ pub(super) enum Kind {
     TwoReplicas,
     OneReplica,
     Striped,
+    /// Two stripes with two replicas each.
+    StripedPair,
     Encrypted,
     Reserved,
     Protected,
@@ -35,7 +37,7 @@ impl Kind {
     pub(super) fn replicas(self) -> usize {
         match self {
             Self::OneReplica => 1,
-            Self::TwoReplicas => 2,
+            Self::TwoReplicas | Self::StripedPair => 2,
             _ => 3,
         }
     }
@@ -45,7 +47,7 @@ impl Kind {
             "name": name, "size_bytes": MIB, "replicas": self.replicas(),
             "encrypted": self == Self::Encrypted, "reserve": self == Self::Reserved,
         });
-        with_stripes(create, (self == Self::Striped).then_some(2))
+        with_stripes(create, matches!(self, Self::Striped | Self::StripedPair).then_some(2))
     }
 
     pub(super) fn restoration(self, name: &str, source: &str) -> Value {
@@ -73,6 +75,10 @@ pub(super) fn users(volume: &Value) -> Vec<usize> {
 }
 
 impl Attachment {
+    pub(super) fn is_of_guest(self) -> bool {
+        matches!(self, Self::Compute | Self::Restricted)
+    }
+
     /// `nodes` is the number of storage nodes.
     pub(super) fn of(volume: &Value, nodes: usize) -> Self {
         match users(volume).into_iter().max() {

@@ -4,6 +4,18 @@ use crate::operate::sickness::{SickPart, Sickness};
 use crate::operate::site::{items, number, text};
 use holdfast_api::operation::Dependency;
 use serde_json::Value;
+use std::time::Duration;
+
+/// The pause that one sick follower, link or disk may cause (`docs/sick-parts.md`).
+const SICK_PART_MAX: Duration = Duration::from_millis(500);
+/// A set of two loses a replica after 5 s, and that change may need an election.
+const SHRINK_MAX: Duration = Duration::from_secs(9);
+/// A relay or a restricted node finds a detour within this time (`docs/development/waits.md`).
+const DETOUR_MAX: Duration = Duration::from_secs(15);
+/// An engine with remote clients leaves a lost node within this time.
+const FAILOVER_MAX: Duration = Duration::from_secs(30);
+/// Service resumes within this time after a network fault that has cost the quorum.
+const RESUME_MAX: Duration = Duration::from_secs(3);
 
 pub(super) fn node_name(node: usize) -> String {
     format!("node{}", node + 1)
@@ -43,6 +55,16 @@ impl Placement {
     }
 }
 
+/// A client that was being served when the fault began.
+#[derive(Clone, Debug)]
+pub(super) struct Use {
+    pub(super) node: usize,
+    pub(super) volume: Placement,
+    pub(super) writes: bool,
+    /// No other node uses or relays the volume.
+    pub(super) is_alone: bool,
+}
+
 /// The parts for which the dependencies of one request stand.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Involved {
@@ -70,6 +92,11 @@ impl SickPart {
     /// Whether the node is sick, or is the other end of a sick link.
     pub(super) fn touches(self, node: usize) -> bool {
         self.is_sick(node) || (self.kind.is_of_link() && node == self.engine)
+    }
+
+    /// The sick nodes, and the other end of a sick link.
+    pub(super) fn touched(self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.max(self.node + 1)).filter(move |it| self.touches(*it))
     }
 
     pub(super) fn runs(self, node: usize) -> bool {
@@ -107,8 +134,56 @@ impl SickPart {
         !(self.kind.is_of_disk() && self.is_sick(node))
     }
 
-    /// Whether an engine on that node can commit writes. Replication takes no detour.
+    /// The longest pause that the manual allows for a client, or `None` if it may wait for the repair.
+    pub(super) fn pause_max(self, client: &Use) -> Option<Duration> {
+        let (Use { node, volume, .. }, engine) = (client, client.volume.engine?);
+        if !self.is_connected(engine) && *node != engine {
+            // A restricted node's engine moves to a storage node.
+            let mut successors = if *node > self.nodes { 0..self.nodes } else { *node..node + 1 };
+            let has_successor =
+                successors.any(|it| self.has_metadata(it) && self.has_quorum(volume, it));
+            return (self.is_connected(*node) && has_successor).then_some(FAILOVER_MAX);
+        }
+        if !self.reaches(*node, engine) {
+            return None;
+        }
+        let of_replicas = if self.has_quorum(volume, engine) {
+            SICK_PART_MAX
+        } else if !self.has_metadata(engine)
+            || !self.has_copies(volume, engine, |_| volume.min_replicas)
+        {
+            return None;
+        } else if self.kind == Sickness::CleanStop {
+            SICK_PART_MAX
+        } else {
+            SHRINK_MAX
+        };
+        let needs_detour = self.kind.is_of_link()
+            && *node != engine
+            && self.touches(*node)
+            && self.touches(engine);
+        Some(if needs_detour { DETOUR_MAX } else { of_replicas })
+    }
+
+    /// The longest wait after the repair, if the manual promises one.
+    pub(super) fn resume_max(self, client: &Use) -> Option<Duration> {
+        let is_of_network = matches!(self.kind, Sickness::LostQuorum | Sickness::IsolatedNode);
+        (is_of_network && client.is_alone && client.volume.engine == Some(client.node))
+            .then_some(RESUME_MAX)
+    }
+
+    /// Whether an engine on that node can commit writes.
     pub(super) fn has_quorum(self, volume: &Placement, engine: usize) -> bool {
+        self.has_copies(volume, engine, |voters| volume.min_replicas.max(voters / 2 + 1))
+    }
+
+    /// Whether the engine can write to `needed(voters)` replicas of each stripe. Replication takes no detour.
+    fn has_copies(
+        self,
+        volume: &Placement,
+        engine: usize,
+        needed: impl Fn(usize) -> usize,
+    ) -> bool {
         let stores = |node: &&usize| {
             let is_cut = self.kind.is_of_link()
                 && **node != engine
@@ -116,9 +191,7 @@ impl SickPart {
                 && self.touches(engine);
             !is_cut && self.reaches(engine, **node) && self.has_disk(**node)
         };
-        volume.voters.iter().all(|all| {
-            all.iter().filter(stores).count() >= volume.min_replicas.max(all.len() / 2 + 1)
-        })
+        volume.voters.iter().all(|all| all.iter().filter(stores).count() >= needed(all.len()))
     }
 
     pub(super) fn breaks(self, dependency: Dependency, involved: &Involved) -> bool {
@@ -138,7 +211,7 @@ impl SickPart {
             Dependency::AllReplicas => volume.nodes().any(|it| !self.reaches(*asked, it)),
             Dependency::Node => named.is_some_and(is_unfit),
             Dependency::Disk => named.is_some_and(|it| is_unfit(it) || !self.has_disk(it)),
-            Dependency::AllNodes => (0..self.nodes).any(is_unfit),
+            Dependency::AllNodes => (0..=self.nodes).any(is_unfit),
             Dependency::Quorum => {
                 // A replica learns of a new engine, snapshot or clone from its node's catalogue.
                 let is_behind = |all: &Vec<usize>| {
@@ -178,5 +251,27 @@ impl std::fmt::Display for Placement {
             |all: &Vec<usize>| Vec::from_iter(all.iter().map(|it| node_name(*it))).join(" ");
         let voters = Vec::from_iter(self.voters.iter().map(names)).join(", ");
         write!(f, "engine [{}], voters [{voters}]", self.engine.map(node_name).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_depends_on_the_replicas_and_the_path_that_remain() {
+        let pause_max = |kind, node, engine, voters: &[usize]| {
+            let (voters, min_replicas) = (vec![voters.to_vec()], voters.len() - 1);
+            let volume =
+                Placement { engine: Some(engine), voters, min_replicas, is_reserved: false };
+            let client = Use { node, volume, writes: true, is_alone: true };
+            SickPart { kind, node: 1, engine: 0, nodes: 3 }.pause_max(&client)
+        };
+        assert_eq!(pause_max(Sickness::HungDisk, 1, 1, &[0, 1, 2]), Some(SICK_PART_MAX));
+        assert_eq!(pause_max(Sickness::DeadNode, 0, 0, &[0, 1]), Some(SHRINK_MAX));
+        assert_eq!(pause_max(Sickness::CleanStop, 0, 0, &[0, 1]), Some(SICK_PART_MAX));
+        assert_eq!(pause_max(Sickness::HungLink, 1, 0, &[0, 1, 2]), Some(DETOUR_MAX));
+        assert_eq!(pause_max(Sickness::DeadNode, 0, 1, &[0, 1, 2]), Some(FAILOVER_MAX));
+        assert_eq!(pause_max(Sickness::IsolatedNode, 1, 1, &[0, 1, 2]), None);
     }
 }

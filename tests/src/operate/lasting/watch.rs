@@ -12,6 +12,7 @@ use tokio::time::sleep;
 const POLL: Duration = Duration::from_secs(6);
 /// An explanation measures the whole cluster, so only one poll in this many asks for it.
 const POLLS_PER_EXPLANATION: usize = 6;
+const POLLS_PER_LIST: usize = 2;
 /// The memory of the smallest machine that the manual describes. This workload needs far less.
 const BUDGET_KIB: u64 = 512 << 10;
 
@@ -21,33 +22,47 @@ type Streaks = BTreeMap<Verdict, Instant>;
 impl Trial<'_> {
     /// `before` is the status before the fault, and no request changes the volumes `untouched`.
     pub(super) async fn watch(&self, node: usize, before: &Value, untouched: &[&str]) {
-        let (part, [mut of_status, mut of_explain]) = (self.part, <[Streaks; 2]>::default());
+        let (part, [mut of_status, mut of_list, mut of_explain]) =
+            (self.part, <[Streaks; 3]>::default());
         let is_restricted = self.site.injector.cluster.is_restricted(node);
         for poll in (node..).take_while(|_| self.lasts()) {
             sleep(POLL).await;
             self.check_memory(node);
             let Some(status) = self.report(node, "status").await else { continue };
-            let found = match is_restricted {
-                true => judge::volumes(part, &status),
-                false => judge::status(part, node, &status),
-            };
-            self.convict_lasting(node, "status", &mut of_status, found);
             if node == self.witness {
                 self.leader.set(node_index(text(&status["cluster"]["leader"])));
                 self.check_repairs(before, &status, untouched);
+                self.witnessed.replace(status.clone());
             }
-            let can_explain = !is_restricted && !judge::admits_ignorance(part, node, &status);
-            if can_explain
-                && poll.is_multiple_of(POLLS_PER_EXPLANATION)
+            if is_restricted {
+                self.convict_lasting(node, "status", &mut of_status, judge::volumes(part, &status));
+                continue;
+            }
+            let must_report = judge::must_report(part, self.has_writes, &self.witnessed.borrow());
+            let found = judge::status(part, must_report, node, &status);
+            self.convict_lasting(node, "status", &mut of_status, found);
+            if judge::admits_ignorance(part, node, &status) {
+                continue;
+            }
+            if poll.is_multiple_of(POLLS_PER_LIST)
+                && let Some(listed) = self.report(node, "list_volumes").await
+            {
+                let found = judge::contradictions(
+                    items(&listed),
+                    items(&self.witnessed.borrow()["volumes"]),
+                );
+                self.convict_lasting(node, "list_volumes", &mut of_list, found);
+            }
+            if poll.is_multiple_of(POLLS_PER_EXPLANATION)
                 && let Some(explained) = self.report(node, "explain_cluster").await
             {
-                let found = judge::conditions(part, items(&explained["findings"]));
+                let found = judge::conditions(part, must_report, items(&explained["findings"]));
                 self.convict_lasting(node, "explain_cluster", &mut of_explain, found);
             }
         }
     }
 
-    async fn report(&self, node: usize, id: &'static str) -> Option<Value> {
+    pub(super) async fn report(&self, node: usize, id: &'static str) -> Option<Value> {
         let (age, began) = (self.age(), Instant::now());
         let answer = self.site.call_at(node, id, &[], NONE).await;
         let (name, took) = (node_name(node), began.elapsed());

@@ -1,4 +1,4 @@
-//! Lets a compute node and a restricted node join the cluster for the lasting faults, and leave.
+//! Lets a compute node and a restricted node join a cluster, and leave it.
 
 use crate::Error;
 use crate::chaos::injector::blocking;
@@ -18,7 +18,7 @@ pub(super) async fn join(site: &Site) -> Checked {
             std::fs::write(cluster.guest_token(guest), text(&created["token"]))
                 .map_err(Error::io("write a token"))?;
         }
-        blocking(&site.injector, move |it| it.cluster.start(guest)).await?;
+        blocking(&site.injector, move |it| it.start(guest, None)).await?;
         eventually(async || Ok(site.call_at(guest, "readyz", &[], NONE).await?)).await?;
     }
     Ok(())
@@ -27,7 +27,7 @@ pub(super) async fn join(site: &Site) -> Checked {
 pub(super) async fn leave(site: &Site) -> Checked {
     let cluster = &site.injector.cluster;
     for guest in cluster.guests() {
-        blocking(&site.injector, move |it| it.cluster.stop(guest)).await?;
+        blocking(&site.injector, move |it| it.stop(guest)).await?;
         cluster.keep_log(guest)?;
         std::fs::remove_dir_all(cluster.dir(guest)).map_err(Error::io("erase a guest"))?;
     }

@@ -1,0 +1,113 @@
+//! Holds faults in a cluster that has default timers and no tenants. Nothing but the fault can pause
+//! its clients, and the nodes must find the fault even if nobody uses the sick part.
+
+use super::subject::{self, Attachment, Kind, PREFIX};
+use super::users::Load;
+use super::{Trial, spelling};
+use crate::chaos::injector::blocking;
+use crate::operate::failure::Checked;
+use crate::operate::scenario::Event;
+use crate::operate::sickness::Sickness;
+use crate::operate::site::Site;
+use crate::operate::world::World;
+use clap::ValueEnum as _;
+use futures_util::future::{join_all, try_join_all};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const ROUNDS: usize = 3;
+/// Reports are judged for a little longer than they may miss a fault.
+const HOLD: Duration = Duration::from_secs(80);
+/// The time in which the replicas apply their logs, and the nodes forget the load of the preparation.
+const REST: Duration = Duration::from_secs(15);
+const KINDS: [Kind; 5] =
+    [Kind::ThreeReplicas, Kind::TwoReplicas, Kind::Striped, Kind::StripedPair, Kind::Encrypted];
+
+impl World<'_> {
+    pub(in crate::operate) async fn hold_quiet_faults(&self) -> Checked {
+        self.start_first_cluster().await?;
+        let site = &Site { user: PREFIX.to_owned(), ..self.sites[0].clone() };
+        for kind in self.draw_quiet_faults(site.injector.campaign.secure) {
+            let load =
+                self.random.weighted(&[(1, Load::Idle), (1, Load::Reads), (3, Load::Writes)]);
+            let trial = Trial::plan(self, site, kind, HOLD).await?;
+            let trial = Trial { has_writes: load == Load::Writes, ..trial };
+            if !Box::pin(trial.run_quietly(load)).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn draw_quiet_faults(&self, is_secure: bool) -> Vec<Sickness> {
+        let (scenario, mut all) = (self.scenario, Sickness::value_variants().to_vec());
+        if !scenario.sicknesses.is_empty() && !scenario.events.contains(&Event::Lasting) {
+            all.clone_from(&scenario.sicknesses);
+        } else {
+            all.retain(|it| is_secure || *it != Sickness::MissingKeys);
+            all = (0..ROUNDS).filter_map(|_| self.random.pick(&all).copied()).collect();
+        }
+        // These faults need a load, or much time.
+        all.retain(|it| !it.follows_writes() && !it.is_of_bucket() && *it != Sickness::FullDisk);
+        all
+    }
+}
+
+impl Trial<'_> {
+    /// Returns whether the cluster still has all its nodes and disks.
+    async fn run_quietly(&self, load: Load) -> Checked<bool> {
+        let Trial { world, site, part, .. } = *self;
+        println!("  quiet fault: {self}, with the load {}", spelling(&load));
+        let subjects = self.create_subjects(&KINDS).await?;
+        let disk = self.prepare().await?;
+        // An idle guest takes other paths than one with volumes.
+        let has_guests = !world.random.one_in(3);
+        let mut attachments = Attachment::value_variants().to_vec();
+        attachments.retain(|it| has_guests || !it.is_of_guest());
+        let attachments = attachments.iter().cycle().skip(world.random.index(attachments.len()));
+        for (subject, attachment) in subjects.iter().zip(attachments) {
+            subject.attach(*attachment, self.draw_node()).await?;
+        }
+        site.wait_healthy().await?;
+        sleep(REST).await;
+        let before = self.observe("status", &[]).await?;
+        let users = self.connect_users(&subjects, &before, load).await?;
+
+        site.journal.fault(None, &format!("east: {self} begins"));
+        self.began.set(std::time::Instant::now());
+        let has_upkeep = world.random.one_in(2);
+        let hold = async {
+            let held = async {
+                sleep(Duration::from_millis(world.random.within(500..2500))).await;
+                self.begin(&disk).await?;
+                let untouched = Vec::from_iter(subjects.iter().map(|it| it.volume.name.as_str()));
+                let watchers =
+                    self.running_nodes().into_iter().map(|it| self.watch(it, &before, &untouched));
+                tokio::join!(join_all(watchers), self.compare_reports(&users));
+                if has_upkeep { Box::pin(self.keep_up(&subjects)).await } else { Ok(true) }
+            };
+            let held = Box::pin(held).await;
+            self.repair(&disk).await.and(held)
+        };
+        let work = try_join_all(users.iter().map(|it| self.work(it, has_upkeep)));
+        let (is_whole, worked) = tokio::join!(hold, work);
+        let is_whole = worked.and(is_whole)?;
+
+        site.turn.set(self.witness);
+        if is_whole {
+            site.wait_healthy().await?;
+            self.wait_blameless().await?;
+        }
+        try_join_all(subjects.iter().map(subject::Subject::audit)).await?;
+        if is_whole {
+            subject::remove_all(site).await?;
+            blocking(&site.injector, move |it| {
+                part.restore(it, Option::as_ref(&disk))?;
+                it.cluster.wait_formed()
+            })
+            .await?;
+        }
+        site.journal.count("quiet faults");
+        Ok(is_whole)
+    }
+}

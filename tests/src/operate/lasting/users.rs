@@ -1,0 +1,203 @@
+//! The clients of a quiet cluster, whose pauses and whose reports are compared with the manual.
+
+use super::Trial;
+use super::clients::write_block;
+use super::judge::{self, Verdict};
+use super::subject::{Subject, users};
+use super::truth::{Placement, Use, node_index, node_name};
+use crate::nbd::Connection;
+use crate::operate::failure::{Checked, Failure, eventually, require};
+use crate::operate::model::{self, BLOCK_BYTES};
+use crate::operate::site::{items, text};
+use crate::simulation::is_simulated;
+use serde_json::Value;
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+const PAUSE: Duration = Duration::from_millis(400);
+/// A real machine may be starved, so a pause there may exceed the manual's figure by this much.
+const NOISE_MAX: Duration = Duration::from_secs(15);
+/// A client has this long to get an answer after any repair.
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// Reports must agree with a client whose experience has been the same for this long.
+const SETTLED: Duration = Duration::from_secs(30);
+/// A client that gets its answers within this time counts as served.
+const SERVED_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Load {
+    Idle,
+    Reads,
+    Writes,
+}
+
+/// A client at depth 1, which reconnects like a device.
+pub(super) struct User<'a> {
+    subject: &'a Subject,
+    at: Use,
+    connection: RefCell<Option<Connection>>,
+    /// When the outstanding request was sent.
+    sent: Cell<Option<Instant>>,
+    /// Since when all requests have been answered promptly.
+    served_since: Cell<Instant>,
+}
+
+impl std::fmt::Display for User<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (name, node) = (&self.subject.volume.name, node_name(self.at.node));
+        write!(f, "the client of {name} at {node} with {}", self.at.volume)
+    }
+}
+
+impl Trial<'_> {
+    /// Connects a client on each node that uses or relays a subject, unless the fault will stop that node.
+    pub(super) async fn connect_users<'a>(
+        &self,
+        subjects: &'a [Subject],
+        status: &Value,
+        load: Load,
+    ) -> Checked<Vec<User<'a>>> {
+        let mut all = Vec::new();
+        for subject in subjects.iter().filter(|_| load != Load::Idle) {
+            let name = &subject.volume.name;
+            let Some(shown) = items(&status["volumes"]).iter().find(|it| it["name"] == *name)
+            else {
+                continue;
+            };
+            let relays = items(&shown["relays"]).iter().filter_map(|it| node_index(text(it)));
+            let mut nodes: Vec<_> = relays.chain(users(shown)).collect();
+            nodes.sort_unstable();
+            nodes.dedup();
+            for node in nodes.iter().copied().filter(|it| self.part.runs(*it)) {
+                let connection = eventually(async || self.connect(node, name).await).await?;
+                let (volume, writes) = (Placement::of(shown), load == Load::Writes);
+                all.push(User {
+                    subject,
+                    at: Use { node, volume, writes, is_alone: nodes.len() == 1 },
+                    connection: Some(connection).into(),
+                    sent: None.into(),
+                    served_since: Instant::now().into(),
+                });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Sends requests until the repair. Upkeep may move engines, so the pauses during it are not judged.
+    pub(super) async fn work(&self, user: &User<'_>, has_upkeep: bool) -> Checked {
+        let noise = if is_simulated() { Duration::ZERO } else { NOISE_MAX };
+        let pause_max = self.part.pause_max(&user.at).map(|it| it + noise);
+        let resume_max = self.part.resume_max(&user.at).map_or(RECOVERY_MAX, |it| it + noise);
+        let is_over = || self.repaired.get().is_some() || (has_upkeep && !self.lasts());
+        while !is_over() {
+            let (sent, mut answered) = (Instant::now(), pin!(self.exchange(user)));
+            user.sent.set(Some(sent));
+            let mut is_judged = false;
+            while timeout(PAUSE / 4, &mut answered).await.ok().transpose()?.is_none() {
+                if has_upkeep && is_over() {
+                    return Ok(());
+                }
+                if let Some(repaired) = self.repaired.get() {
+                    let waited = repaired.max(sent).elapsed();
+                    require!(
+                        waited < resume_max,
+                        Progress,
+                        "{self} has been over for {waited:.1?}, but {user} waits"
+                    );
+                } else if let Some(most) = pause_max.filter(|it| !is_judged && sent.elapsed() > *it)
+                {
+                    self.convict(
+                        Verdict::Late,
+                        "a client",
+                        &format!("{user} waits for over {most:?}"),
+                    );
+                    is_judged = true;
+                }
+            }
+            if sent.elapsed() > SERVED_MAX {
+                user.served_since.set(Instant::now());
+            }
+            user.sent.set(None);
+            self.site.journal.count("pauses judged");
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Repeats one request until it is answered. A write repeats what the first block already holds.
+    async fn exchange(&self, user: &User<'_>) -> Checked {
+        let (name, write) = (&user.subject.volume.name, user.subject.base[0]);
+        loop {
+            let attempt = async {
+                let connection = match user.connection.take() {
+                    Some(open) => open,
+                    None => self.connect(user.at.node, name).await?,
+                };
+                if user.at.writes {
+                    write_block(&connection, write, 0).await?;
+                } else {
+                    let found = connection.read(0, BLOCK_BYTES as u32).await?;
+                    require!(
+                        found == model::encode(write, 0..1),
+                        Bytes,
+                        "{user} has read wrong data"
+                    );
+                }
+                user.connection.replace(Some(connection));
+                Ok(())
+            };
+            match attempt.await {
+                Err(Failure::Other(error)) => {
+                    self.site.journal.trace(None, &format!("# {user} reconnects: {error}"));
+                    sleep(PAUSE).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Asks the nodes in turn whether they agree with what the clients experience.
+    pub(super) async fn compare_reports(&self, users: &[User<'_>]) {
+        let nodes = self.running_nodes();
+        for node in nodes.iter().copied().cycle().take_while(|_| !users.is_empty() && self.lasts())
+        {
+            sleep(SETTLED / 8).await;
+            let asked = Instant::now();
+            let Some(status) = self.report(node, "status").await else { continue };
+            for user in users {
+                let sent = user.sent.get();
+                let is_prompt = sent.is_none_or(|it| it.elapsed() < SERVED_MAX);
+                let is_served = match sent {
+                    Some(sent) if asked - sent > SETTLED => false,
+                    _ if is_prompt
+                        && asked - user.served_since.get().max(self.began.get()) > SETTLED =>
+                    {
+                        true
+                    }
+                    _ => continue,
+                };
+                // The report concerns the volume, so one waiting client is a reason for an alarm.
+                let is_own = |it: &&User<'_>| std::ptr::eq(it.subject, user.subject);
+                let has_victim =
+                    users.iter().filter(is_own).any(|it| self.part.pause_max(&it.at).is_none());
+                if is_served && (has_victim || !user.at.is_alone || !user.at.writes) {
+                    continue;
+                }
+                let name = &user.subject.volume.name;
+                if let Some((verdict, what)) =
+                    judge::experience(self.part, node, &status, name, user.at.node, is_served)
+                {
+                    self.site.journal.trace(None, &format!("# {status}"));
+                    self.convict(
+                        verdict,
+                        "status",
+                        &format!("at {}, {what}, for {user}", node_name(node)),
+                    );
+                }
+                self.site.journal.count("reports compared with clients");
+            }
+        }
+    }
+}
