@@ -3,7 +3,7 @@
 #![cfg(feature = "mutants")]
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use holdfast_sim::mutants::{CASES, UNIT_TESTED, catching_seed, table};
+use holdfast_sim::mutants::{CASES, TESTED_ELSEWHERE, catching_seed, table};
 use holdfast_types::mutant::{self, Mutant};
 use std::{fs, path::Path};
 
@@ -30,10 +30,10 @@ fn every_mutant_is_caught_by_the_invariant_that_it_breaks() {
 #[test]
 fn every_mutant_has_one_case_or_unit_test() {
     for mutant in Mutant::ALL {
-        let cases = CASES.iter().map(|it| it.0).chain(UNIT_TESTED.iter().map(|it| it.0));
+        let cases = CASES.iter().map(|it| it.0).chain(TESTED_ELSEWHERE.iter().map(|it| it.0));
         assert_eq!(cases.filter(|it| it == mutant).count(), 1, "{mutant:?}");
     }
-    for (mutant, file) in UNIT_TESTED {
+    for (mutant, file) in TESTED_ELSEWHERE {
         assert!(read(file).contains(&format!("assert_caught(Mutant::{mutant:?}")), "{file}");
     }
 }

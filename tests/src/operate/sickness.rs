@@ -86,6 +86,10 @@ impl Sickness {
         )
     }
 
+    pub(super) fn is_of_network(self) -> bool {
+        self.is_of_link() || matches!(self, Self::LostQuorum | Self::IsolatedNode)
+    }
+
     pub(super) fn is_of_bucket(self) -> bool {
         matches!(self, Self::GoneBucket | Self::HungBucket)
     }

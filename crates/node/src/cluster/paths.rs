@@ -63,14 +63,15 @@ impl Cluster {
         searches.join_all().await.contains(&true)
     }
 
-    /// Whether the path to `node` has a lasting fault and no detour.
-    pub(super) fn has_no_path(&self, node: NodeId) -> bool {
+    /// Whether the path to `node` has no detour, and a lasting fault that stops packets of this size.
+    pub(super) fn has_no_path(&self, node: NodeId, is_small: bool) -> bool {
+        let stops = |it: &PathFault| !(is_small && it.symptom == Symptom::DropsLargePackets);
         self.own_path_faults()
             .iter()
-            .any(|it| it.to == node && it.is_lasting && it.detour.is_none())
+            .any(|it| it.to == node && it.is_lasting && it.detour.is_none() && stops(it))
     }
 
-    /// Fetches the path faults of `nodes`. The answer is small, so that it passes a wrong MTU.
+    /// Fetches the path faults of `nodes`.
     pub(crate) async fn path_faults(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, Vec<PathFault>> {
         let question = PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults);
         let answers = self.query_each(nodes, question, REPORT_MAX).await.into_iter();

@@ -41,6 +41,13 @@ impl Cluster {
         if address.is_empty() {
             return Err(QueryError::NotListening(node));
         }
+        // What a node knows of its sick paths and waiting clients must pass a wrong MTU.
+        let is_small = matches!(
+            question,
+            PeerQuery::Diagnostics(DiagnosticsQuery::PathFaults | DiagnosticsQuery::LongWaits)
+        );
+        let small = is_small.then(|| self.links.for_small_probes());
+        let links = small.as_ref().unwrap_or(&self.links);
         let silent = async {
             tokio::time::sleep(SILENT_REPORT_MAX).await;
             match self.silent_ms(node).await {
@@ -49,13 +56,13 @@ impl Cluster {
                 }
                 // Lease renewals pass a wrong MTU and a stateful firewall.
                 _ => self
-                    .has_no_path(node)
+                    .has_no_path(node, is_small)
                     .then_some(QueryError::TimedOut { within_ms: SILENT_REPORT_MAX.as_millis() }),
             }
         };
         tokio::select! {
             biased;
-            answer = self.links.query(node, &address, &question, within) => answer,
+            answer = links.query(node, &address, &question, within) => answer,
             Some(error) = silent, if within <= REPORT_MAX => Err(error),
         }
     }

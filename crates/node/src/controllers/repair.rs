@@ -333,10 +333,6 @@ impl RepairController {
         let now = Instant::now();
         let mut observed =
             self.observer.observe((catalogue, stripes), (&answers, &spaces), self.rules, now);
-        // Like a node without the key, a node with a hung store could not start an engine.
-        for (node, _) in answers.vitals.iter().filter(|(_, it)| it.is_store_hung()) {
-            observed.keyless.extend(stripes.iter().map(|stripe| (stripe.volume.id, *node)));
-        }
         observed.disk_moves = cluster.meta.feature_level() >= FeatureLevel::V3;
         // A new leader does not repeat the events of the old one.
         for (stripe, node) in self.observer.newly_slow.iter().filter(|_| self.answered.is_some()) {

@@ -68,7 +68,7 @@ impl PeerPool {
 
     /// A pool whose connections send only small packets, also in their TLS handshakes. A wrong MTU
     /// ends all other connections.
-    pub(super) fn for_small_probes(&self) -> Self {
+    pub(crate) fn for_small_probes(&self) -> Self {
         Self { idle: self.reserved.clone(), segments: Segments::Small, ..self.clone() }
     }
 

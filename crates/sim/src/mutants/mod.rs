@@ -6,7 +6,7 @@
 
 mod table;
 
-pub use table::{CASES, UNIT_TESTED};
+pub use table::{CASES, TESTED_ELSEWHERE};
 
 use crate::{invariants::Invariant, runs::Scenario, trace::Trace};
 use holdfast_types::mutant::{self, Mutant};

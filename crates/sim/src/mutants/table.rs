@@ -4,12 +4,17 @@ use super::MutantCase;
 use crate::{invariants::Invariant::*, runs::Scenario::*};
 use holdfast_types::mutant::Mutant::{self, *};
 
-/// The mutants that no scenario detects because a redundant check masks them, and the files of
-/// their unit tests.
-pub const UNIT_TESTED: &[(Mutant, &str)] = &[
+const WHOLE_NODES: &str = "tests/tests/simulated.rs";
+
+/// The mutants that no scenario detects, and the files of their tests. A redundant check masks them,
+/// or they are in code that only the simulation of whole nodes runs.
+pub const TESTED_ELSEWHERE: &[(Mutant, &str)] = &[
     (FrameChainIgnored, "crates/wal/src/recovery/tests.rs"),
     (RecyclesOneTooMany, "crates/wal/src/recycle.rs"),
     (PrevEpochIgnored, "replica/src/disk_store/tests/basics.rs"),
+    (DeletionWarns, WHOLE_NODES),
+    (FaultUnnamed, WHOLE_NODES),
+    (HungDiskOpened, WHOLE_NODES),
 ];
 
 /// The mutants that the scenarios catch.

@@ -93,7 +93,9 @@ pub(super) fn answer(
     if !part.has_metadata(involved.asked) && error.contains("may be out of date") {
         return None;
     }
-    if !promise.dependencies.iter().any(|it| part.breaks(*it, involved)) {
+    if !part.is_cut_off_restricted(involved.asked)
+        && !promise.dependencies.iter().any(|it| part.breaks(*it, involved))
+    {
         return Some(Verdict::NeedlessFailure);
     }
     (!names_fault(part, involved.asked, error)).then_some(Verdict::UnnamedFault)
@@ -223,8 +225,10 @@ pub(super) fn status(
         return Vec::new();
     }
     let mut found = conditions(part, must_report, items(&status["conditions"]));
+    let has_unknown = items(&status["volumes"]).iter().any(|it| it["health"]["state"] == "unknown");
     match status["cluster"]["stale"].as_str() {
-        Some(reason) if part.has_metadata(asked) => {
+        // A node also says so while it calls a volume's health unknown.
+        Some(reason) if part.has_metadata(asked) && !(part.kind.is_of_network() && has_unknown) => {
             found.push((Verdict::WrongBlame, format!("it calls itself stale: {reason}")));
         }
         None if part.kind == Sickness::LostMetadataQuorum => {
@@ -246,24 +250,27 @@ pub(super) fn volumes(part: SickPart, status: &Value) -> Vec<(Verdict, String)> 
     wrong.map(|it| (Verdict::FalseHealth, format!("{} has lost a node", it["name"]))).collect()
 }
 
-/// Finds the volumes on whose health a node contradicts the witness, instead of calling it unknown.
-pub(super) fn contradictions(listed: &[Value], witnessed: &[Value]) -> Vec<(Verdict, String)> {
-    let contradiction = |it: &Value| {
-        let other = witnessed.iter().find(|other| other["id"] == it["id"])?;
-        let verdict = match [it, other].map(|it| text(&it["health"]["state"])) {
-            ["healthy", "in-danger"] => Verdict::FalseHealth,
-            ["in-danger", "healthy"] => Verdict::FalseAlarm,
-            _ => return None,
-        };
-        Some((
-            verdict,
-            format!(
-                "{} is {}, but a healthy node says {}",
-                it["name"], it["health"], other["health"]
-            ),
-        ))
+/// Whether the node `asked` contradicts the witness on a volume's health, instead of calling it unknown.
+pub(super) fn contradiction(
+    part: SickPart,
+    asked: usize,
+    volume: &Value,
+    witnessed: &[Value],
+) -> Option<(Verdict, String)> {
+    let other = witnessed.iter().find(|it| it["id"] == volume["id"])?;
+    let verdict = match [volume, other].map(|it| text(&it["health"]["state"])) {
+        // A node that is cut off can still serve the replicas that only it has.
+        ["healthy", "in-danger"] if part.is_connected(asked) => Verdict::FalseHealth,
+        ["in-danger", "healthy"] => Verdict::FalseAlarm,
+        _ => return None,
     };
-    listed.iter().filter_map(contradiction).collect()
+    Some((
+        verdict,
+        format!(
+            "{} is {}, but a healthy node says {}",
+            volume["name"], volume["health"], other["health"]
+        ),
+    ))
 }
 
 /// Compares the status of the node `asked` with what a client of the volume `name` experiences at `user`.

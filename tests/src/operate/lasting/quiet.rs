@@ -54,7 +54,7 @@ impl World<'_> {
 }
 
 impl Trial<'_> {
-    /// Returns whether the cluster still has all its nodes and disks.
+    /// Returns whether the cluster has the same nodes and disks as before.
     async fn run_quietly(&self, load: Load) -> Checked<bool> {
         let Trial { world, site, part, .. } = *self;
         println!("  quiet fault: {self}, with the load {}", spelling(&load));

@@ -109,6 +109,11 @@ impl SickPart {
         self.runs(node) && !(cuts_off && self.is_sick(node))
     }
 
+    /// Whether the node is a restricted one that reaches no other. It has nothing of its own to report.
+    pub(super) fn is_cut_off_restricted(self, node: usize) -> bool {
+        node > self.nodes && !self.is_connected(node)
+    }
+
     pub(super) fn has_metadata(self, node: usize) -> bool {
         match self.kind {
             Sickness::LostMetadataQuorum => false,

@@ -55,7 +55,7 @@ fn has_replica(status: &Value, field: &str, value: &str) -> bool {
 }
 
 impl Trial<'_> {
-    /// Returns whether the cluster still has all its nodes and disks.
+    /// Returns whether the cluster has the same nodes and disks as before.
     pub(super) async fn keep_up(&self, subjects: &[Subject]) -> Checked<bool> {
         use Chore::{
             AddReplicas, BorrowDisk, DamageStore, DrainNode, MoveEngines, ReplaceLeader,
@@ -75,6 +75,7 @@ impl Trial<'_> {
             MoveEngines,
             ReplaceLeader,
         ];
+        let mut is_whole = true;
         for _ in 0..CHORES {
             let (chore, subject) = (
                 chores.remove(random.index(chores.len())),
@@ -84,7 +85,7 @@ impl Trial<'_> {
             match chore {
                 Scrub => self.scrub(&subject.volume.name).await?,
                 AddReplicas => self.add_replicas().await?,
-                BorrowDisk => self.borrow_disk().await?,
+                BorrowDisk => is_whole &= self.borrow_disk().await?,
                 DrainNode => self.drain_healthy_node().await?,
                 DamageStore => self.damage_store(&subject.volume.name).await?,
                 MoveEngines => {
@@ -102,11 +103,12 @@ impl Trial<'_> {
             }
         }
         let has_spare = self.fit_nodes().len() > 3 && !part.is_of_guest();
-        match part.kind {
+        let is_kept = match part.kind {
             kind if has_spare && kind.is_of_disk() => self.retire_disk().await,
             kind if has_spare && kind.is_of_process() => self.retire_node().await,
             _ => Ok(true),
-        }
+        };
+        Ok(is_kept? && is_whole)
     }
 
     /// The storage nodes that the fault leaves alone.
@@ -194,17 +196,20 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn borrow_disk(&self) -> Checked {
+    /// Returns whether the disk has left again.
+    async fn borrow_disk(&self) -> Checked<bool> {
         let (part, random) = (self.part, &self.world.random);
         let mut nodes = Vec::from_iter(0..part.nodes);
         nodes.retain(|it| part.has_metadata(*it));
         let named = Involved { named: random.pick(&nodes).copied(), ..Involved::default() };
         let path = tempfile::tempdir_in(self.world.dir).map_err(Error::io("create a disk"))?.keep();
         let add = json!({"path": path, "capacity_bytes": 64 * MIB});
-        let Ok(disk) = self.ask("add_disk", &[], add, named.clone()).await else { return Ok(()) };
+        let Ok(disk) = self.ask("add_disk", &[], add, named.clone()).await else {
+            return Ok(false);
+        };
         // A replica may move to the new disk meanwhile.
         sleep(POLL * random.index(5) as u32).await;
-        self.empty_disk(text(&disk["id"]), named).await.map(drop)
+        self.empty_disk(text(&disk["id"]), named).await
     }
 
     /// Drains a disk, and returns whether it could then be removed.

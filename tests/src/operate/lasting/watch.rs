@@ -22,8 +22,8 @@ type Streaks = BTreeMap<Verdict, Instant>;
 impl Trial<'_> {
     /// `before` is the status before the fault, and no request changes the volumes `untouched`.
     pub(super) async fn watch(&self, node: usize, before: &Value, untouched: &[&str]) {
-        let (part, [mut of_status, mut of_list, mut of_explain]) =
-            (self.part, <[Streaks; 3]>::default());
+        let (part, [mut of_status, mut of_explain]) = (self.part, <[Streaks; 2]>::default());
+        let mut of_volumes = BTreeMap::<String, Streaks>::new();
         let is_restricted = self.site.injector.cluster.is_restricted(node);
         for poll in (node..).take_while(|_| self.lasts()) {
             sleep(POLL).await;
@@ -47,11 +47,16 @@ impl Trial<'_> {
             if poll.is_multiple_of(POLLS_PER_LIST)
                 && let Some(listed) = self.report(node, "list_volumes").await
             {
-                let found = judge::contradictions(
-                    items(&listed),
-                    items(&self.witnessed.borrow()["volumes"]),
-                );
-                self.convict_lasting(node, "list_volumes", &mut of_list, found);
+                for volume in items(&listed) {
+                    let found = judge::contradiction(
+                        part,
+                        node,
+                        volume,
+                        items(&self.witnessed.borrow()["volumes"]),
+                    );
+                    let streaks = of_volumes.entry(text(&volume["id"]).to_owned()).or_default();
+                    self.convict_lasting(node, "list_volumes", streaks, Vec::from_iter(found));
+                }
             }
             if poll.is_multiple_of(POLLS_PER_EXPLANATION)
                 && let Some(explained) = self.report(node, "explain_cluster").await
@@ -66,9 +71,10 @@ impl Trial<'_> {
         let (age, began) = (self.age(), Instant::now());
         let answer = self.site.call_at(node, id, &[], NONE).await;
         let (name, took) = (node_name(node), began.elapsed());
+        let must_answer = age >= judge::DETECTION_MAX && !self.part.is_cut_off_restricted(node);
         if took >= crate::operate::coverage::operation(id).promise.deadline {
             self.convict(Verdict::Late, id, &format!("{name} took {took:.1?}"));
-        } else if let Some(error) = answer.as_ref().err().filter(|_| age >= judge::DETECTION_MAX) {
+        } else if let Some(error) = answer.as_ref().err().filter(|_| must_answer) {
             self.convict(Verdict::NeedlessFailure, id, &format!("{name} answers {error}"));
         }
         self.site.journal.count("reports judged");

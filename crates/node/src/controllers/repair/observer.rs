@@ -133,7 +133,7 @@ impl Observer {
             let in_sync = in_sync.map(|it| it.replica).collect();
             observed.served.insert(engine.volume, in_sync);
         }
-        answers.avoid_broken_paths(catalogue, stripes, &mut observed);
+        answers.avoid_unfit_nodes(catalogue, stripes, &mut observed);
         observed
     }
 }

@@ -23,16 +23,22 @@ impl Answers {
         must_leave || self.awaits_engine(catalogue, volume)
     }
 
-    /// Keeps the planner from sending engines and new replicas behind broken paths.
-    pub(super) fn avoid_broken_paths(
+    /// Keeps the planner from sending engines and new replicas behind broken paths, or to a node that
+    /// would not learn of them.
+    pub(super) fn avoid_unfit_nodes(
         &self,
         catalogue: &Catalogue,
         stripes: &[StripeRef<'_>],
         observed: &mut ObservedState,
     ) {
         let paths = &self.broken_paths;
-        if paths.0.is_empty() {
+        let hung_stores = self.vitals.iter().filter(|it| it.1.is_store_hung());
+        let hung_stores: Vec<NodeId> = hung_stores.map(|it| *it.0).collect();
+        if paths.0.is_empty() && hung_stores.is_empty() {
             return;
+        }
+        for node in &hung_stores {
+            observed.keyless.extend(stripes.iter().map(|stripe| (stripe.volume.id, *node)));
         }
         let is_up = |node: NodeId| self.reports.contains_key(&node);
         for volume in volumes_of(stripes).filter(|it| it.attached.is_some()) {
@@ -47,6 +53,7 @@ impl Answers {
         // One broken link does not show which of its ends is sick.
         let mut sick = paths.suspects();
         sick.retain(|node| paths.lost_peers(*node) > 1);
+        sick.extend(hung_stores);
         // The planner would replace a learner on a hung drive before `--replace-after`.
         for learner in stripes.iter().flat_map(|it| &it.set.learners).filter(|it| it.ready) {
             sick.remove(&learner.node);

@@ -418,7 +418,7 @@ fn the_planner_avoids_a_node_behind_broken_paths() {
     assert!(!is_cut_off(None) && is_cut_off(Some(at)));
     answers.broken_paths.0.insert((sick, at));
     let stripes: Vec<_> = world.catalogue.stripes().collect();
-    answers.avoid_broken_paths(&world.catalogue, &stripes, &mut observed);
+    answers.avoid_unfit_nodes(&world.catalogue, &stripes, &mut observed);
     assert_eq!(Vec::from_iter(observed.keyless), [(VOLUME, sick)]);
     assert_eq!(Vec::from_iter(observed.hung_drives), [copy(3).disk.drive()]);
 }
