@@ -99,6 +99,11 @@ impl SickPart {
         (0..self.nodes.max(self.node + 1)).filter(move |it| self.touches(*it))
     }
 
+    /// Whether the sick link joins these two nodes.
+    fn is_between(self, a: usize, b: usize) -> bool {
+        self.kind.is_of_link() && a != b && self.touches(a) && self.touches(b)
+    }
+
     pub(super) fn runs(self, node: usize) -> bool {
         !(self.kind.is_of_process() && self.is_sick(node))
     }
@@ -163,11 +168,7 @@ impl SickPart {
         } else {
             SHRINK_MAX
         };
-        let needs_detour = self.kind.is_of_link()
-            && *node != engine
-            && self.touches(*node)
-            && self.touches(engine);
-        Some(if needs_detour { DETOUR_MAX } else { of_replicas })
+        Some(if self.is_between(*node, engine) { DETOUR_MAX } else { of_replicas })
     }
 
     /// The longest wait after the repair, if the manual promises one.
@@ -190,11 +191,9 @@ impl SickPart {
         needed: impl Fn(usize) -> usize,
     ) -> bool {
         let stores = |node: &&usize| {
-            let is_cut = self.kind.is_of_link()
-                && **node != engine
-                && self.touches(**node)
-                && self.touches(engine);
-            !is_cut && self.reaches(engine, **node) && self.has_disk(**node)
+            !self.is_between(engine, **node)
+                && self.reaches(engine, **node)
+                && self.has_disk(**node)
         };
         volume.voters.iter().all(|all| all.iter().filter(stores).count() >= needed(all.len()))
     }
@@ -206,7 +205,10 @@ impl SickPart {
         match dependency {
             Dependency::Metadata => !self.has_metadata(*asked),
             Dependency::Engine => volume.engine.is_some_and(|it| {
-                is_unfit(it) || (named.is_some() && !self.has_quorum(volume, it))
+                // A handover takes no detour.
+                is_unfit(it)
+                    || named
+                        .is_some_and(|to| !self.has_quorum(volume, it) || self.is_between(it, to))
             }),
             Dependency::Successor => involved.successors.iter().any(|it| {
                 is_unfit(*it)

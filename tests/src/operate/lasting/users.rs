@@ -160,44 +160,44 @@ impl Trial<'_> {
 
     /// Asks the nodes in turn whether they agree with what the clients experience.
     pub(super) async fn compare_reports(&self, users: &[User<'_>]) {
-        let nodes = self.running_nodes();
-        for node in nodes.iter().copied().cycle().take_while(|_| !users.is_empty() && self.lasts())
-        {
+        let nodes = self.running_nodes().into_iter().cycle();
+        for node in nodes.take_while(|_| !users.is_empty() && self.lasts()) {
             sleep(SETTLED / 8).await;
-            let asked = Instant::now();
-            let Some(status) = self.report(node, "status").await else { continue };
-            for user in users {
-                let sent = user.sent.get();
-                let is_prompt = sent.is_none_or(|it| it.elapsed() < SERVED_MAX);
-                let is_served = match sent {
-                    Some(sent) if asked - sent > SETTLED => false,
-                    _ if is_prompt
-                        && asked - user.served_since.get().max(self.began.get()) > SETTLED =>
-                    {
-                        true
-                    }
-                    _ => continue,
-                };
-                // The report concerns the volume, so one waiting client is a reason for an alarm.
-                let is_own = |it: &&User<'_>| std::ptr::eq(it.subject, user.subject);
-                let has_victim =
-                    users.iter().filter(is_own).any(|it| self.part.pause_max(&it.at).is_none());
-                if is_served && (has_victim || !user.at.is_alone || !user.at.writes) {
-                    continue;
-                }
-                let name = &user.subject.volume.name;
-                if let Some((verdict, what)) =
-                    judge::experience(self.part, node, &status, name, user.at.node, is_served)
-                {
-                    self.site.journal.trace(None, &format!("# {status}"));
-                    self.convict(
-                        verdict,
-                        "status",
-                        &format!("at {}, {what}, for {user}", node_name(node)),
-                    );
-                }
-                self.site.journal.count("reports compared with clients");
+            let first = self.disagreements(node, users).await;
+            if first.is_empty() {
+                continue;
+            }
+            // A node that probes no paths finds their faults only once it has been asked.
+            sleep(SETTLED / 8).await;
+            let again = self.disagreements(node, users).await;
+            for (verdict, what) in again.iter().filter(|it| first.contains(it) && self.lasts()) {
+                self.convict(*verdict, "status", &format!("at {}, {what}", node_name(node)));
             }
         }
+    }
+
+    async fn disagreements(&self, node: usize, users: &[User<'_>]) -> Vec<(Verdict, String)> {
+        let asked = Instant::now();
+        let Some(status) = self.report(node, "status").await else { return Vec::new() };
+        let disagreement = |user: &User<'_>| {
+            let sent = user.sent.get();
+            let is_prompt = sent.is_none_or(|it| it.elapsed() < SERVED_MAX);
+            let is_served = match sent {
+                Some(sent) if asked - sent > SETTLED => false,
+                // The report concerns the whole volume, so no other client or request may have a reason to wait.
+                _ if !is_prompt || !user.at.is_alone || !user.at.writes => return None,
+                _ if asked - user.served_since.get().max(self.began.get()) > SETTLED => true,
+                _ => return None,
+            };
+            self.site.journal.count("reports compared with clients");
+            let (name, at) = (&user.subject.volume.name, user.at.node);
+            let (verdict, what) = judge::experience(self.part, node, &status, name, at, is_served)?;
+            Some((verdict, format!("{what}, for {user}")))
+        };
+        let found: Vec<_> = users.iter().filter_map(disagreement).collect();
+        if !found.is_empty() {
+            self.site.journal.trace(None, &format!("# {status}"));
+        }
+        found
     }
 }
