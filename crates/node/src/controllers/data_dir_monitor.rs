@@ -2,7 +2,7 @@
 //!
 //! The node has the marker, the disk lists, the keys and the metadata store in memory or open, so
 //! it rewrites any of them that is deleted. If the path no longer names the directory that the node
-//! locked, it writes nothing and reports a fault instead.
+//! locked, or its file system is full, it writes nothing and reports a fault instead.
 
 use super::disk_monitor::CHECK_INTERVAL;
 use crate::{
@@ -18,6 +18,9 @@ use holdfast_io::FileIdentity;
 use parking_lot::Mutex;
 use std::{io, path::Path, sync::Arc};
 use tokio::{task::spawn_blocking, time::sleep};
+
+/// A start needs more free space than this.
+const FULL_BELOW_BYTES: u64 = 128 << 10;
 
 /// Why the next start would not find the data directory as it is now, if so.
 pub(crate) type DataDirFault = Arc<Mutex<Option<String>>>;
@@ -49,7 +52,7 @@ impl DataDirMonitor {
                 }
                 let fault = restored.err().map(|cause| {
                 format!(
-                    "its data directory {path} cannot be reopened after a restart: {cause}; restore the directory, or drain the node \
+                    "its data directory {path} cannot be reopened after a restart: {cause}; repair that, or drain the node \
                      before it restarts"
                 )
             });
@@ -70,6 +73,9 @@ impl DataDirMonitor {
             if FileIdentity::at(&path)? != identity {
                 return Err(io::Error::other("the path now names another directory"));
             }
+            if is_full(&path)? {
+                return Err(io::Error::other("its file system is full"));
+            }
             let marker =
                 restore_file(&path.join(MARKER), marker_text(node.cluster.me.id).as_bytes())?;
             Ok(marker
@@ -80,4 +86,12 @@ impl DataDirMonitor {
         let files = files.await.map_err(io::Error::from).flatten()?;
         Ok(files | self.cluster.meta.restore_store().await.map_err(io::Error::other)?)
     }
+}
+
+/// An idle node writes no metadata, so no error would show a full file system.
+fn is_full(path: &Path) -> io::Result<bool> {
+    let fs = rustix::fs::statvfs(path)?;
+    let free = if rustix::process::geteuid().is_root() { fs.f_bfree } else { fs.f_bavail };
+    // Some FUSE file systems report no size.
+    Ok(fs.f_blocks > 0 && free.saturating_mul(fs.f_frsize) < FULL_BELOW_BYTES)
 }
