@@ -12,6 +12,8 @@ pub enum Dependency {
     Engine,
     /// The other nodes that use or relay the volume, of which one must take its engine over.
     Successor,
+    /// The metadata stores of the nodes that relay the volume.
+    Relays,
     /// Enough of the volume's replicas to commit a write.
     Quorum,
     /// One replica of the volume that can be read.

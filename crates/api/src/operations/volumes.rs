@@ -79,7 +79,7 @@ operations! {
     /// serving there.
     fn move_volume(path name, context expect: Expect, body wanted: MoveVolume) -> Json<Changed>
         = Route::post("/v1/volumes/{name}/move").roles(&[Operator]).conditional_since(7),
-        within 60 s, depends on [Metadata, Node, Engine, Quorum, Key];
+        within 60 s, depends on [Metadata, Node, Engine, Relays, Quorum, Key];
 
     /// Starts or stops relaying, in which an additional node serves an attached volume by
     /// forwarding I/O to its engine.

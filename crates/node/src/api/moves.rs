@@ -2,6 +2,7 @@
 
 use super::{errors, preconditions, read_only};
 use crate::cluster::{Cluster, name_of};
+use crate::peer::Vitals;
 use holdfast_api::types::{ErrorBody, ErrorCode, Expect, MoveVolume, Reason, RelayVolume};
 use holdfast_meta::{Command, Volume};
 use holdfast_types::NodeId;
@@ -28,6 +29,7 @@ pub(super) async fn move_engine(
         let remedy = "repair its network, or choose another node; see `holdfast status`";
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
+    check_relays(cluster, &volume, to).await?;
     let command = Command::MoveEngine { volume: volume.id, to };
     preconditions::propose(cluster, &volume, expect, command).await?;
     let began = Instant::now();
@@ -68,6 +70,26 @@ pub(super) async fn move_engine(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A relay finds the new engine through its catalogue, so a move would strand the clients of one that
+/// applies no changes.
+async fn check_relays(cluster: &Cluster, volume: &Volume, to: NodeId) -> Result<(), ErrorBody> {
+    if volume.relays.is_empty() || volume.attached.is_none_or(|it| it.node == to) {
+        return Ok(());
+    }
+    let vitals = cluster.vitals(volume.relays.iter().copied().collect()).await;
+    let is_hung = |node: &&NodeId| vitals.get(node).is_some_and(Vitals::is_store_hung);
+    let Some(node) = volume.relays.iter().find(is_hung).map(|it| name_of(cluster, *it)) else {
+        return Ok(());
+    };
+    let message = format!(
+        "node {node} relays volume {}, but would not learn of the move, because its metadata store \
+         hangs or is full",
+        volume.name
+    );
+    let remedy = "repair its data directory, or end its relay first; see `holdfast status`";
+    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
 }
 
 /// Starts or ends a relay. Returns a notice if there was none to end.
