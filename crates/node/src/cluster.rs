@@ -24,7 +24,7 @@ mod unsettled;
 pub(crate) mod work;
 
 pub(crate) use apply_waits::APPLY_MAX;
-pub(crate) use broken_paths::BrokenPaths;
+pub(crate) use broken_paths::{BrokenPaths, Fitness};
 pub(crate) use claims::Claims;
 pub(crate) use clocks::Reading;
 pub(crate) use queries::{REPORT_MAX, SILENT_MS};

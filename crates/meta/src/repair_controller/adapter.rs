@@ -103,7 +103,7 @@ impl<'a> Adapter<'a> {
                 unattributed_bytes: observed.unattributed_on_drive(id),
                 fill_percent: clear_of(limits.nearly_full),
                 full_percent: if is_always_full { 0 } else { clear_of(limits.full) },
-                is_stalled: observed.hung_drives.contains(&id),
+                is_stalled: observed.is_stalled(id),
                 parts,
                 ..planner::Drive::default()
             });

@@ -59,6 +59,8 @@ pub struct ObservedState {
     pub disks: BTreeMap<DiskId, u64>,
     /// The drives that complete no operation. They get no new replica.
     pub hung_drives: BTreeSet<DriveId>,
+    /// The drives of nodes with broken paths or a hung metadata store. They get no new replica either.
+    pub avoided_drives: BTreeSet<DriveId>,
     /// How long each missing replica has been missing. It is unreachable, absent or too slow, or its
     /// rebuild has stalled.
     pub missing_ms: BTreeMap<ReplicaId, u64>,
@@ -190,8 +192,13 @@ impl ObservedState {
     fn is_open(&self, catalogue: &Catalogue, disk: PartRef<'_>, within_node: bool) -> bool {
         placement::accepts(catalogue, disk, within_node)
             && (self.disk_moves || !within_node)
-            && !self.hung_drives.contains(&disk.id.drive())
+            && !self.is_stalled(disk.id.drive())
             && self.has_room(disk)
+    }
+
+    /// Whether a new replica on this drive would make no progress.
+    fn is_stalled(&self, drive: DriveId) -> bool {
+        self.hung_drives.contains(&drive) || self.avoided_drives.contains(&drive)
     }
 
     /// Like [`Self::is_open`], whatever the state of the disk's node, and even if its drive hangs.
@@ -291,12 +298,13 @@ impl StripePlanner<'_> {
 
     /// Whether a replica is leaving, lost, or has been missing for too long.
     fn needs_replacement(&self, copy: &ReplicaMember) -> bool {
-        let missing_ms = self.observed.missing_ms.get(&copy.replica);
+        let (missing_ms, drive) = (self.observed.missing_ms.get(&copy.replica), copy.disk.drive());
         self.is_leaving(copy)
             || self.observed.lost.contains(&copy.replica)
             || missing_ms.is_some_and(|ms| *ms >= self.rules.replace_after_ms)
             || missing_ms.is_some_and(|ms| *ms >= HUNG_LEARNER_MS)
-                && self.observed.hung_drives.contains(&copy.disk.drive())
+                && (self.observed.hung_drives.contains(&drive)
+                    || !copy.ready && self.observed.is_stalled(drive))
                 && self.stripe.set.learners.contains(copy)
     }
 

@@ -40,7 +40,7 @@ impl StripePlanner<'_> {
         self.observed.disks.contains_key(&disk.id)
             && self.catalogue.scheduling_state(disk.drive.node) == SchedulingState::Full
             && !disk.drive.draining
-            && !self.observed.hung_drives.contains(&disk.id.drive())
+            && !self.observed.is_stalled(disk.id.drive())
             && fullness(space.without(*held), limits, disk.fullness) == Fullness::Normal
     }
 

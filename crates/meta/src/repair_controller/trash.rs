@@ -106,7 +106,11 @@ pub fn demands(
         return Vec::new();
     }
     // A hang may end at any moment, so it justifies no purge.
-    let observed = &ObservedState { hung_drives: Default::default(), ..observed.clone() };
+    let observed = &ObservedState {
+        hung_drives: Default::default(),
+        avoided_drives: Default::default(),
+        ..observed.clone()
+    };
     // A replica that only waits for its turn needs no room.
     let rules = RepairPolicy { rebuilds_max: usize::MAX, ..rules };
     let next = |planner: &StripePlanner<'_>, pass: &mut Pass<'_>| {

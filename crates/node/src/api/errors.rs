@@ -148,7 +148,15 @@ pub(super) async fn check_key(
     volume: &Volume,
 ) -> Result<(), ErrorBody> {
     let can = volume_keys::can_serve(cluster, node, volume.id).await;
-    can.map_err(|cause| ErrorBody::new(ErrorCode::Conflict, cause.to_string(), ""))
+    can.map_err(|error| {
+        let has_answered = matches!(error.cause, crate::peer::QueryError::Failed(_));
+        let remedy = if has_answered {
+            ""
+        } else {
+            "the node may be down or cut off; see `holdfast status`"
+        };
+        ErrorBody::new(ErrorCode::Conflict, error.to_string(), remedy)
+    })
 }
 
 fn level_blocked(blocked: &LevelBlocked) -> ErrorBody {

@@ -5,7 +5,7 @@ use super::{
     view::{ClusterView, stale_reason},
 };
 use crate::{
-    cluster::{Cluster, PROPOSE_MAX, REPORT_MAX, Scope},
+    cluster::{Cluster, Fitness, PROPOSE_MAX, REPORT_MAX, Scope},
     context::NodeContext,
     peer::restricted::{Contacts, Directory, Engine, Leader, Reply, Request},
     security::restricted::Permit,
@@ -37,15 +37,11 @@ pub(super) async fn engine_node(
     let hosts: BTreeSet<NodeId> = volume.voters().map(|copy| copy.node).collect();
     let answers = cluster.reports(&Scope::disks(hosts.clone())).await;
     let mut nodes: Vec<NodeId> = hosts.into_iter().filter(|it| answers.contains_key(it)).collect();
-    let mut unfit = BTreeSet::new();
-    for &node in &nodes {
-        if !Box::pin(cluster.can_start_engine(volume.id, node)).await {
-            unfit.insert(node);
-        }
-    }
+    let hosts = Box::pin(cluster.engine_hosts(nodes.clone())).await;
     nodes.sort_by_key(|&node| {
         (
-            unfit.contains(&node),
+            // A late answer must not take the engine from a node that serves.
+            hosts.fitness(&catalogue, volume.id, node) == Fitness::Unfit,
             catalogue.scheduling_state(node) == SchedulingState::Draining,
             volume.attached.is_none_or(|at| at.node != node),
             Reverse(volume.voters().filter(|copy| copy.node == node).count()),

@@ -2,11 +2,14 @@
 
 use super::Cluster;
 use crate::peer::{
-    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, Symptom, fails_test,
+    DiagnosticsQuery, DiagnosticsResponse, PeerQuery, PeerResponse, Vitals, fails_test,
 };
 use holdfast_meta::{Catalogue, FeatureLevel, Volume};
 use holdfast_types::{NodeId, VolumeId};
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::task::JoinSet;
 
 /// The timeout for a test of a node's paths, which takes three seconds if one of them fails.
@@ -45,26 +48,48 @@ impl BrokenPaths {
     }
 }
 
+/// What some nodes have said about their metadata stores and their paths.
+pub(crate) struct EngineHosts {
+    vitals: BTreeMap<NodeId, Vitals>,
+    paths: BrokenPaths,
+}
+
+/// Whether a node can start an engine, from the best answer to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    Fit,
+    /// The node has not answered, and may only be busy.
+    Unknown,
+    /// It applies no changes of the catalogue, or has no paths to a quorum of the volume.
+    Unfit,
+}
+
+impl EngineHosts {
+    pub(crate) fn fitness(&self, catalogue: &Catalogue, volume: VolumeId, node: NodeId) -> Fitness {
+        match self.vitals.get(&node) {
+            _ if self.paths.cut_off(catalogue, (volume, node), |_| true) => Fitness::Unfit,
+            Some(vitals) if vitals.is_store_hung() => Fitness::Unfit,
+            Some(_) => Fitness::Fit,
+            None => Fitness::Unknown,
+        }
+    }
+}
+
 impl Cluster {
     /// Fetches the broken paths that begin at `nodes` or at this node.
     pub(crate) async fn broken_paths(&self, nodes: Vec<NodeId>) -> BrokenPaths {
-        self.paths_with(nodes, |_| true).await
-    }
-
-    /// Whether `node` answers, applies changes of the catalogue, and has paths to a quorum of the volume.
-    pub(crate) async fn can_start_engine(&self, volume: VolumeId, node: NodeId) -> bool {
-        let (vitals, paths) = tokio::join!(self.vitals(vec![node]), self.broken_paths(vec![node]));
-        vitals.get(&node).is_some_and(|it| !it.is_store_hung())
-            && !paths.cut_off(&self.catalogue(), (volume, node), |_| true)
-    }
-
-    async fn paths_with(&self, nodes: Vec<NodeId>, counts: fn(Symptom) -> bool) -> BrokenPaths {
         let mut broken = BTreeSet::new();
         for (from, faults) in self.path_faults(nodes).await {
-            let lasting = faults.iter().filter(|it| it.is_lasting && counts(it.symptom));
+            let lasting = faults.iter().filter(|it| it.is_lasting);
             broken.extend(lasting.map(|it| (from, it.to)));
         }
         BrokenPaths(broken)
+    }
+
+    /// Asks `nodes` once for all that decides whether they can start an engine.
+    pub(crate) async fn engine_hosts(&self, nodes: Vec<NodeId>) -> EngineHosts {
+        let (vitals, paths) = tokio::join!(self.vitals(nodes.clone()), self.broken_paths(nodes));
+        EngineHosts { vitals, paths }
     }
 
     /// Probes the paths to `nodes` now, and returns the nodes that do not answer.
@@ -93,7 +118,7 @@ impl Cluster {
         Some(!paths.cut_off(&catalogue, (volume, from), |_| true))
     }
 
-    /// Whether a move to `to` would cost the volume's engine its paths to a quorum.
+    /// Whether a move to `to` would leave the volume's engine without paths to a quorum.
     pub(crate) async fn move_loses_quorum(&self, volume: VolumeId, to: NodeId) -> bool {
         let catalogue = self.catalogue();
         let Some(at) = catalogue.volume(volume).and_then(|it| it.attached) else { return false };
@@ -108,12 +133,7 @@ impl Cluster {
         {
             return true;
         }
-        let is_cut_off =
-            |paths: BrokenPaths, node: NodeId| paths.cut_off(&catalogue, (volume, node), |_| true);
-        // The running engine needs no new connection.
-        let stops_streams: fn(Symptom) -> bool =
-            |it| matches!(it, Symptom::Cut | Symptom::DropsLargePackets);
-        is_cut_off(self.broken_paths(vec![to]).await, to)
-            && !is_cut_off(self.paths_with(vec![at.node], stops_streams).await, at.node)
+        // A probe fails at both ends of a link, so the engine's own faults do not show that it has stopped.
+        self.broken_paths(vec![to]).await.cut_off(&catalogue, (volume, to), |_| true)
     }
 }

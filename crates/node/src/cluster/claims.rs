@@ -132,9 +132,14 @@ impl Cluster {
         }
         let began = Instant::now();
         loop {
-            let claims = Claims::of(volume, ClaimPurpose::Size);
-            let states = claims.send(self, ReservedQuery::Claim).await;
-            claims.release(self).await;
+            let (claims, cluster) = (Claims::of(volume, ClaimPurpose::Size), self.clone());
+            // The task releases the claim even if the request is cancelled.
+            let tried = tokio::spawn(async move {
+                let states = claims.send(&cluster, ReservedQuery::Claim).await;
+                claims.release(&cluster).await;
+                states
+            });
+            let Ok(states) = tried.await else { return false };
             let fits = is_confirmed(volume, &states)
                 && self.trash_covers(&shortages(&states), &volume.backups.spared).await;
             // A drive may be short only until it has applied its log.

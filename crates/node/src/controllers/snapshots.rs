@@ -11,6 +11,7 @@ pub(crate) mod members;
 use crate::cluster::Cluster;
 use holdfast_meta::{Command, ProposeError, SnapshotChange, Volume};
 use holdfast_types::NodeId;
+use std::collections::BTreeSet;
 
 pub(crate) async fn propose(cluster: &Cluster, change: SnapshotChange) -> Result<(), ProposeError> {
     cluster.propose(Command::Snapshot(change)).await.map(drop)
@@ -19,22 +20,32 @@ pub(crate) async fn propose(cluster: &Cluster, change: SnapshotChange) -> Result
 /// The node that runs the volume's engine, or else a good one for a maintenance engine: a node with
 /// a voting replica that can start one, and this node if possible.
 pub(crate) async fn engine_node(cluster: &Cluster, volume: &Volume) -> NodeId {
-    let me = cluster.me.id;
-    if let Some(node) = cluster.catalogue().engine_node(volume) {
-        return node;
-    }
-    let mut nodes: Vec<_> = volume.voters().map(|member| member.node).collect();
-    // Each volume keeps the order of its own voters, which spreads the engines over the nodes.
-    nodes.sort_by_key(|node| *node != me);
-    let (mut asked, mut running) = (std::collections::BTreeSet::new(), None);
-    for node in nodes {
-        if asked.insert(node) && (node == me || cluster.silent_ms(node).await.is_none()) {
-            if Box::pin(cluster.can_start_engine(volume.id, node)).await {
-                return node;
-            }
-            running.get_or_insert(node);
+    Box::pin(engine_nodes(cluster, std::slice::from_ref(volume))).await[0]
+}
+
+/// The [`engine_node`] of each volume. Each candidate is asked only once.
+async fn engine_nodes(cluster: &Cluster, volumes: &[Volume]) -> Vec<NodeId> {
+    let (me, catalogue) = (cluster.me.id, cluster.catalogue());
+    let idle = volumes.iter().filter(|it| catalogue.engine_node(it).is_none());
+    let candidates: BTreeSet<_> = idle.flat_map(Volume::voters).map(|it| it.node).collect();
+    let mut running = Vec::new();
+    for node in candidates {
+        if node == me || cluster.silent_ms(node).await.is_none() {
+            running.push(node);
         }
     }
-    // A running node that has failed the check may only be busy.
-    running.unwrap_or(me)
+    let hosts = match running.is_empty() {
+        true => None,
+        false => Some(cluster.engine_hosts(running.clone()).await),
+    };
+    let choose = |volume: &Volume| {
+        let fitness = |node| hosts.as_ref().map(|it| it.fitness(&catalogue, volume.id, node));
+        // Each volume keeps the order of its own voters, which spreads the engines over the nodes.
+        let voters = volume.voters().map(|it| it.node).filter(|it| running.contains(it));
+        catalogue
+            .engine_node(volume)
+            .or(voters.min_by_key(|it| (fitness(*it), *it != me)))
+            .unwrap_or(me)
+    };
+    volumes.iter().map(choose).collect()
 }

@@ -170,10 +170,20 @@ async fn missing_keys(
     cluster: &Cluster,
     engines: BTreeMap<VolumeId, NodeId>,
 ) -> BTreeMap<VolumeId, String> {
-    let checks = engines.into_iter().take(KEY_CHECKS_MAX).map(|(volume, node)| async move {
-        let check = volume_keys::can_serve(cluster, node, volume);
+    // One check stands for all volumes that need the same wrapping keys on one node.
+    let (catalogue, mut groups) = (cluster.catalogue(), BTreeMap::<_, Vec<VolumeId>>::new());
+    for (id, node) in engines {
+        let wrapped_by = catalogue.wrapped_key(id).map(holdfast_keys::wrapped_by);
+        let source = catalogue.volume(id).and_then(Volume::inflow).map(|it| it.target.clone());
+        if wrapped_by.is_some() || source.is_some() {
+            groups.entry((node, wrapped_by, source)).or_default().push(id);
+        }
+    }
+    let checks = groups.into_iter().take(KEY_CHECKS_MAX).map(|((node, ..), volumes)| async move {
+        let check = volume_keys::can_serve(cluster, node, volumes[0]);
         let error = tokio::time::timeout(KEY_CHECK_MAX, check).await.ok()?.err()?;
-        matches!(error.cause, QueryError::Failed(_)).then(|| (volume, error.to_string()))
+        let errors = volumes.into_iter().zip(std::iter::repeat(error.to_string()));
+        matches!(error.cause, QueryError::Failed(_)).then_some(errors)
     });
-    futures_util::future::join_all(checks).await.into_iter().flatten().collect()
+    futures_util::future::join_all(checks).await.into_iter().flatten().flatten().collect()
 }

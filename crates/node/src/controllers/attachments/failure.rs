@@ -24,15 +24,15 @@ pub(super) enum AttachFailure {
          the volume, or restore a backup"
     )]
     KeyLost,
-    #[error(transparent)]
+    #[error("is waiting for its next epoch: {0}")]
     Epoch(#[from] ProposeError),
     #[error("has replicas with diverged histories; choose one with `{recover}`", recover = advice::recover(.0))]
     Diverged(String),
-    #[error("unexpected response to an epoch grant: {0:?}")]
+    #[error("got an unexpected response to an epoch grant: {0:?}")]
     UnexpectedGrant(Box<CommandOutcome>),
-    #[error(transparent)]
+    #[error("cannot start its engine: {0}")]
     Engine(#[from] AttachError),
-    #[error(transparent)]
+    #[error("cannot start its engine: {0}")]
     Shard(#[from] ShardGone),
     #[error("cannot check its recovered replicas: {0}")]
     Check(#[from] snapshots::local::StepError),

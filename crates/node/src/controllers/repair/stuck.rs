@@ -20,7 +20,9 @@ impl Answers {
             !self.reports.contains_key(&it.node)
                 || catalogue.scheduling_state(it.node) == SchedulingState::Draining
         });
-        must_leave || self.awaits_engine(catalogue, volume)
+        must_leave
+            || catalogue.maintenance_attachment(volume.id).is_some()
+            || self.awaits_engine(catalogue, volume)
     }
 
     /// Keeps the planner from sending engines and new replicas behind broken paths, or to a node that
@@ -41,11 +43,14 @@ impl Answers {
             observed.keyless.extend(stripes.iter().map(|stripe| (stripe.volume.id, *node)));
         }
         let is_up = |node: NodeId| self.reports.contains_key(&node);
-        for volume in volumes_of(stripes).filter(|it| it.attached.is_some()) {
+        for volume in volumes_of(stripes) {
             let is_cut_off = |node: NodeId| paths.cut_off(catalogue, (volume.id, node), is_up);
             let other = catalogue.next_engine_node(volume, |node| is_up(node) && !is_cut_off(node));
             // A volume without an engine has nothing to lose on the only nodes that are left.
-            if other.is_some() || observed.served.contains_key(&volume.id.first_stripe()) {
+            if volume.attached.is_none()
+                || other.is_some()
+                || observed.served.contains_key(&volume.id.first_stripe())
+            {
                 let unfit = self.reports.keys().filter(|node| is_cut_off(**node));
                 observed.keyless.extend(unfit.map(|node| (volume.id, *node)));
             }
@@ -54,12 +59,8 @@ impl Answers {
         let mut sick = paths.suspects();
         sick.retain(|node| paths.lost_peers(*node) > 1);
         sick.extend(hung_stores);
-        // The planner would replace a learner on a hung drive before `--replace-after`.
-        for learner in stripes.iter().flat_map(|it| &it.set.learners).filter(|it| it.ready) {
-            sick.remove(&learner.node);
-        }
         let drives = catalogue.drives().filter(|drive| sick.contains(&drive.node));
-        observed.hung_drives.extend(drives.map(|drive| drive.id));
+        observed.avoided_drives.extend(drives.map(|drive| drive.id));
     }
 
     /// Whether a relayed volume waits for its engine to start, or to enforce a reservation.

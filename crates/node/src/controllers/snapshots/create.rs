@@ -3,7 +3,7 @@
 //! Any node can coordinate this, and can complete an intent that another node has stored, because
 //! an engine answers a repeated call with its first result.
 
-use super::{abandon::abandon, engine_node, propose};
+use super::{abandon::abandon, engine_nodes, propose};
 use crate::{
     clock::now,
     cluster::{Cluster, SnapshotCallError},
@@ -167,8 +167,7 @@ async fn begin(
     label: &SnapshotLabel,
 ) -> Result<Vec<SnapshotId>, ProposeError> {
     let mut parts = Vec::new();
-    let engines =
-        futures_util::future::join_all(volumes.iter().map(|it| engine_node(cluster, it))).await;
+    let engines = Box::pin(engine_nodes(cluster, volumes)).await;
     for (volume, engine) in volumes.iter().zip(engines) {
         parts.push(SnapshotPart {
             id: SnapshotId::random().on(volume.id.first_stripe().place()),

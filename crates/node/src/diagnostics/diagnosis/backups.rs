@@ -38,10 +38,10 @@ pub(super) fn volume(report: &mut Report<'_>, volume: &BackupEvidence) {
              its stored volume, and then delete that; see `holdfast backup purge --help`.",
         ));
     }
-    // The catalogue lacks the error of a backup that could not start.
+    // The catalogue lacks the error of a backup that could not start, which replaces an older one.
     let running = transfers.iter().filter(|it| it.kind == TransferKind::Backup);
     let running = running.filter_map(|it| Some((&it.target, it.error.as_ref()?)));
-    for (target, error) in running.chain(&backups.errors).collect::<BTreeMap<_, _>>() {
+    for (target, error) in backups.errors.iter().chain(running).collect::<BTreeMap<_, _>>() {
         let summary = format!("The backups of volume {name} to target {target} fail.");
         let draft = warning(Cause::BackupTransfer, "volumes whose backups fail", summary);
         let is_retried = |it: &Transfer| it.kind == TransferKind::Backup && it.target == *target;

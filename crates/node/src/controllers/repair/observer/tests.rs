@@ -420,7 +420,7 @@ fn the_planner_avoids_a_node_behind_broken_paths() {
     let stripes: Vec<_> = world.catalogue.stripes().collect();
     answers.avoid_unfit_nodes(&world.catalogue, &stripes, &mut observed);
     assert_eq!(Vec::from_iter(observed.keyless), [(VOLUME, sick)]);
-    assert_eq!(Vec::from_iter(observed.hung_drives), [copy(3).disk.drive()]);
+    assert_eq!(Vec::from_iter(observed.avoided_drives), [copy(3).disk.drive()]);
 }
 
 #[test]
