@@ -261,7 +261,12 @@ pub(super) fn contradiction(
     let verdict = match [volume, other].map(|it| text(&it["health"]["state"])) {
         // A node that is cut off can still serve the replicas that only it has.
         ["healthy", "in-danger"] if part.is_connected(asked) => Verdict::FalseHealth,
-        ["in-danger", "healthy"] => Verdict::FalseAlarm,
+        // It also cannot serve its own clients, and does not know that the engine has left.
+        ["in-danger", "healthy"]
+            if part.has_metadata(asked) || Placement::of(volume).engine != Some(asked) =>
+        {
+            Verdict::FalseAlarm
+        }
         _ => return None,
     };
     Some((
@@ -322,7 +327,10 @@ pub(super) fn needless_repair(part: SickPart, before: &Value, now: &Value) -> Op
 /// Compares the part `cluster` of two statuses.
 pub(super) fn needless_election(part: SickPart, before: &Value, now: &Value) -> Option<String> {
     let leader = node_index(text(&before["leader"]))?;
-    let has_cause = !part.has_metadata(leader) || (part.kind.is_of_link() && part.touches(leader));
+    // A voter that misses the leader's heartbeats campaigns.
+    let is_behind_fault =
+        part.kind == Sickness::LostQuorum || (part.kind.is_of_link() && part.touches(leader));
+    let has_cause = !part.has_metadata(leader) || is_behind_fault;
     (!has_cause && before["term"] != now["term"]).then(|| format!("{before} has become {now}"))
 }
 

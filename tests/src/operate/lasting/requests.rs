@@ -2,7 +2,7 @@
 //! no I/O.
 
 use super::subject::{BASE, Kind, users};
-use super::truth::{Involved, Placement, node_index, node_name};
+use super::truth::{Involved, Placement, node_name};
 use crate::operate::coverage;
 use crate::operate::layout::MIB;
 use crate::operate::site::{NONE, items, number, text};
@@ -164,9 +164,8 @@ impl Menu<'_> {
             all.extend([
                 self.change("detach_volume", NONE),
                 self.change("release_volume", json!({"node": user})).with(|it| {
-                    let relays =
-                        items(&self.shown["relays"]).iter().filter_map(|it| node_index(text(it)));
-                    it.successors = relays.chain(users(self.shown)).collect();
+                    it.successors =
+                        it.volume.relays.iter().copied().chain(users(self.shown)).collect();
                 }),
                 at("move_volume", self.node % self.nodes),
                 at("relay_volume", self.node.min(self.nodes)),

@@ -31,6 +31,7 @@ pub(super) struct Placement {
     pub(super) engine: Option<usize>,
     /// The nodes of each stripe's voters.
     pub(super) voters: Vec<Vec<usize>>,
+    pub(super) relays: Vec<usize>,
     pub(super) min_replicas: usize,
     pub(super) is_reserved: bool,
 }
@@ -45,6 +46,7 @@ impl Placement {
         Placement {
             engine: node_index(text(&volume["attached"]["node"])),
             voters: (0..number(&volume["stripes"]).max(1)).map(voters).collect(),
+            relays: items(&volume["relays"]).iter().filter_map(|it| node_index(text(it))).collect(),
             min_replicas: number(&volume["min_replicas"]) as usize,
             is_reserved: volume["placement"]["reserve"] == true,
         }
@@ -215,6 +217,9 @@ impl SickPart {
                     || !self.has_quorum(volume, *it)
                     || (involved.is_encrypted && self.lacks_key(*it))
             }),
+            Dependency::Relays => {
+                volume.relays.iter().any(|it| self.is_connected(*it) && !self.has_metadata(*it))
+            }
             Dependency::AllReplicas => volume.nodes().any(|it| !self.reaches(*asked, it)),
             Dependency::Node => named.is_some_and(is_unfit),
             Dependency::Disk => named.is_some_and(|it| is_unfit(it) || !self.has_disk(it)),
@@ -270,7 +275,7 @@ mod tests {
         let pause_max = |kind, node, engine, voters: &[usize]| {
             let (voters, min_replicas) = (vec![voters.to_vec()], voters.len() - 1);
             let volume =
-                Placement { engine: Some(engine), voters, min_replicas, is_reserved: false };
+                Placement { engine: Some(engine), voters, min_replicas, ..Placement::default() };
             let client = Use { node, volume, writes: true, is_alone: true };
             SickPart { kind, node: 1, engine: 0, nodes: 3 }.pause_max(&client)
         };

@@ -15,7 +15,7 @@ use crate::operate::failure::{Checked, eventually};
 use crate::operate::layout::MIB;
 use crate::operate::overlap::restart;
 use crate::operate::sickness::Sickness;
-use crate::operate::site::{NONE, items, text};
+use crate::operate::site::{NONE, items, number, text};
 use crate::operate::volume::serial;
 use crate::simulation::{control, is_simulated};
 use serde_json::{Value, json};
@@ -84,7 +84,12 @@ impl Trial<'_> {
             self.site.record(&format!("# upkeep: {chore:?}"));
             match chore {
                 Scrub => self.scrub(&subject.volume.name).await?,
-                AddReplicas => self.add_replicas().await?,
+                AddReplicas => {
+                    self.add_replicas().await?;
+                    for subject in subjects {
+                        self.add_replica(&subject.volume.name).await?;
+                    }
+                }
                 BorrowDisk => is_whole &= self.borrow_disk().await?,
                 DrainNode => self.drain_healthy_node().await?,
                 DamageStore => self.damage_store(&subject.volume.name).await?,
@@ -168,11 +173,22 @@ impl Trial<'_> {
                 .is_ok()
         {
             let is_recent = |age_s| Duration::from_secs(age_s) <= began.elapsed();
-            let has_ended = |it: &Value| {
-                it["scrub"]["percent"].is_null()
-                    && it["scrub"]["age_s"].as_u64().is_some_and(is_recent)
-            };
-            self.await_end("a scrub", Some(name), has_ended).await?;
+            // A scrub that lacks a replica says so in an event, and resumes later.
+            let notice = format!("volume {name}: scrub did not finish");
+            loop {
+                sleep(POLL).await;
+                let scrub = self.observe("show_volume", &[name]).await?["scrub"].take();
+                let events = self.observe("events", &[]).await?;
+                if scrub["percent"].is_null() && scrub["age_s"].as_u64().is_some_and(is_recent)
+                    || items(&events).iter().any(|it| text(&it["what"]).starts_with(&notice))
+                {
+                    break;
+                }
+                if began.elapsed() >= WORK_MAX {
+                    self.convict(Verdict::Stuck, "a scrub", &format!("{name} has {scrub}"));
+                    break;
+                }
+            }
         }
         Ok(())
     }
@@ -192,6 +208,27 @@ impl Trial<'_> {
                 Placement::of(it).voters[0].len() >= count
             })
             .await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a detached volume one more replica, if its healthy voters have a quorum and a node is free.
+    async fn add_replica(&self, name: &str) -> Checked {
+        let (shown, fit) = (self.observe("show_volume", &[name]).await?, self.fit_nodes());
+        let (volume, wanted) = (Placement::of(&shown), number(&shown["replicas_wanted"]) as usize);
+        let healthy = |it: &Placement| it.voters[0].iter().filter(|it| fit.contains(it)).count();
+        let (before, is_plain) = (healthy(&volume), volume.voters.len() == 1);
+        if volume.engine.is_some() || !is_plain || 2 * before <= wanted || fit.len() <= wanted {
+            return Ok(());
+        }
+        let involved = Involved { new_replicas: wanted + 1, ..Involved::default() };
+        if self
+            .ask("set_replicas", &[name], json!({"replicas": wanted + 1}), involved)
+            .await
+            .is_ok()
+        {
+            self.await_end("a rebuild", Some(name), |it| healthy(&Placement::of(it)) > before)
+                .await?;
         }
         Ok(())
     }

@@ -4,11 +4,11 @@ use super::Trial;
 use super::clients::write_block;
 use super::judge::{self, Verdict};
 use super::subject::{Subject, users};
-use super::truth::{Placement, Use, node_index, node_name};
+use super::truth::{Placement, Use, node_name};
 use crate::nbd::Connection;
 use crate::operate::failure::{Checked, Failure, eventually, require};
 use crate::operate::model::{self, BLOCK_BYTES};
-use crate::operate::site::{items, text};
+use crate::operate::site::items;
 use crate::simulation::is_simulated;
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -40,6 +40,8 @@ pub(super) struct User<'a> {
     connection: RefCell<Option<Connection>>,
     /// When the outstanding request was sent.
     sent: Cell<Option<Instant>>,
+    /// Whether the node has closed or refused a connection since then.
+    is_refused: Cell<bool>,
     /// Since when all requests have been answered promptly.
     served_since: Cell<Instant>,
 }
@@ -66,8 +68,7 @@ impl Trial<'_> {
             else {
                 continue;
             };
-            let relays = items(&shown["relays"]).iter().filter_map(|it| node_index(text(it)));
-            let mut nodes: Vec<_> = relays.chain(users(shown)).collect();
+            let mut nodes = [Placement::of(shown).relays, users(shown)].concat();
             nodes.sort_unstable();
             nodes.dedup();
             for node in nodes.iter().copied().filter(|it| self.part.runs(*it)) {
@@ -78,6 +79,7 @@ impl Trial<'_> {
                     at: Use { node, volume, writes, is_alone: nodes.len() == 1 },
                     connection: Some(connection).into(),
                     sent: None.into(),
+                    is_refused: false.into(),
                     served_since: Instant::now().into(),
                 });
             }
@@ -120,6 +122,7 @@ impl Trial<'_> {
                 user.served_since.set(Instant::now());
             }
             user.sent.set(None);
+            user.is_refused.set(false);
             self.site.journal.count("pauses judged");
             sleep(PAUSE).await;
         }
@@ -150,6 +153,7 @@ impl Trial<'_> {
             };
             match attempt.await {
                 Err(Failure::Other(error)) => {
+                    user.is_refused.set(true);
                     self.site.journal.trace(None, &format!("# {user} reconnects: {error}"));
                     sleep(PAUSE).await;
                 }
@@ -183,6 +187,10 @@ impl Trial<'_> {
             let sent = user.sent.get();
             let is_prompt = sent.is_none_or(|it| it.elapsed() < SERVED_MAX);
             let is_served = match sent {
+                // A node without the catalogue tells the client why, and holds no request to report.
+                Some(_) if user.is_refused.get() && !self.part.has_metadata(user.at.node) => {
+                    return None;
+                }
                 Some(sent) if asked - sent > SETTLED => false,
                 // The report concerns the whole volume, so no other client or request may have a reason to wait.
                 _ if !is_prompt || !user.at.is_alone || !user.at.writes => return None,

@@ -75,6 +75,11 @@ impl Scarcity<'_> {
             (self.backups.len().min(2), &[Restore, Read]),
             (1, &[Limit]),
             (if self.away.is_some() { 10 } else { 2 }, &[Toggle]),
+            // The advice for a lost node's volume is followed after the volume has a new client.
+            (
+                if self.away.is_some() { 0 } else { live.min(2) },
+                &[Overwrite, Toggle, Toggle, Detach, Overwrite, Advice, Advice],
+            ),
             (usize::from(self.random.one_in(2)), &[Duplicate]),
             (4, &[Advice, Advice]),
         ])
@@ -105,7 +110,7 @@ impl Scarcity<'_> {
             Step::Create => return self.create().await,
             Step::Restore => return self.restore(focus).await,
             Step::Advice => return self.follow_advice().await,
-            Step::Toggle => self.toggle().await?,
+            Step::Toggle => self.toggle(focus).await?,
             Step::Duplicate => site.boot_duplicate(site.node()).await?,
             Step::Limit => {
                 let percent = random.weighted(&[(2, 0), (1, 100), (1, 150)]);
@@ -332,13 +337,16 @@ impl Scarcity<'_> {
         Ok(Some(id.to_owned()))
     }
 
-    async fn toggle(&mut self) -> Checked {
+    /// The node that loses power is the one that serves `focus`, if any does.
+    async fn toggle(&mut self, focus: Option<&str>) -> Checked {
         let site = self.site;
         if let Some(node) = self.away.take() {
             site.record(&format!("# {} returns", site.path(node)));
             blocking(&site.injector, FaultInjector::heal).await?;
         } else {
-            let node = *self.away.insert(site.node());
+            let engine = &self.before.get(focus.unwrap_or_default())["attached"]["node"];
+            let engine = (0..NODES).find(|it| *engine == site.node_name(*it));
+            let node = *self.away.insert(engine.unwrap_or(site.node()));
             site.journal.fault(None, &format!("{} loses power", site.path(node)));
             blocking(&site.injector, move |it| it.kill(node)).await?;
         }
