@@ -20,6 +20,10 @@ fn scenario(seed: u64, event: Event, sicknesses: &[Sickness]) -> Scenario {
     scenario.holding(sicknesses.to_vec())
 }
 
+fn with_tenants(seed: u64, event: Event) -> Scenario {
+    Scenario { tenants: Scenario::draw(seed, 1).tenants, ..scenario(seed, event, &[]) }
+}
+
 /// `evidence` is a part of the output which shows that the checks have run.
 #[track_caller]
 fn assert_passes(run: &Run, evidence: &str) {
@@ -51,6 +55,19 @@ fn operations_keep_their_promises_while_a_metadata_store_hangs() {
 }
 
 #[test]
+fn a_hung_disk_pauses_no_client_of_a_quiet_cluster() {
+    let scenario = scenario(1, Event::QuietFaults, &[Sickness::HungDisk]);
+    assert_passes(&simulator(None).run(&scenario).unwrap(), "pauses judged");
+}
+
+#[test]
+fn a_discard_that_is_not_shipped_is_caught() {
+    assert_caught(Mutant::DiscardNotShipped, "Bytes", |it, seed| {
+        it.run(&with_tenants(seed, Event::Nothing)).unwrap()
+    });
+}
+
+#[test]
 fn a_volume_survives_overlapping_faults() {
     assert_passes(
         &simulator(None).run(&scenario(1, Event::Overlap, &[])).unwrap(),
@@ -60,7 +77,7 @@ fn a_volume_survives_overlapping_faults() {
 
 #[test]
 fn the_trash_and_the_bucket_keep_what_the_model_expects() {
-    for event in [Event::Scarcity, Event::BootedImage] {
+    for event in [Event::Scarcity, Event::BootedImage, Event::RestoredImages] {
         assert_passes(&simulator(None).run(&scenario(1, event, &[])).unwrap(), "compared");
     }
 }
@@ -73,7 +90,9 @@ fn a_start_that_waits_for_a_hung_disk_is_caught() {
 }
 
 mod proofs {
-    use super::{Event, Mutant, Sickness, assert_caught, assert_passes, scenario, simulator};
+    use super::{
+        Event, Mutant, Sickness, assert_caught, assert_passes, scenario, simulator, with_tenants,
+    };
 
     #[test]
     fn a_warning_without_a_fault_is_caught() {
@@ -87,6 +106,28 @@ mod proofs {
         assert_caught(Mutant::FaultUnnamed, "UnnamedFault", |it, seed| {
             it.run(&scenario(seed, Event::Lasting, &[Sickness::HungMetadata])).unwrap()
         });
+    }
+
+    #[test]
+    fn a_gap_in_the_shipped_log_is_caught() {
+        assert_caught(Mutant::GapNotReported, "Bytes", |it, seed| {
+            it.run(&with_tenants(seed, Event::Nothing)).unwrap()
+        });
+    }
+
+    #[test]
+    fn a_collector_that_takes_a_needed_pack_is_caught() {
+        assert_caught(Mutant::NeededPackCollected, "a backup is damaged", |it, seed| {
+            it.run(&scenario(seed, Event::LargeBackup, &[])).unwrap()
+        });
+    }
+
+    #[test]
+    fn sick_links_and_followers_pause_clients_no_longer_than_the_manual_says() {
+        use Sickness::{CleanStop, FrozenFollower, HungLink, LostQuorum, OneWayLink, SlowDisk};
+        let sicknesses = [SlowDisk, HungLink, OneWayLink, FrozenFollower, CleanStop, LostQuorum];
+        let scenario = scenario(1, Event::QuietFaults, &sicknesses);
+        assert_passes(&simulator(None).run(&scenario).unwrap(), "6 quiet faults");
     }
 
     #[test]

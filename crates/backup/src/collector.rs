@@ -16,7 +16,7 @@ use crate::{
 };
 use expiry::expire;
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
-use holdfast_types::mutant::{Mutant, active};
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::collections::BTreeSet;
 
 /// The maximum number of concurrent requests to read tree nodes.
@@ -122,7 +122,7 @@ pub async fn collect(repository: &Repository, collection: Collection) -> Result<
     }
     let is_open = |pack: PackId| {
         root.writers.iter().any(|writer| writer.attempt == pack.attempt)
-            && !active(Mutant::NeededPackCollected)
+            && !active_in_process(Mutant::NeededPackCollected)
     };
     let dead_packs = packs.iter().filter_map(|(name, bytes)| {
         let pack = PackId::parse(name).filter(|pack| !live.contains(pack) && !is_open(*pack))?;

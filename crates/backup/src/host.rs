@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// The clock, random source and executor, which the simulator replaces.
+/// The clock, random source and executor, which tests replace.
 pub trait Host: Send + Sync {
     /// The wall clock, in milliseconds since the Unix epoch. It only dates things.
     fn now_ms(&self) -> u64;

@@ -7,8 +7,7 @@
 //! [`Point`], and an [`Image`] reads the volume at that point, for a restore ([`Hydrator`]), a standby
 //! ([`Follower`]) or an export.
 //!
-//! This crate performs I/O only through [`Store`], [`Host`] and [`Blocks`], so the simulator runs
-//! it unchanged.
+//! This crate performs I/O only through [`Store`], [`Host`] and [`Blocks`], so tests can replace them.
 
 mod blocks;
 mod check;

@@ -1,4 +1,4 @@
-//! Tests against a real directory. The simulator's `backups` scenario covers concurrency and crashes.
+//! Tests against a real directory. The simulation of whole nodes covers concurrency and crashes.
 
 mod ageing;
 mod bounds;

@@ -2,6 +2,7 @@
 
 mod api;
 mod backup;
+mod bucket;
 mod catalogue;
 mod credentials;
 mod gate;

@@ -280,34 +280,8 @@ counts! {
     snapshot_blocks_repaired,
     /// Disks whose slots and pages were checked for reachability after a crash.
     reachability_checks,
-    /// Requests to the object store that failed or were repeated.
-    store_failures,
-    /// Objects that were stored after the process that sent them had exited.
-    posthumous_writes,
-    /// Engines that stopped cleanly and were started elsewhere.
-    clean_moves,
-    /// Engines and uploaders that kept running after they were replaced.
-    zombies,
-    /// Shippers that a promotion stopped.
-    shippers_fenced,
-    /// Backups that were restored and compared with their snapshot.
-    backups_verified,
-    /// Backups that were cancelled during their upload.
-    backups_cancelled,
-    /// Points in time that were restored and compared with the volume's history.
-    times_verified,
-    /// Packs that a collector deleted.
-    packs_collected,
-    /// Log objects that a collector deleted.
-    log_objects_collected,
     /// Restores that completed while clients used the volume.
     restores,
-    /// Cursors that a restore stored.
-    restore_cursors,
-    /// Standbys that were promoted.
-    promotions,
-    /// Former owners that became standbys.
-    failbacks,
     /// Client operations (writes, discards, reads) whose result was verified.
     operations,
 }

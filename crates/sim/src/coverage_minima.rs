@@ -22,7 +22,6 @@ pub const fn of(scenario: Scenario) -> &'static [(&'static str, u64)] {
         Scenario::FullDisks => FULL_DISKS,
         Scenario::Scrubs => SCRUBS,
         Scenario::Forgery => FORGERY,
-        Scenario::Backups => BACKUPS,
         Scenario::Nvme => NVME,
         Scenario::Stripes => STRIPES,
         Scenario::Calm => CALM,
@@ -243,27 +242,6 @@ const NVME: &[(&str, u64)] = &[
     ("writes_failed_over", 30_000),
     ("path_errors", 10_000),
     ("engines_moved", 2_500),
-];
-
-const BACKUPS: &[(&str, u64)] = &[
-    ("kills", 1_500),
-    ("writes_acked", 80_000),
-    ("reverts", 300),
-    ("store_failures", 12_000),
-    ("posthumous_writes", 400),
-    ("clean_moves", 2_200),
-    ("zombies", 1_700),
-    ("shippers_fenced", 700),
-    ("backups_verified", 3_300),
-    ("backups_cancelled", 80),
-    ("times_verified", 16_000),
-    ("packs_collected", 4_000),
-    ("log_objects_collected", 13_000),
-    ("restores", 600),
-    ("restore_cursors", 250),
-    ("promotions", 450),
-    ("failbacks", 220),
-    ("operations", 4_000),
 ];
 
 /// Describes the counters that are below their minimum for `seeds` seeds of `scenario`. Returns

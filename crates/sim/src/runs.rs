@@ -33,8 +33,6 @@ pub enum Scenario {
     Scrubs,
     /// An encrypted volume whose replicas are tampered with.
     Forgery,
-    /// Backups, continuous protection, restores and standbys against a faulty object store.
-    Backups,
     /// An NVMe host that fails over between paths while its commands are delayed.
     Nvme,
     /// The engines of a striped volume, whose threads run in any order.
@@ -52,7 +50,7 @@ pub const EVERY_CUT_TEARS: u64 = 2;
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 11] = [
         Self::Replica,
         Self::EveryCut,
         Self::Epochs,
@@ -60,7 +58,6 @@ impl Scenario {
         Self::FullDisks,
         Self::Scrubs,
         Self::Forgery,
-        Self::Backups,
         Self::Nvme,
         Self::Stripes,
         Self::Calm,
@@ -84,7 +81,6 @@ impl Scenario {
             Self::FullDisks => scenario::cluster::plan(seed, DiskCapacity::Little, trim),
             Self::Divided => scenario::cluster::plan(seed, DiskCapacity::Divided, trim),
             Self::Forgery => scenario::forgery::plan(trim),
-            Self::Backups => scenario::backup::plan(seed, trim),
             Self::Nvme => scenario::nvme::plan(trim),
             Self::Stripes => scenario::stripes::plan(trim),
             Self::Calm => scenario::cluster::calm::plan(trim),
@@ -111,7 +107,6 @@ impl Scenario {
             Self::Divided => scenario::cluster::run_seed(seed, DiskCapacity::Divided, trim, trace),
             Self::Scrubs => scenario::cluster::run_scrubbed(seed, trim, trace),
             Self::Forgery => scenario::forgery::run_seed(seed, trim, trace),
-            Self::Backups => scenario::backup::run_seed(seed, trim, trace),
             Self::Nvme => scenario::nvme::run_seed(seed, trim, trace),
             Self::Stripes => scenario::stripes::run_seed(seed, trim, &trace),
             Self::Calm => scenario::cluster::calm::run_seed(seed, trim, trace),
@@ -133,7 +128,6 @@ impl fmt::Display for Scenario {
             Self::FullDisks => "full-disks",
             Self::Scrubs => "scrubs",
             Self::Forgery => "forgery",
-            Self::Backups => "backups",
             Self::Nvme => "nvme",
             Self::Stripes => "stripes",
             Self::Calm => "calm",

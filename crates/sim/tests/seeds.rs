@@ -63,16 +63,9 @@ scenarios! {
     a_cluster_survives_random_faults_on_divided_drives: Divided, 100;
     scrubs_raise_no_false_alarm_and_leave_no_bad_block: Scrubs, 40;
     forged_blocks_of_an_encrypted_volume_are_noticed: Forgery, 100;
-    backups_and_restorable_times_survive_crashes_moves_and_collectors: Backups, 100;
     a_write_from_a_lost_nvme_controller_never_lands_after_its_retry: Nvme, 100;
     snapshots_and_the_shipped_log_of_a_striped_volume_are_cuts: Stripes, 200;
     a_cluster_without_faults_repairs_nothing: Calm, 60;
-}
-
-/// In this seed, the engine of a standby is deposed during a promotion, and then tries to resume it.
-#[test]
-fn a_deposed_engine_does_not_fence_the_log_of_its_successor() {
-    run(Scenario::Backups, 91..92);
 }
 
 /// In this seed, log damage undoes a replica's deletion, and a new replica of the volume is then

@@ -28,7 +28,7 @@ fn noise(write: u32, offset: usize) -> Vec<u8> {
 }
 
 impl World<'_> {
-    /// Kills a cluster during a backup, collects garbage, and restores the backup in the other cluster.
+    /// Collects garbage during a backup, whose cluster may lose power, and restores the backup in the other cluster.
     pub(super) async fn back_up_large_volume(&self) -> Checked {
         let (first, write) = (self.random.index(2), serial());
         let (site, other) = (&self.sites[first], &self.sites[1 - first]);
@@ -56,10 +56,14 @@ impl World<'_> {
             Ok(())
         })
         .await?;
-        self.journal.fault(None, &format!("{} loses power", super::SITES[site.index]));
+        // A backup that resumes uploads its last packs again, which would hide their loss.
+        let loses_power = self.random.one_in(2);
         let act =
             |edge| blocking(&site.injector, move |it| it.apply_edge(&FaultKind::KillAll, edge));
-        act(FaultEdge::Begins).await?;
+        if loses_power {
+            self.journal.fault(None, &format!("{} loses power", super::SITES[site.index]));
+            act(FaultEdge::Begins).await?;
+        }
         other.must("collect_garbage", &[NAME], json!({"grace_s": 0})).await?;
         act(FaultEdge::Ends).await?;
         eventually(async || {
@@ -84,7 +88,7 @@ impl World<'_> {
             Ok(())
         };
         copy.connected(compare).await?;
-        self.journal.count("large backups resumed");
+        self.journal.count("large backups compared");
         for volume in [copy, volume] {
             volume.delete().await?;
             volume.site.remove("remove_backup_target", &[NAME]).await?;

@@ -57,7 +57,7 @@ pub enum Event {
     Balance,
     /// The wall clock of one node or of all jumps ahead and behind, and is corrected each time.
     ClockJumps,
-    /// A cluster loses power during a backup of several full packs.
+    /// Garbage is collected during a backup of several full packs, whose cluster may lose power.
     LargeBackup,
     /// A separate cluster with small disks deletes, undeletes and restores volumes, and follows advice.
     Scarcity,

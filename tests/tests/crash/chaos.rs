@@ -80,6 +80,22 @@ fn two_clusters_and_a_bucket_match_the_model() {
 }
 
 #[test]
+fn real_processes_pass_a_quiet_fault_and_a_rollback() {
+    let events = vec![Event::QuietFaults, Event::RestoredImages];
+    let mut scenario =
+        Scenario { events, ..Scenario::draw(1, 1) }.holding(vec![Sickness::NewConnections]);
+    let mut totals = Totals::default();
+    scenario.campaign.nodes = 3;
+    in_scratch(|dir| {
+        let outcome = operate::run(dir, &scenario, &mut totals);
+        outcome.unwrap_or_else(|error| panic!("{error}\nin {}", dir.display()));
+    });
+    for check in ["reports judged", "volumes judged after a rollback"] {
+        assert!(totals.checks.contains_key(check), "no {check}");
+    }
+}
+
+#[test]
 fn the_two_campaigns_have_every_kind_of_fault() {
     let (three, five) = (planned(&on_three()), planned(&on_five()));
     for ((kind, three), five) in FaultKind::KINDS.iter().zip(three).zip(five) {
@@ -89,8 +105,8 @@ fn the_two_campaigns_have_every_kind_of_fault() {
 }
 
 #[test]
-fn ten_campaigns_in_a_row_have_every_lasting_fault() {
-    let drawn: Vec<_> = (3..13).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
+fn eleven_campaigns_in_a_row_have_every_lasting_fault() {
+    let drawn: Vec<_> = (3..14).flat_map(|number| Scenario::draw(9, number).sicknesses).collect();
     for kind in <Sickness as clap::ValueEnum>::value_variants() {
         assert!(drawn.contains(kind), "{kind:?}");
     }

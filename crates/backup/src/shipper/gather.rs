@@ -2,7 +2,7 @@
 
 use super::{Batch, Shipment};
 use crate::{BLOCK, clock::STEP_MS, log::CHANGES_MAX};
-use holdfast_types::mutant::{Mutant, active};
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::sync::atomic::Ordering::SeqCst;
 use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, mpsc};
 
@@ -60,7 +60,9 @@ pub(super) async fn run(
             gatherer.stepped_ms += step_ms;
             (closed_ms, changed_ms, time_ms) = (None, None, 0);
         }
-        batch.changes.retain(|it| it.data.is_some() || !active(Mutant::DiscardNotShipped));
+        batch
+            .changes
+            .retain(|it| it.data.is_some() || !active_in_process(Mutant::DiscardNotShipped));
         // Times must ascend with the LSNs, even if the clock is set back by less than a step.
         for change in &mut batch.changes {
             time_ms = time_ms.max(change.time_ms);

@@ -8,7 +8,7 @@ use crate::{
     root::{Mark, Run},
 };
 use bytes::Bytes;
-use holdfast_types::mutant::{Mutant, active};
+use holdfast_types::mutant::{Mutant, active_in_process};
 use std::{sync::atomic::Ordering::SeqCst, time::Duration};
 use tokio::sync::{mpsc, watch};
 
@@ -315,5 +315,6 @@ impl Uploader<'_> {
 
 /// Whether no change is missing between the log's head and an object.
 fn continues(head: &Mark, summary: &Summary) -> bool {
-    head.lsn == summary.after_lsn || head.lsn < summary.after_lsn && active(Mutant::GapNotReported)
+    head.lsn == summary.after_lsn
+        || head.lsn < summary.after_lsn && active_in_process(Mutant::GapNotReported)
 }

@@ -8,7 +8,7 @@ use super::{Job, plan};
 use crate::{
     Contents, Error, Progress, Result, SLOT, check::trees::Inventory, pack::ChunkRef, root::Writer,
 };
-use holdfast_types::mutant::{Mutant, active};
+use holdfast_types::mutant::{Mutant, active_in_process};
 
 impl Job<'_> {
     /// Returns the writer to continue with. If the starting tree is damaged, the writer starts from
@@ -37,8 +37,8 @@ impl Job<'_> {
     pub(super) async fn confirm(&self, contents: Contents) -> Result<Option<(ChunkRef, u64)>> {
         let Self { repository, writer, .. } = *self;
         // This check would repair the damage that the mutant causes, and hide it from the
-        // simulator.
-        if active(Mutant::NeededPackCollected) {
+        // simulation.
+        if active_in_process(Mutant::NeededPackCollected) {
             return Ok(None);
         }
         let now = Inventory::list(repository, &repository.root().await?.damage.packs).await?;

@@ -3,10 +3,10 @@
 //! Checked: listing, restoring, verifying and collecting end without a panic and within the bound
 //! on memory, and a restore yields ascending data that lies within its volume.
 
+use super::bucket::{Bucket, run_now};
 use crate::{Input, Labels, Target};
 use futures_util::StreamExt as _;
 use holdfast_backup::{Collection, Error, Image, Point, Progress, Repository, collect, fuzzing};
-use holdfast_sim::scenario::backup::{Objects, View, run_now};
 
 pub(super) const TARGET: Target = Target {
     name: "backup",
@@ -30,14 +30,14 @@ fn run(input: &[u8], labels: &mut Labels) {
         return labels
             .see(format_args!("plaintext: {}", if is_decoded { "taken" } else { "refused" }));
     }
-    let objects = fuzzing::forge(&View::new(Objects::default()).repository(), input.rest());
-    let view = View::new(Objects(objects.into_iter().collect()));
-    view.limit_reads(REQUESTS_MAX);
-    let read = run_now(read(&view.repository(), labels));
+    let objects = fuzzing::forge(&Bucket::new([]).repository(), input.rest());
+    let bucket = Bucket::new(objects);
+    bucket.limit_reads(REQUESTS_MAX);
+    let read = run_now(read(&bucket.repository(), labels));
     see(labels, "timeline", read);
-    view.limit_reads(REQUESTS_MAX);
+    bucket.limit_reads(REQUESTS_MAX);
     let collection = Collection { grace_ms: 0, protected: true, force: true };
-    see(labels, "collector", run_now(collect(&view.repository(), collection)).map(drop));
+    see(labels, "collector", run_now(collect(&bucket.repository(), collection)).map(drop));
 }
 
 fn see(labels: &mut Labels, step: &str, result: Result<(), Error>) {

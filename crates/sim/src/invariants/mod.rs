@@ -1,6 +1,6 @@
 //! The design's invariants as checks: one file each. A check takes what the model
-//! knows and what the code under test answered. I16 to I18 are checked where the bucket is
-//! read, in the `audit` module of [`crate::scenario::backup`]. I19 is checked in [`crate::scenario::stripes`].
+//! knows and what the code under test answered. I19, and I16 for the log of a striped
+//! volume, are checked in [`crate::scenario::stripes`]. The simulation of whole nodes checks backups.
 
 pub mod i10_bounded;
 pub mod i11_moves_keep_copies;
@@ -42,8 +42,6 @@ pub enum Invariant {
     I14SnapshotsAreExact,
     I15SpaceIsFreedOnce,
     I16RestorableTimesAreExact,
-    I17BackupsAreComplete,
-    I18CopiesAreExact,
     I19StripesAreOneVolume,
     I20NothingWithoutACause,
     Liveness,
@@ -68,8 +66,6 @@ impl fmt::Display for Invariant {
             Self::I14SnapshotsAreExact => "I14 Snapshots are exact",
             Self::I15SpaceIsFreedOnce => "I15 Space is freed once",
             Self::I16RestorableTimesAreExact => "I16 Restorable times are exact",
-            Self::I17BackupsAreComplete => "I17 Backups are complete",
-            Self::I18CopiesAreExact => "I18 Copies are exact",
             Self::I19StripesAreOneVolume => "I19 Stripes are one volume",
             Self::I20NothingWithoutACause => "I20 Nothing without a cause",
             Self::Liveness => "Liveness",

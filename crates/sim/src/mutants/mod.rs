@@ -22,7 +22,7 @@ const fn seeds_max(scenario: Scenario) -> u64 {
     match scenario {
         Scenario::Epochs => 1000,
         Scenario::Cluster | Scenario::FullDisks | Scenario::Divided => 400,
-        Scenario::Replica | Scenario::Forgery | Scenario::Backups | Scenario::Nvme => 200,
+        Scenario::Replica | Scenario::Forgery | Scenario::Nvme => 200,
         Scenario::Scrubs | Scenario::Stripes | Scenario::Calm => 40,
         Scenario::EveryCut => 20,
     }

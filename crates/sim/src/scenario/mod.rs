@@ -1,6 +1,5 @@
 //! The simulator's scenarios. `docs/development/mutants.md` explains what each of them adds to [`cluster`].
 
-pub mod backup;
 pub mod cluster;
 mod disk_store;
 mod engine;

@@ -388,14 +388,21 @@ impl Trial<'_> {
         );
         set_health("slow")?;
         blocking(&site.injector, move |it| it.kill(leader)).await?;
-        let (asked, args, began) = ((leader + 1) % part.nodes, [volume], Instant::now());
-        let label = json!({"labels": {"change": serial().to_string()}});
-        while let Err(error) = site.call_at(asked, "label_volume", &args, label.clone()).await {
-            if began.elapsed() >= WORK_MAX {
-                self.convict(Verdict::Stuck, "an election", &error.to_string());
+        let (asked, began) = ((leader + 1) % part.nodes, Instant::now());
+        loop {
+            sleep(POLL).await;
+            let cluster =
+                site.call_at(asked, "status", &[], NONE).await.unwrap_or_default()["cluster"]
+                    .take();
+            if node_index(text(&cluster["leader"])).is_some_and(|it| it != leader)
+                && cluster["stale"].is_null()
+            {
                 break;
             }
-            sleep(POLL).await;
+            if began.elapsed() >= WORK_MAX {
+                self.convict(Verdict::Stuck, "an election", &cluster.to_string());
+                break;
+            }
         }
         set_health("working")?;
         restart(site, leader, volume, &self.to_string()).await

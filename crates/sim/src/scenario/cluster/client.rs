@@ -495,14 +495,6 @@ impl World {
         self.plan(index, 1..MS);
     }
 
-    /// Makes the clients outwait any fault, and sets whether they modify their volumes.
-    #[cfg(test)]
-    pub(super) fn make_clients_patient(&mut self, writes: bool) {
-        for client in &mut self.clients {
-            (client.max_wait_ns, client.writes) = (u64::MAX / 2, writes);
-        }
-    }
-
     /// Lets the stopped clients issue requests again.
     pub(super) fn resume_clients(&mut self) {
         for index in 0..self.clients.len() {

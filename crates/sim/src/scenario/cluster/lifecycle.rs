@@ -117,7 +117,6 @@ impl World {
                 .coded
                 .then(|| super::codec::Codec::new(&pool, SimRng::of(seed, "coded"), sealed)),
             pending_violation: None,
-            stopping: None,
             pool,
             repair: super::repair::RepairState::default(),
             scrubs: super::scrub::Scrubs::new(seed),

@@ -60,8 +60,6 @@ mod retire;
 mod scrub;
 mod shard_io;
 mod shards;
-#[cfg(test)]
-mod sick_parts;
 mod snapshot_checks;
 mod snapshots;
 mod tls;
@@ -220,8 +218,6 @@ pub struct World {
     /// A violation that could not be returned where it was found. It ends the run after the current
     /// step.
     pending_violation: Option<Violation>,
-    /// A node that has announced its shutdown. Its replicas do not count as healthy.
-    stopping: Option<holdfast_types::NodeId>,
     repair: repair::RepairState,
     scrubs: scrub::Scrubs,
     operator: snapshots::SnapshotOperator,

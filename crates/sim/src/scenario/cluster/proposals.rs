@@ -262,7 +262,6 @@ impl World {
         let engine = process.core.engine(attached_volume).into_iter();
         let good = engine.flat_map(EngineCore::status).filter(good);
         let good = good.filter_map(|view| process.core.member(attached_volume, view.member));
-        let good = good.filter(|spec| Some(spec.node) != self.stopping);
         let goes = |replica| host.voters.contains(&replica) && !members.contains(&replica);
         if good.map(|spec| spec.replica).any(goes) {
             let held = process.view.stripe(stripe);
