@@ -155,6 +155,7 @@ pub(super) async fn attach_shared(
     if volume.attached.is_none() {
         check_engine_limit(&cluster.catalogue(), &volume, engine)?;
     }
+    super::moves::check_new_user(cluster, &volume, node).await?;
     let access = match engine == node {
         true => Access::Shared { read_only },
         false => Access::Restricted { engine, shared: true, read_only },

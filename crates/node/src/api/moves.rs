@@ -29,7 +29,11 @@ pub(super) async fn move_engine(
         let remedy = "repair its network, or choose another node; see `holdfast status`";
         return Err(ErrorBody::new(ErrorCode::Conflict, message, remedy));
     }
-    check_relays(cluster, &volume, to).await?;
+    if !volume.relays.is_empty() && volume.attached.is_some_and(|it| it.node != to) {
+        let change = format!("the move of volume {}, which it relays", volume.name);
+        Box::pin(require_working_stores(cluster, volume.relays.iter().copied().collect(), change))
+            .await?;
+    }
     let command = Command::MoveEngine { volume: volume.id, to };
     preconditions::propose(cluster, &volume, expect, command).await?;
     let began = Instant::now();
@@ -72,24 +76,39 @@ pub(super) async fn move_engine(
     }
 }
 
-/// A relay finds the new engine through its catalogue, so a move would strand the clients of one that
-/// applies no changes.
-async fn check_relays(cluster: &Cluster, volume: &Volume, to: NodeId) -> Result<(), ErrorBody> {
-    if volume.relays.is_empty() || volume.attached.is_none_or(|it| it.node == to) {
-        return Ok(());
-    }
-    let vitals = cluster.vitals(volume.relays.iter().copied().collect()).await;
-    let is_hung = |node: &&NodeId| vitals.get(node).is_some_and(Vitals::is_store_hung);
-    let Some(node) = volume.relays.iter().find(is_hung).map(|it| name_of(cluster, *it)) else {
+/// A relay finds its engine, and an engine admits a relay, through their own catalogues. A change that
+/// one of `nodes` cannot apply would therefore strand clients.
+async fn require_working_stores(
+    cluster: &Cluster,
+    nodes: Vec<NodeId>,
+    change: String,
+) -> Result<(), ErrorBody> {
+    let vitals = cluster.vitals(nodes.clone()).await;
+    let hung = nodes.into_iter().find(|it| vitals.get(it).is_some_and(Vitals::is_store_hung));
+    let Some(node) = hung.map(|it| name_of(cluster, it)) else { return Ok(()) };
+    let message = format!(
+        "node {node} would not learn of {change}, because its metadata store hangs or is full"
+    );
+    Err(ErrorBody::new(
+        ErrorCode::Unavailable,
+        message,
+        "repair its data directory; see `holdfast status`",
+    ))
+}
+
+/// Refuses a further node for an attached volume if the engine's node would not admit its clients.
+pub(super) async fn check_new_user(
+    cluster: &Cluster,
+    volume: &Volume,
+    node: NodeId,
+) -> Result<(), ErrorBody> {
+    let is_known =
+        volume.serving_nodes().any(|it| it == node) || volume.restricted_users.contains(&node);
+    let Some(engine) = volume.attached.map(|it| it.node).filter(|_| !is_known) else {
         return Ok(());
     };
-    let message = format!(
-        "node {node} relays volume {}, but would not learn of the move, because its metadata store \
-         hangs or is full",
-        volume.name
-    );
-    let remedy = "repair its data directory, or end its relay first; see `holdfast status`";
-    Err(ErrorBody::new(ErrorCode::Conflict, message, remedy))
+    let change = format!("a further node for volume {}", volume.name);
+    Box::pin(require_working_stores(cluster, vec![engine], change)).await
 }
 
 /// Starts or ends a relay. Returns a notice if there was none to end.
@@ -104,6 +123,9 @@ pub(super) async fn relay(
     if !wanted.relays && volume.readers.contains(&node) {
         preconditions::compare(cluster, &volume, expect)?;
         return read_only::end(cluster, &volume, node).await.map(|()| None);
+    }
+    if wanted.relays {
+        check_new_user(cluster, &volume, node).await?;
     }
     set_relay(cluster, &volume, expect, node, wanted.relays).await?;
     let had_none = !wanted.relays && volume.serving_nodes().all(|at| at != node);

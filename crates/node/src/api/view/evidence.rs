@@ -67,6 +67,7 @@ impl ClusterView {
             me: self.me.id,
             stale: stale_reason(&self.meta).map(|it| context.cluster.with_start_obstacle(it)),
             is_store_hung: self.is_store_hung(),
+            has_store_failed: self.meta.failed.is_some() && self.has_other_voters(),
             nodes: nodes.map(|node| (node.id, self.node_evidence(node))).chain(silent).collect(),
             idle_nodes: idle_nodes.collect(),
             disks: self.disks().into_iter().filter_map(|disk| self.disk_evidence(disk)).collect(),
@@ -104,10 +105,14 @@ impl ClusterView {
         subjects.filter_map(|subject| Some((subject.clone(), name(subject)?))).collect()
     }
 
+    fn has_other_voters(&self) -> bool {
+        self.meta.voters.iter().any(|voter| *voter != self.me.id)
+    }
+
     /// A store also waits while it is full or has failed, which has its own reports.
     fn is_store_hung(&self) -> bool {
         self.meta.failed.is_none()
-            && self.meta.voters.iter().any(|voter| *voter != self.me.id)
+            && self.has_other_voters()
             && holdfast_io::waits::overdue()
                 .iter()
                 .any(|it| it.dependency == Dependency::MetadataStore)

@@ -6,6 +6,7 @@ use holdfast_types::NodeId;
 
 /// Why the catalogue of a node with a hung store may be out of date.
 pub(super) const STORE_HANGS: &str = "this node's metadata store hangs";
+const STORE_FAILED: &str = "this node's metadata store has failed";
 /// Why a node cannot see engines that may well be serving.
 const CUT_OFF: &str = "this node is cut off from running nodes";
 /// Why a serving engine does not prove that its clients get answers.
@@ -29,6 +30,11 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
     }
     if evidence.is_store_hung {
         return Some(STORE_HANGS);
+    }
+    // A running node that does not serve the volume may have given it up since.
+    let is_elsewhere = |node: NodeId| node != evidence.me && evidence.is_up(node);
+    if evidence.has_store_failed && volume.engine.is_some_and(is_elsewhere) {
+        return Some(STORE_FAILED);
     }
     let is_hidden =
         |node| !evidence.is_up(node) && !report.blames(Component::Node(node), &[Cause::NodeDown]);

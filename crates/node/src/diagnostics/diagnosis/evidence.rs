@@ -34,6 +34,8 @@ pub(crate) struct Evidence {
     pub(crate) stale: Option<String>,
     /// Whether that node's metadata store hangs, while other voters can change the catalogue.
     pub(crate) is_store_hung: bool,
+    /// Whether it is full or has failed instead.
+    pub(crate) has_store_failed: bool,
     pub(crate) nodes: BTreeMap<NodeId, NodeEvidence>,
     /// The idle compute nodes that have announced failing paths. They are not in `nodes`.
     pub(crate) idle_nodes: BTreeMap<NodeId, NodeEvidence>,

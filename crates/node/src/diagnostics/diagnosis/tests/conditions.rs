@@ -193,6 +193,15 @@ fn missing_probes_count_only_at_the_current_engine() {
 }
 
 #[test]
+fn a_node_with_a_failed_store_raises_no_alarm_for_an_attachment_that_may_have_ended() {
+    let mut evidence = Evidence { has_store_failed: true, me: node(2), ..unprobed() };
+    evidence.volumes[0].not_serving = Some("is being attached".to_owned());
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::Unknown);
+    evidence.me = node(1);
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::InDanger);
+}
+
+#[test]
 fn a_node_with_a_hung_store_judges_only_volumes_whose_engine_answers() {
     let mut evidence = Evidence { is_store_hung: true, ..unprobed() };
     assert_eq!(Conditions::of(&evidence).state(DB), Healthy);
