@@ -102,6 +102,12 @@ impl Processes {
         if it.is_duplicate { Verdict::Duplicate } else { Verdict::Waits }
     }
 
+    fn record_use(&mut self, id: ProcessId) {
+        if let Some((served, _)) = self.served.as_mut().filter(|it| it.0.id == id) {
+            served.standing = Standing::Used;
+        }
+    }
+
     fn duplicate(&self, now: Instant) -> Option<SocketAddr> {
         let mut running = self.refused.values().filter(|it| now - it.last_heard < ENDED_AFTER);
         running.find(|it| it.is_duplicate).map(|it| it.from)
@@ -134,6 +140,13 @@ impl RestrictedProcesses {
             connections.extend(connection.take());
         }
         verdict
+    }
+
+    /// Records that a served process opens a volume, which its own messages say only afterwards.
+    pub(crate) fn record_use(&self, node: NodeId, id: ProcessId) {
+        if let Some((processes, _)) = self.0.lock().get_mut(&node) {
+            processes.record_use(id);
+        }
     }
 
     /// Records a refused join with a new `key` as `node`, which has been silent for `silence`. A copy
@@ -234,6 +247,17 @@ mod tests {
             (61, 3, Unused, false, Served),
         ]);
         assert!(is_reported(69) && !is_reported(70));
+    }
+
+    #[test]
+    fn an_open_counts_before_its_process_has_reported_it() {
+        let (mut processes, now) = (Processes::default(), Instant::now());
+        let sender = |id, standing| {
+            (Process { id: ProcessId([id; 16]), standing }, ([127, 0, 0, 1], 1).into())
+        };
+        assert_eq!(processes.hear(sender(2, Unused), now, || false), Served);
+        processes.record_use(ProcessId([2; 16]));
+        assert_eq!(processes.hear(sender(1, Used), now, || true), Waits);
     }
 
     #[test]

@@ -154,7 +154,12 @@ fn admit(
         (process, from),
         connection,
     ) {
-        Verdict::Served => return Ok(()),
+        Verdict::Served => {
+            if matches!(request, Request::Open { .. }) {
+                cluster.restricted_processes.record_use(*id, process.id);
+            }
+            return Ok(());
+        }
         Verdict::Duplicate if is_final => (
             format!(
                 "another machine runs as node {name} with a copy of the same data directory, so this one is not served"
