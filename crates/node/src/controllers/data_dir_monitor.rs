@@ -16,6 +16,7 @@ use crate::{
 };
 use holdfast_io::FileIdentity;
 use parking_lot::Mutex;
+use rustix::fs::{FallocateFlags, Mode, OFlags};
 use std::{io, path::Path, sync::Arc};
 use tokio::{task::spawn_blocking, time::sleep};
 
@@ -91,7 +92,16 @@ impl DataDirMonitor {
 /// An idle node writes no metadata, so no error would show a full file system.
 fn is_full(path: &Path) -> io::Result<bool> {
     let fs = rustix::fs::statvfs(path)?;
-    let free = if rustix::process::geteuid().is_root() { fs.f_bfree } else { fs.f_bavail };
-    // Some FUSE file systems report no size.
-    Ok(fs.f_blocks > 0 && free.saturating_mul(fs.f_frsize) < FULL_BELOW_BYTES)
+    // Root may use blocks that do not count as available, and some file systems report no figures.
+    let allocate = || {
+        let file = rustix::fs::open(
+            path,
+            OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        rustix::fs::fallocate(file, FallocateFlags::empty(), 0, FULL_BELOW_BYTES)
+    };
+    Ok(fs.f_blocks > 0
+        && fs.f_bavail.saturating_mul(fs.f_frsize) < FULL_BELOW_BYTES
+        && allocate().is_err())
 }
