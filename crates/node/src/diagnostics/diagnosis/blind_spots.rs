@@ -31,9 +31,9 @@ pub(super) fn reason(report: &Report<'_>, volume: &StripeEvidence) -> Option<&'s
     if evidence.is_store_hung {
         return Some(STORE_HANGS);
     }
-    // A running node that does not serve the volume may have given it up since.
+    // The volume may have been attached since, or a running node may have given it up.
     let is_elsewhere = |node: NodeId| node != evidence.me && evidence.is_up(node);
-    if evidence.has_store_failed && volume.engine.is_some_and(is_elsewhere) {
+    if evidence.has_store_failed && volume.engine.is_none_or(is_elsewhere) {
         return Some(STORE_FAILED);
     }
     let is_hidden =

@@ -193,12 +193,14 @@ fn missing_probes_count_only_at_the_current_engine() {
 }
 
 #[test]
-fn a_node_with_a_failed_store_raises_no_alarm_for_an_attachment_that_may_have_ended() {
+fn a_node_with_a_failed_store_does_not_judge_an_attachment_that_may_have_changed() {
     let mut evidence = Evidence { has_store_failed: true, me: node(2), ..unprobed() };
     evidence.volumes[0].not_serving = Some("is being attached".to_owned());
     assert_eq!(Conditions::of(&evidence).state(DB), HealthState::Unknown);
     evidence.me = node(1);
     assert_eq!(Conditions::of(&evidence).state(DB), HealthState::InDanger);
+    (evidence.volumes[0].engine, evidence.volumes[0].not_serving) = (None, None);
+    assert_eq!(Conditions::of(&evidence).state(DB), HealthState::Unknown);
 }
 
 #[test]
